@@ -34,13 +34,14 @@ use tracing_subscriber::util::SubscriberInitExt;
 /// number of addresses.
 const READ_BYTES_MAX: u64 = 1024 * 1024;
 
-/// The delay before reconnecting to an unreachable board.
+/// The delay before reconnecting to this example's bulletin board when it is unreachable.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long to wait for a membership change.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The discovery strategy. Its only state is the edition (version number) of the board that it last read.
+/// A discovery strategy that reads addresses from a bulletin board server. Its only state is the board's
+/// version number (`edition`) at the last read.
 struct BulletinBoard {
     board: SocketAddr,
     edition: AtomicU64,
@@ -66,7 +67,8 @@ impl BulletinBoard {
 }
 
 impl Discover for BulletinBoard {
-    /// Reads the board. The response has the edition on its first line, then one node's addresses per line.
+    /// Reads the bulletin board. The first line of the response is the board's version number (its edition).
+    /// Each further line holds one node's addresses.
     async fn find(&self, context: &DiscoverContext) -> Result<Candidates, DiscoverError> {
         let mut answer =
             self.request(&format!("read {}", cluster(context))).await.map_err(DiscoverError::other)?;
@@ -81,14 +83,15 @@ impl Discover for BulletinBoard {
         StaticPeers::new(addresses).find(context).await
     }
 
-    /// Waits until the board reports a new edition.
+    /// Waits until the bulletin board reports that its contents have changed.
     async fn changed(&self, _: &DiscoverContext) {
         while self.wait_for_change().await.is_err() {
             sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Pins this node's notice and keeps the connection open until the announcement is withdrawn.
+    /// Posts this node's addresses on the bulletin board, and keeps the connection open until the
+    /// announcement is withdrawn.
     async fn announce(
         &self,
         context: &DiscoverContext,
@@ -109,20 +112,20 @@ impl Discover for BulletinBoard {
         answer.read_to_end(&mut ignored).await.map(drop).map_err(DiscoverError::other)
     }
 
-    /// Polls rarely, because `changed` reports changes promptly.
+    /// Sets a long polling interval, because `changed` already reports changes promptly.
     fn refresh(&self) -> Refresh {
         Refresh::Every(Duration::from_secs(60))
     }
 }
 
-/// Returns the cluster ID, which lets several clusters share a board. The ID is derived from the cluster's
-/// name and secret, and reveals neither.
+/// Returns the cluster ID, which lets several clusters use the same bulletin board for discovery. The ID is
+/// derived from the cluster's name and secret, and reveals neither.
 fn cluster(context: &DiscoverContext) -> &str {
     context.cluster.as_ref().map_or("-", |cluster| &cluster.id)
 }
 
-/// The server's state. Notices are keyed by connection number and hold the cluster ID, node name and
-/// addresses.
+/// The state of the bulletin board server. Each control node posts a notice with its cluster ID, name and
+/// addresses. Notices are keyed by connection number.
 #[derive(Default)]
 struct Board {
     edition: u64,
@@ -179,7 +182,7 @@ async fn serve_connection(
     }
 }
 
-/// Pins a connection's notice, or removes it if `notice` is `None`.
+/// Posts the notice of connection `number` on the bulletin board, or removes it if `notice` is `None`.
 fn pin(board: &watch::Sender<Board>, number: u64, notice: Option<[String; 3]>) {
     board.send_modify(|board| {
         board.edition += 1;

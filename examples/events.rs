@@ -19,7 +19,8 @@ use tracing_subscriber::filter::LevelFilter;
 /// The number of readings that the first task emits. It exceeds the in-flight limit plus the outbox capacity.
 const READINGS: u64 = 5_000;
 
-/// The limit on unacknowledged events that the worker buffers, in bytes. A few dozen readings fit.
+/// The limit on unacknowledged events that the worker buffers, in bytes. It holds a few dozen of this
+/// example's sensor readings.
 const OUTBOX_BYTES_MAX: usize = 4 << 10;
 
 /// How long to wait for the next event.

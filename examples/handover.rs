@@ -18,7 +18,8 @@ use tracing_subscriber::filter::LevelFilter;
 const PARCELS: u64 = 600;
 const PARCEL_TIME: Duration = Duration::from_millis(5);
 
-/// The number of parcels after which the worker's owner leaves.
+/// The control node that hosts the worker leaves the cluster after the example task has reported this many
+/// parcels.
 const LEAVE_AFTER: u64 = 150;
 
 /// How long to wait for the next event.

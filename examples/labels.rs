@@ -103,8 +103,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Returns whether `node` is a camera at `site`, that is, whether its `camera` label has that value for the
-/// `site` key.
+/// Returns whether `node` has a `camera` label whose `site` key equals the argument `site`.
 fn is_at_site(node: &NodeSummary, site: &str) -> bool {
     node.labels.item("camera").is_some_and(|camera| camera.value("site") == Some(site))
 }

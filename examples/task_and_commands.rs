@@ -36,7 +36,7 @@ enum Progress {
     Holding,
 }
 
-/// The task handler, which runs on the worker. The task lasts until `task` returns.
+/// The task handler, which runs on the worker. A task lasts until the handler's `task` method returns.
 struct Pad;
 
 impl JobHandler<Launch> for Pad {

@@ -29,7 +29,7 @@ job_class! {
         request: String => bool,
         /// Transcodes a source and returns its number of frames.
         task: String => u64,
-        /// Controls the task and returns the number of frames done so far.
+        /// A command that controls the task. The reply is the number of frames done so far.
         command: Knob => u64,
         /// Reports progress as the number of frames done so far.
         event: u64,

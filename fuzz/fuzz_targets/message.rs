@@ -34,8 +34,9 @@ fuzz_target!(|input: (u8, &[u8])| {
     }
 });
 
-/// Checks that a message admitted by a session has the frame's kind and is within its size limit. If its kind
-/// requires a fencing token, it must carry the current one.
+/// Passes `frame` to a session. If the session admits it, checks that the message has the frame's kind and is
+/// within that kind's size limit. If the kind requires a fencing token, the message must carry the current
+/// one.
 fn admit(side: Side, frame: &Frame) {
     static START: OnceLock<Instant> = OnceLock::new();
     let now = *START.get_or_init(Instant::now);

@@ -16,7 +16,7 @@ const BUFFER_BYTES: usize = 64 << 20;
 pub(crate) struct Content(Bytes);
 
 impl Content {
-    /// Generates the buffer, which is identical in every process.
+    /// Generates the pseudo-random test data. Every process generates the same bytes.
     pub(crate) fn new() -> Self {
         let mut random = 20_260_101_u64;
         let mut bytes = Vec::with_capacity(BUFFER_BYTES);

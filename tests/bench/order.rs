@@ -9,7 +9,7 @@ use crate::Failure;
 /// A workload that the benchmark asks a child process to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// Concurrent callers each make calls in a closed loop.
+    /// Runs concurrent callers. Each makes its next call as soon as its previous call returns.
     Calls {
         /// The number of concurrent callers.
         concurrency: usize,
@@ -115,7 +115,7 @@ pub(crate) enum Order {
     PutEach {
         /// The source directory.
         from: String,
-        /// The destination directory, relative to the worker's root.
+        /// The destination directory, relative to the worker's root directory for file transfers.
         to: String,
     },
     /// Stores each file of a directory as a replicated object.
@@ -125,7 +125,8 @@ pub(crate) enum Order {
         /// The prefix of the object names.
         to: String,
     },
-    /// Concurrent writers each append records in a closed loop.
+    /// Concurrent writers append records. Each writer waits for one append to finish before it starts the
+    /// next.
     Records {
         /// The number of concurrent writers.
         concurrency: usize,
@@ -236,7 +237,8 @@ impl FromStr for Order {
     }
 }
 
-/// The measurements from one order. Fields that do not apply to the order are zero.
+/// The measurements from one order, which is a command that the benchmark sends to a child process. Fields
+/// that do not apply to the order are zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Measurement {
     /// The number of successful calls, sent files or delivered messages.
@@ -253,7 +255,8 @@ pub(crate) struct Measurement {
     pub(crate) p99_us: f64,
     /// The maximum latency.
     pub(crate) max_us: f64,
-    /// The CPU time that client and server used during the order. The parent process fills this in.
+    /// The CPU time that client and server used during the workload, in microseconds. The parent process
+    /// fills this in.
     pub(crate) cpu_us: f64,
 }
 

@@ -30,7 +30,8 @@ impl CpuTimes {
         Some(Self { busy: user + nice + system + interrupts + soft_interrupts, stolen })
     }
 
-    /// Returns a note if the steal time since `before` is significant.
+    /// Returns a note for the benchmark report if the hypervisor has withheld a significant share of the CPU
+    /// time (steal time) since `before`.
     pub(crate) fn note_since(self, before: Self) -> Option<String> {
         let (busy, stolen) = (self.busy.checked_sub(before.busy)?, self.stolen.checked_sub(before.stolen)?);
         let percent = 100.0 * stolen as f64 / (busy + stolen).max(1) as f64;

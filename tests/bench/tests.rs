@@ -163,8 +163,9 @@ fn significant_steal_time_is_noted() {
     assert_eq!(CpuTimes::now().is_some(), cfg!(target_os = "linux"));
 }
 
-/// Every third round takes four times as long, so one row has rounds on both sides of its target. The group
-/// is measured again only if that row is selected.
+/// Every third benchmark round takes four times as long, so one result row meets its target in some rounds
+/// and misses it in others. The group of rows must be measured again, with more rounds, only if that
+/// undecided row is selected.
 #[test]
 fn undecided_row_triggers_a_rerun_with_more_rounds() {
     let measure = |rounds: usize| {

@@ -31,8 +31,9 @@ async fn exec(machine: &Machine, worker: &str, program: &[&str]) -> Option<Strin
     machine.run(&command)
 }
 
-/// A program with a JIT compiler, here Node.js, runs only on the worker that has the drop-in. The unit's
-/// default sandbox is designed for the agent alone and blocks JIT compilers.
+/// A program with a JIT compiler, here Node.js, runs only on the worker whose systemd unit has the
+/// `drivers.conf` drop-in file. The unit's default sandbox is designed for the agent alone and blocks JIT
+/// compilers.
 #[tokio::test]
 async fn programs_that_compile_at_run_time_need_the_drop_in() {
     let setup = MachineSetup::new();

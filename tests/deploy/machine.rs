@@ -47,8 +47,8 @@ const BOOT: &str = "set -e
     exec env -i container=phalanx-test PATH=/usr/sbin:/usr/bin:/sbin:/bin SYSTEMD_UNIT_PATH=/run/machine/units \\
         /lib/systemd/systemd --unit=multi-user.target --log-target=console --show-status=no";
 
-/// The targets that other units refer to. They are stubs, because the host's versions would start all its
-/// services.
+/// The systemd targets that other units refer to. The test replaces them with stubs, because the host's own
+/// targets would start all of the host's services.
 const TARGETS: [&str; 6] = ["sysinit", "basic", "shutdown", "network-online", "multi-user", "sockets"];
 
 /// The number of machines that this process has started.

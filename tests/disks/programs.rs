@@ -129,8 +129,8 @@ fn programs_run_on_a_full_disk_and_lost_output_is_reported() {
     assert!((out, code) == ("", 5) && stderr.contains("could not write 10 bytes"), "{stderr}");
 }
 
-/// If a task's directory cannot be created, the worker deletes that of the oldest finished task to make
-/// space.
+/// If a new task's directory cannot be created, the worker deletes the directory of the oldest finished task
+/// to make space. Programs must therefore still run.
 #[test]
 fn programs_run_when_the_disk_has_no_free_inodes() {
     let fixture = Fixture::start("4m,nr_inodes=100");

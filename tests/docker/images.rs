@@ -73,8 +73,8 @@ async fn archive_cannot_claim_disallowed_names() {
     fixture.shutdown().await;
 }
 
-/// After a failed load, an existing name still refers to its original image. The daemon reassigns the
-/// archive's first name before it finds that the second is invalid.
+/// After an archive fails to load, an existing image name must still refer to its original image. The risk is
+/// that the Docker daemon reassigns the archive's first name before it finds that the second name is invalid.
 #[tokio::test(flavor = "multi_thread")]
 async fn partly_loaded_archive_claims_no_names() {
     let fixture = Fixture::start().await;

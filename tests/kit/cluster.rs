@@ -47,7 +47,8 @@ impl Cluster {
         Self::start_with(Self::config(), controls, workers).await
     }
 
-    /// Returns the default node configuration, with a shorter settle time.
+    /// Returns the default node configuration, except that control nodes wait less long for the cluster to be
+    /// stable before they rebalance workers.
     #[must_use]
     pub fn config() -> Config {
         let mut config = Config::default();
@@ -166,7 +167,8 @@ impl Cluster {
         self.control(control).worker(id(worker))
     }
 
-    /// Returns the name of a worker's acting owner, according to the first control node.
+    /// Returns the name of the control node that should currently own `worker`, according to the first
+    /// control node.
     #[must_use]
     pub fn ring_owner(&self, worker: &str) -> String {
         let control = self.controls.values().next().expect("the cluster should have a control node");
@@ -209,7 +211,8 @@ impl Cluster {
         self.settled().await;
     }
 
-    /// Waits until all control nodes agree on each node's acting owner, and that owner hosts the node.
+    /// Waits until all control nodes agree on which of them should host each node, and every node is hosted
+    /// there.
     pub async fn settled(&self) {
         until("every worker is hosted by its owner", async || {
             for name in self.controls.keys().chain(self.workers.keys()) {

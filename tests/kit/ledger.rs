@@ -18,7 +18,8 @@ struct State {
 #[derive(Debug, Clone, Default)]
 pub struct Ledger(watch::Sender<State>);
 
-/// A guard for running work. Dropping it before `finish` records the work as dropped.
+/// A guard for a running piece of test work. If the guard is dropped before `finish` is called, the work is
+/// recorded as cancelled.
 #[derive(Debug)]
 pub(crate) struct Unfinished {
     ledger: Ledger,
@@ -32,7 +33,7 @@ impl Ledger {
         Unfinished { ledger: self.clone(), number, finished: false }
     }
 
-    /// Returns a work number that is unique in the cluster.
+    /// Returns a new number that identifies a piece of test work and is unique in the cluster.
     #[must_use]
     pub fn number(&self) -> u64 {
         let mut number = 0;
@@ -55,7 +56,7 @@ impl Ledger {
         self.0.borrow().dropped.contains(&number)
     }
 
-    /// Returns the numbers of all work that was started more than once.
+    /// Returns the identifying number of each piece of test work that was started more than once.
     #[must_use]
     pub fn begun_twice(&self) -> Vec<u64> {
         let state = self.0.borrow();
@@ -69,7 +70,7 @@ impl Ledger {
         let _ = soon(&format!("work {number} starts"), begun).await;
     }
 
-    /// Waits until the work with this number has been dropped.
+    /// Waits until the future that runs the work item with this number has been dropped.
     pub async fn wait_dropped(&self, number: u64) {
         let mut state = self.0.subscribe();
         let dropped = state.wait_for(|state| state.dropped.contains(&number));

@@ -61,7 +61,7 @@ pub enum Work {
     Watch,
     /// Ignores commands and stop signals. The number identifies the task in the [`Ledger`].
     Deaf(u64),
-    /// Drops the first transfer after its first chunk, then behaves like `Listen`.
+    /// Aborts the first transfer after receiving one chunk of it, then behaves like `Listen`.
     Reject,
     /// Fails with the given text.
     Fail(String),
@@ -84,7 +84,8 @@ pub enum FetchMode {
 }
 
 impl FetchMode {
-    /// Encodes this mode as the note of a fetch.
+    /// Encodes this mode as the note (the request bytes) that a caller sends when it fetches data from a
+    /// task.
     #[must_use]
     pub fn note(&self) -> Bytes {
         let (tag, length) = match self {
@@ -139,7 +140,7 @@ pub enum ProbeCommand {
 /// An event that a [`Probe`] task emits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProbeEvent {
-    /// The next number of a sequence that starts at 1.
+    /// The next number in the task's sequence 1, 2, 3, and so on.
     Number(u64),
     /// A transfer completed. The fields hold the byte count and hash on the task's side.
     Received {
@@ -330,7 +331,8 @@ async fn receive(mut transfer: Transfer) -> ProbeEvent {
 /// The number of bytes per send. It is deliberately not a multiple of the chunk size.
 const PIECE_BYTES: u64 = 300_000;
 
-/// Serves a fetch as its note specifies, and returns the event that reports the outcome.
+/// Serves a download from the task in the mode that the caller's `note` requests. Returns the event that
+/// reports the outcome.
 async fn serve_fetch(mut transfer: OutgoingTransfer, sent: Arc<AtomicU64>) -> ProbeEvent {
     let mode = FetchMode::from_note(transfer.note());
     let Some(

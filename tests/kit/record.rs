@@ -26,15 +26,16 @@ pub struct RecordEntry {
     pub control: String,
     /// The worker that runs the task.
     pub worker: NodeId,
-    /// The generation of the worker's boot.
+    /// The generation of the worker process.
     pub generation: Generation,
     /// The task that the entry belongs to.
     pub task: TaskId,
     /// The event's sequence number within its task.
     pub sequence: u64,
-    /// The number of earlier entries of this task, according to the handler's state.
+    /// The number of this task's entries that were handled before this one, as counted in the event handler's
+    /// state.
     pub before: u64,
-    /// The event, gap or result that was handled.
+    /// The item that was handled: an event, a notice of lost events, or the task's result.
     pub what: EntryKind,
 }
 
@@ -49,7 +50,7 @@ impl Record {
         self.0.borrow().iter().filter(|entry| entry.task == *task).cloned().collect()
     }
 
-    /// Returns a task's events, without gaps or its result.
+    /// Returns the events that a task emitted, leaving out notices of lost events and the task's result.
     #[must_use]
     pub fn events(&self, task: &TaskId) -> Vec<ProbeEvent> {
         let event = |entry: RecordEntry| match entry.what {
@@ -80,7 +81,7 @@ impl Record {
         soon(what, waiting).await
     }
 
-    /// Waits until a task has at least `count` entries, and returns them.
+    /// Waits until at least `count` entries have been recorded for a task, and returns them.
     pub async fn wait_events(&self, task: &TaskId, count: usize) -> Vec<RecordEntry> {
         self.wait_for(&format!("{count} events of {task}"), task, |entry| entry.len() >= count).await
     }

@@ -59,7 +59,7 @@ impl Relay {
         self.state().delay = delay;
     }
 
-    /// Undoes all cuts.
+    /// Restores the traffic of all peers that the relay has cut off.
     pub fn heal(&self) {
         self.state().cut.clear();
     }

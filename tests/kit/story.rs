@@ -47,7 +47,8 @@ impl JobClass for Story {
     type Task = StoryTask;
     type Output = u64;
     type Command = u64;
-    /// The sum so far, and the last worker status that the task has received.
+    /// The sum of the numbers that the task has received as commands, and the last worker status that it has
+    /// received.
     type CommandReply = (u64, Option<NodeStatus>);
     type Event = NodeStatus;
     type Error = String;

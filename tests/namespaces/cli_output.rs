@@ -53,7 +53,7 @@ struct Listed {
     worker: Option<Hosted>,
 }
 
-/// A listed node's state as a worker.
+/// The status and owner of a worker, as shown in the CLI's node list.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 struct Hosted {
     status: String,

@@ -19,8 +19,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 /// The guaranteed time for membership views to agree after a partition heals.
 pub(crate) const AGREED_IN: Duration = Duration::from_secs(30);
 
-/// The guaranteed time for every worker to have exactly one owner after the views agree, if few workers need
-/// a new one.
+/// The time within which every worker is guaranteed to have exactly one owner, counted from when the control
+/// nodes agree on the membership. It applies only if few workers need a new owner.
 pub(crate) const SERVED_IN: Duration = Duration::from_secs(60);
 
 /// How often to poll a condition. Each poll starts a CLI process.
@@ -40,7 +40,7 @@ pub(crate) struct Cluster {
 pub(crate) struct Snapshot {
     generations: BTreeMap<String, String>,
     owners: BTreeMap<String, String>,
-    /// The number of the last event on each control node.
+    /// The sequence number of each control node's most recent cluster event.
     numbers: BTreeMap<String, u64>,
 }
 
@@ -317,8 +317,8 @@ impl Cluster {
         )
     }
 
-    /// Waits until every worker is back at its previous owner, as the restored ring requires, and returns a
-    /// summary of the timing.
+    /// Waits until every worker has the same owner as in `before`, which must happen once the hash ring is
+    /// restored. Returns a line that says how long this took.
     pub(crate) fn settled(&mut self, before: &Snapshot) -> String {
         let settled = self.until("every worker is back at its previous owner", SERVED_IN, |cluster| {
             let owners = cluster.owners()?;

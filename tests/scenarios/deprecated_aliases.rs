@@ -11,7 +11,8 @@ use phalanx_metadata::Event::Everything;
 use phalanx_supervision::Event::JobRemoved;
 use tests::{Cluster, soon};
 
-/// The aliases name the same types, their variants can be imported, and they work in struct literals.
+/// Deprecated aliases must name the same types as the new names. Variants must be importable through an
+/// alias, and an alias must work in a struct literal.
 #[test]
 fn types_have_both_names() {
     let convert_member_event: fn(phalanx_membership::Event) -> MemberEvent = |event| event;
@@ -27,8 +28,8 @@ fn types_have_both_names() {
     assert!(phalanx_jobs::Jobs::default().names().is_empty());
 }
 
-/// Applications glob-import both the facade and a driver, so names added to the facade must not collide with
-/// the driver's.
+/// Checks that an application can glob-import both the `phalanx` crate and a driver module. A name added to
+/// `phalanx` must not collide with a name in the driver.
 #[cfg(target_os = "linux")]
 mod by_glob {
     use phalanx::*;

@@ -36,8 +36,8 @@ impl JobHandler<Gate> for Knock {
     }
 }
 
-/// The event handler of [`Gate`]. It records which control node got each event, and blocks while that node's
-/// gate is shut.
+/// The event handler of [`Gate`]. It records which control node received each event, and blocks while `shut`
+/// names that node.
 #[derive(Clone)]
 struct GateHandler {
     on: &'static str,
@@ -55,7 +55,8 @@ impl EventHandler<Gate> for GateHandler {
     }
 }
 
-/// Two control nodes and a worker with one task, whose event is blocked in the handler on the worker's owner.
+/// A test cluster of two control nodes and a worker with one task. On the control node that owns the worker,
+/// the event handler is blocked while handling that task's event.
 struct Gated {
     cluster: Cluster,
     leaver: Control,

@@ -11,8 +11,9 @@ const WORKER: &str = "shared-w3";
 
 const MEGABYTE: u64 = 1 << 20;
 
-/// An upper bound on the bytes in flight while the reader is idle. It covers the worker's queue, plus a
-/// stream window and a chunk or two on each of two links, with some margin.
+/// An upper bound on the bytes in flight while the reader is idle. The data crosses two links, each of which
+/// can hold one stream flow-control window and a chunk or two. The bound adds the worker's queue and some
+/// margin.
 const IN_FLIGHT_MAX: u64 = 8 * MEGABYTE;
 
 async fn listen(cluster: &Cluster, control: &str, worker: &str) -> TaskHandle<Probe> {

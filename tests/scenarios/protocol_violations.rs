@@ -168,8 +168,8 @@ impl EventHandler<Loud> for EventSources {
     }
 }
 
-/// A worker claims a task that runs on another worker, and sends an event for it. The event is attributed to
-/// its real sender, and the real task keeps running.
+/// A rogue worker pretends to run another worker's task, and sends an event for that task. The event must be
+/// attributed to the rogue worker, and the real task must keep running.
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_cannot_report_for_another_worker() {
     let (mut cluster, sources) = (Cluster::start(&[], &[]).await, EventSources::default());

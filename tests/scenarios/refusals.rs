@@ -7,7 +7,8 @@ use tests::{CLUSTER_NAME, Cluster, Logs, until};
 /// and a retry.
 const REFUSALS_WATCHED: usize = 2;
 
-/// Waits until `REFUSALS_WATCHED` log lines contain all of `texts`, and returns the first.
+/// Waits until at least `REFUSALS_WATCHED` log lines each contain all of `texts`, and returns the first such
+/// line.
 async fn logged(texts: &[&str]) -> String {
     until(&format!("log lines with {texts:?}"), async || Logs::get().with(texts).len() >= REFUSALS_WATCHED)
         .await;

@@ -5,13 +5,13 @@ use std::thread;
 use tests::{Cluster, Logs, Probe, ProbeCommand, Work, soon};
 use tokio::runtime::Runtime;
 
-/// The number of concurrent clusters. It overloads the machine, so that threads are delayed at arbitrary
-/// points.
+/// The number of clusters that run at once. That many overload the machine, so that threads are delayed at
+/// arbitrary points.
 const THREADS: usize = 8;
 const ROUNDS: usize = 60;
 
-/// Starts a cluster, runs one task, and shuts down. Every second cluster also gets a control node that joins
-/// later.
+/// Starts a cluster, runs one task, and shuts the cluster down. If `number` is even, a second control node
+/// joins after the start.
 async fn run_cluster(number: usize) {
     let (control, worker) = (format!("stops-c{number}"), format!("stops-w{number}"));
     let mut cluster = Cluster::start(&[&control], &[&worker]).await;

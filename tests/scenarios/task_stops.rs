@@ -33,11 +33,11 @@ const SCRIPT: &str = "trap 'exit 0' TERM; while :; do sleep 0.05; done";
 enum Stop {
     /// `phalanx task stop`.
     Task,
-    /// The stop command of the task's own job class.
+    /// The task is stopped by a command that its own job class defines.
     Command,
     /// `phalanx node stop`.
     Node,
-    /// `phalanx node drain --force`.
+    /// The task is stopped by `phalanx node drain --force`.
     Drain,
     /// A graceful shutdown of the task's worker, as on SIGTERM.
     Shutdown,

@@ -10,7 +10,7 @@ use tests::{EntryKind, Probe, ProbeCommand, ProbeError, ProbeEvent, RecordEntry,
 const WORKER: &str = "shared-w3";
 
 /// Asserts that `entries` are the numbers 1 to `last`, once each and in order, followed by `end`. Also checks
-/// that the handler's state was never lost or replayed.
+/// that the event handler's state was never lost, and that no event was applied to it twice.
 fn assert_complete(entries: &[RecordEntry], last: u64, end: &Result<String, TaskError<ProbeError>>) {
     let expected = (1..=last).map(|number| EntryKind::Event(ProbeEvent::Number(number)));
     let expected: Vec<EntryKind> = expected.chain([EntryKind::Ended(end.clone())]).collect();

@@ -13,7 +13,8 @@ const WORKER: &str = "shared-w4";
 
 const MEGABYTE: usize = 1 << 20;
 
-/// Returns bytes whose period is not a power of two, so that chunks differ from each other.
+/// Returns test bytes in a repeating pattern. The pattern's length is not a power of two, so that the chunks
+/// of a transfer differ from each other.
 fn content(seed: usize, length: usize) -> Vec<u8> {
     (0..length).map(|at| ((at + seed) % 251) as u8).collect()
 }

@@ -66,7 +66,8 @@ async fn file_of_two_megabytes_round_trips() {
     check_round_trip(2 << 20).await;
 }
 
-/// This test takes a minute or more, so it is ignored by default.
+/// A file of one gigabyte survives an upload and a download unchanged. This test takes a minute or more, so
+/// it is ignored by default.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "uploads and downloads a gigabyte three times"]
 async fn file_of_one_gigabyte_round_trips() {

@@ -106,8 +106,8 @@ impl Fixture {
         .await
     }
 
-    /// Returns a handle to the worker through a control node that is not its owner, so that faults do not
-    /// affect the caller.
+    /// Returns a handle to the worker. Its calls enter through a control node other than the worker's owner,
+    /// so that a fault injected at the owner does not affect the caller.
     pub(crate) async fn worker(&self, name: &str) -> WorkerHandle {
         let (owner, _) = self.owner(name).await;
         let bystander = self.controls.keys().find(|control| **control != owner).unwrap();

@@ -98,7 +98,8 @@ async fn worker_goes_through_standby_stopped_and_ready() {
 const CALLERS: usize = 8;
 const CYCLES: usize = 50;
 
-/// Concurrent callers complete all their start and stop cycles, even while a fault is injected.
+/// Several callers repeatedly start and stop tasks at the same time. Every caller must finish all its cycles,
+/// even while a fault is injected.
 #[tokio::test(flavor = "multi_thread")]
 async fn eight_callers_start_and_stop_fifty_tasks_each() {
     run_with_each_fault(async |fixture: &mut Fixture, fault: Fault| {

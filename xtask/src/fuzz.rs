@@ -166,7 +166,8 @@ mod tests {
         );
     }
 
-    /// A target that is missing from `Cargo.toml` would never be built.
+    /// Every fuzz target must be listed in `Cargo.toml` and in the README. A target that is missing from
+    /// `Cargo.toml` would never be built.
     #[test]
     fn each_target_is_in_the_manifest_and_the_readme() {
         let root = Workspace::load().expect("the tests run inside the workspace").root.join("fuzz");

@@ -16,8 +16,8 @@ const SEEDED: &str = "--cfg tokio_unstable";
 /// The extra compiler flags for a seeded build that also contains the mutants.
 const WITH_MUTANTS: &str = "--cfg tokio_unstable --cfg phalanx_planted";
 
-/// The mutants in code that the simulator does not run, each with the test that must detect it. These tests
-/// simulate MQTT clients on several nodes.
+/// The mutants (injected bugs) in code that the simulator does not run. Each is paired with the test that
+/// must detect it. These tests simulate MQTT clients on several nodes.
 const IN_TESTS: [(&str, &str); 1] =
     [("no-marks", "migration::client_that_moves_between_nodes_gets_every_message")];
 

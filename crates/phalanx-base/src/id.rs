@@ -190,9 +190,9 @@ impl fmt::Debug for NodeId {
 pub struct Generation(u64);
 
 impl Generation {
-    /// The milliseconds added to the previous run's start time if the clock went backward. Event numbers
-    /// advance by 1,000 per millisecond of start time, so this step keeps the new run's event numbers above
-    /// those of the previous run.
+    /// If the clock went backward across a restart, the new generation uses the previous run's start time
+    /// plus this many milliseconds. A run's event numbers begin at 1,000 times its start time in
+    /// milliseconds, so this step keeps the new run's event numbers above those of the previous run.
     const STEP_MS: u64 = 1_000;
 
     /// Returns the generation for a node that starts at `unix_ms`, given the `last` stored generation.
@@ -211,8 +211,9 @@ impl Generation {
         Self(self.0.saturating_add(1))
     }
 
-    /// Returns the node's start time in milliseconds since the Unix epoch. If the clock went backward, the
-    /// value is later than the real start, because it must exceed the start time of the previous run.
+    /// Returns the node's start time in milliseconds since the Unix epoch. If the clock went backward between
+    /// two runs, the value is later than the real start, because each run's value must exceed that of the
+    /// previous run.
     #[must_use]
     pub fn unix_ms(self) -> u64 {
         self.0 >> 16

@@ -63,7 +63,7 @@ pub enum LabelsError {
         /// The byte offset of the name, key or value.
         at: usize,
     },
-    /// An item's name is followed by a value.
+    /// A label item's name is followed by `=` and a value. Only an item's keys can have values.
     #[error("unexpected '=' at byte {at}: only keys can have a value, write name;key=value")]
     NameWithValue {
         /// The byte offset of the `=`.
@@ -105,13 +105,14 @@ impl Labels {
     /// The label that marks a worker as draining, so that its job instances move elsewhere. The label takes
     /// effect only while the worker accepts no new tasks.
     pub const DRAINING: &str = "phalanx.draining";
-    /// The label key whose value names a stored object that a worker holds, as `SET/NAME`. Workers never
-    /// carry this label: the scheduler adds it for a single placement decision.
+    /// The key of the label that says which stored object a worker holds. Its value has the form `SET/NAME`.
+    /// Workers never carry this label themselves: the scheduler adds it temporarily for a single placement
+    /// decision.
     pub const NEAR: &str = "phalanx.near";
 
-    /// The label key that marks a worker as unable to run health checks. The selector of a job with health
-    /// checks excludes this key. Workers never carry the label themselves: the scheduler derives it from what
-    /// a worker supports.
+    /// The label key that marks a worker as unable to run health checks. A job with health checks has a
+    /// selector that excludes workers with this key. The label is never stored on a worker: the scheduler
+    /// derives it from the features that the worker supports.
     pub const UNCHECKED: &str = "phalanx.unchecked";
 
     /// Returns all items in insertion order.
@@ -346,8 +347,8 @@ mod tests {
         assert!(matches!(parse_error(&spaces.join(",")), LabelsError::TooLong { length } if length > 4096));
     }
 
-    /// Returns a strategy for label-like text: random separators, escapes, whitespace and letters that are
-    /// sometimes valid.
+    /// Returns a proptest strategy that generates random text from separators, escapes, whitespace and
+    /// letters. Some of the texts are valid labels.
     fn label_like_text() -> impl Strategy<Value = String> {
         "([a-dä ]{0,3}(;[a-d\\x00-\\x20é%]{0,3}(=[0-9a-f% ]{0,4})?){0,3},){0,3}[a-d,;=%]{0,6}"
     }

@@ -43,8 +43,8 @@ impl RosterEntry {
     pub const WEIGHT_MAX: u16 = 64;
 }
 
-/// The sum of the versions of a roster's entries. The sum grows with every update. If two views share a
-/// history, the one with the greater sum is therefore never the older one.
+/// The version of a roster: the sum of the versions of its entries. The sum grows with every update. So if
+/// one view of the roster was derived from another, the view with the greater sum is never the older one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct RosterVersion(pub u64);
 

@@ -13,7 +13,8 @@ pub trait ClusterSeal: Send + Sync + 'static {
     fn seal(&self, message: &[u8]) -> Option<[u8; SEAL_BYTES]>;
 
     /// Returns whether `seal` is a signature of exactly this message by a control node of this cluster.
-    /// Verification takes tens of microseconds, so rate-limit calls that unauthenticated peers can trigger.
+    /// Verification takes tens of microseconds. If unauthenticated peers can trigger it, the caller should
+    /// apply a rate limit.
     fn is_sealed(&self, message: &[u8], seal: &[u8]) -> bool;
 
     /// Signs `message` like [`seal`](Self::seal), once with each valid secret, starting with the current one.
@@ -22,9 +23,9 @@ pub trait ClusterSeal: Send + Sync + 'static {
         self.seal(message).into_iter().collect()
     }
 
-    /// Returns a seal of `message` that stays the same for the cluster's lifetime, even across secret
-    /// rotations. Use it to derive values that all control nodes must agree on. The seal authenticates
-    /// nothing once the cluster's first secret is retired.
+    /// Returns a seal (signature) of `message` that stays the same for the cluster's lifetime, even across
+    /// secret rotations. Use it to derive values that all control nodes must agree on. Once the cluster's
+    /// first secret is retired, this seal no longer authenticates anything.
     fn lasting(&self, message: &[u8]) -> Option<[u8; SEAL_BYTES]> {
         self.seal(message)
     }

@@ -117,8 +117,8 @@ pub(crate) enum Command {
 /// argument.
 const WAIT: &str = "--wait";
 
-/// Parses the command line. Accepts `--wait 30s` as well as `--wait=30s`, unless the command needs that
-/// argument as a positional one.
+/// Parses the command line. `--wait 30s` is accepted as well as `--wait=30s`, unless the command needs the
+/// word after `--wait` as a positional argument.
 pub(crate) fn parse(given: &[OsString]) -> Result<Arguments, Error> {
     Arguments::try_parse_from(given).or_else(|error| match with_value_joined(given) {
         Some(joined) => Arguments::try_parse_from(joined),

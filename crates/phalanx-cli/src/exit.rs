@@ -86,8 +86,8 @@ impl Failure {
         ExitCode::from(self.exit.number())
     }
 
-    /// Returns whether the exit code must not be replaced: it is a remote program's code, or 0 because the
-    /// output pipe was closed.
+    /// Returns whether the CLI must exit with this failure's code unchanged. That is the case for a remote
+    /// program's exit code, and for the code 0 that results from a closed output pipe.
     #[cfg(any(feature = "process", feature = "docker"))]
     pub(crate) fn is_program_exit(&self) -> bool {
         matches!(self.exit, Exit::Program(_) | Exit::BrokenPipe)

@@ -30,12 +30,14 @@ const END_MINUTE: u64 = u64::MAX / 60_000 + 1;
 /// The maximum number of entries compared in one batch, unless a single minute has more.
 const BATCH_ENTRIES_MAX: u64 = 50_000;
 
-/// The maximum number of entries in one minute of a shard. A reply that exceeds this, or `REPLICA_SUMS_MAX`
-/// sums for one replica, is rejected as invalid.
+/// The maximum number of entries that a shard can have with timestamps in the same minute. A reply is
+/// rejected as invalid if it exceeds this, or if it has more than `REPLICA_SUMS_MAX` checksums for one
+/// replica.
 const ENTRIES_MAX: usize = 1 << 20;
 const REPLICA_SUMS_MAX: usize = 1 << 17;
 
-/// Merges adjacent minutes into ranges of a limited number of entries. Each range is compared as one batch.
+/// Merges consecutive minutes into ranges that each hold a limited number of entries. `minutes` pairs each
+/// minute with the number of entries written in it. Two replicas compare each range as one batch.
 fn runs(minutes: &[(u64, u64)]) -> Vec<(u64, u64)> {
     let (mut runs, mut entries) = (Vec::<(u64, u64)>::new(), 0_u64);
     for (minute, count) in minutes {
@@ -70,7 +72,7 @@ pub async fn is_filling(cluster: &dyn Cluster, worker: &NodeId, shard_id: &PartO
 pub struct Given {
     /// The number of entries that were copied to the receiver.
     pub entries: u64,
-    /// The number of the replica set that both replicas knew during the comparison.
+    /// The version number of the shard's replica set that both replicas knew while they were compared.
     pub number: PlacesNumber,
 }
 
@@ -84,7 +86,8 @@ pub struct Comparison {
     copied: u64,
     /// The number of entries for which no replica had intact bytes.
     skipped: u64,
-    /// Whether the receiver has the entries already and only needs their bytes.
+    /// Whether this run repairs damaged objects. If so, the receiving replica already has the entries and
+    /// needs only the objects' bytes.
     is_healing: bool,
 }
 
@@ -100,9 +103,9 @@ impl Comparison {
         Self { cluster, shard_id, shard_config, from, to, copied: 0, skipped: 0, is_healing: false }
     }
 
-    /// Copies the entries that the receiver lacks from the source. Both workers persist the replica set
-    /// first, so that neither accepts a write that this replica set forbids. If the future is dropped, some
-    /// entries may already be copied.
+    /// Copies entries from the source replica to the receiving replica, if the receiver lacks them. Both
+    /// workers first persist the shard's replica set, so that neither accepts a write that the replica set
+    /// forbids. If the future is dropped, some entries may already be copied.
     ///
     /// # Errors
     /// [`NoAnswer`] if either worker fails; the entries copied so far remain. An object that is damaged at
@@ -124,7 +127,8 @@ impl Comparison {
         self.result()
     }
 
-    /// Replaces the receiver's quarantined objects with intact bytes from any other replica.
+    /// Repairs the damaged objects that the receiving replica has quarantined, by copying intact bytes from
+    /// any other replica.
     ///
     /// # Errors
     /// Fails like [`run`](Self::run).
@@ -148,8 +152,9 @@ impl Comparison {
         }
     }
 
-    /// Finds the intervals of `step` minutes in which the source has entries and the receiver's sum differs.
-    /// Returns each interval's first minute and the source's entry count.
+    /// Compares the source replica with the receiving one, in intervals of `step` minutes. Finds the
+    /// intervals in which the source has entries and the two replicas' checksums differ. Returns the first
+    /// minute of each such interval and the source's entry count for it.
     async fn differing(&self, begin: u64, end: u64, step: u64) -> Result<Vec<(u64, u64)>, NoAnswer> {
         let (ours, theirs) = (self.sums(&self.from, begin, end, step), self.sums(&self.to, begin, end, step));
         let (ours, theirs) = futures_util::future::try_join(ours, theirs).await?;
@@ -190,7 +195,8 @@ impl Comparison {
         }
     }
 
-    /// Returns the entries in a range of minutes that the source has and the receiver lacks.
+    /// Returns the entries that the source replica has and the receiving replica lacks, among those whose
+    /// timestamps fall in the range `minutes`.
     async fn missing_entries(&self, minutes: (u64, u64)) -> Result<Vec<(ObjectName, Entry)>, NoAnswer> {
         let (ours, theirs) = (self.written_in(&self.from, minutes), self.written_in(&self.to, minutes));
         let (mut ours, theirs) = futures_util::future::try_join(ours, theirs).await?;
@@ -227,8 +233,8 @@ impl Comparison {
 /// The maximum number of individually copied objects in flight.
 const OBJECTS_IN_FLIGHT_MAX: usize = 4;
 
-/// Whether a small object's bytes match the digest in its entry. Workers of earlier versions send bytes
-/// without verifying them.
+/// Returns whether a small object's bytes match the digest in its entry. The check is needed because workers
+/// of earlier versions send bytes without verifying them.
 fn is_intact(found: &Found) -> bool {
     found.entry.is_small()
         && found.content.as_ref().map(|bytes| ObjectDigest::of(bytes)) == found.entry.digest()

@@ -26,7 +26,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct KnownSet {
     /// The set's replication policy.
     pub policy: Policy,
-    /// The configuration of each shard, indexed by shard number. A new set's replica sets are briefly empty.
+    /// The configuration of each shard, indexed by shard number. Just after a data set is created, its shards
+    /// briefly have no workers assigned.
     pub parts: Vec<Orders>,
 }
 

@@ -26,7 +26,7 @@ pub struct Entry {
 pub enum What {
     /// A tombstone: the object was removed.
     Removed,
-    /// An object with this size and hash.
+    /// The entry describes a stored object with this size and hash.
     Object {
         /// The size of the object in bytes.
         bytes: u64,
@@ -66,7 +66,8 @@ impl Entry {
         self.bytes() <= SMALL_BYTES_MAX as u64
     }
 
-    /// Returns the value that this entry adds to the sum by which replicas are compared.
+    /// Returns the hash of this entry and its name. A replica's checksum is the sum of these hashes, and
+    /// replicas are compared by their checksums.
     pub(crate) fn fingerprint(&self, name: &ObjectName) -> u128 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(name.as_str().as_bytes());

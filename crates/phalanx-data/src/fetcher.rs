@@ -17,7 +17,8 @@ enum Method {
     NotStarted,
     /// A streaming transfer, which ends at the end of the object.
     Transfer(TaskHandle<Copies>, Box<Fetch>),
-    /// One request per chunk. A drained worker starts no new tasks, but still answers requests.
+    /// The object is downloaded with one request per chunk. This also works on a drained worker, which starts
+    /// no new tasks but still answers requests.
     Chunks,
 }
 

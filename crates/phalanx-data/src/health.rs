@@ -38,7 +38,7 @@ pub struct ShardHealth {
 pub struct ReplicaHealth {
     /// The worker that holds the replica.
     pub worker: NodeId,
-    /// Whether the replica accepts writes. Otherwise it is waiting to be released.
+    /// Whether the replica accepts writes. If not, it is a former replica that is waiting to be deleted.
     pub is_present: bool,
     /// The replica's state; `None` if the worker is unreachable.
     pub state: Option<ReplicaState>,
@@ -54,19 +54,22 @@ pub struct ReplicaHealth {
 pub struct OrphanedSet {
     /// The set's name.
     pub set: SetName,
-    /// The policy as far as the workers know it: the replica count is the size of the largest replica set,
-    /// and the retention and removal time are those that the workers remember. The other settings have their
-    /// defaults. The configured replica count may have been higher, and the retention may be obsolete.
+    /// The data set's policy, reconstructed from what the workers know:
+    ///
+    /// - The replica count is the size of the largest replica set. The configured count may have been higher.
+    /// - The retention period and removal time are those that the workers remember. The retention period may
+    ///   be obsolete.
+    /// - All other settings have their defaults.
     pub policy: Policy,
     /// The number of objects, each counted once.
     pub objects: u64,
     /// The total size of these objects.
     pub bytes: u64,
-    /// Workers that belong to a replica set of this set and are unreachable.
+    /// The unreachable workers that are assigned a replica of this data set.
     pub unreachable: BTreeSet<NodeId>,
     /// Shards of which no reachable worker has a replica.
     pub missing_shards: Vec<Part>,
-    /// Workers that hold objects of a removed set of the same name.
+    /// The workers that hold objects of an earlier data set that had the same name and was removed.
     pub outdated: BTreeSet<NodeId>,
 }
 
@@ -77,7 +80,8 @@ impl ReplicaHealth {
         self.state.is_some_and(|state| state != ReplicaState::Filling)
     }
 
-    /// Whether the worker answered that the replica is filling.
+    /// Returns whether the worker reported that the replica is still being filled with data from the other
+    /// replicas.
     #[must_use]
     pub fn is_filling(&self) -> bool {
         self.state == Some(ReplicaState::Filling)
@@ -100,7 +104,8 @@ impl ShardHealth {
         self.replicas.iter().filter(is_complete).count()
     }
 
-    /// Whether an acknowledged write may be on none of the replicas that answer, so that lists fail.
+    /// Whether the shard is unavailable, because an acknowledged write might be missing from all the replicas
+    /// that respond. Listing objects fails in that case.
     #[must_use]
     pub fn is_unavailable(&self, policy: &Policy) -> bool {
         let present = || self.replicas.iter().filter(|replica| replica.is_present);
@@ -127,7 +132,8 @@ impl From<ShardHealth> for PartStatus {
 }
 
 impl SetHealth {
-    /// Converts the answer of a control node that knows no replica states. Every replica that answers counts as in sync.
+    /// Builds the health report from the reply of a control node that does not track replica states. Every
+    /// replica that responded counts as in sync.
     #[must_use]
     pub fn from_status(policy: Policy, statuses: Vec<PartStatus>) -> Self {
         let replica = |copy: CopyStatus| ReplicaHealth {

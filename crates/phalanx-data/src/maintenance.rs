@@ -16,7 +16,8 @@ use crate::shard::{Part, PartOf};
 use crate::timestamp::Stamp;
 use crate::wire::{CopyAnswer, CopyError, CopyQuestion, EntrySent};
 
-/// The set and object name in the message that carries a request.
+/// A maintenance request is wrapped in an ordinary write message. This placeholder is that message's data set
+/// name and object name.
 const ENVELOPE: &str = "maintenance";
 
 /// A request to a replica store. Add variants only at the end.
@@ -28,28 +29,31 @@ pub enum Request {
         /// The last shard of the previous page.
         after: Option<PartOf>,
     },
-    /// Persists whether replicas are filled.
+    /// Marks replicas as in sync, or as still being filled from other replicas, and persists that state.
     Mark {
-        /// The name of the set.
+        /// The name of the data set.
         set: SetName,
-        /// The shards whose replicas are marked.
+        /// The shards whose replicas are to be marked as in sync or as filling.
         parts: Vec<Part>,
-        /// `true` makes the replicas in sync, `false` makes them filling.
+        /// `true` marks the replicas as in sync. `false` marks them as still being filled from other
+        /// replicas.
         filled: bool,
     },
-    /// Starts filling a replica from the others. The store remembers the token until the replica loses data
-    /// or the process ends.
+    /// Starts filling a replica with data from the shard's other replicas. The store remembers the token that
+    /// identifies this fill until the replica loses data or the process ends.
     BeginFill {
         /// The shard whose replica is filled.
         of: PartOf,
-        /// A random number that identifies the fill.
+        /// A random number that identifies this attempt to fill the replica.
         token: u64,
     },
-    /// Marks the replica as filled if the store still has the token.
+    /// Marks the replica as completely copied, provided that the store still remembers `token`. The store
+    /// forgets the token if the replica loses data or the process ends.
     EndFill {
         /// The shard whose replica was filled.
         of: PartOf,
-        /// The token of [`BeginFill`](Self::BeginFill).
+        /// The token that identifies this fill of the replica. It must match the token of
+        /// [`BeginFill`](Self::BeginFill).
         token: u64,
     },
     /// Lists the first [`NAMES_MAX`](crate::wire::NAMES_MAX) quarantined objects of a shard.
@@ -64,7 +68,8 @@ pub enum Request {
         /// The position at which the previous request stopped.
         after: Option<Cursor>,
     },
-    /// Acknowledges a lost index: deletes the damaged index file and the object files that no entry refers to.
+    /// Accepts that the store's index is lost for good. The worker deletes the damaged index file, and the
+    /// object files that no entry refers to.
     DiscardLost,
 }
 
@@ -78,7 +83,7 @@ pub enum Reply {
     States {
         /// The shards in order, each with its state and its number of quarantined objects.
         shards: Vec<(PartOf, ReplicaState, u64)>,
-        /// The state of every shard that no page lists.
+        /// The replica state of every shard that is not listed on any page of the reply.
         others: ReplicaState,
     },
     /// Whether the replica is in sync after [`Request::EndFill`].
@@ -89,12 +94,12 @@ pub enum Reply {
     Verified(Verified),
 }
 
-/// The position in a shard at which verification continues.
+/// The position in a shard at which the verification of its objects resumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
     pub(crate) name: ObjectName,
-    /// The timestamp of the version being verified and the offset reached in it; `None` if the object is
-    /// done.
+    /// The position within the named object: the timestamp of the version being verified, and the byte offset
+    /// reached. `None` if the object has been verified completely.
     pub(crate) within: Option<(Stamp, u64)>,
 }
 

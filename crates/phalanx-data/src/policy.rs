@@ -29,7 +29,8 @@ pub struct Policy {
     pub replace_after_ms: u64,
     /// The workers that must no longer store the set.
     pub avoided: BTreeSet<NodeId>,
-    /// The time at which the set was last removed. Entries up to this timestamp are discarded.
+    /// The time at which the data set was last removed. Entries with a timestamp up to this time are
+    /// discarded.
     pub floor: Stamp,
     /// Whether the set was removed and has not been created again.
     pub is_removed: bool,

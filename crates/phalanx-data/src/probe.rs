@@ -18,12 +18,13 @@ use crate::shard::{Part, PartOf};
 use crate::store::{Found, ReplicaStore, ReplicaStoreError, Size};
 use crate::timestamp::Stamp;
 
-/// The replicas whose status a probe requests. The values are part of the wire format.
+/// Selects the replicas whose status a worker is asked to report. The numeric values are part of the wire
+/// format.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Probe {
-    /// The shard that the request names.
+    /// Asks for the status of one replica: that of the shard named in the request.
     Shard = 0,
-    /// Every shard of the request's set, in order.
+    /// Requests the replica status of every shard of the data set, in shard order.
     Set = 1,
 }
 
@@ -47,18 +48,19 @@ impl Probe {
         [self as u8; 32].into()
     }
 
-    /// Returns the item to put first in a read request's names, so that the worker reads the status before
-    /// the entries.
+    /// Returns a placeholder object name and digest that ask the worker for replica status. Put the pair
+    /// first in a read request's list of names, so that the worker reads the status before the entries.
     pub(crate) fn request(self) -> (ObjectName, Option<ObjectDigest>) {
         (ObjectName::new("probe").expect("a valid object name"), Some(self.digest()))
     }
 
-    /// Returns the probe that a reserved digest stands for, if any.
+    /// A read request can ask for a replica's status instead of an object, by naming a reserved digest.
+    /// Returns the status request that `digest` stands for, or `None` if it is an ordinary digest.
     pub(crate) fn from_digest(digest: ObjectDigest) -> Option<Self> {
         [Self::Shard, Self::Set].into_iter().find(|probe| probe.digest() == digest)
     }
 
-    /// Builds the worker's answer to this probe.
+    /// Builds the worker's answer to this request for replica status.
     pub(crate) fn answer(
         self,
         store: &ReplicaStore,

@@ -11,9 +11,10 @@ use crate::timestamp::Stamp;
 /// number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct PlacesNumber {
-    /// A counter that exceeds every count that the repair coordinator has seen.
+    /// The version counter of a replica set. A new replica set gets a higher value than any that the repair
+    /// coordinator has seen.
     pub count: u64,
-    /// A random tiebreaker, for two repair coordinators that act at once.
+    /// A random number that breaks the tie if two repair coordinators change a replica set at the same time.
     pub lot: u64,
 }
 
@@ -53,15 +54,16 @@ pub enum ReplicaState {
     /// The replica is new, its disk was emptied, or its index was rebuilt. It accepts writes, but does not
     /// count for a read quorum.
     Filling,
-    /// The replica was filled, but has not been compared with the others since its worker started. Its disk may have been rolled back.
+    /// The replica had received all its data, but has not been compared with the other replicas since its
+    /// worker started. Its disk may have been rolled back in the meantime.
     Restarted,
     /// The replica was filled, and has been compared with the others since its worker started.
     InSync,
 }
 
-/// A shard's configuration: its replica set, floor (the time at which the set was last removed) and
-/// retention. Writes and repair requests carry it, so workers learn the newest replica set even if the
-/// metadata lags.
+/// A shard's configuration: its replica set, its retention period, and the time at which its data set was
+/// last removed (`floor`). Writes and repair requests carry this configuration, so workers learn the newest
+/// replica set even if the cluster metadata lags.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Orders {
     /// The shard's replica set.
@@ -74,7 +76,8 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// Merges in whatever is newer in another configuration. Returns whether anything changed.
+    /// Updates this shard configuration with the parts of `other` that are newer. Returns whether anything
+    /// changed.
     pub fn learn(&mut self, other: &Self) -> bool {
         let before = self.clone();
         if other.places.number > self.places.number {

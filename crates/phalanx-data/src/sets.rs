@@ -41,7 +41,7 @@ pub enum SetQuestion {
     Avoid {
         /// The name of the set.
         set: SetName,
-        /// The worker to avoid or allow.
+        /// The worker that should no longer hold replicas of the data set, or that may hold them again.
         worker: NodeId,
         /// `true` to avoid the worker, `false` to allow it again.
         avoid: bool,
@@ -91,7 +91,8 @@ pub struct CopyStatus {
 }
 
 impl PartStatus {
-    /// Returns the number of replicas that accept writes and equal the replica with the most entries.
+    /// Returns the number of replicas that are in sync: they accept writes, and have the same checksum as the
+    /// replica with the most entries.
     #[must_use]
     pub fn whole_copies(&self) -> usize {
         let sizes = || self.copies.iter().filter_map(|replica| Some((replica, replica.size?)));
@@ -108,16 +109,18 @@ impl PartStatus {
 pub enum SetRequest {
     /// Reports the health of a set.
     Health(SetName),
-    /// Lists the sets that only workers know.
+    /// Lists the orphaned data sets: those that workers hold but the control nodes have no record of.
     Orphans,
-    /// Records an orphaned set in the metadata.
+    /// Adopts an orphaned data set, which workers hold but the control nodes have no record of, by recording
+    /// it in the metadata.
     Adopt {
         /// The name of the orphaned set.
         set: SetName,
-        /// Whether to adopt the set although workers or shards are missing, or workers hold a removed set of its name.
+        /// Whether to adopt the data set even if workers or shards are missing, or if some workers hold a
+        /// removed data set with the same name.
         force: bool,
     },
-    /// Makes the unavailable shards of a set available with the data that is left.
+    /// Makes the unavailable shards of a data set available again, with the data that is left.
     AcceptLoss(SetName),
 }
 
@@ -132,9 +135,10 @@ pub enum SetReply {
     Health(SetHealth),
     /// The orphaned sets, in the order of their names.
     Orphans(Vec<OrphanedSet>),
-    /// The shards that were changed.
+    /// The shards that a request to accept data loss has changed.
     Shards(Vec<Part>),
-    /// The set as the workers described it; `None` if it needed no adoption.
+    /// The data set that only the workers knew and that is now recorded in the metadata, as they described
+    /// it. `None` if the set did not need to be recorded.
     Adopted(Option<OrphanedSet>),
 }
 

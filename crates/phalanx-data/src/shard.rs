@@ -9,7 +9,7 @@ use crate::name::{ObjectName, SetName};
 /// The number of shards in every set.
 pub const PARTS: u8 = 64;
 
-/// A shard: one of the [`PARTS`] slices of a set. An object name always maps to the same shard.
+/// A shard: one of the [`PARTS`] slices of a data set. An object name always maps to the same shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct Part(u8);

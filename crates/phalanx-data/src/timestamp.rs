@@ -21,7 +21,8 @@ impl Stamp {
     /// The timestamp that precedes every write.
     pub const ZERO: Self = Self { ms: 0, lot: 0 };
 
-    /// Returns this timestamp, raised if necessary to a later millisecond than `other`.
+    /// Returns this timestamp, advanced if necessary so that it is at least one millisecond later than
+    /// `other`.
     #[must_use]
     pub fn above(self, other: Self) -> Self {
         if phalanx_base::planted!("data-stamp-stays") {

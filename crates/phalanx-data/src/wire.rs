@@ -36,7 +36,7 @@ impl JobClass for Copies {
 /// The maximum number of names in one reply.
 pub const NAMES_MAX: usize = 1_000;
 
-/// The maximum number of sums in one reply.
+/// The maximum number of checksums in one reply.
 pub const SUMS_MAX: usize = 4_096;
 
 /// The maximum total size in bytes of the small objects in one message.
@@ -106,15 +106,16 @@ pub enum CopyQuestion {
         /// The maximum number of objects to return, capped at [`NAMES_MAX`].
         count_max: u32,
     },
-    /// Fetches up to [`SUMS_MAX`] checksums of a replica's entries over a range of minutes.
+    /// Fetches up to [`SUMS_MAX`] checksums of a replica's entries. The entries are grouped by the minute of
+    /// their timestamp, and each checksum covers a range of minutes.
     Sums {
         /// The shard to summarize.
         of: PartOf,
-        /// The shard's configuration, which the worker persists first.
+        /// The shard's configuration, which the worker persists before it handles the request.
         orders: Orders,
         /// The range of minutes since the Unix epoch; the end is exclusive.
         minutes: (u64, u64),
-        /// The number of minutes that each sum covers.
+        /// The length in minutes of each interval for which the replica returns a checksum.
         step: u64,
     },
     /// Lists up to [`NAMES_MAX`] entries whose timestamps lie in a range of minutes.
@@ -126,7 +127,8 @@ pub enum CopyQuestion {
         /// The timestamp and name of the previous page's last entry.
         after: Option<(Stamp, ObjectName)>,
     },
-    /// Deletes a former replica whose entries the current replicas all have.
+    /// Deletes a replica that is no longer in the shard's replica set, after the current replicas have
+    /// received all its entries.
     Release {
         /// The shard of the replica.
         of: PartOf,
@@ -135,7 +137,7 @@ pub enum CopyQuestion {
     },
     /// Fetches the sizes of the worker's replicas of a set.
     Sizes {
-        /// The name of the set.
+        /// The name of the data set.
         set: SetName,
     },
     /// Pins an object as the input of a task that is about to start on this worker.
@@ -146,7 +148,7 @@ pub enum CopyQuestion {
         name: ObjectName,
         /// The timestamp of the oldest acceptable version.
         since: Stamp,
-        /// A random ID that the task later presents to claim the pinned object.
+        /// A random ID for the pin. A task later presents this ID to get access to the pinned object.
         number: u128,
     },
     /// Lists up to [`NAMES_MAX`] of the worker's replicas.
@@ -170,7 +172,8 @@ pub enum CopyAnswer {
     History(Vec<Version>),
     /// A page of objects, sorted by name.
     List(Vec<(ObjectName, Entry)>),
-    /// The requested sums, and the shard configuration that the replica knows.
+    /// The replica's entry count and checksum for each requested time interval, and the shard configuration
+    /// that the replica knows.
     Sums(Vec<Sum>, Orders),
     /// A page of entries, sorted by timestamp.
     WrittenIn(Vec<(ObjectName, Entry)>),
@@ -182,7 +185,7 @@ pub enum CopyAnswer {
     Held(Held),
     /// A page of the worker's replicas, with the store's usage and capacity.
     Report {
-        /// The replicas, sorted by set and shard.
+        /// The replicas, sorted by data set and shard.
         copies: Vec<CopyReport>,
         /// The bytes that the worker's store uses on disk.
         bytes: u64,
@@ -212,7 +215,8 @@ pub enum CopyTask {
         /// The size of the object in bytes.
         bytes: u64,
     },
-    /// Sends an object to the caller. Each fetch carries, in its note, the byte offset at which to start.
+    /// Sends an object to the caller. Each fetch request gives the byte offset at which to start in its
+    /// `note`.
     Give {
         /// The shard that holds the object.
         of: PartOf,

@@ -66,7 +66,8 @@ pub struct Attempt {
     pub outcome: Result<Vec<String>, String>,
 }
 
-/// A diagnostic log of the queries that strategies made, in order. Keeps the first 1,024. Cheap to clone.
+/// A diagnostic log of the queries that discovery strategies made, in order. It keeps the first 1,024
+/// queries. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Journal(Arc<Mutex<Vec<Attempt>>>);
 

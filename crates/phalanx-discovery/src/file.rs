@@ -46,8 +46,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct PeersFile {
     file: WatchedPath,
     refresh: Refresh,
-    /// The file contents from the last read. Their `StaticPeers` is reused, so that a name that keeps failing
-    /// is not logged again at each lookup.
+    /// The parsed contents of the file at the last read. The `StaticPeers` in it is reused, so that a host
+    /// name that keeps failing to resolve is not logged again at each lookup.
     last: Mutex<Option<ParsedFile>>,
     invalid: InvalidLineLog,
 }

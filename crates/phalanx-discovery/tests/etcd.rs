@@ -50,7 +50,8 @@ impl Entropy for Counting {
     }
 }
 
-/// A seal that signs nothing. The etcd strategy relies on etcd's own access control.
+/// A `ClusterSeal` that signs nothing. The etcd strategy needs no signatures, because it relies on etcd's own
+/// access control.
 struct NoSeal;
 
 impl ClusterSeal for NoSeal {

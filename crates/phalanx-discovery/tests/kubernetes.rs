@@ -489,8 +489,9 @@ async fn retry_after_is_honored() {
     assert!(fake.requests(Verb::Watch).is_empty());
 }
 
-/// Environment variables are per process, so this test runs itself as a child process: once with a Pod's
-/// environment, and once without any Kubernetes configuration.
+/// Checks that the strategy finds the API server through a Pod's environment variables. Environment variables
+/// are per process, so the test runs itself as a child process: once with a Pod's environment, and once
+/// without any Kubernetes configuration.
 #[tokio::test]
 async fn the_environment_of_a_pod_names_the_server() {
     const DIRECTORY: &str = "PHALANX_TEST_FOLDER";

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 /// The delay between polls for an expected result.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Returns a strategy address that no other test uses, because its port was just free.
+/// Returns a multicast discovery address that no other test uses. It has a port that was free a moment ago.
 fn group() -> String {
     format!("phalanx://239.255.7.7:{};discover=multicast;interface=lo", free_port())
 }

@@ -23,8 +23,8 @@ use tokio::time::{Instant, timeout};
 /// The delay between polls for an expected result.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The environment variable that makes this binary run as a node. It holds the strategy address and the
-/// node's name, generation and address.
+/// The environment variable that makes this test binary run as a node. Its value holds the address of the
+/// discovery strategy, and the node's name, generation and address.
 const PEER: &str = "PHALANX_TEST_PEER";
 
 /// The entry point of a peer process, not a test. It announces a node until it is killed.

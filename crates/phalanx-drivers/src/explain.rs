@@ -2,8 +2,8 @@
 
 use phalanx_jobs::{JobClass, TaskContext};
 
-/// Returns `ended` unchanged. If it is an error for which `reason` returns a text, records that text as the
-/// reason the task ended.
+/// Returns the task's result `ended` unchanged. If the result is an error and `reason` returns a text for it,
+/// first records that text as the reason why the task ended.
 pub(crate) async fn explained<C: JobClass, T, E>(
     cx: &TaskContext<C>,
     ended: Result<T, E>,

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The pseudo environment variable that holds the timeout in milliseconds.
+/// The key under which the timeout, in milliseconds, is stored among a run's environment variables. No real
+/// environment variable can have this name.
 const NAME: &str = "=timeout";
 
 /// The time between SIGTERM and SIGKILL for a task that has no `stop-grace` from a job.
@@ -20,8 +21,8 @@ pub(crate) fn get(environment: &BTreeMap<String, String>) -> Option<Duration> {
     environment.get(NAME)?.parse().ok().map(Duration::from_millis)
 }
 
-/// Removes the timeout from `environment` and returns it. A value that cannot be parsed is left in place, so
-/// that the policy rejects the run.
+/// Removes the timeout variable from `environment` and returns its value. A value that cannot be parsed is
+/// left in place, so that the worker's policy refuses to run the program or container.
 pub(crate) fn take(environment: &mut BTreeMap<String, String>) -> Option<Duration> {
     let timeout = get(environment)?;
     environment.remove(NAME);

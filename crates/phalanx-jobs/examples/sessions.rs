@@ -18,7 +18,8 @@ use phalanx_jobs::{
     WorkerIdentity, WorkerLink,
 };
 
-/// A control node's view of the cluster. The first live control node is the acting owner.
+/// A control node's view of the cluster. In this example, the first live control node in the list is the one
+/// that should own the worker.
 struct View {
     me: NodeId,
     alive: Vec<NodeId>,
@@ -45,7 +46,7 @@ impl Owners for View {
     }
 }
 
-/// The cores and the numbered links between them.
+/// The state machines of the worker and the control nodes, and the numbered links between them.
 struct World {
     start: Instant,
     now: Instant,
@@ -105,8 +106,8 @@ impl World {
         Ok(id)
     }
 
-    /// Delivers frames until none is in flight. Event handlers finish only the first `handled` batches and
-    /// leave later ones unfinished.
+    /// Delivers frames until none is in flight. The event handlers finish only `handled` batches of events,
+    /// and leave any later batches unfinished.
     fn settle(&mut self, mut handled: usize) -> Result<(), Box<dyn Error>> {
         loop {
             if let Some(sent) = self.worker.poll_transmit() {

@@ -32,9 +32,9 @@ use crate::spans::CallTrace;
 pub struct CallOptions {
     /// The total time allowed for the call, capped at one day.
     pub deadline: Duration,
-    /// The retry timeout: how long to wait for a worker whose link is lost or whose proxy is moving to
-    /// another control node. The timeout starts when the disruption is first seen. A call does not wait for a
-    /// worker that was already disconnected, or for an exited process that alone could have responded.
+    /// The retry timeout: how long a call waits for a worker that has lost its link or is being handed over
+    /// to another control node. The timeout starts when the disruption is first seen. A call does not wait if
+    /// the worker was already disconnected, or if the only process that could respond has exited.
     ///
     /// The default is 8 s. In a cluster of thousands, a worker notices its control node's death at its next
     /// report, up to 5 s later, and then needs time to reconnect. A shorter timeout fails calls that would
@@ -54,21 +54,22 @@ impl Default for CallOptions {
 /// [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_GROWTH: u32 = 4;
-/// The maximum backoff between attempts. Each attempt may query every control node, and thousands of calls
-/// retry after a control node fails. A caller with a directory learns the worker's new location sooner.
+/// The maximum backoff between attempts of a call. Retries must not be too frequent, because each attempt may
+/// query every control node, and thousands of calls retry after a control node fails. A caller that has a
+/// directory of worker locations learns the worker's new location sooner.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// The cap on the deadline and the retry timeout, which prevents clock overflow.
 const CALL_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The factor by which the retry timeout is multiplied when a call waits for a task's end and the worker's
-/// control node is down. Workers need up to 15 seconds to detect a control node that dies without closing its
-/// links, and a task's result is worth the wait.
+/// The retry timeout is multiplied by this factor for a call that waits for a task to end while the worker's
+/// control node is down. A worker needs up to 15 seconds to notice that its control node has died without
+/// closing the link, and a task's result is worth that wait.
 const HOST_DOWN_TIMEOUT_FACTOR: u32 = 4;
 
-/// The duration after which an attempt is assumed to have reached the worker, because an owner lookup takes
-/// less time. If such an attempt fails, the failure counts as a new disruption, which resets the retry
-/// timeout and the backoff.
+/// The time after which an attempt is assumed to have reached the worker. Looking up the worker's owner takes
+/// less time than this. If the attempt fails later, the failure counts as a new outage, which resets the
+/// retry timeout and the backoff.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 
 /// The action to take after an attempt.
@@ -92,14 +93,15 @@ pub(crate) struct Attempts {
     deadline: Instant,
     retry_timeout: Duration,
     idempotent: bool,
-    /// Whether the call is valid for only one boot (process incarnation) of the worker, as a command to a
-    /// task is.
+    /// Whether the call is valid only for one run of the worker's process. This is true of a command to a
+    /// task, for example.
     bound: bool,
-    /// Whether the call asks how a task ended. Such a call can also be answered after the worker restarts.
+    /// Whether the call is a query for a task's outcome. Such a call can be answered even after the worker
+    /// has restarted.
     for_end: bool,
     in_doubt: bool,
-    /// When the call first saw a failover or handover. The retry timeout counts from this time, because a
-    /// disconnected worker may still return.
+    /// When the call was first disrupted by a failover or a handover. A disconnected worker may still return,
+    /// so the call is retried until the retry timeout has passed since this time.
     disrupted_since: Option<Instant>,
     /// Whether the control node that hosted the worker is alive. If so, no failover is pending and only the
     /// worker is missing.
@@ -131,7 +133,7 @@ impl Attempts {
         }
     }
 
-    /// Creates the retry state for a query for a task's end.
+    /// Creates the retry state for a call that asks how a task ended.
     pub(crate) fn for_end(now: Instant, options: &CallOptions, bound: bool) -> Self {
         Self { for_end: true, idempotent: true, ..Self::new(now, options, bound) }
     }
@@ -148,8 +150,8 @@ impl Attempts {
         CallOptions { deadline, patience: self.retry_timeout, idempotent: self.idempotent }
     }
 
-    /// Returns fresh retry state for the same call on the worker's current boot. Keeps the deadline and
-    /// forgets that earlier attempts may have run.
+    /// Returns fresh retry state for sending the same call to the worker's current process. Keeps the
+    /// deadline, but forgets that earlier attempts might have run.
     pub(crate) fn restart(&self, now: Instant) -> Self {
         let Self { disrupted_since, for_end, host_is_alive, .. } = *self;
         Self { disrupted_since, for_end, host_is_alive, ..Self::new(now, &self.options(now), false) }
@@ -175,7 +177,8 @@ impl Attempts {
         self.deadline = deadline;
     }
 
-    /// Returns whether a failure with `reason` would still be retried at `then`, ignoring the deadline.
+    /// Returns whether a call that fails with `reason` at the time `then` would still be retried. The call's
+    /// deadline is ignored.
     pub(crate) fn waits_for(&self, then: Instant, reason: &Reason) -> bool {
         self.retry_until(reason).is_some_and(|until| then < until)
     }

@@ -14,8 +14,9 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use crate::wire::CallId;
 
-/// The largest capacity that an empty map retains, enough for a few dozen regular callers. It is capped
-/// because there are thousands of maps, and most see a larger burst at some point.
+/// The largest capacity that a map of calls keeps once it is empty. This is enough for a few dozen regular
+/// callers. Without the cap, each of the thousands of maps would keep the memory from its largest burst of
+/// calls.
 const RETAINED_CAPACITY_MAX: usize = 128;
 
 /// A hash map from call IDs to values, with deterministic iteration order.

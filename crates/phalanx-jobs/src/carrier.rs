@@ -60,7 +60,7 @@ pub trait Carrier: Send + Sync + 'static {
     fn acknowledged(&self) -> Option<u64> {
         None
     }
-    /// Opens a stream on a lane.
+    /// Opens a stream on the given lane (traffic class) of the link.
     fn open(&self, lane: Lane) -> BoxFuture<'static, Result<Stream, CarrierLost>>;
     /// Closes the link and all its streams.
     fn close(&self, why: &str);

@@ -31,7 +31,8 @@ impl JobClass for PassportQuestions {
 }
 
 impl JobHandlers {
-    /// Registers the handler through which this node receives its certificate. Returns the class's ID.
+    /// Registers the handler through which this node receives its certificate. Returns the ID of the
+    /// handler's job class.
     pub fn answer_passports(&mut self, handler: impl JobHandler<PassportQuestions>) -> ClassId {
         self.register_builtin::<PassportQuestions, _>(handler)
     }

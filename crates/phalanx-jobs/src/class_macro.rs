@@ -218,7 +218,7 @@ mod tests {
     const LONG: &str = "a name from elsewhere";
 
     job_class! {
-        /// A class with every entry, in a different order.
+        /// A job class that uses every entry that the macro accepts, in an unusual order.
         #[derive(Debug, PartialEq)]
         pub(crate) struct Full = "whole", version (1 + 1) {
             error: String,

@@ -18,9 +18,10 @@ pub(crate) fn encode<T: Payload>(value: &T) -> Result<Bytes, Reason> {
     payload::encode(value).map_err(Reason::from)
 }
 
-/// Encodes a payload that a worker sends: a reply, output, error or event. Unlike [`encode`], this tolerates
-/// a skipped field and leaves it to the reader to detect, so that a task whose output nobody reads still
-/// succeeds.
+/// Encodes a payload that a worker sends: a reply, output, error or event.
+///
+/// Unlike [`encode`], this accepts a value whose serialization skips a field, and leaves it to the reader to
+/// detect the problem. A task whose output nobody reads therefore still succeeds.
 ///
 /// # Errors
 /// Fails like [`encode`], except on a skipped field.

@@ -13,8 +13,8 @@ pub struct Config {
     pub running_requests_max: usize,
     /// The maximum number of concurrent tasks on a worker. Further tasks are rejected as busy.
     pub tasks_max: usize,
-    /// The maximum total size in bytes of a worker's unacknowledged events. Beyond it, the oldest events of
-    /// the largest log are dropped and reported as a gap.
+    /// The maximum total size in bytes of a worker's unacknowledged events. Beyond this size, the oldest
+    /// events of the largest log are dropped, and the event handler gets a notice of lost events.
     pub outbox_bytes_max: usize,
     /// How long the cluster must be stable before a control node hands over workers to rebalance. The delay
     /// does not apply to a node that is leaving or to a worker without an owner.
@@ -43,19 +43,22 @@ pub const DISCONNECT_GRACE: Duration = Duration::from_secs(10);
 /// How long a control node keeps the state of a worker whose link is lost.
 pub const LOST_PROXY_KEPT: Duration = Duration::from_secs(120);
 
-/// How long a worker rejects rival claims that rest only on the claimant seeing the current owner as down.
-/// This gives gossip time to converge.
+/// The minimum time that a worker stays with its owner when a rival control node claims it only on the
+/// grounds that the owner seems to be down. This gives gossip time to converge.
 pub const OWNER_HELD_MIN: Duration = Duration::from_secs(10);
 
 /// The delay before a control node retries a claim that was refused or got no response.
 pub const CLAIM_RETRY: Duration = Duration::from_secs(2);
 
-/// The delay before retrying a claim that has a valid handover offer. The delay is short because the old
-/// owner's last acknowledgements are still in flight to the worker, over a different link than the claim.
+/// How long a control node waits before it claims a worker again, if it has a valid handover offer for that
+/// worker.
+///
+/// The delay is short because such a claim usually just arrived too early. The old owner's last
+/// acknowledgements travel to the worker over a different link, and are still in flight.
 pub const OFFER_RETRY: Duration = Duration::from_millis(100);
 
-/// The safety margin by which a handover offer expires before the old owner resumes hosting the worker. It
-/// exceeds the time that an offer can be in flight.
+/// The safety margin between the expiry of a handover offer and the moment at which the old owner resumes
+/// hosting the worker. The margin exceeds the time that an offer can be in flight.
 pub const OFFER_MARGIN: Duration = Duration::from_secs(15);
 
 /// The minimum interval between scans of in-flight calls for expired deadlines. A scan of a full table takes

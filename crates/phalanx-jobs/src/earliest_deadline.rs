@@ -8,8 +8,8 @@ use crate::wire::CallId;
 
 /// A lower bound on the earliest deadline in a table of calls.
 ///
-/// Every call has a deadline, but very few expire. Removing an entry from the table therefore does not update
-/// the bound. Instead, the table is scanned when the bound is reached.
+/// Every call has a deadline, but very few calls reach it. So the bound is not updated when a call is removed
+/// from the table. Instead, the table is scanned for expired calls when the bound is reached.
 #[derive(Debug, Default)]
 pub(crate) struct EarliestDeadline(Option<Instant>);
 
@@ -65,8 +65,8 @@ mod tests {
     }
 
     proptest! {
-        /// An expired deadline is found by the first scan that is at least one scan interval later, and never
-        /// before it expires.
+        /// A deadline must never be reported as expired early, and must be reported at most one scan interval
+        /// after it expires.
         #[test]
         fn deadlines_expire_neither_late_nor_early(
             steps in prop::collection::vec((any::<bool>(), 0u64..60, 0u64..40), 1..100)

@@ -12,8 +12,8 @@ use crate::lifecycle::{EndSummary, TaskState};
 use crate::outcome::{REASON_TEXT_BYTES_MAX, truncate_to};
 use crate::program_exit::ProgramExit;
 
-/// The prefix of a stopped task's status text when its program's exit is known. Other nodes parse it, so it
-/// must not change.
+/// The prefix of the status text of a task that was stopped, if its program's exit status is known. Other
+/// nodes parse this prefix, so it must not change.
 const STOPPED: &str = "it was told to stop: ";
 
 /// The maximum length of the status text: the handler's reason plus the text around it.
@@ -72,8 +72,8 @@ impl fmt::Display for TaskEnding {
 }
 
 impl ProgramExit {
-    /// Parses a program's exit from the [text](TaskEnding::words) of an exit status. Events and job records
-    /// have no separate field for the exit.
+    /// Parses how a program exited from the [text](TaskEnding::words) of an exit status. This is needed
+    /// because events and job records carry that information only in the text.
     #[must_use]
     pub fn told_in(text: &str) -> Option<Self> {
         Self::from_status_text(text.strip_prefix(STOPPED).unwrap_or(text))

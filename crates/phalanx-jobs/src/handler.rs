@@ -69,22 +69,22 @@ pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
     /// Returns the maximum number of tasks that this handler runs concurrently, or `None` if only the
     /// worker's limit applies. The worker calls this once, at startup.
     ///
-    /// The worker refuses a job's task beyond this limit before it starts, so that the job supervisor picks
-    /// another worker. A task that a caller starts directly still reaches the handler, and the caller gets
-    /// the handler's own error.
+    /// If a task that belongs to a job would exceed this limit, the worker refuses to start it, so that the
+    /// job supervisor picks another worker. A task that a caller starts directly is not refused this way. It
+    /// still reaches the handler, and the caller gets the handler's own error.
     fn tasks_max(&self) -> Option<usize> {
         None
     }
 
-    /// Returns the tasks started before this worker restarted that are still running outside its process, or
-    /// that have ended without being reported.
+    /// Returns this handler's tasks that outlived the previous worker process. Such a task either is still
+    /// running outside the worker, or has ended without its end being reported.
     ///
     /// The worker calls this once, before it has an owner. It resumes each task under its original ID by
     /// calling [`JobHandler::task`] with [`TaskContext::is_kept`] set. All other tasks from before the
     /// restart are lost.
     ///
     /// If this method panics or takes longer than [`KEPT_TIMEOUT`](crate::KEPT_TIMEOUT), its future is
-    /// dropped and none of the handler's tasks are kept.
+    /// dropped and none of the handler's tasks are resumed.
     fn kept(&self) -> impl Future<Output = Vec<Kept<C>>> + Send {
         async { Vec::new() }
     }

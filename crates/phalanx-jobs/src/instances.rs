@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::outcome::Reason;
 use crate::wire::{Instance, TaskId};
 
-/// The maximum number of instances without a task whose latest attempt number is remembered. It equals the
-/// number of finished tasks that a worker retains. Beyond this limit, the oldest instances are forgotten, so
-/// a long-delayed stale start for one of them would be accepted.
+/// The maximum number of job instances that no longer have a task but whose latest attempt number the worker
+/// still remembers. The limit equals the number of finished tasks that a worker retains. Beyond it, the
+/// oldest instances are forgotten, so a long-delayed stale start for one of them would be accepted.
 pub const ENDED_INSTANCES_MAX: usize = 4_096;
 
 /// A job's name and the name of one of its instances.
@@ -29,8 +29,8 @@ struct InstanceState {
     ended: Option<u64>,
 }
 
-/// The latest attempt of each job instance on a worker. Ensures that one attempt runs at a time, and never an
-/// earlier one after a later one.
+/// Tracks the latest attempt of each job instance on a worker. It ensures that only one attempt of an
+/// instance runs at a time, and that an older attempt never runs after a newer one.
 #[derive(Debug, Default)]
 pub struct InstanceTable {
     instances: BTreeMap<Key, InstanceState>,
@@ -66,8 +66,9 @@ impl InstanceTable {
         }
     }
 
-    /// Records an attempt that has passed [`InstanceTable::check`], and returns its predecessors. The caller
-    /// must end them, and start the new task once none is running.
+    /// Records an attempt that has passed [`InstanceTable::check`], and returns the instance's earlier
+    /// attempts that are unfinished. The caller must end those attempts, and start the new task once none of
+    /// them is running.
     pub fn accept(&mut self, instance: &Instance, task: TaskId) -> Predecessors {
         let key = key(instance);
         let state = self.instances.entry(key.clone()).or_default();
@@ -82,7 +83,8 @@ impl InstanceTable {
         found
     }
 
-    /// Records the end of any task. Returns the attempt that was waiting for it and can now start, if any.
+    /// Records that a task has ended, whether or not it belongs to a job instance. Returns the task of the
+    /// instance's next attempt, if one was waiting for this end and can now start.
     pub fn end(&mut self, task: &TaskId) -> Option<TaskId> {
         let key = self.by_task.remove(task)?;
         let state = self.instances.get_mut(&key)?;
@@ -141,8 +143,8 @@ mod tests {
     }
 
     proptest! {
-        /// Checks against a model that forgets nothing: an instance's attempts are accepted in increasing
-        /// order, one runs at a time, and the waiting one runs next.
+        /// Compares the table with a reference model that never forgets an attempt. An instance's attempts
+        /// must be accepted in increasing order and run one at a time, and the waiting attempt must run next.
         #[test]
         fn one_attempt_runs_at_a_time_and_none_after_a_later_one(
             steps in prop::collection::vec((0usize..3, 0u64..8, any::<bool>()), 1..120),

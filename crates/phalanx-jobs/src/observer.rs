@@ -12,7 +12,7 @@ use crate::wire::{CallId, TaskId};
 pub enum Observation<'a> {
     /// The worker accepted a control node as its owner.
     Granted {
-        /// The worker that granted the claim.
+        /// The worker that accepted a control node as its owner.
         worker: &'a Boot,
         /// The new owner, as authenticated by its link.
         control: &'a Boot,

@@ -135,7 +135,7 @@ pub enum Cap {
 pub enum Outcome {
     /// The call ran and returned this encoded reply.
     Done(Bytes),
-    /// The call ran and returned this encoded error of its class.
+    /// The call ran and failed. The bytes encode an error of the type that its job class defines.
     Failed(Bytes),
     /// The call started but was aborted without a reply.
     Aborted(Reason),
@@ -150,7 +150,7 @@ pub enum Outcome {
 pub enum TaskEnd {
     /// The task returned this encoded output.
     Done(Bytes),
-    /// The task returned this encoded error of its class.
+    /// The task failed. Holds the encoded error, whose type is defined by the task's job class.
     Failed(Bytes),
     /// The task ended because it was asked to stop.
     Stopped,
@@ -184,7 +184,7 @@ pub enum TaskEnd {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError<E> {
-    /// The call ran and returned this error of its class.
+    /// The call ran and failed with this error, whose type is defined by the job class.
     #[error("the job failed: {0:?}")]
     Failed(E),
     /// The call started on the worker and was aborted there. It may have had partial effects.
@@ -199,7 +199,8 @@ pub enum CallError<E> {
 }
 
 impl<E> CallError<E> {
-    /// Returns the reason for the error, or `None` if it is the class's own error.
+    /// Returns the reason for the error, or `None` if the handler itself failed with the job class's error
+    /// type.
     pub fn reason(&self) -> Option<&Reason> {
         match self {
             Self::Failed(_) => None,
@@ -211,7 +212,7 @@ impl<E> CallError<E> {
 /// The error returned when a task produces no output.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TaskError<E> {
-    /// The task returned this error of its class.
+    /// The task failed with this error, whose type is defined by the job class.
     #[error("the task failed: {0:?}")]
     Failed(E),
     /// The task ended because it was asked to stop.
@@ -233,16 +234,17 @@ pub enum TaskError<E> {
 
 impl Outcome {
     /// The outcome that a control node reports for a call that was in flight when the worker's process
-    /// exited. No reply will come. Nodes of version 0.1 interpret this outcome as a worker that is moving,
-    /// and wait.
+    /// exited. No reply will come. Nodes of version 0.1 take this outcome to mean that the worker is moving
+    /// to another control node, so they wait.
     pub(crate) const PROCESS_ENDED: Self = Self::Unknown(Reason::NotHosted);
 }
 
-/// The marker that follows the type name in every [`PayloadError`](crate::PayloadError) message. It
-/// distinguishes these from panic messages, which do not contain it.
+/// The text that follows the type name in the message of every [`PayloadError`](crate::PayloadError). Code
+/// looks for this text to tell such a message from a panic message.
 pub(crate) const CANNOT_TRAVEL: &str = "` cannot travel: ";
 
-/// The prefix that marks the text of [`Reason::not_held`]. This reason is never sent to another node.
+/// The prefix that identifies the text of a [`Reason::not_held`], which reports that the worker does not hold
+/// a task's pinned input. Such a reason is never sent to another node.
 const NOT_HELD: &str = "\0not held\0";
 
 /// The prefix that marks a control node's refusal of an operator's call. It distinguishes the refusal from a
@@ -254,7 +256,8 @@ const REFUSED_BY_GATEWAY: &str = "`the gateway` refuses: ";
 const REFUSED_BY_HANDLER: &str = "`the handler` refuses: ";
 
 impl Reason {
-    /// Creates the reason for a task that was not started because the worker does not hold its pinned input.
+    /// Creates the `Reason` for a task that was not started because its input object is not pinned on the
+    /// worker.
     #[must_use]
     pub fn not_held(why: &dyn std::fmt::Display) -> Self {
         Self::Panicked(truncate_reason(&format!("{NOT_HELD}{why}")))

@@ -135,8 +135,9 @@ pub(crate) fn encode<T: Payload>(value: &T) -> Result<Bytes, PayloadError> {
     Ok(bytes.into())
 }
 
-/// Deserializes `bytes` as the receiver will, to detect types that need a self-describing format. Other
-/// failures are ignored, because the sender may have only a stub for a type that only the receiver reads.
+/// Deserializes `bytes` in the same way as the receiver will, to detect types that need a self-describing
+/// format. Other deserialization errors are ignored, because the sender's `Deserialize` implementation may be
+/// just a stub if only the receiver reads the type.
 fn read_back<T: Payload>(bytes: &[u8]) -> Result<(), PayloadError> {
     let read = catch_unwind(AssertUnwindSafe(|| postcard::from_bytes::<T>(bytes).err()));
     match read {
@@ -290,8 +291,8 @@ mod tests {
         assert_eq!(Reason::from(error), Reason::TooLarge { bytes, bytes_max: bytes - 3 });
     }
 
-    /// Encoding must not deserialize the value, because a caller may have only a stub for a type that only
-    /// the worker deserializes.
+    /// Encoding a value must succeed without deserializing it. If only the worker ever deserializes a type,
+    /// the caller might have just a stub for its `Deserialize` implementation.
     #[test]
     fn type_that_only_receiver_can_decode_is_sent() {
         struct Stub;

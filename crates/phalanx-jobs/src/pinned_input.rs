@@ -12,12 +12,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::wire::TaskId;
 
-/// The marker that precedes the pinned input's ID at the end of a task's encoded input. The chance that an
-/// input has these bytes there by accident is 1 in 2^128.
+/// The marker that shows that a task has a pinned input (data reserved for it on the worker's disk). The
+/// marker and the pinned input's ID are appended to the task's encoded input. The chance that an ordinary
+/// input has these bytes in that position is 1 in 2^128.
 const MARK: [u8; 16] =
     [0x9e, 0x1d, 0x53, 0xc8, 0x07, 0xf2, 0x6a, 0xb4, 0x31, 0xdd, 0x8f, 0x40, 0xe6, 0x7b, 0x15, 0xa9];
 
-/// The length of the trailer appended to a task's encoded input: the marker and the pinned input's ID.
+/// The length of the trailer that is appended to a task's encoded input when the task uses pinned (reserved)
+/// data. The trailer consists of a marker and the pin's ID.
 const TRAILER_BYTES: usize = 32;
 
 /// A worker's store of pinned inputs, each reserved for one task. Its methods may block briefly.
@@ -30,10 +32,10 @@ pub trait Shelf: Send + Sync + 'static {
     /// Returns an error if the pin does not exist or has expired.
     fn take(&self, held: u128, task: &TaskId) -> io::Result<PathBuf>;
 
-    /// Returns the path of the input assigned to a task that was started before the worker restarted.
+    /// Returns the path of the input data that was reserved for `task` before the worker restarted.
     fn taken(&self, task: &TaskId) -> Option<PathBuf>;
 
-    /// Releases the input of a task that has ended.
+    /// Releases the input data that was reserved on disk for a task, after the task has ended.
     fn let_go(&self, task: &TaskId);
 
     /// Releases the inputs of all tasks from before the worker's restart, except those of `tasks`, which

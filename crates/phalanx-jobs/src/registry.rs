@@ -151,8 +151,8 @@ pub(crate) struct TaskParts {
     pub(crate) data: Option<PathBuf>,
 }
 
-/// A task that survived a worker restart, with its input encoded so that it does not depend on the class's
-/// types.
+/// A task that kept running across a restart of its worker. Its input is stored encoded, so that this type
+/// works for any job class.
 pub(crate) struct AnyKept {
     pub(crate) id: TaskId,
     pub(crate) class: ClassId,
@@ -292,7 +292,8 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
                 Ok(kept_tasks) => kept_tasks,
                 Err(panic) => {
                     let panic = panic_text(panic.as_ref());
-                    tracing::error!(class = C::NAME, panic, "a handler panicked while listing its kept tasks; they are lost");
+                    tracing::error!(class = C::NAME, panic, "a handler panicked while listing the tasks that outlived the previous worker \
+                         process; they are lost");
                     return Vec::new();
                 }
             };
@@ -319,7 +320,7 @@ pub(crate) trait AnyEvents: Send + Sync {
     /// Decodes the handler state from `checkpoint`. Returns the default state if there is no valid
     /// checkpoint.
     fn restore(&self, checkpoint: Option<&[u8]>) -> AnyState;
-    /// Encodes a handler state without a size limit. Returns `None` if encoding fails.
+    /// Encodes an event handler's state. No size limit is applied. Returns `None` if encoding fails.
     fn save(&self, state: &AnyState) -> Option<Bytes>;
     /// Passes `entries` to the handler in order. Returns the new state, and its checkpoint if that is within
     /// the size limit.

@@ -13,11 +13,11 @@ use crate::outcome::Outcome;
 use crate::session::LinkNumber;
 use crate::wire::CallId;
 
-/// The number of finished calls kept for deduplicating retries. It matches the number that a control node can
-/// have in flight when it loses its link.
+/// The number of finished calls that a worker remembers in order to deduplicate retries. It equals the number
+/// of calls that a control node can have in flight when it loses its link to the worker.
 pub const ENDED_CALLS_MAX: usize = 8_192;
 
-/// The maximum total size in bytes of the outcomes kept for retries.
+/// The maximum total size in bytes of the call outcomes that a worker keeps in case a caller retries.
 pub const ENDED_BYTES_MAX: usize = 16 << 20;
 
 /// The maximum number of callers that a worker tracks. Each control node counts once, because its entry is
@@ -83,8 +83,8 @@ impl BegunTable {
         }
     }
 
-    /// Replaces the caller's name in `id` with the table's shared copy. Each call arrives with its own
-    /// allocation, and the table keeps thousands of calls.
+    /// Replaces the caller's name in `id` with the table's shared copy, to save memory. Each call arrives
+    /// with its own allocation of the name, and the table keeps thousands of calls.
     pub fn share_name(&self, id: &mut CallId) {
         if let Some((known, _)) = self.callers.get_key_value(&id.caller.node) {
             id.caller.node = known.clone();
@@ -217,7 +217,8 @@ mod tests {
     }
 
     proptest! {
-        /// Checks against a model that never evicts: no call ID may start twice.
+        /// No call ID may start twice, even after the table has evicted entries. The test compares the table
+        /// with a set of all started calls.
         #[test]
         fn no_call_starts_twice(steps in prop::collection::vec((0usize..2, 1u64..3, 0u64..30, any::<bool>()), 1..200)) {
             let mut table = BegunTable::default();

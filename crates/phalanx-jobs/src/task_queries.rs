@@ -68,13 +68,14 @@ pub enum TaskAnswer {
     Notes {
         /// One page of task notes, ordered by task ID.
         notes: Vec<TaskNote>,
-        /// Whether more notes follow this page.
+        /// Whether more pages of task notes follow.
         more: bool,
     },
     /// The reply to [`TaskQuestion::SetStopGrace`].
     #[doc(hidden)]
     StopGraceSet,
-    /// The reply to [`TaskQuestion::StopGracefully`], with the longest grace that a task was given.
+    /// The reply to [`TaskQuestion::StopGracefully`], with the longest grace period that any task was given
+    /// to stop.
     #[doc(hidden)]
     Stopping { longest_grace_ms: u64 },
 }
@@ -83,7 +84,8 @@ pub enum TaskAnswer {
 /// command line, but not an inline script.
 pub const PROGRAM_BYTES_MAX: usize = 4 << 10;
 
-/// The size in bytes at which a page of notes is full. The last note may exceed it.
+/// The size in bytes at which a page of `TaskNote` summaries is full. The last summary may take the page over
+/// this size.
 pub(crate) const NOTES_PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// A summary of a task for operators: the program that it runs and its exit status.
@@ -123,7 +125,8 @@ mod tests {
     use crate::lifecycle::EndSummary;
     use crate::wire::CallId;
 
-    /// These encodings must never change. New variants are added after them.
+    /// The wire encodings of task queries and their replies must never change. New enum variants must be
+    /// added after the existing ones.
     #[test]
     fn the_wire_format_is_pinned() {
         let caller = Boot { node: NodeId::new("c").unwrap(), generation: Generation::from_u64(7) };

@@ -50,8 +50,8 @@ impl From<TransferError> for String {
 #[derive(Debug)]
 pub(crate) enum IncomingItem {
     Chunk(Bytes),
-    /// All data has arrived and the hash matches. When the task reads this item, it signals the channel, and
-    /// the transfer's sender then gets its receipt.
+    /// All data has arrived and the hash matches. On reading this item, the task sends a signal on the
+    /// enclosed channel. Only then does the transfer's sender get its receipt.
     End(Receipt, Sender<()>),
     Failed(TransferError),
 }

@@ -5,7 +5,7 @@ use phalanx_base::Lane;
 use crate::session::LinkNumber;
 use crate::wire::Frame;
 
-/// A frame that a core wants its driver to send.
+/// A frame that a state machine asks its I/O driver to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transmit {
     /// The link to send the frame on.

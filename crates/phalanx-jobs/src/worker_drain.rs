@@ -13,18 +13,19 @@ use crate::registry::JobHandlers;
 pub enum DrainKind {
     /// A drain that ends when the worker restarts or is made ready.
     UntilRestart,
-    /// Like `UntilRestart`, but started by the provisioner, which may cancel it.
+    /// Like `UntilRestart`, but the provisioner started the drain and is allowed to cancel it.
     ScaleDown,
-    /// A request that the worker persist the drain. The worker answers with `Persistent` once the drain is
-    /// stored. A worker older than 0.1.13 returns `PersistRequested` unchanged, so the caller can tell that
-    /// nothing was stored.
+    /// Asks the worker to persist the drain. Once the drain is stored, the worker answers with `Persistent`.
+    /// A worker older than 0.1.13 returns `PersistRequested` unchanged, so the caller can tell that nothing
+    /// was stored.
     PersistRequested,
     /// A drain that is saved in the worker's store, and ends only when an operator makes the worker ready.
     Persistent,
 }
 
 impl DrainKind {
-    /// Returns the kind of drain that `labels` mark, if any.
+    /// Returns the kind of drain that a worker's `labels` indicate, or `None` if the worker is not being
+    /// drained.
     #[must_use]
     pub fn of(labels: &Labels) -> Option<Self> {
         let item = labels.item(Labels::DRAINING)?;
@@ -33,7 +34,8 @@ impl DrainKind {
         Some(marked.unwrap_or(Self::UntilRestart))
     }
 
-    /// Marks the labels with this drain. Returns `false`, and changes nothing, if the label does not fit.
+    /// Adds to a worker's `labels` the label that marks it as draining, with this kind of drain. Returns
+    /// `false`, and changes nothing, if the label does not fit.
     pub fn mark(self, labels: &mut Labels) -> bool {
         let item = Item::new(Labels::DRAINING).and_then(|item| match self.key() {
             Some((key, value)) => item.with_value(key, value),
@@ -66,7 +68,8 @@ pub trait DrainStore: Send + Sync + 'static {
 }
 
 impl JobHandlers {
-    /// Lets the worker persist a drain. If the store holds one, the worker starts in standby.
+    /// Lets the worker record in `store` that it is drained. If the store already records a drain, the worker
+    /// starts in standby, where it accepts no new tasks.
     #[doc(hidden)]
     pub fn persist_drains(&mut self, store: Arc<dyn DrainStore>) {
         self.drain_store = Some(store);

@@ -30,7 +30,7 @@ struct Network {
     in_flight: BTreeMap<(Instant, u64), (NodeId, Transmit)>,
     sent: u64,
     split: bool,
-    /// The last line of views that was printed.
+    /// The last line that was printed to show each node's view of the cluster.
     views: String,
 }
 

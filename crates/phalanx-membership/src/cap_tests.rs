@@ -39,7 +39,7 @@ fn started() -> (Membership, Instant) {
     (core, now)
 }
 
-/// Delivers an exchange from the peer `x` to `core`.
+/// Delivers a membership sync from the peer `x` to `core`, with the given members and roster records.
 fn receive(
     core: &mut Membership,
     now: Instant,

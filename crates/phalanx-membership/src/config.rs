@@ -24,9 +24,9 @@ pub struct Config {
     /// Whether [`Config::suspicion`] grows with the cluster, by one [`Config::gossip_period`] for each
     /// doubling beyond ten nodes. A suspicion and its refutation take that much longer to reach every member.
     pub suspicion_grows: bool,
-    /// The suspicion timeout when a lost link is evidence that the member's process has exited. The evidence
-    /// can be forged, so this should span several gossip periods, in which the member can refute it. It is
-    /// capped at [`Config::suspicion`].
+    /// How long a member stays suspected before it is declared down, if a lost link indicates that its
+    /// process has exited. Such evidence can be forged, so the timeout should span several gossip periods to
+    /// give the member time to refute the suspicion. The timeout is capped at [`Config::suspicion`].
     pub suspicion_with_evidence: Duration,
     /// The interval between two rounds of gossip.
     pub gossip_period: Duration,
@@ -35,13 +35,14 @@ pub struct Config {
     /// The interval between announcements to down members, which let the sides of a network partition find
     /// each other again.
     pub announce_down_period: Duration,
-    /// The number of down members that each round of announcements is sent to.
+    /// How many of the members that are considered down receive an announcement in each round.
     pub announce_down_fanout: usize,
     /// The initial delay before an unanswered announcement is retried. It doubles with each retry, up to
     /// [`Config::ANNOUNCE_BACKOFF_MAX`] times this value.
     pub announce_retry: Duration,
-    /// The interval of anti-entropy. Each time, the node sends a digest to one random alive peer and one down
-    /// peer, and exchanges its full state with those that differ.
+    /// The interval between anti-entropy rounds. In each round, the node sends a digest of its state to one
+    /// random live peer and to one peer that is down. It then exchanges its full state with a peer whose
+    /// digest differs.
     pub exchange_period: Duration,
     /// How long a member is down before its roster record becomes `Gone`, which changes the ring.
     pub gone_after: Duration,
@@ -187,10 +188,10 @@ impl Config {
 
     /// Returns the suspicion timeout for a cluster of `size` nodes.
     ///
-    /// hashicorp/memberlist multiplies the timeout by log10 of the size, because its suspects learn of a
-    /// suspicion only by gossip. Here, every member that learns of a suspicion notifies the suspect directly,
-    /// and gets the refutation on the same link. The timeout therefore grows only by the extra gossip rounds
-    /// that a larger cluster needs.
+    /// The hashicorp/memberlist library multiplies the timeout by log10 of the size, because there a member
+    /// learns only by gossip that it is suspected. Here, every member that hears of a suspicion notifies the
+    /// suspected member directly, and gets its refutation on the same link. The timeout therefore grows only
+    /// by the extra gossip rounds that a larger cluster needs.
     #[must_use]
     pub fn suspicion_at(&self, size: usize) -> Duration {
         const FLAT_UP_TO: f64 = 10.0;
@@ -201,8 +202,9 @@ impl Config {
         self.suspicion + self.gossip_period.mul_f64((size / FLAT_UP_TO).log2().max(0.0))
     }
 
-    /// Returns how late a timer may fire before the node assumes that it was suspended. It then draws no
-    /// conclusions from overdue probes, whose acks may be waiting unread.
+    /// Returns the longest timer delay that counts as normal. If a timer fires later than this, the node
+    /// assumes that its own process was suspended. It then does not count overdue probes as failed, because
+    /// their acks may be waiting unread.
     pub(crate) fn timer_lateness_max(&self) -> Duration {
         self.probe_period
     }

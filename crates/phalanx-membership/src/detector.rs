@@ -55,8 +55,8 @@ pub(crate) struct Detector {
     /// otherwise.
     last_packet: Option<Bytes>,
     health: LocalHealth,
-    /// The members that missed a probe from this node, each with the suspected incarnation, until the
-    /// suspicion is resolved.
+    /// The members that this node suspects because they missed one of its probes, each with the incarnation
+    /// that is suspected. An entry stays until the suspicion is resolved.
     own_suspicions: BTreeMap<NodeId, (Identity, Incarnation)>,
     prober: Prober,
     /// The members that this node itself has declared down since the last `take_declared_down`, each at most
@@ -116,7 +116,8 @@ impl Detector {
             .is_some_and(|member| member.id() == identity && member.state() == State::Down)
     }
 
-    /// Returns the local incarnation as of the last packet. It refutes any suspicion of an older incarnation.
+    /// Returns this node's SWIM incarnation number, as of the last packet that it sent. This number refutes
+    /// any suspicion that was raised against a lower one.
     pub(crate) fn incarnation(&self) -> Incarnation {
         let header = self.last_packet.as_ref().and_then(|packet| {
             let header: Result<Header<Identity>, _> = PostcardCodec.decode_header(&packet[..]);
@@ -192,9 +193,9 @@ impl Detector {
         self.timers.resume(now, paused, self.suspicion());
     }
 
-    /// Restarts the detector under the next gossip epoch. Suspects become alive, and down members are
-    /// forgotten. The count of missed probes is reset only if `answered` is set, which means that a member
-    /// has just replied.
+    /// Restarts the failure detector under the next gossip epoch. Suspected members count as alive again, and
+    /// members that are down are forgotten. `answered` means that a member has just replied. Only then is the
+    /// count of missed probes reset.
     pub(crate) fn restart(&mut self, now: Instant, seed: u64, answered: bool) {
         let Some(identity) = self.identity().renew() else { return };
         let as_alive = |member: &Member| Member::new(member.id().clone(), member.incarnation(), State::Alive);
@@ -219,7 +220,7 @@ impl Detector {
         self.health.record_reply();
     }
 
-    /// Sends an announcement to a peer, which replies with a feed of its members.
+    /// Announces this node to a peer, which replies with the members that it knows.
     pub(crate) fn announce(&mut self, now: Instant, to: Identity) {
         let result = self.foca.announce(to, &mut self.runtime);
         self.finish_call(now, result);
@@ -284,7 +285,8 @@ impl Detector {
         }
     }
 
-    /// Evicts down members until all `named` nodes fit into the member table.
+    /// Evicts members that are down from the member table, until the table has space for all nodes in
+    /// `named`.
     fn ensure_capacity(&mut self, now: Instant, mut named: Vec<NodeId>) -> Result<(), Rejection> {
         if self.foca.iter_membership_state().len() + named.len() <= MEMBERS_MAX {
             return Ok(());
@@ -410,8 +412,9 @@ impl Detector {
         self.timers.insert(now + self.config.probe_period, Timer::ProbeRandomMember(token));
     }
 
-    /// Starts to suspect a member that missed a probe. A member that has since been declared down or replaced
-    /// does not count against the local health, because it could not have answered.
+    /// Starts to suspect a member that missed a probe. A missed probe also lowers this node's estimate of its
+    /// own health. That does not apply if the member has since been declared down or replaced, because it
+    /// could not have answered.
     fn handle_missed_probe(
         &mut self,
         now: Instant,
@@ -445,7 +448,8 @@ impl Detector {
         }
     }
 
-    /// Sends a message without piggybacked updates. The reply and regular gossip carry those.
+    /// Sends a failure detector message without attaching membership updates to it. Updates travel in the
+    /// reply and in regular gossip instead.
     fn send(&mut self, to: &Identity, message: Message<Identity>) {
         let src = self.identity().clone();
         let header = Header { src, src_incarnation: self.incarnation(), dst: to.clone(), message };
@@ -497,8 +501,8 @@ impl Detector {
         }
     }
 
-    /// Drops this node's own suspicions that have been resolved, and lowers the local health for each one
-    /// that was refuted.
+    /// Forgets the suspicions that this node raised and that have since been resolved. Each one that the
+    /// suspected member refuted lowers this node's estimate of its own health.
     fn resolve_own_suspicions(&mut self) {
         if self.own_suspicions.is_empty() {
             return;
@@ -533,9 +537,11 @@ impl Detector {
         self.config.suspicion_at(self.tuned_for.0) * self.health.multiplier()
     }
 
-    /// Returns `false` for a suspicion timer whose member is no longer suspect in that incarnation. Without
-    /// this filter (the *timer gate*), foca would notify the member that it is down despite its refutation,
-    /// and a healthy node would renew its identity.
+    /// Returns whether `timer` should fire. A suspicion timer must not fire if its member is no longer
+    /// suspected in the incarnation that the timer was set for.
+    ///
+    /// Without this filter (the *timer gate*), foca would tell a member that it is down even though the
+    /// member has refuted the suspicion. A healthy node would then rejoin under a new identity.
     fn may_fire(&self, timer: &Timer) -> bool {
         #[cfg(test)]
         if self.gate_open {

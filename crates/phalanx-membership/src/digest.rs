@@ -14,8 +14,8 @@ use crate::identity::Identity;
 use crate::record::Record;
 use crate::wire::Member;
 
-/// The hash key. It need not be secret, because a peer that could forge a collision could just as well lie
-/// about its state.
+/// The key for hashing the membership state. It need not be secret: a peer gains nothing by forging a hash
+/// collision, because it could simply lie about its state.
 const KEY: &[u8; 16] = b"phalanx-digest-1";
 
 /// A digest of the members and roster records that a node would send in a full exchange.

@@ -7,16 +7,18 @@
 //! Here, a missed probe counts only once its target has refuted the suspicion, which shows that the target
 //! was not at fault. A network partition or a rack failure is thus detected at full speed.
 
-/// The multiplier of the suspicion timeout at the worst local health, the same as in memberlist.
+/// The factor by which the suspicion timeout is extended when this node's local health score is at its worst.
+/// HashiCorp's memberlist uses the same value.
 const MULTIPLIER_MAX: u32 = 8;
 /// The number of consecutive missed probes at which the node considers itself isolated, without having to
 /// declare each member down first.
 const ISOLATED_AFTER_MISSES: u32 = 5;
-/// The number of consecutive missed probes at which the node starts to check for isolation. This is rare at
-/// any tolerable loss rate, and leaves three probe periods for the check.
+/// The number of consecutive missed probes at which the node starts to check whether it is cut off from the
+/// cluster. This many misses are rare at any tolerable packet loss rate. The value leaves three probe periods
+/// for the check.
 const UNCERTAIN_AFTER_MISSES: u32 = 2;
 
-/// The node's local health: an estimate of how reliable its own probe results are.
+/// An estimate of how reliable this node's own failure-detection probes are, known as its local health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct LocalHealth {
     /// The health score. 0 is healthy, and higher is worse.
@@ -55,7 +57,8 @@ impl LocalHealth {
         }
     }
 
-    /// Returns the health after a detector restart: the score is reset, and the missed probes are kept.
+    /// Returns the health state to use after the failure detector restarts. The score is reset, but the
+    /// record of missed probes is kept.
     pub(crate) fn after_restart(self) -> Self {
         Self { score: 0, ..self }
     }

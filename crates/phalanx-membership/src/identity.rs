@@ -24,7 +24,8 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Creates the first identity of a boot, with gossip epoch 0.
+    /// Creates the first gossip identity of a node's process. Its gossip epoch, which counts how often the
+    /// process has rejoined, is 0.
     pub(crate) fn new(boot: Boot, address: Option<Address>) -> Self {
         let address = address.filter(|address| address.to_string().len() <= IDENTITY_ADDRESS_BYTES_MAX);
         Self { boot, gossip_epoch: 0, address, role: Role::Control }

@@ -29,7 +29,8 @@ impl LocalMember {
         Self { boot, addresses, weight: 1, zone: String::new(), stored: RosterSnapshot::default() }
     }
 
-    /// Returns the first roster record of this boot, before its version is raised above the stored one.
+    /// Returns this node's initial roster record for the current run of its process. The record's version is
+    /// raised above the stored one later.
     pub(crate) fn record(&self) -> Result<Record, RecordError> {
         let record = Record {
             boot: self.boot.clone(),

@@ -11,7 +11,8 @@ pub(crate) struct MajorityWatch {
     /// Whether this node has ever had a majority together with other nodes. Until then, a missing majority is
     /// not a partition: the node has just started, and has yet to meet its peers.
     had_majority: bool,
-    /// When the majority was lost, until the loss is reported.
+    /// The time at which this node lost contact with a majority. It is set only while the loss has not been
+    /// reported yet.
     lost_at: Option<Instant>,
     is_loss_reported: bool,
 }
@@ -21,9 +22,9 @@ impl MajorityWatch {
         self.holds
     }
 
-    /// Records the current state, and returns the event to emit. A loss is reported only after it has lasted
-    /// for `delay`, because a node that learns the roster before it meets the members briefly lacks a
-    /// majority.
+    /// Records whether this node currently sees a majority of the roster, and returns the event to emit. The
+    /// loss of the majority is reported only after it has lasted for `delay`. The reason is that a node may
+    /// learn the roster before it has met the members, and then briefly lacks a majority.
     pub(crate) fn observe(
         &mut self,
         now: Instant,
@@ -49,7 +50,8 @@ impl MajorityWatch {
         Some(MemberEvent::PartitionOccurred)
     }
 
-    /// Returns when a pending loss must be reported if nothing else happens.
+    /// If this node has lost the majority but not reported that yet, returns when the report is due: `delay`
+    /// after the loss.
     pub(crate) fn next_deadline(&self, delay: Duration) -> Option<Instant> {
         self.lost_at.map(|at| at + delay)
     }

@@ -22,12 +22,13 @@ use crate::wire::Member;
 struct Observation {
     view: MemberView,
     since: Instant,
-    /// The time until which this entry is kept, after a detector reset has dropped the member.
+    /// If a reset of the failure detector has dropped this member, the time until which the member is still
+    /// remembered here.
     kept_until: Option<Instant>,
 }
 
-/// How long a down member is remembered after a detector reset. This allows several exchanges in which to
-/// learn of it again.
+/// How long a member that is down is remembered after the failure detector was reset. This is long enough for
+/// several state exchanges with peers, through which this node can learn about the member again.
 const KEEP_AFTER_RESET: Duration = Duration::from_secs(60);
 
 /// The last reported state of each member.
@@ -35,11 +36,12 @@ const KEEP_AFTER_RESET: Duration = Duration::from_secs(60);
 pub(crate) struct Observations {
     /// Every member in the detector's table, except the local one.
     seen: BTreeMap<NodeId, Observation>,
-    /// A copy of the detector's table from the last comparison. Most inputs leave the table unchanged, which
-    /// is cheap to check.
+    /// A copy of the failure detector's member table, as of the last time that it was checked for changes.
+    /// Most inputs leave the table unchanged, and comparing it with this copy detects that cheaply.
     table: Vec<Member>,
-    /// Whether to compare even if the table is unchanged, because the roster changed or an entry is being
-    /// kept after a reset.
+    /// Whether the next comparison of member states must run even if the failure detector's table is
+    /// unchanged. Set when the roster has changed, or while a member is being remembered after a detector
+    /// reset.
     stale: bool,
     /// For each roster node that counts towards majorities but is not alive, the time at which it went
     /// missing.
@@ -56,7 +58,7 @@ impl Observations {
         self.liveness(node).is_some_and(Liveness::is_alive)
     }
 
-    /// Returns whether this boot is alive and not suspected.
+    /// Returns whether the node process `boot` is alive and not suspected.
     pub(crate) fn is_unsuspected(&self, boot: &Boot) -> bool {
         self.seen
             .get(&boot.node)
@@ -70,8 +72,8 @@ impl Observations {
         })
     }
 
-    /// Compares the detector's table with the last reported state, and emits an event for each difference.
-    /// Returns whether there was any.
+    /// Compares the failure detector's member table with the last reported state, and emits an event for each
+    /// difference. Returns whether there was any difference.
     pub(crate) fn refresh_members(
         &mut self,
         now: Instant,
@@ -115,7 +117,8 @@ impl Observations {
         differs
     }
 
-    /// Forces the next comparison, because a roster change can affect which members count.
+    /// Forces the next comparison of member states to run even if the failure detector's table is unchanged.
+    /// A roster change needs this, because it can affect which members count.
     pub(crate) fn mark_stale(&mut self) {
         self.stale = true;
     }
@@ -129,7 +132,8 @@ impl Observations {
         }
     }
 
-    /// Excludes the time for which this node was suspended from how long each node has been missing.
+    /// Handles this node resuming after it was suspended for `paused`. That time does not count toward how
+    /// long other nodes have been missing.
     pub(crate) fn resume(&mut self, paused: Duration) {
         self.missing_since.values_mut().for_each(|since| *since += paused);
     }
@@ -151,7 +155,8 @@ impl Observations {
         overdue.map(|(node, _)| node.clone()).collect()
     }
 
-    /// Returns the next instant at which a node will have been missing for one of `times`.
+    /// Returns the next instant at which a node will have been missing for one of the two durations in
+    /// `times`.
     pub(crate) fn next_overdue(&self, now: Instant, times: [Duration; 2]) -> Option<Instant> {
         let deadlines = self.missing_since.values().flat_map(|since| times.map(|time| *since + time));
         deadlines.filter(|at| *at > now).min()
@@ -190,7 +195,8 @@ impl Observations {
     }
 }
 
-/// Returns whether the roster has a tombstone for this boot. The detector may still remember the member.
+/// Returns whether the roster marks this incarnation of the member as removed. The failure detector may still
+/// remember the member.
 pub(crate) fn is_removed(member: &Member, roster: &Roster) -> bool {
     roster.record(member.id().node()).is_some_and(|record| {
         record.standing.is_tombstone() && record.generation() >= member.id().boot().generation
@@ -209,7 +215,8 @@ fn liveness(member: &Member, roster: &Roster) -> Liveness {
     }
 }
 
-/// Returns the view of a roster node that the detector has never seen.
+/// Returns the membership view of a node that is listed in the roster but that the failure detector has never
+/// seen.
 fn unseen(record: &Record) -> MemberView {
     MemberView {
         boot: record.boot.clone(),

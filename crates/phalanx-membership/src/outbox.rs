@@ -8,8 +8,9 @@ use phalanx_base::NodeId;
 /// The maximum number of queued datagrams. One input produces a few dozen at most, so beyond this limit the
 /// oldest are stale and are dropped.
 pub const DATAGRAMS_QUEUED_MAX: usize = 1_024;
-/// The maximum total size of queued sync messages: four of the largest, or a typical one for each of 128
-/// peers. Beyond it, the oldest are dropped, and the next exchange repairs the loss.
+/// The maximum total size of queued sync messages. It fits four messages of the maximum size, or one typical
+/// message for each of 128 peers. Beyond this limit the oldest messages are dropped, and the next state
+/// exchange repairs the loss.
 pub const SYNC_BYTES_QUEUED_MAX: usize = 4 * crate::SYNC_BYTES_MAX;
 
 /// The channel on which a message is sent between control nodes.

@@ -14,8 +14,8 @@ use crate::random::Random;
 
 /// The maximum number of linked peers, the same as the maximum number of members.
 pub(crate) const PEERS_MAX: usize = MEMBERS_MAX;
-/// The number of peers that the node announces itself to when it must rejoin. It is small, because one reply
-/// is enough and each reply is a full packet.
+/// The number of peers that the node announces itself to when it must rejoin. The number is small, because
+/// one reply is enough and each reply fills a whole packet.
 const ANNOUNCE_AGAIN_MAX: usize = 3;
 /// The minimum interval between two full-state replies to the same peer.
 const REPLY_PERIOD_MIN: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ impl Peers {
         true
     }
 
-    /// Removes a peer whose link was lost, and returns its boot.
+    /// Removes a peer whose link was lost, and returns its name and generation.
     pub(crate) fn remove(&mut self, node: &NodeId) -> Option<Boot> {
         self.linked.remove(node).map(|peer| peer.boot)
     }
@@ -74,15 +74,16 @@ impl Peers {
         self.linked.keys()
     }
 
-    /// Stops announcing to a peer that has replied with a feed.
+    /// Stops announcing this node to a peer, because the peer has replied with a feed (a message that lists
+    /// the members it knows).
     pub(crate) fn handle_feed(&mut self, node: &NodeId) {
         if let Some(peer) = self.linked.get_mut(node) {
             peer.announcement = None;
         }
     }
 
-    /// Restarts the announcements to a few random peers, because no member knows this node's current
-    /// identity.
+    /// Announces this node again to a few random peers. This is needed when no cluster member knows this
+    /// node's current identity.
     pub(crate) fn announce_again(&mut self, now: Instant, random: &mut Random) {
         let mut idle: Vec<&mut Peer> =
             self.linked.values_mut().filter(|peer| peer.announcement.is_none()).collect();
@@ -104,7 +105,8 @@ impl Peers {
             .min()
     }
 
-    /// Returns a peer whose announcement is due, and schedules the retry with exponential backoff.
+    /// Returns a peer to which this node is due to announce itself, and schedules the next announcement to it
+    /// with exponential backoff.
     pub(crate) fn pop_due(&mut self, now: Instant, config: &Config) -> Option<(Boot, Option<Address>)> {
         let due =
             |peer: &&mut Peer| peer.announcement.is_some_and(|announcement| announcement.next_at <= now);

@@ -132,8 +132,8 @@ impl Prober {
     }
 }
 
-/// Returns the next unsuspected member after `own` in `active`, which must be sorted by ID. Suspects are
-/// skipped, because their timeout resolves them anyway.
+/// Returns the first member after `own` in `active` that is not suspected of failure. `active` must be sorted
+/// by ID. Suspects need no probe, because the suspicion timeout decides their state anyway.
 fn neighbour<'a>(own: &NodeId, active: &[&'a Member]) -> Option<&'a Member> {
     let (before, after) = active.split_at(active.partition_point(|member| member.id().node() < own));
     after.iter().chain(before).find(|member| member.state() == State::Alive).copied()

@@ -20,7 +20,8 @@ pub const RECORD_BYTES_MAX: usize = 2_048;
 /// does not overflow.
 pub(crate) const RECORD_VERSION_MAX: u64 = 1 << 53;
 
-/// A node's lifecycle state: a [`RosterState`] with `Gone` split by cause. Later variants win a merge.
+/// A node's lifecycle state. It is like [`RosterState`], but has a separate variant for each reason why a
+/// node is `Gone`. When two states are merged, the variant that is declared later wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Standing {
     Joining,
@@ -29,7 +30,7 @@ pub(crate) enum Standing {
     /// The node was evicted, because a majority saw it down for `gone_after`.
     GivenUp,
     /// The record is a tombstone, because a majority saw the node down for `autoclean_after`. The node can
-    /// rejoin by refuting it.
+    /// rejoin by refuting the tombstone.
     Cleaned,
     /// The node left gracefully.
     Left,
@@ -51,8 +52,8 @@ impl Standing {
         self.state() == RosterState::Gone
     }
 
-    /// Returns whether a node in this state no longer counts towards majorities. An evicted node still
-    /// counts, because it may be alive across a partition.
+    /// Returns whether a node in this state no longer counts towards majorities. A node that was evicted for
+    /// being down still counts, because it may be alive on the other side of a network partition.
     pub(crate) fn is_non_voting(self) -> bool {
         matches!(self, Self::Cleaned | Self::Left | Self::Removed)
     }

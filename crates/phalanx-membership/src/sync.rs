@@ -21,8 +21,8 @@ pub const SYNC_BYTES_MAX: usize = 128 * RECORD_BYTES_MAX;
 /// The space reserved in a sync message for its version, sender, flag and lengths.
 const SYNC_ENVELOPE_BYTES: usize = 1_024;
 
-/// The reason why a sync message was dropped. Nothing was changed, except possibly after
-/// [`Refused`](Self::Refused).
+/// The reason why a sync message was dropped. After [`Refused`](Self::Refused), part of the message may have
+/// been applied. After any other error, nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SyncError {
     /// The message is larger than [`SYNC_BYTES_MAX`].
@@ -82,7 +82,8 @@ pub(crate) enum SyncMessage {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Exchange {
     pub(crate) sender: Identity,
-    /// The sender's incarnation. A suspect refutes by replying with a higher one.
+    /// The sender's incarnation number. A member that is suspected of having failed refutes the suspicion by
+    /// replying with a higher number.
     pub(crate) incarnation: u16,
     /// Whether the receiver should reply with its full state.
     pub(crate) reply_wanted: bool,

@@ -7,8 +7,9 @@ use std::time::Duration;
 use crate::Config;
 use crate::common::{Cluster, Faults, id};
 
-/// Runs two nodes, and drops everything from `a` to `b` for a while, so that `a` suspects `b`. Returns how
-/// often a node had to rejoin under a new gossip epoch.
+/// Runs the nodes `a` and `b`, and drops all packets from `a` to `b` for a while, so that `a` suspects `b`.
+/// `gate` enables the filter for stale suspicion timers. Returns how often a node had to rejoin under a new
+/// gossip epoch.
 fn one_way_loss_between_two(gate: bool) -> u64 {
     let mut cluster = started(&["a", "b"], gate);
     let loss_until = cluster.elapsed() + Duration::from_millis(2_500);
@@ -17,8 +18,8 @@ fn one_way_loss_between_two(gate: bool) -> u64 {
     settle_and_count(&mut cluster)
 }
 
-/// Runs three nodes, and drops everything sent to `b` for a while. Returns how often a node had to rejoin
-/// under a new gossip epoch.
+/// Runs three nodes, and drops everything sent to node `b` for a while. `gate` enables the filter for stale
+/// suspicion timers. Returns how often a node had to rejoin under a new gossip epoch.
 fn one_way_loss_among_three(gate: bool) -> u64 {
     let mut cluster = started(&["a", "b", "c"], gate);
     let loss_until = cluster.elapsed() + Duration::from_millis(3_500);
@@ -27,7 +28,7 @@ fn one_way_loss_among_three(gate: bool) -> u64 {
 }
 
 /// Runs three nodes for ten minutes with 20% datagram loss. Returns how often a node had to rejoin under a
-/// new gossip epoch.
+/// new gossip epoch. `gate` enables the filter for stale suspicion timers.
 fn lossy_among_three(gate: bool) -> u64 {
     let mut cluster = started(&["a", "b", "c"], gate);
     cluster.faults = Faults { loss_percent: 20, repeat_percent: 0, latency_ms_max: 5 };

@@ -48,7 +48,8 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    /// Sets a timer, unless the one in its slot takes precedence.
+    /// Sets a timer, replacing any timer with the same purpose and member. If the existing timer makes the
+    /// new one redundant, the existing one is kept.
     pub(crate) fn insert(&mut self, deadline: Instant, timer: Timer) {
         let slot = Slot::of(&timer);
         match self.set.get(&slot) {
@@ -76,8 +77,8 @@ impl Timers {
         }
     }
 
-    /// Adjusts the timers after the node was suspended. Suspicion timers start over, and all others keep
-    /// their remaining time.
+    /// Adjusts the timers after this node's process was suspended. The timers that declare a suspected member
+    /// down start over, and all others keep their remaining time.
     pub(crate) fn resume(&mut self, now: Instant, paused: Duration, suspicion: Duration) {
         for (slot, (deadline, _)) in &mut self.set {
             *deadline = match slot {
@@ -87,7 +88,8 @@ impl Timers {
         }
     }
 
-    /// Returns foca's current timer token, or `None` while the detector has no member to probe.
+    /// Returns the token with which the foca library (the SWIM failure detector) tags its current timers, or
+    /// `None` while there is no member to probe.
     pub(crate) fn token(&self) -> Option<TimerToken> {
         match self.set.get(&Slot::Probe) {
             Some((_, Timer::ProbeRandomMember(token))) => Some(*token),
@@ -123,8 +125,9 @@ impl Timers {
     }
 }
 
-/// Returns whether the `known` timer makes the `new` one redundant. A suspicion timeout counts from when the
-/// suspicion was first raised, and a timer for an older incarnation or identity has no effect.
+/// Returns whether the `known` timer makes the `new` one redundant. A repeated suspicion is redundant,
+/// because the timeout counts from the first suspicion. A timer for an older incarnation or identity of the
+/// member is redundant too, because it would have no effect.
 fn takes_precedence(known: &Timer, new: &Timer) -> bool {
     match (known, new) {
         (

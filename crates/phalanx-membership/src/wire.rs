@@ -106,14 +106,15 @@ impl<'a> Packet<'a> {
         Ok(Self { header, updates, records, body })
     }
 
-    /// Returns whether the packet replies to one from the receiver, which shows that the receiver's messages
-    /// get through.
+    /// Returns whether this packet is a reply to an earlier packet from its receiver. A reply shows the
+    /// receiver that its own messages get through.
     pub(crate) fn is_reply(&self) -> bool {
         // `TurnUndead` does not count, because it is also sent to down members unsolicited.
         matches!(self.header.message, Message::Ack(_) | Message::ForwardedAck { .. } | Message::Feed)
     }
 
-    /// Returns whether the packet is a feed: the reply to an announcement.
+    /// Returns whether the packet is a `Feed` message, with which a member answers a node that has announced
+    /// itself.
     pub(crate) fn is_feed(&self) -> bool {
         self.header.message == Message::Feed
     }

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use crate::Key;
 
-/// The maximum number of changed keys that wait to be polled. Beyond it, the reader gets a single
-/// [`MetadataEvent::Everything`] instead, which costs no more to handle than that many changes.
+/// The maximum number of changed keys that are queued for the reader. If more keys change, the reader gets a
+/// single [`MetadataEvent::Everything`] instead. Handling that event costs no more than handling so many
+/// individual changes.
 pub const CHANGES_MAX: usize = 4_096;
 
 /// A change in the values that readers see.

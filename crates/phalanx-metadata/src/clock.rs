@@ -11,13 +11,17 @@ use phalanx_base::NodeId;
 use crate::record::Stamp;
 
 /// How far the timestamp of a [`Rule::LastWriter`](crate::Rule::LastWriter) record may be ahead of the
-/// receiver's wall clock, in milliseconds. No other node could overwrite a record that is further ahead, so
-/// the log that contains it is rejected and reported until the writer has corrected the timestamp.
+/// receiver's wall clock, in milliseconds.
+///
+/// If a record were further ahead, no other node could overwrite it. The receiver therefore rejects and
+/// reports the log that contains such a record, until the writer has corrected the timestamp.
 pub const STAMP_AHEAD_MS_MAX: u64 = 3_600_000;
 
-/// How far ahead of its wall clock a node may timestamp its own writes. This is ten minutes less than
-/// `STAMP_AHEAD_MS_MAX`, so that nodes with slower clocks do not reject a write that follows a just-accepted
-/// timestamp.
+/// How far ahead of its wall clock a node may timestamp its own writes.
+///
+/// This is ten minutes less than `STAMP_AHEAD_MS_MAX`, the limit for timestamps that nodes accept. Without
+/// the margin, a node that had just accepted a timestamp near the limit could make a write that nodes with
+/// slower clocks reject.
 pub(crate) const WRITE_AHEAD_MS_MAX: u64 = STAMP_AHEAD_MS_MAX - 600_000;
 
 /// The hybrid logical clock that timestamps this node's writes.
@@ -57,7 +61,8 @@ impl HybridClock {
         }
     }
 
-    /// Sets the clock back to `unix_ms`, after all later timestamps have been corrected.
+    /// Sets the clock back to `unix_ms`. Call this only after all timestamps that are later than that time
+    /// have been corrected.
     pub(crate) fn rewind(&mut self, unix_ms: u64) {
         (self.last.unix_ms, self.last.counter) = (unix_ms, u32::MAX);
     }

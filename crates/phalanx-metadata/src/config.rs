@@ -7,15 +7,16 @@ use crate::Table;
 /// The conflict resolution rule of a table: which record wins when several logs have one for the same key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
-    /// Each key has a single writer, whose node ID begins the key's name
-    /// ([`Key::belongs_to`](crate::Key::belongs_to)). No other node can write it, and the newest generation
-    /// wins. The record is dropped with its writer's log.
+    /// Each key has a single writer: the node whose ID is at the start of the key's name
+    /// ([`Key::belongs_to`](crate::Key::belongs_to)). No other node can write the key. If that node has
+    /// restarted, the record from its newest generation wins. A record is dropped when its writer's log is
+    /// dropped.
     Single,
-    /// Any control node can write any key, and the last writer wins by [timestamp](crate::Stamp). Records
-    /// outlive their writer, because another control node takes them over.
+    /// Any control node can write any key, and the last writer wins by [timestamp](crate::Stamp). A record
+    /// remains after the node that wrote it is gone, because another control node takes the record over.
     LastWriter,
-    /// The record with the greatest [`Order`](crate::Order) wins, and the later timestamp breaks ties. The
-    /// record is dropped with its writer's log.
+    /// The record with the greatest [`Order`](crate::Order) wins, and the later timestamp breaks ties. A
+    /// record is dropped when the log of the node that wrote it is dropped.
     Greatest,
 }
 

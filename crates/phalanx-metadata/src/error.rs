@@ -21,7 +21,7 @@ pub enum WriteError {
     WrongRule {
         /// The table that was written to.
         table: Table,
-        /// `true` if the table requires an order, and `false` if it takes none.
+        /// `true` if writes to the table must specify an `Order` value, and `false` if they must not.
         needs_order: bool,
     },
     /// The table's rule is [`Rule::Single`](crate::Rule::Single), and the key belongs to another node.
@@ -48,7 +48,8 @@ pub enum WriteError {
          clocks correctly, and that node will fix the timestamp"
     )]
     ClockBehind,
-    /// The key's current record has a greater order than the write.
+    /// The write is stale: the key's current record has a higher `Order`, the rank that decides between
+    /// conflicting writes.
     #[error("the write to {key} is stale: the current record has a greater order")]
     Outranked {
         /// The key that was written to.
@@ -66,7 +67,8 @@ pub enum Refused {
         /// The sender of the message.
         from: NodeId,
     },
-    /// The origin of a log is not in the roster, or not with that generation.
+    /// The node that wrote a received log is not in the roster, or is listed there with a different
+    /// generation.
     #[error("ignoring the log of {origin}, relayed by {from}, until that node is in the roster")]
     UnknownOrigin {
         /// The sender of the message.
@@ -74,7 +76,7 @@ pub enum Refused {
         /// The node that wrote the log, with its generation.
         origin: Boot,
     },
-    /// The sender pushed a delta of another node's log.
+    /// The sender pushed changes that claim to belong to another node's log.
     #[error("{from} pushed a write as if it were {origin}; {from} is faulty or hostile")]
     NotItsLog {
         /// The sender of the message.

@@ -11,32 +11,36 @@ use phalanx_base::{Boot, Generation, NodeId};
 /// The maximum number of control nodes that are tracked, which exceeds any supported cluster size. Further
 /// nodes in a roster are ignored.
 pub const NODES_MAX: usize = 512;
-/// How long the log of a removed node is kept. By then it has spread as far as it will, and its records have
-/// been taken over.
+/// How long the metadata log of a removed node is kept. After this time, the log has been replicated to every
+/// node that it will reach, and the live nodes have taken over its records.
 pub const REMOVED_KEPT: Duration = Duration::from_secs(600);
-/// How long a restarted node's earlier logs are kept. By then the new process has rewritten its own records.
+/// After a node restarts, the logs of its earlier processes are kept for this long. By then the new process
+/// has rewritten the node's records in its own log.
 pub const SUPERSEDED_KEPT: Duration = Duration::from_secs(60);
 
 /// The generation and removal state of one control node.
 #[derive(Debug)]
 struct Member {
     generation: Generation,
-    /// When this node first learned of that generation.
+    /// When this node first learned of the member's current `generation`.
     since: Instant,
     removed_at: Option<Instant>,
 }
 
-/// The retention state of a log, which follows from the state of its origin.
+/// Whether a control node's metadata log is still kept. This depends on the state of the node that wrote the
+/// log, which is called its origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Retention {
-    /// The origin is the current generation of a node in the roster.
+    /// The log is retained, because the node that writes it is in the roster and has not restarted since.
     Present,
-    /// The origin has restarted or was removed. The log's records are taken over, and it is dropped at
-    /// `until`.
+    /// The node that wrote the log has restarted or was removed. Other nodes take over the log's records, and
+    /// the log is dropped at `until`.
     Orphan { since: Instant, until: Instant },
-    /// Neither the roster nor a link has reported the origin's node or generation.
+    /// The node that wrote the log is unknown: neither the roster nor a link has reported that node, or that
+    /// generation of it.
     Unknown,
-    /// The origin has restarted or was removed, and the log's retention has expired.
+    /// The control node that wrote the log has restarted or was removed, and the log's retention period has
+    /// expired.
     Gone,
 }
 
@@ -72,7 +76,7 @@ impl Origins {
         self.live = live.iter().filter(present).chain([&self.own.node]).cloned().collect();
     }
 
-    /// Records the generation that a link reports. It is ignored if the node is not in the roster.
+    /// Records the generation of a peer that has just connected. A peer that is not in the roster is ignored.
     pub(crate) fn handle_link(&mut self, now: Instant, boot: &Boot) {
         if self.is_member(&boot.node) {
             self.observe(now, &boot.node, boot.generation);
@@ -96,7 +100,7 @@ impl Origins {
         }
     }
 
-    /// Forgets removed nodes whose retention has expired.
+    /// Forgets the removed nodes whose retention period, `REMOVED_KEPT`, has passed.
     pub(crate) fn forget(&mut self, now: Instant) {
         let kept = |at: Instant| now < at + REMOVED_KEPT;
         self.members.retain(|_, member| member.removed_at.is_none_or(kept));

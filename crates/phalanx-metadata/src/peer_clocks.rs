@@ -10,12 +10,13 @@ use std::time::Instant;
 
 use phalanx_base::NodeId;
 
-/// The largest difference at which two clocks agree. It equals the margin between `WRITE_AHEAD_MS_MAX` and
-/// the point at which a record is rejected.
+/// Two clocks count as agreeing if they differ by at most this many milliseconds. This is the margin between
+/// how far ahead a node may timestamp its writes (`WRITE_AHEAD_MS_MAX`) and how far ahead a timestamp must be
+/// for its peers to reject it.
 const AGREE_MS: u64 = 600_000;
 
-/// How much a peer's reported time must change to show that it comes from a running clock. It exceeds any
-/// rounding error.
+/// The minimum change in a peer's reported time, in milliseconds, that shows that the peer's clock is
+/// running. The value is larger than any rounding error.
 const RUNNING_MIN_MS: u64 = 100;
 
 /// The result of comparing this node's wall clock with the median of all clocks.
@@ -23,17 +24,20 @@ const RUNNING_MIN_MS: u64 = 100;
 pub(crate) enum ClockStatus {
     /// The local clock agrees with the median.
     InSync,
-    /// There is no reference: no other clock is known, or the two middle clocks disagree.
+    /// The local clock cannot be checked against a median: either no other node's clock is known, or the two
+    /// clocks in the middle of the sorted list disagree.
     Unknown,
-    /// The median is this many milliseconds ahead of the local clock, or behind it if negative.
+    /// The median of all known clocks is this many milliseconds ahead of the local clock. A negative value
+    /// means that it is behind.
     Skewed(i64),
 }
 
-/// The last time that a peer reported.
+/// The latest wall clock reading that a peer reported.
 #[derive(Debug)]
 struct Reading {
     reported_unix_ms: u64,
-    /// The peer's clock extrapolated back to this node's start, or `None` until it is known to be running.
+    /// The time that the peer's clock would have shown when this node started, extrapolated from its reports.
+    /// `None` until the peer's clock is known to be advancing.
     origin_ms: Option<i64>,
 }
 
@@ -48,16 +52,18 @@ impl PeerClocks {
         Self { begin, readings: BTreeMap::new() }
     }
 
-    /// Extrapolates a clock reading back to this node's start. The result is constant for a clock that does
-    /// not jump.
+    /// Returns the time that a clock showed when this node started, given that it shows `unix_ms` at `now`.
+    /// The result is constant for a clock that does not jump.
     pub(crate) fn origin_ms(&self, now: Instant, unix_ms: u64) -> i64 {
         let elapsed = i64::try_from(now.saturating_duration_since(self.begin).as_millis());
         i64::try_from(unix_ms).unwrap_or(i64::MAX).saturating_sub(elapsed.unwrap_or(i64::MAX))
     }
 
-    /// Records a reading of a peer's clock, taken from the end of the time range (`Coverage`) in its digest.
-    /// A peer that has just started repeats a fixed time there, which is ignored unless it agrees with the
-    /// local clock.
+    /// Records a reading of a peer's clock. The reading is the end of the time range (`Coverage`) in the
+    /// peer's digest.
+    ///
+    /// A peer that has just started reports the same fixed time in every digest. Such a reading is ignored
+    /// unless it agrees with the local clock.
     pub(crate) fn record(&mut self, now: Instant, own_unix_ms: u64, from: &NodeId, reported_unix_ms: u64) {
         let (own, theirs) = (self.origin_ms(now, own_unix_ms), self.origin_ms(now, reported_unix_ms));
         let before = self.readings.get(from);
@@ -67,8 +73,8 @@ impl PeerClocks {
         self.readings.insert(from.clone(), Reading { reported_unix_ms, origin_ms });
     }
 
-    /// Drops a peer's reading when a link to it comes up or the last one is lost, because it may have
-    /// restarted or had its clock set unnoticed.
+    /// Discards the last reading of a peer's clock. Call this when a link to the peer comes up or its last
+    /// link is lost, because the peer may have restarted or had its clock changed without this node noticing.
     pub(crate) fn forget(&mut self, node: &NodeId) {
         self.readings.remove(node);
     }
@@ -99,8 +105,9 @@ impl PeerClocks {
         (!ahead.is_empty()).then(|| *ahead.select_nth_unstable(median).1)
     }
 
-    /// Returns how far the local clock is ahead of the peers' median, if it disagrees with the median of all
-    /// clocks or with every peer.
+    /// Returns how many milliseconds the local clock is ahead of the median of the peers' clocks. Returns a
+    /// value only if the local clock seems wrong: it disagrees with the median of all clocks, or with every
+    /// peer.
     pub(crate) fn ahead_ms(&self, now: Instant, unix_ms: u64) -> Option<i64> {
         let is_off = match self.status(now, unix_ms) {
             ClockStatus::Skewed(_) => true,

@@ -13,25 +13,28 @@ use crate::wire::{Digest, LOGS_MAX};
 
 /// The maximum number of linked peers: one for each control node.
 pub const PEERS_MAX: usize = crate::NODES_MAX;
-/// How long to wait for the response to a pull before pulling from another peer. Only one pull is in flight
-/// at a time, or a new node would receive everything from every peer.
+/// How long to wait for a peer to answer a pull (a request for new records) before pulling from another peer.
+/// Only one pull is in flight at a time, because otherwise a new node would receive everything from every
+/// peer.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
-/// How long a rejected log is excluded from pulls.
+/// How long this node stops requesting a metadata log from its peers after it has rejected that log.
 const DECLINED_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
     /// The version up to which the local log has been pushed to this peer.
     pub(crate) pushed: u64,
-    /// The peer's digest that is waiting for a response.
+    /// The digest with which the peer has asked for the records that it lacks, while this node has yet to
+    /// respond.
     pub(crate) pulling_from: Option<Digest>,
     /// Set if a digest must be sent to the peer. The value is whether the peer should pull in return.
     pub(crate) pending_pull: Option<bool>,
     /// Whether this node has pulled from the peer since the link came up.
     has_pulled: bool,
-    /// Whether this node has had everything that the peer offers, at some time since the link came up.
+    /// Whether, at some time since the link came up, this node had all the records that the peer offers.
     is_synced: bool,
-    /// Whether the peer offers everything, and holds back no restored records.
+    /// Whether the peer offers all its records for replication. It is `false` while the peer is still holding
+    /// back records that it restored from disk.
     is_sharing_all: bool,
 }
 
@@ -41,8 +44,8 @@ pub(crate) struct Peers {
     served: Option<NodeId>,
     pull: Option<(NodeId, Instant)>,
     declined: BTreeMap<Boot, Instant>,
-    /// The logs that were rejected and not accepted since, each with whether the cause was a future
-    /// timestamp.
+    /// The logs that this node has rejected and has not accepted since. The value is `true` if the reason was
+    /// a timestamp in the future.
     refused: BTreeMap<Boot, bool>,
 }
 
@@ -81,8 +84,8 @@ impl Peers {
         self.served = Some(node);
     }
 
-    /// Schedules a pull from a peer, unless a pull from another peer is in flight. With `push_pull`, the peer
-    /// also pulls in return.
+    /// Schedules fetching the records that this node lacks from the peer `from`. Does nothing while a fetch
+    /// from another peer is in flight. With `push_pull`, the peer also fetches what it lacks from this node.
     pub(crate) fn pull(&mut self, now: Instant, from: &NodeId, push_pull: bool) {
         if self.pull.as_ref().is_some_and(|(pulling_from, until)| pulling_from != from && now < *until) {
             return;
@@ -122,8 +125,8 @@ impl Peers {
         self.pull = None;
     }
 
-    /// Records whether a peer offers everything. When it stops holding back restored records, it must be
-    /// synced with again.
+    /// Records whether a peer is sharing all its records, or is still holding back those that it restored
+    /// from disk. When a peer stops holding records back, this node must sync with it again.
     pub(crate) fn set_sharing_all(&mut self, node: &NodeId, is_sharing_all: bool) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.is_synced &= peer.is_sharing_all || !is_sharing_all;
@@ -135,17 +138,19 @@ impl Peers {
         self.peers.get(node).is_some_and(|peer| peer.is_synced && peer.is_sharing_all)
     }
 
-    /// Schedules a digest to every peer, with a request to pull in return.
+    /// Schedules sending this node's digest to every peer. Each peer is also asked to fetch the records that
+    /// it lacks from this node.
     pub(crate) fn send_digest_to_all(&mut self) {
         self.peers.values_mut().for_each(|peer| peer.pending_pull = Some(true));
     }
 
-    /// Ends the pull from `from`, whose response has arrived.
+    /// Marks the request for missing records that was sent to `from` as finished, because its response has
+    /// arrived.
     pub(crate) fn finish_pull(&mut self, from: &NodeId) {
         self.pull = self.pull.take().filter(|(pulling_from, _)| pulling_from != from);
     }
 
-    /// Excludes a log from pulls for `DECLINED_FOR`.
+    /// Stops requesting the metadata log of `origin` from peers for the duration `DECLINED_FOR`.
     pub(crate) fn decline(&mut self, now: Instant, origin: &Boot) {
         self.declined.retain(|_, until| now < *until);
         if self.declined.len() < LOGS_MAX {
@@ -153,34 +158,38 @@ impl Peers {
         }
     }
 
-    /// Records that a log was rejected, and whether the cause was a future timestamp.
+    /// Records that the metadata log of `origin` was rejected, and whether the cause was a timestamp in the
+    /// future.
     pub(crate) fn refuse(&mut self, origin: &Boot, for_timestamps: bool) {
         if self.refused.len() < LOGS_MAX || self.refused.contains_key(origin) {
             self.refused.insert(origin.clone(), for_timestamps);
         }
     }
 
-    /// Clears any recorded rejection of a log.
+    /// Forgets that this node rejected the metadata log written by `origin`, if it did.
     pub(crate) fn accept(&mut self, origin: &Boot) {
         self.refused.remove(origin);
     }
 
-    /// Returns the rejected logs, each with whether the cause was a future timestamp.
+    /// Returns the logs that this node has rejected. The value for a log is `true` if it was rejected for a
+    /// timestamp in the future.
     pub(crate) fn refused(&self) -> &BTreeMap<Boot, bool> {
         &self.refused
     }
 
-    /// Keeps only the recorded rejections of the logs for which `keep` returns `true`.
+    /// Filters the record of which metadata logs this node has rejected. Keeps the entries for which `keep`,
+    /// given the log's origin, returns `true`.
     pub(crate) fn retain_refused(&mut self, keep: impl Fn(&Boot) -> bool) {
         self.refused.retain(|origin, _| keep(origin));
     }
 
-    /// Includes a declined log in pulls again.
+    /// Resumes pulling the log of `origin` from peers, after this node had declined to accept that log.
     pub(crate) fn undecline(&mut self, origin: &Boot) {
         self.declined.remove(origin);
     }
 
-    /// Includes all declined logs in pulls again, because the roster or the time has changed.
+    /// Resumes pulling from peers all the logs that this node had declined to accept. Called when the roster
+    /// or the time has changed.
     pub(crate) fn clear_declined(&mut self) {
         self.declined.clear();
     }

@@ -35,8 +35,8 @@ pub(crate) fn pick<'a>(key: &Key, nodes: impl IntoIterator<Item = &'a NodeId>) -
     nodes.into_iter().max_by_key(|node| (weight(key, node), *node))
 }
 
-/// Hashes table, name and node with FNV-1a, each followed by a terminator. The result is mixed once more,
-/// because FNV-1a alone distributes the last bytes poorly.
+/// Hashes the key's table, the key's name and the node ID with FNV-1a, adding a terminator after each. The
+/// result goes through an extra mixing step, because FNV-1a alone distributes the last bytes poorly.
 fn weight(key: &Key, node: &NodeId) -> u64 {
     let texts = [key.table().as_str(), key.name(), node.as_str()];
     let bytes = texts.iter().flat_map(|text| text.bytes().chain([0xff]));

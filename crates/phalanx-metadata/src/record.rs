@@ -22,19 +22,22 @@ pub struct Stamp {
     pub writer: NodeId,
 }
 
-/// The rank of a record in a [`Rule::Greatest`] table, compared lexicographically. For a worker's location,
-/// it is the worker's generation, followed by the fencing token of its current owner.
+/// The value that decides which record wins in a [`Rule::Greatest`] table. The two numbers are compared
+/// lexicographically. In the record of a worker's location, they are the worker's generation and the fencing
+/// token of its current owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Order(pub u64, pub u64);
 
-/// The content of a record. If two records are otherwise equal, the greater content wins on every node.
+/// The content of a record. If two conflicting records are otherwise equal, the one whose content sorts
+/// higher wins, so that every node picks the same one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Content {
     /// The key's value.
     Value(Bytes),
     /// A tombstone: the key was removed. It wins over older records in any log.
     Removed,
-    /// This log has withdrawn its record, because another log's won long ago. A vacant record never wins.
+    /// This log has withdrawn its record for the key, because a record in another log won long ago. A vacant
+    /// record never wins a conflict.
     Vacant,
 }
 
@@ -60,8 +63,8 @@ impl Record {
         self.content == Content::Vacant
     }
 
-    /// Returns whether the record is a tombstone or vacant, and is thus discarded once the watermark passes
-    /// it.
+    /// Returns whether the record holds no value, because it is a tombstone or is vacant (withdrawn). Such a
+    /// record is discarded once the log's watermark passes its version.
     pub(crate) fn is_dead(&self) -> bool {
         !matches!(self.content, Content::Value(_))
     }

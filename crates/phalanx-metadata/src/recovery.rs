@@ -18,12 +18,15 @@ use crate::wire::{Coverage, WireRecord};
 
 /// How long tombstones are retained, in milliseconds.
 pub const REMOVAL_KEPT_MS: u64 = 3_600_000;
-/// The longest time that a starting node waits for its peers before it rewrites its share of the restored
-/// records. It waits as long again before it rewrites the rest. The wait ends early once it has synced with
-/// every live control node.
+/// The longest time that a starting node waits to hear from its peers before it republishes the records that
+/// it restored from disk. The wait ends early once the node has synced with every live control node.
+///
+/// The node first republishes only its own share of the records. It then gives its peers this long again to
+/// republish theirs, before it republishes the rest.
 pub const LISTEN: Duration = Duration::from_secs(10);
-/// How long peers get to rewrite their shares of the restored records, once this node has synced with all of
-/// them. Also the retry interval for records that cannot be rewritten yet.
+/// After a restart, each node writes its share of the records restored from snapshots back into its log. This
+/// is how long this node waits for its peers to write theirs, once it has synced with all of them. It is also
+/// the retry interval for records that cannot be written back yet.
 const SHARE_WAIT: Duration = Duration::from_secs(2);
 
 const SNAPSHOT_VERSION: u8 = 1;
@@ -48,7 +51,7 @@ pub enum RestoreError {
     },
 }
 
-/// A decoded snapshot: its records and its tombstone coverage.
+/// A decoded snapshot: its records, and the time range in which the node had seen every tombstone.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(crate) records: BTreeMap<Key, Record>,
@@ -65,10 +68,11 @@ struct EncodedSnapshot {
 /// The progress of recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The node collects its peers' tombstone coverage, until this time at the latest.
+    /// The node is collecting from its peers the time ranges in which they have seen every tombstone. It
+    /// waits until this time at the latest.
     Listening(Instant),
-    /// Each node rewrites its share of the restored records. At this time, this node rewrites any that are
-    /// still missing.
+    /// Each node is writing its share of the records loaded from disk back to its log. At the given time,
+    /// this node writes any that are still missing from all logs.
     Sharing(Instant),
     Done,
 }
@@ -77,32 +81,35 @@ enum Phase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Decision {
     Wait,
-    /// The restored records are stale, and must be dropped.
+    /// The records that the node restored from disk are stale, and must be dropped.
     Discard,
-    /// The restored records are current. Rewrite those that no log has: `all` of them, or only this node's
-    /// share.
+    /// The records restored from disk are up to date. Write those that are not in any node's log again. If
+    /// `all` is false, write only this node's share of them.
     Rewrite {
         all: bool,
     },
 }
 
-/// The state of recovery: the time range in which this node has seen all tombstones (its *coverage*), the age
-/// of its snapshot, and whether the snapshot is still current.
+/// The state needed to recover metadata after a restart. It holds the age of this node's snapshot, whether
+/// the snapshot is still current, and the node's *coverage*: the time range in which it has seen all
+/// tombstones.
 #[derive(Debug)]
 pub(crate) struct Recovery {
-    /// When this process started. The wall time of the start is derived from the current clock, because the
-    /// clock may have been set since.
+    /// When this process started, on the monotonic clock. The wall time of the start is not stored but
+    /// computed from the current wall time, because the wall clock may have been adjusted since.
     begin: Instant,
-    /// The start of the tombstone coverage that this node has inherited from peers or from before its
-    /// restart.
+    /// The Unix time in milliseconds since which this node has every tombstone, counting those that it
+    /// received from peers or stored before its restart.
     inherited_unix_ms: u64,
-    /// Until when peers that started together with this node may hold restored records that no node has
-    /// rewritten.
+    /// The time until which this node assumes that peers that started together with it might still hold
+    /// unreplicated records. These are records that were restored from a snapshot and not yet written to any
+    /// node's log.
     fresh_until: Instant,
     phase: Phase,
-    /// The tombstone coverage of the restored snapshot.
+    /// The time range for which the restored snapshot is known to contain all tombstones.
     snapshot_coverage: Option<Coverage>,
-    /// The tombstone coverage that each peer has reported during the `Listening` phase.
+    /// For each peer, the time range in which it has seen every tombstone, as reported during the `Listening`
+    /// phase.
     peer: BTreeMap<NodeId, Coverage>,
 }
 
@@ -134,7 +141,8 @@ impl Recovery {
         self.peer.contains_key(node)
     }
 
-    /// Begins the recovery of a snapshot with this tombstone coverage.
+    /// Begins recovering the records of a stored snapshot. `coverage` is the time range in which the
+    /// snapshot's node had seen every tombstone.
     pub(crate) fn start(&mut self, now: Instant, coverage: Coverage) {
         (self.phase, self.fresh_until) = (Phase::Listening(now + LISTEN), now + 2 * LISTEN);
         self.snapshot_coverage = Some(coverage);
@@ -144,15 +152,15 @@ impl Recovery {
         matches!(self.phase, Phase::Listening(_))
     }
 
-    /// Returns whether this node started so recently that a peer may still hold restored records that no node
-    /// has rewritten.
+    /// Returns whether this node started only recently. If so, a peer may still hold records that it restored
+    /// from a snapshot, and that no node has written back into a log yet.
     pub(crate) fn is_fresh(&self, now: Instant) -> bool {
         now < self.fresh_until
     }
 
-    /// Returns the time range in which this node has seen all tombstones. Shortly after its start, the node
-    /// reports the snapshot's range instead. Otherwise, peers that start a little later would discard their
-    /// own snapshots as stale.
+    /// Returns the time range for which this node has seen every tombstone. Shortly after it starts, the node
+    /// returns the range of its restored snapshot instead. If it did not, peers that start a little later
+    /// would discard their own snapshots as stale.
     pub(crate) fn coverage(&self, now: Instant, unix_ms: u64) -> Coverage {
         let since_unix_ms = self.since_unix_ms(now, unix_ms);
         match self.snapshot_coverage {
@@ -162,8 +170,8 @@ impl Recovery {
         }
     }
 
-    /// Returns whether a snapshot with `coverage` is still current, judging by the peers' reports. Returns
-    /// `None` if it may be stale and no peer has reported yet.
+    /// Returns whether a stored snapshot with this `coverage` is recent enough to restore, judging by what
+    /// the peers have reported. Returns `None` if the snapshot may be stale and no peer has reported yet.
     fn is_current(&self, coverage: Coverage, unix_ms: u64, alone: bool) -> Option<bool> {
         let expiry_unix_ms = coverage.until_unix_ms.saturating_add(REMOVAL_KEPT_MS);
         // Coverage cannot extend into the future. A peer that claims so has a fast clock, unless the local
@@ -177,8 +185,8 @@ impl Recovery {
         (!is_undecided).then(|| !self.peer.values().any(has_outlived_snapshot))
     }
 
-    /// Decides what to do with the restored records now. `has_synced_all` is whether this node has synced
-    /// with every live control node, which ends the wait early.
+    /// Decides what to do with the records that were loaded from disk after a restart. `has_synced_all` is
+    /// whether this node has synced with every live control node. If so, it stops waiting for peers early.
     pub(crate) fn decide(
         &mut self,
         now: Instant,
@@ -216,7 +224,8 @@ impl Recovery {
         Decision::Rewrite { all: false }
     }
 
-    /// Ends recovery, once every restored record is in a log.
+    /// Ends the recovery after a restart. Called once every record that was restored from disk is in a
+    /// metadata log again.
     pub(crate) fn finish(&mut self) {
         self.phase = Phase::Done;
     }
@@ -248,7 +257,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Snapshot, RestoreError> {
     Ok(Snapshot { records, coverage })
 }
 
-/// Returns a placeholder origin for a snapshot's records, which omit their writer if it is the origin's node.
+/// Returns a placeholder for the log owner (origin) that the record encoding requires, for use in snapshots.
+/// An encoded record omits its writer if that is the same node as the origin.
 fn origin(node: &NodeId) -> Boot {
     Boot { node: node.clone(), generation: Generation::from_u64(0) }
 }

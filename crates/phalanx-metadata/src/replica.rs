@@ -19,7 +19,8 @@ use crate::record::{Content, Order, Record, Stamp};
 use crate::wire::Delta;
 use crate::{Key, Table};
 
-/// The winning value of a key, with its timestamp and origin.
+/// The current value of a key, with its timestamp and the node whose log holds it. If several nodes wrote the
+/// key, this is the value that won the conflict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry<'a> {
     /// The entry's key.
@@ -30,18 +31,21 @@ pub struct Entry<'a> {
     pub stamp: &'a Stamp,
     /// The value's rank in a [`Rule::Greatest`] table.
     pub order: Order,
-    /// The node and generation whose log holds the record. It differs from the writer if another node has
-    /// taken the record over. For a restored record that is in no log yet, it is the local node.
+    /// The node and generation whose log holds the record. This differs from the record's writer if another
+    /// node has taken the record over. For a record that was loaded from disk and is not in any log yet, it
+    /// is the local node.
     pub origin: &'a Boot,
 }
 
-/// The winning record of a key, and the logs that hold a record of it.
+/// The merged state of one key: the record that wins among the records in all logs, and the logs that have a
+/// record for the key.
 #[derive(Debug)]
 struct Merged {
     winner: Record,
     origin: Boot,
     holders: Vec<Boot>,
-    /// Whether the winner is a restored record that is later than those in all logs.
+    /// Whether the key's winning record was restored from a snapshot, and is newer than any record for that
+    /// key in the logs.
     is_restored: bool,
 }
 
@@ -52,7 +56,8 @@ pub(crate) struct Replica {
     logs: BTreeMap<Boot, Log>,
     merged: BTreeMap<Key, Merged>,
     restored: BTreeMap<Key, Record>,
-    /// The number of restored records that are later than those in all logs.
+    /// The number of records restored from a snapshot that are newer than any record for the same key in the
+    /// logs.
     unconfirmed: usize,
     bytes: usize,
     pub(crate) changes: Changes,
@@ -93,12 +98,14 @@ impl Replica {
         self.logs.get(&self.own).expect("the local log is created at the start and never dropped")
     }
 
-    /// Returns the winning record of a key, which may be a tombstone, and the origin of its log.
+    /// Returns the record of a key that wins over those in all other logs, and the node whose log holds it.
+    /// The record can be a tombstone.
     pub(crate) fn winner(&self, key: &Key) -> Option<(&Boot, &Record)> {
         self.merged.get(key).map(|merged| (&merged.origin, &merged.winner))
     }
 
-    /// Returns the origins of the logs that hold a record of `key`.
+    /// Returns the origin of each log that holds a record for `key`. An origin is the control node process
+    /// that wrote the log.
     pub(crate) fn holders(&self, key: &Key) -> &[Boot] {
         self.merged.get(key).map_or(&[], |merged| &merged.holders)
     }
@@ -135,7 +142,8 @@ impl Replica {
         });
     }
 
-    /// Modifies the local log, and merges the keys that `change` returns.
+    /// Applies `change` to this node's own log. `change` returns the keys that it modified, and the winning
+    /// record of each of those keys is then updated.
     pub(crate) fn with_own(&mut self, change: impl FnOnce(&mut Log) -> Vec<Key>) {
         let own = self.own.clone();
         let log = self.logs.entry(own.clone()).or_default();
@@ -162,14 +170,16 @@ impl Replica {
         Ok(())
     }
 
-    /// Drops a log, and recomputes the winners of its keys.
+    /// Drops the log that `origin` wrote. For each key in it, determines again which of the remaining records
+    /// is current.
     pub(crate) fn drop_log(&mut self, origin: &Boot) {
         let Some(log) = self.logs.remove(origin) else { return };
         self.bytes -= log.bytes();
         log.records().for_each(|(key, _)| self.merge(origin, key));
     }
 
-    /// Replaces the set of restored records.
+    /// Replaces the restored records, which are the records that this node loaded from its snapshot after a
+    /// restart.
     pub(crate) fn set_restored(&mut self, records: BTreeMap<Key, Record>) {
         let own = self.own.clone();
         let former = std::mem::replace(&mut self.restored, records);
@@ -182,12 +192,14 @@ impl Replica {
         &self.restored
     }
 
-    /// Returns whether the restored record of `key` is later than those in all logs.
+    /// Returns whether `key` has a record restored from a snapshot that is newer than any record for that key
+    /// in the logs.
     pub(crate) fn is_unconfirmed(&self, key: &Key) -> bool {
         self.merged.get(key).is_some_and(|merged| merged.is_restored)
     }
 
-    /// Returns whether any restored record is later than those in all logs, and thus not yet replicated.
+    /// Returns whether any record restored from disk is newer than every log's record for the same key. Such
+    /// a record has not been replicated yet.
     pub(crate) fn has_unconfirmed(&self) -> bool {
         self.unconfirmed > 0
     }
@@ -196,7 +208,7 @@ impl Replica {
         self.config.limits.total_bytes_max.saturating_sub(self.bytes)
     }
 
-    /// Recomputes the winner of `key` after the log of `origin` has changed.
+    /// Recomputes which of the records for `key` takes effect, after the log written by `origin` has changed.
     fn merge(&mut self, origin: &Boot, key: &Key) {
         let Some(rule) = self.rule(key.table()) else { return };
         let record_in = |boot: &Boot| {

@@ -10,28 +10,31 @@ use phalanx_base::NodeId;
 
 use crate::recovery::LISTEN;
 
-/// The gap between two inputs at which the node assumes that it was suspended. It lies between the normal gap
-/// of one second, and the five seconds that other nodes need at least to declare an unreachable node dead.
+/// If this much time passes between two inputs, the node assumes that it was suspended. The value is above
+/// the normal interval of one second. It is below the five seconds that other nodes need, at the least, to
+/// declare an unreachable node dead.
 pub(crate) const SUSPENSION_MIN: Duration = Duration::from_secs(4);
 
-/// How long a resumed node drains its queued messages before it syncs, so that a response from before the
-/// suspension does not count towards the new sync.
+/// How long a node that resumes after a suspension processes its queued messages before it starts a new sync.
+/// This keeps a response from before the suspension from counting towards the new sync.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The phase of this node's sync with its peers.
 #[derive(Debug, PartialEq, Eq)]
 enum Phase {
-    /// The node was suspended, and drains its queued messages until this time.
+    /// The node's process was suspended and has resumed. It processes its queued messages until this time.
     CatchingUp(Instant),
     /// The node is syncing with the live peers, until this time at the latest.
     Syncing(Instant),
-    /// The node has no majority, or has given up waiting for this set of live nodes.
+    /// The node is not in sync. Either it has no majority, or it has given up waiting to sync with these live
+    /// nodes.
     Unsynced(BTreeSet<NodeId>),
-    /// The node has synced with a majority, and has had one ever since.
+    /// The node has synced with a majority of the control nodes, and has been in contact with a majority ever
+    /// since.
     Synced,
 }
 
-/// The current state of the cluster, as far as it affects the sync status.
+/// The facts about the cluster that determine whether this node's metadata counts as synced.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClusterState<'a> {
     /// The live control nodes, including this one.
@@ -79,13 +82,14 @@ impl SyncStatus {
         self.phase = next;
     }
 
-    /// Records that this node was suspended.
+    /// Records that this node has resumed after a suspension, and starts the period in which it catches up
+    /// with its peers.
     pub(crate) fn resume(&mut self, now: Instant) {
         self.phase = Phase::CatchingUp(now + CATCH_UP);
     }
 
-    /// Starts a new sync if the catch-up after a suspension is over. Returns `true` if it did, and the caller
-    /// must then discard its earlier sync results.
+    /// Starts a new sync once a node that was suspended has had time to drain its queued messages. Returns
+    /// `true` if a sync was started. The caller must then discard its earlier sync results.
     pub(crate) fn restart_if_due(&mut self, now: Instant) -> bool {
         let is_due = matches!(self.phase, Phase::CatchingUp(until) if until <= now);
         if is_due {

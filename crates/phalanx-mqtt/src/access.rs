@@ -26,10 +26,10 @@ pub struct Identity {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Who {
-    /// Every MQTT client that is not a worker's.
+    /// Every MQTT client, except the clients through which workers use topics.
     Anyone,
-    /// The client with this client ID. Only the listener's authentication prevents another client from using
-    /// the ID.
+    /// The client with this client ID. Any client can claim any ID, unless the listener's authentication
+    /// prevents it.
     Client(String),
     /// All clients that authenticate with this user name.
     User(String),
@@ -133,7 +133,8 @@ impl Rules {
         permit
     }
 
-    /// Adds the client's own topics and those of the applicable rules to `permit`.
+    /// Adds to `permit` the topics that belong to the client itself (`own`), and the topics of every rule
+    /// that applies to one of `who`.
     fn add(&self, permit: &mut Permit, name: &str, own: &str, who: impl IntoIterator<Item = Who>) {
         permit.add(&Rule { who: Who::Anyone, action: Action::Both, filter: own.to_owned() }, name);
         for rule in who.into_iter().filter_map(|who| self.0.get(&who)).flatten() {
@@ -150,12 +151,13 @@ pub struct Permit {
     subscribe: Vec<Filter>,
 }
 
-/// The portion of a filter's topics that a client may read.
+/// Describes how many of the topics that match a filter a client may read: all, some or none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readable {
     /// The client may read every topic that the filter matches.
     Whole,
-    /// The client may read only the topics of these narrower filters, so each message must be checked.
+    /// The client may read only some of the topics that its filter matches, namely those that match these
+    /// narrower filters. Each message must therefore be checked.
     Partly(Vec<Filter>),
     /// The client may read none of the filter's topics.
     Nothing,

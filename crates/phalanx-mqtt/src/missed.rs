@@ -9,7 +9,8 @@ use crate::codec::{Outgoing, Version, encode_publish};
 /// The topic of the notifications. Clients cannot publish to it.
 const TOPIC: &str = "$workers/missed";
 
-/// Returns the number of dropped messages if this message is such a notification.
+/// Returns the number of dropped messages that a message reports, or `None` if it is not a notification of
+/// dropped messages.
 pub(crate) fn count(topic: &TopicName, payload: &Bytes) -> Option<u64> {
     let is_notification = topic.as_str() == TOPIC;
     is_notification.then(|| std::str::from_utf8(payload).ok()?.parse().ok()).flatten()

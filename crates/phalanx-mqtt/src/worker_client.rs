@@ -8,8 +8,8 @@ const ID_PREFIX: &str = "$workers/";
 /// a few megabytes.
 const NUMBER_MAX: u32 = 255;
 
-/// Identifies one of a worker's MQTT clients. A worker has one for publishing and one per subscriber, so that
-/// they do not block each other.
+/// Identifies one of a worker's MQTT clients. A worker has one client for publishing and one for each
+/// subscriber, so that they do not block each other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerClient {
     worker: String,

@@ -83,7 +83,8 @@ impl Caller {
         Failure::new(FailureKind::Refused, Denied::new(&self.who, required, class).to_string())
     }
 
-    /// Checks that the caller meets `required`, except for checks that need to look up a job's class.
+    /// Checks that the caller has the permission `required`. Skips any check for which a job's class would
+    /// have to be looked up.
     fn check(&self, required: &Requirement) -> Result<(), Failure> {
         let is_invited =
             self.certificate().is_some_and(|certificate| certificate.kind != CertificateKind::Passport);
@@ -145,8 +146,8 @@ async fn class_of_job(control: &Control, name: &JobName) -> Option<String> {
 }
 
 impl AnyRequest {
-    /// Returns the action and object for the audit log. Returns `None` for a read-only request, and for
-    /// `Calls`, whose calls are audited individually.
+    /// Returns the action and its object, as recorded in the audit log. Returns `None` for a read-only
+    /// request. Also returns `None` for `Calls`, because each call that follows it is audited separately.
     pub(crate) fn audit_action(&self) -> Option<(&'static str, String)> {
         match self {
             Self::V1(request) => {

@@ -10,8 +10,8 @@ const LACKS: &str = " lacks the right ";
 const FOR_CLASS: &str = " for the class ";
 const REMEDY: &str = "; an operator who may admin can give it: `phalanx invite operator ";
 
-/// The command that every refusal for a missing permission or certificate suggests. Clients recognize such a
-/// refusal by this text.
+/// The start of the CLI command that is suggested whenever a request is refused for a missing permission or
+/// certificate. Clients recognize such a refusal by this text.
 const INVITATION: &str = "`phalanx invite operator ";
 
 /// An operator lacks the permission for a request. Nothing was done.

@@ -56,8 +56,8 @@ pub enum EventKind {
         node: NodeId,
         /// The worker's new status.
         status: NodeStatus,
-        /// The fencing token that the worker issued to the reporting node as its host, or `None` if that node
-        /// does not host it.
+        /// The fencing token that the worker issued to the node that reports this event. `None` if that node
+        /// does not host the worker.
         hosted: Option<Fence>,
     },
     /// A worker's labels changed.
@@ -93,8 +93,9 @@ pub enum EventKind {
         /// The number of events that the reader missed.
         count: u64,
     },
-    /// The reader resumed from an event number of another node, or from before a restart. The events between
-    /// that number and the next event are unknown.
+    /// A notice of possibly lost events. The reader asked to resume from an event number that belongs to
+    /// another node, or that dates from before a restart. The events between that number and the next event
+    /// are unknown.
     Gap {
         /// The event number that the reader tried to resume from.
         after: u64,

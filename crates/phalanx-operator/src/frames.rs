@@ -40,7 +40,8 @@ impl FrameSink for Sink {
         .boxed()
     }
 
-    /// Sends no end-of-stream signal: a transfer marks its own end in its frames.
+    /// Drops the sink without signalling the end of the stream. No signal is needed, because a transfer marks
+    /// its own end in its frames.
     fn finish(&mut self) {
         self.0 = None;
     }

@@ -58,7 +58,8 @@ fn status(job: &Known) -> String {
     state.to_string()
 }
 
-/// Adds a pending record for each numbered instance that has never had a worker.
+/// Adds a record in the state `Pending` for each of the job's numbered instances that has never been assigned
+/// to a worker.
 fn with_unplaced(job: &mut Known) {
     let is_recorded =
         |name: &InstanceName| job.instances.binary_search_by(|record| record.instance.cmp(name)).is_ok();

@@ -18,8 +18,8 @@ use crate::{
     NodeNotice, Status, ToldEvent,
 };
 
-/// A request from an operator to a node. The variant order is the wire format: only append variants, and
-/// never remove one.
+/// A request from an operator to a node. Variants are encoded by their position, so add new ones only at the
+/// end, and never remove one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Get the node's status and its view of the cluster.

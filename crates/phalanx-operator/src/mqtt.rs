@@ -56,8 +56,8 @@ pub(crate) enum MqttReply {
 }
 
 impl MqttRequest {
-    /// Returns whether another control node may forward this request. Listing and kicking must run on the
-    /// node that has the client.
+    /// Returns whether a control node may forward this request to another one. That is allowed for listing
+    /// and disconnecting clients, because those must run on the node that has the client.
     pub(crate) fn is_forwardable(&self) -> bool {
         matches!(self, Self::Clients { .. } | Self::Kick(_))
     }
@@ -192,7 +192,8 @@ impl fmt::Display for WireRule {
 }
 
 impl WireRule {
-    /// Converts a rule to its wire format. Returns `None` if the format cannot express the rule's subject.
+    /// Converts an access rule to its wire format. Returns `None` if the format cannot express which clients
+    /// or workers the rule applies to.
     pub(crate) fn from_rule(rule: &Rule) -> Option<Self> {
         let who = match rule.who() {
             Who::Anyone => WireSubject::Anyone,
@@ -235,7 +236,8 @@ mod tests {
         encoded
     }
 
-    /// These encodings must never change. New variants are appended.
+    /// Requests and replies must encode to exactly these bytes, which must never change. Add new variants
+    /// only at the end.
     #[test]
     fn request_and_reply_encodings_are_stable() {
         let [any_worker, worker, all, one, user] = [

@@ -46,7 +46,8 @@ pub struct NodeDetails {
     pub worker: Option<Node>,
     /// The node's membership record, if it is a control node.
     pub member: Option<Member>,
-    /// The node's last status, if the queried control node knows it as a worker that is no longer hosted.
+    /// The node's last known status, if it is a worker that no control node hosts any longer and the queried
+    /// control node remembers it.
     pub lost: Option<NodeStatus>,
     /// The node's running tasks, limited to the first 256.
     pub tasks: Vec<Task>,

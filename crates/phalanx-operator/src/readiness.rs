@@ -54,7 +54,7 @@ pub struct ReadinessWatch {
     last: Option<Readiness>,
 }
 
-/// The signals that can change a node's readiness.
+/// The channels that report the changes on which a node's readiness depends.
 enum Source {
     Control {
         formation: watch::Receiver<phalanx::Formation>,

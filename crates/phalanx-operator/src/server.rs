@@ -318,14 +318,14 @@ fn finish_audit(audit_entry: Option<PendingEntry>, is_success: bool) {
     }
 }
 
-/// Returns whether an encoded reply to a version 2 request is a failure. Failures are always encoded in
-/// version 1.
+/// Returns whether an encoded reply to a request of protocol version 2 is a failure. The version byte shows
+/// this, because failures are always encoded in protocol version 1.
 fn is_failure(response: &[u8]) -> bool {
     response.first() == Some(&VERSION)
 }
 
-/// Handles a version 2 request that does not depend on the caller's identity. It has already been authorized,
-/// by this node or by the one that forwarded it.
+/// Handles a request of protocol version 2 whose result does not depend on the caller's identity. The request
+/// must already be authorized, by this node or by the one that forwarded it.
 pub(crate) async fn handle_authorized(
     node: &Operated,
     audit: &AuditLog,

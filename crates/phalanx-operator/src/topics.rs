@@ -138,7 +138,8 @@ mod tests {
         Filter::new(text).unwrap()
     }
 
-    /// These encodings must never change. New variants are appended.
+    /// Requests and replies must encode to exactly these bytes, which must never change. Add new variants
+    /// only at the end.
     #[test]
     fn request_and_reply_encodings_are_stable() {
         let topic = TopicName::new("a").unwrap();

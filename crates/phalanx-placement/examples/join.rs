@@ -4,7 +4,7 @@
 use phalanx_base::{AddressList, Generation, NodeId, Partition, RosterEntry, RosterState, RosterView};
 use phalanx_placement::{Placement, Plan, partition};
 
-/// Draws a share as a bar, with one mark per half percent of all partitions.
+/// Draws a bar for a node that owns `share` partitions, with one `#` per half percent of all partitions.
 fn bar(share: usize) -> String {
     "#".repeat(share * 200 / Partition::COUNT)
 }

@@ -47,7 +47,7 @@ pub(crate) struct Point<'a> {
     pub(crate) node: &'a NodeId,
     /// The node's index in the sorted table of nodes. It is not hashed.
     pub(crate) index: u16,
-    /// The number of this point among the node's points.
+    /// The index of this point among the points that its node has on the hash ring.
     pub(crate) number: u32,
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn rank(partition: Partition, node: &NodeId) -> u64 {
 /// Returns a worker's pseudo-random number for one scheduling decision. The same seed and worker give the
 /// same number.
 ///
-/// Hashed bytes: 4, the seed (8 bytes, little-endian), the worker's ID.
+/// The number is the hash of the tag byte 4, the seed (8 bytes, little-endian) and the worker's ID.
 pub(crate) fn draw(seed: u64, worker: &NodeId) -> u64 {
     let mut buffer = [0; 9 + NodeId::LENGTH_MAX];
     let id = worker.as_str().as_bytes();
@@ -112,7 +112,8 @@ pub(crate) fn digest(bytes: &[u8]) -> u64 {
 
 /// Returns a worker's rank for a key, given the digests of both.
 ///
-/// Hashed bytes: 5, the key's digest, the worker's digest (8 bytes each, little-endian).
+/// The rank is the hash of the tag byte 5, the key's digest and the worker's digest. Each digest is 8 bytes,
+/// little-endian.
 pub(crate) fn assigned_rank(key: u64, worker: u64) -> u64 {
     let mut buffer = [TAG_ASSIGNED; 17];
     buffer[1..9].copy_from_slice(&key.to_le_bytes());

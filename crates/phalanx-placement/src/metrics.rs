@@ -20,7 +20,7 @@ pub enum Metric {
     Load,
     /// Disk space usage.
     Disk,
-    /// The mean of the other metrics that the worker reports.
+    /// The mean of all the metrics above that the worker reports.
     #[default]
     Mix,
 }

@@ -62,10 +62,11 @@ impl Placement {
         Self::build(roster, false)
     }
 
-    /// Computes the same owners as [`compute`](Self::compute), but chooses the standbys differently. The
-    /// first standby is the node most likely to own the partition once the current owner leaves the roster,
-    /// regardless of zone. A worker whose owner dies therefore moves once, and not again when the ring
-    /// changes. The second standby is in another zone where possible.
+    /// Computes the same partition owners as [`compute`](Self::compute), but chooses the standbys
+    /// differently. The first standby is the node most likely to own the partition once the current owner
+    /// leaves the roster, regardless of zone. When a worker's owner dies, the worker therefore moves only
+    /// once: it need not move again when the dead node is removed from the ring. The second standby is in
+    /// another zone where possible.
     ///
     /// All control nodes of a cluster must compute standbys with the same function.
     #[must_use]
@@ -165,12 +166,14 @@ fn caps(weights: &[u16]) -> Vec<usize> {
 struct Assigner<'a> {
     ring: &'a Ring<'a>,
     zones: &'a Zones,
-    /// The table that determines each first standby; `None` to choose it by zone instead.
+    /// The table that determines the first standby of each partition. If it is `None`, the first standby is
+    /// chosen by zone.
     successors: Option<&'a Successors>,
 }
 
 impl Assigner<'_> {
-    /// Finds the owner and the standbys of one partition, and adds the partition to the owner's share.
+    /// Finds the owner and the standbys of one ring partition, and increments the owner's partition count in
+    /// `shares`. `caps` is the maximum count for each node.
     fn assign(&self, partition: Partition, caps: &[usize], shares: &mut [usize]) -> Assignment {
         let Self { ring, zones, successors } = self;
         let mut attempt = 0;

@@ -51,8 +51,9 @@ impl Plan {
         self.moves.iter().filter(move |change| change.to.as_ref() == Some(node))
     }
 
-    /// Returns the number of unavoidable moves: partitions that joining nodes gain or leaving nodes lose. The
-    /// other moves are between remaining nodes, for balance or because a weight changed.
+    /// Returns the number of partition moves that are unavoidable, because the partition goes to a joining
+    /// node or comes from a leaving node. All other moves are between nodes that stay, and are made for
+    /// balance or because a node's weight changed.
     #[must_use]
     pub fn ideal(&self) -> usize {
         self.ideal

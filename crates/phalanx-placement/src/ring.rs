@@ -9,19 +9,22 @@ use phalanx_base::{NodeId, Partition};
 
 use crate::hash::{Lookup, Point, RingHash, rank};
 
-/// The number of ring points per unit of a control node's weight. With this many points, the nodes' shares of
-/// the partitions vary by about 4 % (1/√512), so the cap on shares redirects few partitions.
+/// The number of points on the hash ring per unit of a control node's weight. With this many points, the
+/// number of partitions per node varies by about 4 % (1/√512). Few partitions therefore have to go to another
+/// node because their first choice has reached its cap.
 const POINTS_PER_WEIGHT: u32 = 512;
 
 /// The maximum number of ring positions that one search probes.
 ///
-/// A search for an owner usually succeeds at the first probe. A full node owns 1.1 times its fair share, so
-/// the nodes below their cap have at least 1/11 of the weight, and therefore of the ring (±4 %). Even then,
-/// only about one search in 400 fails. In a search for a standby, only one of many nodes may be acceptable,
-/// and the limit then bounds the work.
+/// A search for an owner usually succeeds at the first probe. Each node is capped at 1.1 times its fair share
+/// of the partitions. The nodes below their cap therefore have at least 1/11 of the total weight, and so
+/// about 1/11 of the ring (±4 %). Even in that worst case, only about one search in 400 fails.
+///
+/// In a search for a standby, only one of many nodes may be acceptable. The limit then bounds the work.
 const ATTEMPTS_MAX: u32 = 64;
 
-/// Returns all points of these nodes on the ring.
+/// Returns all points that these nodes occupy on the hash ring. Each node gets a number of points
+/// proportional to its weight.
 pub(crate) fn points<'a, 'w>(
     nodes: &'a [NodeId],
     weights: &'w [u16],
@@ -45,9 +48,10 @@ impl<'a> Ring<'a> {
         Self { nodes, ring }
     }
 
-    /// Finds a node for a partition that satisfies `accepts`. Probes the ring positions for successive values
-    /// of `attempt`, which it advances past the last probe. If all probes fail, returns the acceptable node
-    /// with the highest rank for this partition. Returns `None` only if no node is acceptable.
+    /// Finds a node that satisfies `accepts` for a partition. Each probe looks up one ring position, derived
+    /// from the partition and `attempt`, and then increments `attempt`. If all probes fail, returns the
+    /// acceptable node with the highest rank for this partition. Returns `None` only if no node is
+    /// acceptable.
     pub(crate) fn find(
         &self,
         partition: Partition,

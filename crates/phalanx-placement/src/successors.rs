@@ -8,7 +8,8 @@ use phalanx_base::{NodeId, Partition};
 use crate::hash::{Lookup, RingHash};
 use crate::ring::points;
 
-/// The sorted positions of the ring's points, each with the next different node after it.
+/// The sorted positions of the points on the hash ring. For each point, it also holds the next node on the
+/// ring that differs from the point's own node.
 pub(crate) struct Successors {
     positions: Vec<u64>,
     next: Vec<u16>,
@@ -33,8 +34,8 @@ impl Successors {
         Self { positions: entries.into_iter().map(|(position, _)| position).collect(), next }
     }
 
-    /// Returns the successor of the node that a ring search found at this attempt, or that node itself if
-    /// there is no other.
+    /// Looks up the node that `partition` hashes to on the ring in search attempt number `attempt`, and
+    /// returns the next different node on the ring. If the ring has only one node, returns that node.
     pub(crate) fn after(&self, partition: Partition, attempt: u32) -> u16 {
         let position = RingHash.hash_one(Lookup { partition, attempt });
         let at = self.positions.partition_point(|point| *point < position);

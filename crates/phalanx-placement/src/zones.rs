@@ -12,16 +12,18 @@ pub(crate) struct Zones {
 /// How a standby must differ from the nodes already chosen for a partition, the strictest rule first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// The standby is in a zone that no chosen node is in.
+    /// The standby must be in a different zone from every node already chosen for the partition.
     FreshZone,
-    /// The standby is outside the zone of the owner, which is the first chosen node.
+    /// The standby must be in a different zone than the owner. The owner is the first of the nodes already
+    /// chosen.
     AwayFromOwner,
-    /// The standby is any node that was not chosen yet.
+    /// Zones are ignored: any node that has not been chosen yet can be the standby.
     OtherNode,
 }
 
 impl Zones {
-    /// Numbers the zones, given each node's zone name. An empty name means that the node has no zone.
+    /// Assigns a number to each zone, given the zone name of each node. An empty name means that the node has
+    /// no zone.
     pub(crate) fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
         let mut numbers = BTreeMap::new();
         let mut zones = Self { zone: Vec::new(), sizes: Vec::new() };
@@ -41,8 +43,9 @@ impl Zones {
         self.zone[usize::from(node)]
     }
 
-    /// Returns the strictest rule that some remaining node meets, or `None` if every node is taken. Choosing
-    /// the rule before the ring search avoids searches that cannot succeed.
+    /// Returns the strictest zone rule for choosing a standby that some control node outside `taken`
+    /// satisfies. Returns `None` if every node is in `taken`. Choosing the rule before searching the ring
+    /// avoids searches that cannot succeed.
     pub(crate) fn strictest_rule(&self, taken: &[u16]) -> Option<Rule> {
         let owner_zone = self.zone_of(*taken.first()?);
         let mut taken_zones: Vec<usize> = taken.iter().map(|node| self.zone_of(*node)).collect();
@@ -60,7 +63,8 @@ impl Zones {
         }
     }
 
-    /// Whether a node meets a rule, given the nodes already `taken`, the owner first.
+    /// Returns whether `node` meets the zone rule for becoming a standby. `taken` lists the nodes that are
+    /// already chosen, starting with the owner.
     pub(crate) fn allow(&self, rule: Rule, node: u16, taken: &[u16]) -> bool {
         let differs = |other: &u16| self.zone_of(*other) != self.zone_of(node);
         match rule {

@@ -51,7 +51,8 @@ const TOPICS_AGREE_WITHIN: Duration = Duration::from_secs(10);
 pub struct Cluster {
     pub(crate) world: Arc<World>,
     pub(crate) operators: Arc<Operators>,
-    /// The changes that control nodes have confirmed. Empty unless the built-in jobs run.
+    /// The test writes to jobs and labels that control nodes have confirmed. Empty unless the simulation runs
+    /// its built-in jobs.
     pub(crate) changes: Arc<Changes>,
     /// The subscribers of the topic workload, if it is enabled.
     pub(crate) subscribers: Option<Arc<Subscribers>>,
@@ -119,8 +120,8 @@ impl Cluster {
         running.map(|(_, control)| control).collect()
     }
 
-    /// Returns whether the built-in workload is in a phase without changes. These phases check that a node
-    /// retries a failed write to its store without waiting for the next change.
+    /// Returns whether the built-in workload is in one of the phases in which it makes no changes. These
+    /// phases test that a node retries a failed write to its store without waiting for the next change.
     pub(crate) fn is_idle_phase(&self) -> bool {
         self.elapsed().as_secs() % (2 * IDLE_PHASE_S) >= IDLE_PHASE_S
     }

@@ -58,7 +58,7 @@ pub enum Entry {
     FaultBegan(String),
     /// A fault ended. Holds the fault's description.
     FaultEnded(String),
-    /// All faults have ended, and the quiet period starts.
+    /// All faults have ended. The final, fault-free period of the run starts.
     Quiet,
     /// A worker accepted a control node as its owner.
     Granted {
@@ -71,7 +71,7 @@ pub enum Entry {
         /// Whether the previous owner handed the worker over.
         given: bool,
     },
-    /// A worker lost its owner.
+    /// A worker lost its owner, the control node that hosted it.
     Orphaned {
         /// The worker that has no owner now.
         worker: Boot,
@@ -132,7 +132,7 @@ pub enum Entry {
     },
     /// A task emitted an event.
     Emitted {
-        /// The worker that runs the task. The entry applies to the worker's current boot.
+        /// The worker that runs the task. The entry refers to the worker's current process.
         worker: NodeId,
         /// The task that emitted the event.
         task: TaskId,
@@ -149,7 +149,8 @@ pub enum Entry {
         task: TaskId,
         /// The first and last sequence number that were handled.
         sequences: (u64, u64),
-        /// The highest sequence number that the handler had seen before, according to its checkpoint.
+        /// The highest sequence number that the handler had seen before these events, according to its
+        /// checkpoint.
         after: u64,
         /// Whether the handler processed the end of the task.
         ends: bool,
@@ -158,9 +159,10 @@ pub enum Entry {
     },
     /// A caller learned how a task ended.
     TaskEnded {
-        /// The number of the call that started the task.
+        /// The task, identified by the number of the call that started it.
         task: u64,
-        /// The task's outcome as text. Must be the same each time it is recorded for a task.
+        /// The task's outcome as text. If the end of a task is recorded more than once, the text must be the
+        /// same each time.
         how: String,
     },
     /// A receiver read a transfer to its end.

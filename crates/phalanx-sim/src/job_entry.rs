@@ -23,7 +23,7 @@ pub enum JobEntry {
         /// The task's job, instance and attempt.
         instance: Instance,
     },
-    /// A task of a job ended. Not needed for a task that dies with its worker.
+    /// A task of a job ended. This entry need not be recorded for a task that dies together with its worker.
     Ended {
         /// The worker that ran the task.
         worker: Boot,
@@ -79,7 +79,7 @@ pub struct WantedJob {
     pub job: String,
     /// The number of tasks that the job should have.
     pub count: Count,
-    /// The number of the job's tasks that may be missing while workers drain.
+    /// The maximum number of the job's tasks that are allowed to be down at once while workers drain.
     pub max_parallel: u32,
     /// The policy for a task whose worker is lost.
     pub on_lost: LostPolicy,

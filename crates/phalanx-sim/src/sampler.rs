@@ -14,14 +14,15 @@ use crate::world::{Process, World};
 /// Interval between comparisons of the control nodes' placements.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum ratio of the partitions that a roster change moves to those that it must move.
+/// The maximum number of partitions that a roster change may move, as a multiple of the number that have to
+/// move.
 const MOVES_FACTOR: f64 = 1.15;
 
 /// Timeout for a running control node to list its workers or jobs.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The placements seen so far, keyed by the control nodes that own partitions. All simulated nodes have equal
-/// weight and no zone, so the node list determines the placement.
+/// The partition assignments seen so far, keyed by the list of control nodes that own partitions. All
+/// simulated nodes have equal weight and no zone, so that list determines the assignment.
 type Placements = BTreeMap<Vec<NodeId>, Placement>;
 
 /// Checks that control nodes with equal rosters compute equal placements, for as long as the simulation runs.
@@ -60,8 +61,8 @@ fn check_placement(world: &World, known: &mut Placements, boot: &Boot, placement
     }
 }
 
-/// Checks that adding or removing one control node moves little more than that node's share of the
-/// partitions.
+/// Checks that when one control node is added or removed, the number of partitions that change owner is not
+/// much larger than that node's share.
 fn check_moves(world: &World, before: &Placement, after: &Placement) {
     let names = |placement: &Placement| placement.owner_nodes().iter().cloned().collect::<BTreeSet<_>>();
     let (old, new) = (names(before), names(after));

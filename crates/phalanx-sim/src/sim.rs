@@ -137,16 +137,16 @@ impl Sim {
         self
     }
 
-    /// Runs the built-in [`Probe`] job class next to your own, with all kinds of calls from every control
-    /// node. This checks the properties of calls, tasks, events and transfers.
+    /// Adds a built-in workload that runs alongside your own job classes. Every control node makes all kinds
+    /// of calls of the [`Probe`] job class, to check the guarantees of calls, tasks, events and transfers.
     pub fn probed(mut self) -> Self {
         self.probed = true;
         self
     }
 
-    /// Runs built-in supervised jobs and makes changes that the cluster must persist. This checks the
-    /// properties of jobs. After the first fault, a simulated operator also stops one of the jobs' tasks from
-    /// time to time.
+    /// Enables a workload that checks the properties of jobs. It runs built-in supervised jobs, and makes
+    /// changes that the cluster must persist. After the first fault, a simulated operator also stops one of
+    /// the jobs' tasks from time to time.
     pub fn supervised(mut self) -> Self {
         self.supervised = true;
         self

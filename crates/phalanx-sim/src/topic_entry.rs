@@ -39,8 +39,8 @@ pub enum TopicEntry {
         /// The topic of the message.
         topic: TopicName,
     },
-    /// A publisher received the acknowledgement that its message reached the subscribers. Before recording
-    /// this entry, record every message that the subscribers received.
+    /// A publisher received the acknowledgement that its message reached the subscribers. Callers must record
+    /// every message that the subscribers have received before they record this entry.
     Confirmed {
         /// The number of the acknowledged message.
         number: u64,

@@ -43,7 +43,7 @@ pub enum Action {
         tag: Tag,
         /// The worker that runs the task.
         node: NodeId,
-        /// The worker's name for the task.
+        /// The name by which the worker identifies the task.
         task: TaskName,
         /// How long the task has to exit before it is killed.
         grace: Duration,

@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 
 use phalanx_placement::Class;
 
-/// How long a start or an end is counted locally while no worker report reflects it. This exceeds a worker's
-/// longest delay in reporting a changed task count.
+/// How long the estimated task count includes a task start or end that the worker's reports do not show yet.
+/// This exceeds a worker's longest delay in reporting a changed task count.
 const UNSEEN_MAX: Duration = Duration::from_secs(7);
 
-/// The delay before another task is tried on a full worker. By then, the worker's tasks may belong to other
-/// job classes.
+/// How long to wait before trying to start another task on a worker that was full. A retry can succeed
+/// because the worker may be running tasks of other job classes by then.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The delay before more tasks are tried on a worker that was considered full but accepted the last ones. At
-/// most `PROBES_MAX` are tried at once.
+/// The delay between trial starts on a worker that was considered full but accepted the last trial tasks. At
+/// most `PROBES_MAX` tasks are tried at once.
 const RAMP_UP_INTERVAL: Duration = Duration::from_secs(2);
 const PROBES_MAX: u32 = 8;
 
@@ -26,22 +26,24 @@ const PROBES_MAX: u32 = 8;
 #[derive(Debug, Default)]
 pub(crate) struct Capacity {
     reported: u32,
-    /// Starts minus ends that no report has reflected yet, in the current time window and in the previous
-    /// one.
+    /// The number of task starts minus the number of task ends that the worker's reports do not reflect yet.
+    /// `unseen` covers the current time window, and `unseen_before` covers the previous one.
     unseen: i64,
     unseen_before: i64,
     window_start: Option<Instant>,
-    /// The learned limit for each job class that the worker has refused.
+    /// The worker's task limit for each job class, as learned when the worker refused to start a task of that
+    /// class.
     full: BTreeMap<Class, Limit>,
 }
 
 /// A worker's task limit for one job class, learned from a refused start.
 #[derive(Debug)]
 struct Limit {
-    /// The total task count, across all classes, at which the worker refused this class.
+    /// The number of tasks, of all job classes together, that the worker had when it refused a task of this
+    /// job class.
     at: u32,
-    /// The number of tasks that may be tried now beyond the limit. `since` is when this number was set, and
-    /// `next` is the number to try next time.
+    /// How many task starts may be tried now beyond the learned limit, to probe whether the limit still
+    /// holds. `since` is when this number was set, and `next` is the number to allow the next time.
     probes: u32,
     since: Instant,
     next: u32,
@@ -54,8 +56,8 @@ impl Capacity {
         u32::try_from(tasks.max(0)).unwrap_or(u32::MAX)
     }
 
-    /// Records a reported task count. A change in the count is assumed to reflect the starts and ends that
-    /// were counted locally.
+    /// Records the task count that the worker reported. Reports lag, so the supervisor also counts task
+    /// starts and ends itself. A change in the reported count is assumed to include those starts and ends.
     pub(crate) fn handle_report(&mut self, now: Instant, tasks: u32) {
         let mut shown = i64::from(tasks) - i64::from(self.reported);
         for unseen in [&mut self.unseen_before, &mut self.unseen] {
@@ -80,7 +82,7 @@ impl Capacity {
         self.unseen -= 1;
     }
 
-    /// Records that the worker refused a task of `class` because it is full.
+    /// Records that the worker refused a task of job class `class` because the worker is at capacity.
     pub(crate) fn refuse(&mut self, now: Instant, class: &Class) {
         // Undo the local count of the refused start. If a report has already cleared that count, there is
         // nothing to undo: the report showed another supervisor's task.
@@ -92,20 +94,22 @@ impl Capacity {
         self.full.insert(class.clone(), Limit { at: self.tasks(), probes: 0, since: now, next: 1 });
     }
 
-    /// Returns the worker's task limit for `class`, if the worker has reached it and no probe is due.
+    /// Returns the worker's task limit for `class` if the worker has reached it. Returns `None` if it is time
+    /// to test whether the limit still applies, by trying to start more tasks.
     pub(crate) fn full_at(&self, class: &Class) -> Option<u32> {
         let full = self.full.get(class)?;
         (self.tasks() >= full.at.saturating_add(full.probes)).then_some(full.at)
     }
 
-    /// Returns whether the worker has refused a task of `class` and has at least as many tasks now as it had
-    /// then.
+    /// Returns whether the worker has refused a task of the job class `class`, and still has at least as many
+    /// tasks as it had at that refusal.
     pub(crate) fn has_refused(&self, class: &Class) -> bool {
         self.full.get(class).is_some_and(|full| self.tasks() >= full.at)
     }
 
-    /// Returns whether the worker has refused a task of `class` and has reported fewer tasks since. A locally
-    /// counted end is not enough, because a report may already have reflected it.
+    /// Returns whether the worker has refused a task of the job class `class`, and has since reported fewer
+    /// tasks than it had then. A task end that was only counted locally is not enough, because the worker's
+    /// last report may already include that end.
     pub(crate) fn is_below_limit(&self, class: &Class) -> bool {
         self.full.get(class).is_some_and(|full| self.reported.max(self.tasks()) < full.at)
     }
@@ -198,8 +202,8 @@ mod tests {
         assert_eq!(capacity.full_at(&class()), Some(65));
     }
 
-    /// Two starts are in flight when a report shows tasks that another supervisor has started. When the two
-    /// starts are refused, the worker must still count as full.
+    /// Two task starts are in flight when the worker reports two more tasks, which another supervisor has
+    /// started. The worker then refuses both starts. It must still count as full afterwards.
     #[test]
     fn refused_starts_do_not_free_capacity() {
         let (mut capacity, now) = (Capacity::default(), start_time());
@@ -218,7 +222,9 @@ mod tests {
     }
 
     proptest! {
-        /// For any sequence of starts, ends and reports, the local adjustments eventually expire.
+        /// After any sequence of task starts, task ends and worker reports, the estimated task count must
+        /// converge to the count that the worker reports. The locally counted starts and ends eventually
+        /// expire.
         #[test]
         fn estimate_converges_to_the_reported_count(steps in prop::collection::vec((0..3_u8, 0..9_u32), 0..60), last in 0..9_u32) {
             let (mut capacity, mut now) = (Capacity::default(), start_time());

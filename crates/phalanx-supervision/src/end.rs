@@ -53,8 +53,8 @@ pub enum StartFailureKind {
     /// removed and created again under the same name, or when its instance records are lost. The supervisor
     /// lists the worker's tasks and keeps the task if it is running. Otherwise it starts a later attempt.
     Superseded,
-    /// The task may be running despite the error. The supervisor lists the worker's tasks, and does not start
-    /// it elsewhere in the meantime.
+    /// The task may be running despite the error. The supervisor lists the worker's tasks to find out, and
+    /// does not start the task elsewhere in the meantime.
     InDoubt,
 }
 

@@ -57,8 +57,8 @@ pub enum JobEvent {
         instances: usize,
         /// A human-readable reason, such as how many workers fail which requirement.
         reason: String,
-        /// Whether the obstacle may go away with time. If not, the job needs another worker, label or job
-        /// class.
+        /// Whether the instances could still be scheduled just by waiting. If not, the job needs another
+        /// worker, label or job class.
         may_pass: bool,
     },
     /// A rolling update to a new task version began.

@@ -27,7 +27,7 @@ pub struct HealthQuestion {
     pub tag: Tag,
     /// The worker that runs the task.
     pub node: NodeId,
-    /// The worker's name for the task.
+    /// The ID by which the worker knows the task.
     pub task: TaskName,
 }
 
@@ -43,7 +43,8 @@ impl Instance {
 }
 
 impl Job {
-    /// Whether an update or a move waits for the instance to pass its health check.
+    /// Returns whether a rolling update, or a move to another worker, is waiting for this instance to pass
+    /// its health check.
     fn awaits_check(&self, instance: &Instance) -> bool {
         let is_updating = self.rollout.is_some() && instance.holds_update_slot(&self.spec);
         instance.state() == InstanceState::Running
@@ -79,7 +80,8 @@ impl HealthQueries {
     }
 }
 
-/// Queues health queries for the instances that an update or a move waits for.
+/// Queues a health query for each instance whose health check is holding up a rolling update or a move to
+/// another worker.
 pub(crate) fn queue_queries(job: &mut Job, pass: &mut Pass<'_>) {
     let awaited =
         job.instances.values().filter(|instance| !instance.health.is_in_flight && job.awaits_check(instance));

@@ -18,8 +18,8 @@ use crate::spec::JobSpec;
 use crate::state::InstanceState;
 use crate::text;
 
-/// How long a new supervisor waits for the previous supervisor's last records, and for the response to its
-/// last start request.
+/// How long a job's new supervisor waits for the previous supervisor's last records, and for the response to
+/// the previous supervisor's last start request.
 const INHERITED_GRACE: Duration = Duration::from_secs(20);
 
 /// The reason why an instance's attempt is being replaced by the next one.
@@ -34,8 +34,8 @@ pub(crate) enum Change {
 #[derive(Debug)]
 pub(crate) struct Instance {
     pub(crate) record: InstanceRecord,
-    /// The last revision that was handed to the driver. `durable` is the last revision that the driver has
-    /// persisted.
+    /// The last revision of the instance's record that was handed to the I/O driver for storing. The next
+    /// field, `durable`, is the last revision that the driver has persisted.
     pub(crate) sent: u64,
     pub(crate) durable: u64,
     /// When this supervisor created or adopted the instance.
@@ -48,25 +48,27 @@ pub(crate) struct Instance {
     pub(crate) start_sent_at: Option<Instant>,
     pub(crate) running_since: Option<Instant>,
     pub(crate) health: CheckHistory,
-    /// Whether the instance has been healthy in its task version for `healthy_after`, and has not been down
-    /// since.
+    /// Whether the instance has stayed healthy for `healthy_after` while running its current task version,
+    /// and has not been down since.
     pub(crate) is_verified: bool,
-    /// The end of the backoff. Until then, a `Pending` attempt is not started, and the worker of an `Unknown`
-    /// one is not listed again.
+    /// When the backoff ends. Until then, the supervisor does not start a `Pending` attempt. For an `Unknown`
+    /// attempt, it does not query the worker's task list again.
     pub(crate) wait_until: Option<Instant>,
     /// The number of consecutive refused starts. `avoided` is the worker to avoid for the next start.
     pub(crate) refusals: u32,
     pub(crate) avoided: Option<NodeId>,
-    /// Set if the last worker tried was full. From this instant on, the backoff ends early as soon as a
-    /// worker has capacity.
+    /// The earliest time at which the instance is retried if a worker has free capacity, even if its backoff
+    /// has not ended. Set only if the last worker tried was full.
     pub(crate) capacity_retry_from: Option<Instant>,
     pub(crate) failures: Failures,
-    /// Whether the worker has already seen this attempt or a later one.
+    /// Whether the supervisor's attempt number is out of date, because the worker has already seen this
+    /// attempt or a later one.
     pub(crate) is_behind: bool,
-    /// The last listing number at the time when it became unknown whether the attempt runs. Any task listing
-    /// with a higher number resolves the doubt.
+    /// Set while it is unknown whether the attempt is running. Holds the sequence number of the last task
+    /// listing that was requested before the doubt arose. Any listing with a higher number resolves it.
     pub(crate) unresolved_since_listing: Option<u64>,
-    /// When the next stop request is due. `stops` is the number of stop requests sent so far.
+    /// When the next request to stop the instance's task is due. The next field, `stops`, counts the requests
+    /// sent so far.
     pub(crate) stop_at: Option<Instant>,
     pub(crate) stops: u32,
     pub(crate) change: Option<Change>,
@@ -111,8 +113,8 @@ impl Instance {
         }
     }
 
-    /// Creates an instance from another supervisor's record. A live attempt becomes `Unknown`, and a restart
-    /// backoff starts over.
+    /// Creates an instance from the record that a previous supervisor stored. If the record shows a live
+    /// attempt, its state becomes `Unknown`. If the instance was waiting to restart, its backoff starts over.
     pub(crate) fn adopt(record: InstanceRecord, spec: &JobSpec, context: &mut Context<'_>) -> Self {
         let revision = record.revision;
         let mut instance = Self::from_record(record.truncated(), context.now);
@@ -142,8 +144,8 @@ impl Instance {
         self.is_inherited && now < self.since + INHERITED_GRACE
     }
 
-    /// Postpones treating an unanswered start request as lost, because the previous supervisor may still be
-    /// sending it. Returns whether the decision was postponed.
+    /// Postpones the decision that a start request was lost, because the job's previous supervisor may still
+    /// be sending that request. Returns whether the decision was postponed.
     pub(crate) fn await_inherited_start(&mut self, now: Instant) -> bool {
         let is_awaited = self.start_sent_at.is_none() && self.may_have_inherited_start(now);
         if is_awaited {
@@ -197,7 +199,8 @@ impl Instance {
         self.close(state, End { reason: reason.to_owned(), ..End::new(EndKind::Killed) }, true, context);
     }
 
-    /// Records that the worker refused the start. The restart policy does not count it, but the backoff grows with each refusal.
+    /// Records that the worker refused to start the task. A refusal does not count as a failure under the
+    /// restart policy, but the backoff grows with each one.
     pub(crate) fn refuse(&mut self, reason: &str, spec: &JobSpec, context: &mut Context<'_>) {
         (self.refusals, self.avoided) = (self.refusals.saturating_add(1), self.node().cloned());
         if self.capacity_retry_from.is_some() {
@@ -210,19 +213,19 @@ impl Instance {
         self.back_off(spec.restart.backoff(self.refusals), context);
     }
 
-    /// Records that the worker has already seen this attempt or a later one, of which no record remains. A
-    /// task listing will show whether the task that the worker saw is still running.
+    /// Records that the worker has already seen this attempt or a later one, although the supervisor has no
+    /// record of that. The worker's next task list will show whether that task is still running.
     pub(crate) fn mark_superseded(&mut self, reason: &str, context: &mut Context<'_>) {
         self.is_behind = true;
         self.mark_unknown(context, reason);
     }
 
-    /// Ends a superseded attempt after a listing has shown that the worker's earlier task is no longer
-    /// running.
+    /// Ends an attempt that the worker refused because it had already seen that attempt number or a higher
+    /// one. Called once a listing has shown that the worker's earlier task is no longer running.
     ///
     /// The next start skips attempt numbers, to get past all earlier ones quickly. The number is raised only
-    /// after a short backoff, because another supervisor may have just started a later attempt, and that
-    /// record must win when it arrives.
+    /// after a short backoff. Another supervisor may have just started a later attempt, and its record must
+    /// win when it arrives.
     pub(crate) fn end_superseded(&mut self, spec: &JobSpec, context: &mut Context<'_>) {
         self.avoided = self.node().cloned();
         let reason = "its worker has already seen this attempt or a later one".to_owned();
@@ -231,7 +234,8 @@ impl Instance {
         self.back_off(spec.restart.backoff(1), context);
     }
 
-    /// Records that the start never reached the worker. The task has not run, so another attempt follows under every policy.
+    /// Records that the start request never reached the worker. Because the task has not run, another attempt
+    /// follows regardless of the restart policy.
     pub(crate) fn miss_start(&mut self, spec: &JobSpec, context: &mut Context<'_>) {
         let end =
             End { reason: "the start did not reach the worker".to_owned(), ..End::new(EndKind::Killed) };
@@ -248,8 +252,8 @@ impl Instance {
         }
     }
 
-    /// Begins the next attempt while the current one keeps running. Returns the number and location of the
-    /// attempt that was set aside.
+    /// Begins the instance's next attempt while the current attempt keeps running. Returns the number and
+    /// location of the attempt that is left running.
     pub(crate) fn set_aside(&mut self, reason: &str, context: &mut Context<'_>) -> Option<(Attempt, Place)> {
         let place = self.record.place.clone()?;
         if !self.transition(InstanceState::Stopping, reason, context) {
@@ -314,8 +318,9 @@ impl Instance {
         self.touch();
     }
 
-    /// Raises the attempt number past those that the worker has seen, if the last start was superseded.
-    /// Called just before a pending attempt starts.
+    /// If the worker refused the last start because it had already seen that attempt number or a higher one,
+    /// raises the attempt number to get past those that the worker has seen. Called just before a pending
+    /// attempt starts.
     pub(crate) fn catch_up(&mut self) {
         if std::mem::take(&mut self.is_behind) {
             self.record.attempt = self.record.attempt.doubled().max(self.record.attempt.next());
@@ -327,8 +332,9 @@ impl Instance {
         !self.state().is_live() && !self.record.ended.iter().any(|ended| ended.may_run)
     }
 
-    /// Clears `may_run` on the ended attempts on `node`, except those for which `runs` returns `true`.
-    /// Returns whether the record changed.
+    /// Records that the ended attempts on `node` are definitely no longer running, by clearing their
+    /// `may_run` flag. Skips attempts for which `runs` returns `true`. Returns whether the instance's record
+    /// changed.
     pub(crate) fn confirm_ended(&mut self, node: &NodeId, runs: impl Fn(Attempt) -> bool) -> bool {
         let mut is_changed = false;
         for ended in &mut self.record.ended {
@@ -354,9 +360,11 @@ impl Instance {
         self.record.attempt == record.attempt && is_same_place
     }
 
-    /// Keeps the local state despite a newer `record` of the same run, if that record only marks the attempt
-    /// as `Unknown` or has the same state. Such records appear when another supervisor briefly had the job
-    /// too. Returns whether the local state was kept.
+    /// Decides whether to keep this instance's local state although `record` is a newer record of the same
+    /// run. The local state is kept if `record` only marks the attempt as `Unknown`, or has the same state.
+    /// Returns whether it was kept.
+    ///
+    /// Such records appear when another supervisor briefly supervised the job at the same time.
     pub(crate) fn keep_local_state(&mut self, record: &InstanceRecord) -> bool {
         let state = self.state();
         let is_known = state.is_live() && state != InstanceState::Unknown && self.is_same_run(record);
@@ -375,8 +383,9 @@ impl Instance {
         is_equal
     }
 
-    /// Persists the local record again if another supervisor has overwritten it with `record`, which lost the
-    /// conflict with the local record. Otherwise, other nodes would read stale state until the next change.
+    /// Persists the local record again if another supervisor has overwritten it in storage with `record`,
+    /// although the local record wins the conflict. Without this, other nodes would read stale state until
+    /// the next change.
     pub(crate) fn rewrite_if_overwritten(&mut self, record: &InstanceRecord) {
         // This supervisor's own earlier records are not conflicts.
         let is_conflict = record.revision == self.record.revision || record.state == InstanceState::Unknown;

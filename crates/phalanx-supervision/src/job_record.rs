@@ -28,8 +28,8 @@ pub struct JobRecord {
     /// The version of the spec that was supervised.
     pub(crate) version: u64,
     pub(crate) task: TaskIdentity,
-    /// The `stop-after` value with which the tasks were started. Does not apply to tasks whose version is
-    /// unknown.
+    /// The `stop-after` duration with which the job's tasks were started, which limits how long they run on a
+    /// disconnected worker. Does not apply to tasks whose version is unknown.
     pub(crate) stop_after: Option<Duration>,
     pub(crate) update: Option<UpdateState>,
     /// The last spec that was rolled out completely.
@@ -43,8 +43,8 @@ impl JobRecord {
         &self.job
     }
 
-    /// Returns the state of the update to `spec`, or `None` if it has completed or the supervisor has not
-    /// seen that task version yet.
+    /// Returns the state of the rolling update to `spec`. Returns `None` if the update has completed, or if
+    /// the supervisor has not yet seen the task version of `spec`.
     #[must_use]
     pub fn update(&self, spec: &JobSpec) -> Option<UpdateState> {
         let update = self.update.clone().filter(|_| self.task == TaskIdentity::of(spec) && !spec.stopped)?;
@@ -53,8 +53,8 @@ impl JobRecord {
     }
 }
 
-/// A task version with a hash of its content. The hash is needed because the two sides of a network partition
-/// can give the same version number to different tasks.
+/// A task version number, together with a hash of the task's definition. The hash is needed because the two
+/// sides of a network partition can give the same version number to different tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TaskIdentity {
     pub(crate) version: u64,

@@ -111,8 +111,9 @@ impl From<JobState> for JobStatus {
 }
 
 impl InstanceRecord {
-    /// Returns whether the job needs this instance. An instance is not needed if its index is beyond the
-    /// job's count, or if it is a per-node instance whose task was stopped on a worker that accepts no tasks.
+    /// Returns whether the job still needs this instance. A numbered instance is needed if its index is below
+    /// the job's instance count. A per-node instance is needed unless its task was stopped on a worker that
+    /// accepts no tasks.
     #[must_use]
     pub fn is_wanted(&self, spec: &JobSpec) -> bool {
         match (&self.instance, spec.count) {

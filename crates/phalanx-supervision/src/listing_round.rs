@@ -13,8 +13,8 @@ use phalanx_base::NodeId;
 /// The minimum duration of one round of periodic task listings across all workers.
 pub const ROUND_MIN: Duration = Duration::from_secs(30);
 
-/// The minimum interval between two periodic listings. With thousands of workers, a round takes longer than
-/// `ROUND_MIN`.
+/// The minimum interval between asking one worker and the next for its list of tasks. With thousands of
+/// workers, this makes a round over all workers take longer than `ROUND_MIN`.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
@@ -25,7 +25,8 @@ pub(crate) struct ListingRound {
 }
 
 impl ListingRound {
-    /// Returns the next worker to list, if one is due. Calls `workers` to begin a new round.
+    /// Returns the next worker to ask for its task list, if one is due. When every worker has had its turn,
+    /// calls `workers` to get the workers for the next round.
     pub(crate) fn next(
         &mut self,
         now: Instant,
@@ -43,7 +44,7 @@ impl ListingRound {
         self.remaining.pop_front()
     }
 
-    /// Returns when the next worker is due.
+    /// Returns when the next worker should be asked for its task list.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.next_at
     }
@@ -57,7 +58,8 @@ mod tests {
         (0..count).map(|number| format!("worker-{number}").parse().unwrap()).collect()
     }
 
-    /// Returns the workers that are listed within `time`, if each is listed as soon as it is due.
+    /// Simulates `count` workers for the duration `time`, and returns the workers in the order in which they
+    /// are asked for their task lists. Each is asked as soon as it is due.
     #[allow(clippy::disallowed_methods, reason = "a test may start at any time")]
     fn listed(count: usize, time: Duration) -> Vec<NodeId> {
         let (mut round, began) = (ListingRound::default(), Instant::now());

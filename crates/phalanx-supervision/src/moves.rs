@@ -20,7 +20,8 @@ use crate::state::InstanceState;
 
 const REASON: &str = "its worker is draining or no longer matches the job";
 
-/// Completes the moves whose next attempt is healthy, and begins others. Returns whether an instance now needs a worker.
+/// Advances the moves of a job's instances to other workers. Completes each move whose new attempt is
+/// healthy, and starts further moves. Returns whether an instance now needs a worker.
 pub(crate) fn advance(job: &mut Job, pass: &mut Pass<'_>) -> bool {
     let mut moving = complete(job, pass);
     if job.spec.count == Count::PerNode {
@@ -108,8 +109,8 @@ fn must_leave(job: &Job, instance: &Instance, pass: &Pass<'_>) -> bool {
     is_drained || !job.placement.may_stay_on(node)
 }
 
-/// Returns whether the attempt has run so long that it would count as healthy by now if it passed its health
-/// checks.
+/// Returns whether the instance's attempt is overdue to become healthy. That is the case once it has run long
+/// enough that passing health checks would have made it healthy.
 fn is_health_overdue(job: &Job, instance: &Instance, pass: &Pass<'_>) -> bool {
     let needed = job.spec.update.healthy_after + HEALTH_PAUSE * 2;
     instance.running_since.is_some_and(|since| pass.now >= since + needed)

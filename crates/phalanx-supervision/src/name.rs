@@ -101,7 +101,7 @@ impl fmt::Debug for JobName {
 pub enum InstanceName {
     /// The zero-based index of an instance of a job with a fixed count.
     Index(u32),
-    /// The worker that an instance of a per-node job belongs to.
+    /// An instance of a per-node job, which is named after the worker that it belongs to.
     Node(NodeId),
 }
 
@@ -126,10 +126,11 @@ impl Attempt {
     /// The highest attempt number that is accepted from a worker. Real attempts never come close, and
     /// accepting `u64::MAX` would leave no number for the next one.
     pub(crate) const TRUSTED_MAX: Self = Self(1 << 48);
-    /// The highest attempt number that doubling can reach.
+    /// The upper limit for the attempt number that `doubled` returns.
     const DOUBLED_MAX: u64 = 1 << 32;
 
-    /// Doubles the attempt number, up to 2^32, to skip attempts that the supervisor has no record of.
+    /// Doubles the attempt number, up to 2^32. This skips over attempt numbers that were already used but
+    /// that the supervisor has no record of.
     pub(crate) fn doubled(self) -> Self {
         Self(self.0.saturating_mul(2).min(Self::DOUBLED_MAX))
     }

@@ -14,16 +14,16 @@ use crate::node::NodeReport;
 /// are ignored.
 pub const NODES_MAX: usize = 200_000;
 
-/// The maximum number of task listings in flight. It keeps the responses from arriving all at once after many
-/// workers were lost.
+/// The maximum number of concurrent requests for workers' task lists. After many workers were lost, the limit
+/// keeps their responses from all arriving at once.
 pub const LISTINGS_IN_FLIGHT_MAX: usize = 64;
 
 /// The delay before a failed task listing is retried.
 pub const LISTING_RETRY: Duration = Duration::from_secs(5);
 
-/// The longest time that a new supervisor delays starts while it waits for the first listing of each worker
-/// with tasks. The wait is needed because the records of those tasks may have been lost, for example if all
-/// control nodes crashed at once.
+/// A new supervisor delays starting tasks until every worker that runs tasks has listed them, but for no
+/// longer than this. The wait is needed because the records of those tasks may have been lost, for example if
+/// all control nodes crashed at once.
 const FIRST_LISTINGS_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl Node {
 /// How a worker's report differs from its previous one.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Change {
-    /// At most the worker's load changed.
+    /// Nothing changed, except perhaps the worker's load.
     Load,
     /// The worker's status, job classes or labels changed.
     Eligibility,
@@ -61,11 +61,11 @@ pub(crate) struct Nodes {
     table: BTreeMap<NodeId, Node>,
     /// The workers whose tasks need to be listed.
     to_list: BTreeSet<NodeId>,
-    /// The workers with tasks that have never been listed. Starts wait for these listings until
-    /// `first_listings_deadline`.
+    /// The workers that run tasks, but whose tasks this supervisor has not listed yet. The supervisor delays
+    /// starting tasks until it has these listings, but no later than `first_listings_deadline`.
     never_listed: BTreeSet<NodeId>,
     first_listings_deadline: Option<Instant>,
-    /// The sequence number of the last listing that was requested.
+    /// The sequence number of the latest request to list a worker's tasks.
     listings: u64,
     in_flight: usize,
     round: ListingRound,
@@ -159,13 +159,13 @@ impl Nodes {
         }
     }
 
-    /// Returns the time until which starts are delayed, if a worker with tasks has yet to be listed for the
-    /// first time.
+    /// Returns the time until which no tasks are started, because some worker with tasks has not sent its
+    /// first task list yet. Returns `None` if starts are not delayed.
     pub(crate) fn starts_delayed_until(&self, now: Instant) -> Option<Instant> {
         self.first_listings_deadline.filter(|until| now < *until && !self.never_listed.is_empty())
     }
 
-    /// Counts a task that is being started on the worker.
+    /// Counts a task that is being started on the worker against that worker's capacity.
     pub(crate) fn count_sent(&mut self, name: &NodeId) {
         if let Some(node) = self.table.get_mut(name) {
             node.capacity.count_start();
@@ -186,8 +186,8 @@ impl Nodes {
         }
     }
 
-    /// Schedules a listing of the worker's tasks. Returns the last listing number: any listing with a higher
-    /// number resolves the attempts that are unknown now.
+    /// Schedules a request for the worker's task list. Returns the sequence number of the latest such
+    /// request. The reply to any later request shows what became of the attempts whose state is now unknown.
     pub(crate) fn need_listing(&mut self, name: &NodeId) -> u64 {
         if self.table.contains_key(name) {
             self.to_list.insert(name.clone());
@@ -195,7 +195,8 @@ impl Nodes {
         self.listings
     }
 
-    /// Schedules the periodic listing of the next worker in the round, if one is due.
+    /// The supervisor periodically asks each worker in turn for its list of tasks. This schedules the request
+    /// to the next worker, if one is due.
     pub(crate) fn advance_round(&mut self, now: Instant) {
         let has_tasks = |(_, node): &(&NodeId, &Node)| node.is_connected() && node.report.tasks > 0;
         let workers = || self.table.iter().filter(has_tasks).map(|(name, _)| name.clone()).collect();
@@ -206,12 +207,14 @@ impl Nodes {
         }
     }
 
-    /// Returns when [`advance_round`](Self::advance_round) has the next worker to list.
+    /// Returns when [`advance_round`](Self::advance_round) should be called, because the next worker is due
+    /// to be asked for its task list.
     pub(crate) fn round_timeout(&self) -> Option<Instant> {
         self.round.poll_timeout()
     }
 
-    /// Returns the worker and sequence number of the next listing to request, and marks it as in flight.
+    /// Returns the next worker to ask for its task list, and the sequence number of that request. Marks the
+    /// request as in flight.
     pub(crate) fn next_listing(&mut self, now: Instant) -> Option<(NodeId, u64)> {
         if self.in_flight >= LISTINGS_IN_FLIGHT_MAX {
             return None;
@@ -233,8 +236,8 @@ impl Nodes {
         Some((name, self.listings))
     }
 
-    /// Records that a listing completed or failed. Returns `false` if it is not the listing in flight for
-    /// this worker.
+    /// Records that a request for a worker's task list has completed or failed. Returns `false` if `listing`
+    /// is not the number of the request that is in flight for this worker.
     pub(crate) fn finish_listing(
         &mut self,
         now: Instant,

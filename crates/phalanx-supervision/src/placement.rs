@@ -17,11 +17,12 @@ use crate::backoff::mixed;
 use crate::nodes::{Node, Nodes};
 use crate::spec::JobSpec;
 
-/// The number of top-ranked workers among which the one with the fewest instances is chosen.
+/// The number of top-ranked workers to consider for an instance. Of these, the worker with the fewest
+/// instances is chosen.
 const RANKED: usize = Preferences::RANKED_MAX;
 
-/// The largest difference in score at which two workers count as equally good. `NEAR_TASKS` is the same limit
-/// for their task counts.
+/// Two workers count as equally good if their scores differ by at most this much. `NEAR_TASKS` is the
+/// corresponding tolerance for their task counts.
 const NEAR_SCORE: f64 = 0.03;
 const NEAR_TASKS: u32 = 1;
 
@@ -138,8 +139,8 @@ impl PlacementRules {
     }
 
     /// Picks one of the two best workers among those with the fewest instances of the job. If the two are
-    /// about equal, the choice is random. Otherwise, control nodes that place other jobs from the same
-    /// reports would all pick the same worker.
+    /// about equally good, picks at random. Without this randomness, control nodes that place different jobs
+    /// based on the same load reports would all pick the same worker.
     fn pick<'c>(
         &self,
         choice: &'c Choice<'_>,
@@ -184,14 +185,16 @@ impl PlacementRules {
         choose(&self.requirements, &self.preferences, [view], 0).map(|_| ())
     }
 
-    /// Returns whether an eligible worker now has fewer tasks than when it was full.
+    /// Returns whether an eligible worker that was full has capacity again, because it now runs fewer tasks
+    /// than it did then.
     pub(crate) fn has_freed_capacity(&self, nodes: &Nodes) -> bool {
         nodes
             .iter()
             .any(|(_, node)| node.capacity.is_below_limit(&self.class) && self.check_eligible(node).is_ok())
     }
 
-    /// Returns the task count at which the worker refused this job's class, if it is still full.
+    /// If the worker is still considered full for this job's class, returns the number of tasks that it had
+    /// when it refused one.
     fn full_at(&self, node: &Node) -> Option<u32> {
         node.capacity.full_at(&self.class)
     }
@@ -218,7 +221,8 @@ fn view<'n>(name: &'n NodeId, node: &'n Node, counts: &InstanceCounts) -> Worker
     }
 }
 
-/// Returns whether two workers differ only in load, and not in spread or affinity.
+/// Returns whether two workers match the job's spread and affinity preferences equally well, so that they
+/// differ only in load.
 fn is_as_good(best: &Ranked<'_>, other: &Ranked<'_>) -> bool {
     let weight = |ranked: &Ranked<'_>| -> i32 {
         ranked.score.affinities().map(|affinity| i32::from(affinity.weight_percent)).sum()

@@ -94,15 +94,18 @@ impl RestartPolicy {
 /// still be running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum LostPolicy {
-    /// The instance stays on its worker, and is found again when the worker returns. It is restarted only
-    /// when its task has certainly ended, so a lost worker never causes two attempts to run. An instance that
-    /// moves keeps running on the old worker until the next attempt is healthy.
+    /// The instance stays assigned to the lost worker, and its task is picked up again when the worker
+    /// returns. The instance is restarted only when its task has certainly ended, so losing a worker never
+    /// causes two attempts to run at once.
+    ///
+    /// When an instance is moved to another worker, its old attempt keeps running until the new attempt is
+    /// healthy.
     #[default]
     Keep,
-    /// The worker stops the task after this long without an owner. The instance is started elsewhere after
-    /// the same time plus [`STOP_AFTER_MARGIN`](crate::STOP_AFTER_MARGIN). Two attempts never overlap,
-    /// provided that the worker's clock runs and the task can be stopped. An instance that moves is also
-    /// stopped on the old worker first.
+    /// The worker stops the task after it has been without an owner for this long. The instance is started
+    /// elsewhere after the same time plus [`STOP_AFTER_MARGIN`](crate::STOP_AFTER_MARGIN). Two attempts
+    /// therefore never overlap, provided that the worker's clock keeps running and the task can be stopped.
+    /// Likewise, an instance that is moved to another worker is stopped before it starts there.
     StopAfter(Duration),
     /// The instance is started elsewhere after `lost_after`. If the worker is alive but unreachable, two
     /// attempts run until it reconnects, and then the older one is stopped.
@@ -114,7 +117,7 @@ pub enum LostPolicy {
 
 impl LostPolicy {
     /// Returns the duration of [`StopAfter`](Self::StopAfter), or `None` for other policies. A task receives
-    /// this duration when it starts, so changing it replaces the running tasks.
+    /// this duration only when it starts, so changing the duration causes the running tasks to be replaced.
     #[must_use]
     pub fn stop_after(self) -> Option<Duration> {
         match self {

@@ -38,11 +38,11 @@ pub struct EndedAttempt {
     /// Whether the supervisor ended the attempt: to scale down, update or move it, or because the job was
     /// stopped.
     pub was_asked: bool,
-    /// Whether this end counts for the restart policy. Attempts that were stopped on request, refused, or
-    /// lost with their worker do not count.
+    /// Whether the restart policy takes this ended attempt into account. Attempts that were stopped on
+    /// request, refused, or lost with their worker do not count.
     pub counts: bool,
-    /// Whether the task may still be running on its worker. Cleared when a listing lacks the task or the
-    /// worker is removed.
+    /// Whether the task might still be running on its worker. Cleared when the worker's task list no longer
+    /// includes the task, or when the worker is removed.
     pub may_run: bool,
     /// A human-readable reason why the attempt ended.
     pub reason: String,
@@ -64,10 +64,10 @@ pub struct InstanceRecord {
     pub revision: u64,
     /// The state of the current attempt.
     pub state: InstanceState,
-    /// The task version that was started last. It is 0 if unknown, or if the instance waits for its first
-    /// start in a version.
+    /// The task version that this instance started most recently. It is 0 if the version is unknown, or if
+    /// the instance is still waiting for its first start.
     pub task_version: u64,
-    /// The location of the current attempt, set from `Starting` on.
+    /// Where the current attempt runs. It is set once the instance reaches the state `Starting`.
     pub place: Option<Place>,
     /// The number of consecutive failures. If the job limits restarts, only those in the current window
     /// count.
@@ -102,7 +102,7 @@ impl InstanceRecord {
         }
     }
 
-    /// Returns the tag of the current attempt.
+    /// Returns the tag that identifies the current attempt: its job, instance and attempt number.
     #[must_use]
     pub fn tag(&self) -> Tag {
         Tag { job: self.job.clone(), instance: self.instance.clone(), attempt: self.attempt }
@@ -114,8 +114,8 @@ impl InstanceRecord {
         self.ended.last().filter(|_| self.state.is_terminal())
     }
 
-    /// Returns the set-aside attempt, if it may still be running. While an instance moves, its previous
-    /// attempt keeps running until the current one has run for
+    /// Returns the previous attempt of an instance that is moving to another worker, if that attempt may
+    /// still be running. It keeps running until the current attempt has run for
     /// [`healthy_after`](crate::UpdatePolicy::healthy_after).
     #[must_use]
     pub fn set_aside(&self) -> Option<&EndedAttempt> {
@@ -129,8 +129,8 @@ impl InstanceRecord {
         current.or_else(|| ended.find_map(|ended| ended.node.as_ref()))
     }
 
-    /// Appends an ended attempt to the history. Attempts that may still be running are evicted last, because
-    /// their tasks must still be found.
+    /// Appends an ended attempt to the history, and evicts an older one if the history is full. Attempts that
+    /// may still be running are evicted last, because the supervisor must still be able to find their tasks.
     pub(crate) fn push(&mut self, ended: EndedAttempt) {
         if self.ended.len() >= Self::HISTORY_MAX {
             let index = self.ended.iter().position(|ended| !ended.may_run).unwrap_or(0);
@@ -164,7 +164,8 @@ impl EndedAttempt {
         self.state == InstanceState::Failed && !self.counts && !self.was_asked && !self.may_run
     }
 
-    /// Returns whether this entry is only a marker that no worker had capacity.
+    /// Returns whether this entry is a placeholder rather than a real attempt. A placeholder records that no
+    /// worker had capacity for the instance.
     #[must_use]
     pub fn found_no_room(&self) -> bool {
         self.was_refused() && self.node.is_none()
@@ -172,14 +173,16 @@ impl EndedAttempt {
 }
 
 impl InstanceRecord {
-    /// Returns a description of the full workers, if the instance is waiting for capacity.
+    /// If the instance is waiting for capacity, returns the recorded reason, which describes the workers that
+    /// are full.
     #[must_use]
     pub fn waits_for(&self) -> Option<&str> {
         let ended = self.ended.last().filter(|_| self.state == InstanceState::Pending)?;
         ended.found_no_room().then_some(ended.reason.as_str())
     }
 
-    /// Adds or updates the marker that no worker has capacity. Returns whether the record changed.
+    /// Records that the pending instance is waiting because no worker has capacity, or updates the recorded
+    /// reason. Returns whether the record changed.
     pub(crate) fn mark_no_capacity(&mut self, reason: &str) -> bool {
         if self.state != InstanceState::Pending || self.waits_for() == Some(reason) {
             return false;
@@ -199,8 +202,8 @@ impl InstanceRecord {
         true
     }
 
-    /// Removes the marker that no worker has capacity, so that it does not displace real attempts from the
-    /// history.
+    /// Removes the "no worker has capacity" entries from the instance's history of attempts, so that they do
+    /// not push real attempts out of it.
     pub(crate) fn clear_no_capacity(&mut self) {
         self.ended.retain(|ended| !ended.found_no_room());
     }

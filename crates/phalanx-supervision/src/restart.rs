@@ -9,7 +9,8 @@ use crate::record::{EndedAttempt, InstanceRecord};
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
 
-/// The shortest backoff of an instance that was stopped from outside twice in a row before it was healthy.
+/// The minimum restart backoff for an instance whose task was stopped externally twice in a row, each time
+/// before it became healthy.
 const INTERRUPTED_BACKOFF_MIN: Duration = Duration::from_secs(1);
 
 /// The in-memory failure counters of an instance, which its record does not hold.
@@ -17,14 +18,16 @@ const INTERRUPTED_BACKOFF_MIN: Duration = Duration::from_secs(1);
 pub(crate) struct Failures {
     /// When the current window of `restarts_max` began.
     window_start: Option<Instant>,
-    /// The number of consecutive failures, across windows. It determines the backoff.
+    /// The number of consecutive failures, which determines the backoff. The count continues when a new time
+    /// window of the restart limit begins.
     streak: u32,
     /// The number of consecutive times that the instance was stopped from outside before it was healthy.
     interruptions: u32,
 }
 
 impl Failures {
-    /// Initializes the counters from the failure count in another supervisor's record.
+    /// Creates the counters for an instance taken over from another job supervisor. `count` is the number of
+    /// failures that the other supervisor recorded.
     pub(crate) fn inherited(count: u32, now: Instant) -> Self {
         Self { window_start: (count > 0).then_some(now), streak: count, interruptions: 0 }
     }
@@ -51,8 +54,9 @@ impl InstanceRecord {
         self.state.is_terminal() && self.state != InstanceState::Succeeded && !self.has_successor(spec)
     }
 
-    /// Returns a record that gives a [failed](Self::has_failed) instance a new attempt and resets its failure
-    /// count, or `None` for any other instance. A supervisor adopts it like any newer record.
+    /// If the instance has [failed](Self::has_failed), returns a new record that gives it another attempt and
+    /// resets its failure count. Otherwise returns `None`. A supervisor adopts the new record like any other
+    /// newer record.
     #[must_use]
     pub fn retried(&self, spec: &JobSpec) -> Option<Self> {
         self.has_failed(spec).then(|| Self {
@@ -87,7 +91,7 @@ impl InstanceRecord {
 }
 
 impl Instance {
-    /// Records that the task ended on its own, which the restart policy counts.
+    /// Records that the task ended without being asked to stop. Such an end counts for the restart policy.
     pub(crate) fn end(&mut self, end: End, spec: &JobSpec, context: &mut Context<'_>) {
         let is_over = |since: Instant| context.now.saturating_duration_since(since) > spec.restart.window;
         if end.kind == EndKind::Succeeded || self.running_since.is_some_and(is_over) {
@@ -125,7 +129,7 @@ impl Instance {
         }
     }
 
-    /// Replaces the attempt that has ended with a pending one.
+    /// Moves the instance on from its finished attempt to the next attempt, which starts out as pending.
     pub(crate) fn begin_next(&mut self) {
         let (is_lost, was_requested) = self.record.end().map_or((false, false), |ended| {
             (ended.state == InstanceState::Lost && !ended.counts, ended.was_asked)

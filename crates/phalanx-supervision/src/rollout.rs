@@ -51,8 +51,8 @@ impl Instance {
         }
     }
 
-    /// Returns whether an adopted record shows that the previous supervisor stopped the old task to start a
-    /// new version.
+    /// Returns whether the previous job supervisor stopped this instance's old task in order to start a new
+    /// version, according to the record that it left.
     pub(crate) fn was_stopped_for_update(&self, spec: &JobSpec) -> bool {
         let record = &self.record;
         let was_requested = || record.last_run().is_some_and(|run| run.was_asked);
@@ -78,8 +78,8 @@ pub(crate) fn begin(job: &mut Job, pass: &mut Pass<'_>) {
     }
 }
 
-/// Advances a rolling update: stops counting healthy instances against `max_parallel`, then completes, pauses
-/// or continues the update.
+/// Advances a rolling update. First, updated instances that have become healthy stop counting towards the
+/// `max_parallel` limit. Then the update completes, pauses or continues.
 pub(crate) fn advance(job: &mut Job, pass: &mut Pass<'_>) {
     if job.rollout.is_none() {
         return job.mark_stable();
@@ -123,8 +123,8 @@ pub(crate) fn advance(job: &mut Job, pass: &mut Pass<'_>) {
     pass.events.push(JobEvent::RolloutPaused { job: name, reason });
 }
 
-/// Marks the instances that have been healthy in the new version for long enough, or have succeeded. Returns
-/// whether there were any.
+/// Marks an instance as verified if it has been healthy in the new version for long enough, or has succeeded.
+/// Returns whether any instance was newly marked.
 fn free_slots(job: &mut Job, pass: &mut Pass<'_>) -> bool {
     let mut has_progressed = false;
     let is_unverified =
@@ -144,7 +144,8 @@ fn free_slots(job: &mut Job, pass: &mut Pass<'_>) -> bool {
     has_progressed
 }
 
-/// Describes a failure of the new version, if there is one.
+/// Describes why an instance failed in the new version of a rolling update. Returns `None` if none has
+/// failed.
 fn failure(job: &Job, nodes: &Nodes) -> Option<String> {
     job.wanted(nodes).filter(|one| one.holds_update_slot(&job.spec)).find_map(
         |Instance { record, .. }| {
@@ -156,8 +157,8 @@ fn failure(job: &Job, nodes: &Nodes) -> Option<String> {
     )
 }
 
-/// Stops as many old tasks as `max_parallel` allows, given that `held` instances are being replaced already.
-/// Returns how many are being replaced afterwards.
+/// Stops as many tasks of the old version as the rolling update's `max_parallel` allows. `held` is the number
+/// of instances that are already being replaced. Returns the updated number.
 fn replace(job: &mut Job, mut held: usize, pass: &mut Pass<'_>) -> usize {
     let is_reachable =
         |one: &Instance| one.node().and_then(|node| pass.nodes.node(node)).is_some_and(Node::is_connected);
@@ -201,8 +202,8 @@ fn replace(job: &mut Job, mut held: usize, pass: &mut Pass<'_>) -> usize {
     held
 }
 
-/// Switches the instances that are waiting to restart in the stable version to the new version, once all
-/// other instances are healthy in the new version.
+/// Switches the instances that are waiting to restart from the old (stable) task version to the new one. This
+/// is the last step of an update, after all other instances are healthy in the new version.
 fn release_pending(job: &mut Job, pass: &mut Pass<'_>) {
     let is_waiting = |(name, one): &(&InstanceName, &Instance)| {
         one.state() == InstanceState::Pending

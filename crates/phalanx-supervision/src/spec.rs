@@ -44,9 +44,9 @@ pub struct JobSpec {
     pub name: JobName,
     /// The version of the spec, which increases with each change.
     pub version: u64,
-    /// The spec version in which the task last changed. Instances that were started for an earlier task
-    /// version are replaced. Other changes, such as a new count, replace no instances. [`after`](Self::after)
-    /// sets both versions.
+    /// The version of the spec in which the task definition last changed. Instances that were started with an
+    /// earlier definition are replaced. Other changes to the spec, such as a new count, replace no instances.
+    /// [`after`](Self::after) sets both this field and `version`.
     pub task_version: u64,
     /// The job class of the tasks. A worker must support it.
     pub class: Class,
@@ -54,8 +54,8 @@ pub struct JobSpec {
     pub body: Bytes,
     /// The desired number of instances.
     pub count: Count,
-    /// The requirements that a worker must meet. Their class and purpose are ignored, because the job
-    /// determines both.
+    /// The requirements that a worker must meet. Their `class` and `purpose` fields are ignored, because the
+    /// job determines both.
     pub requirements: Requirements,
     /// The criteria that rank eligible workers.
     pub preferences: Preferences,
@@ -165,8 +165,8 @@ impl JobSpec {
         }
     }
 
-    /// Returns this spec as the successor of `previous`, with the next version. It also gets a new task
-    /// version if the class or body changed, or if a stopped job is started again.
+    /// Returns this spec as the successor of `previous`, with the next spec version. The task version also
+    /// changes if the job class or task body changed, or if a stopped job is started again.
     #[must_use]
     pub fn after(self, previous: &Self) -> Self {
         let version = previous.version.saturating_add(1);

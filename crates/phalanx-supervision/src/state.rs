@@ -33,9 +33,9 @@ pub enum InstanceState {
     /// The task is presumed to have ended with an unknown outcome, because its worker is lost or has
     /// restarted.
     Lost,
-    /// The task may be running: its start got no response, its worker is unreachable, or its supervisor has
-    /// changed. This state is resolved by a task listing of the worker or, failing that, by the job's policy
-    /// for lost workers.
+    /// The task may or may not be running: its start request got no response, its worker is unreachable, or
+    /// its supervisor has changed. A listing of the worker's tasks resolves this state. If no listing
+    /// arrives, the job's policy for lost workers applies.
     Unknown,
 }
 

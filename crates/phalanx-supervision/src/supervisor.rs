@@ -24,8 +24,8 @@ use crate::state::InstanceState;
 /// The maximum number of jobs that one control node supervises.
 pub const JOBS_MAX: usize = 1_024;
 
-/// How long worker changes are batched before jobs are reconciled. When many workers change, each job is
-/// reconciled ten times per second instead of once per change.
+/// How long changes to workers are collected before the jobs are reconciled. When many workers change, each
+/// job is then reconciled ten times per second instead of once per change.
 pub const NODES_PAUSE: Duration = Duration::from_millis(100);
 
 /// The error returned when a supervisor rejects a job. Its state is unchanged.
@@ -127,8 +127,8 @@ pub struct Supervisor {
     jobs: BTreeMap<JobName, Job>,
     /// The jobs that need a reconciliation pass.
     dirty: BTreeSet<JobName>,
-    /// When the batched worker changes are processed. `is_eligibility_changed` is whether any of them
-    /// concerns more than the load.
+    /// The time at which the next batch of changes to workers is processed. `is_eligibility_changed` is set
+    /// if the batch has a change to something other than a worker's load.
     nodes_at: Option<Instant>,
     is_eligibility_changed: bool,
     /// The highest revision of any deleted instance. New instances start above it, so that a late write
@@ -211,9 +211,9 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Restores a job's update state from the record of its previous supervisor. Call it once, directly after
-    /// the [`handle_job`](Self::handle_job) that takes the job over. Without it, a paused update resumes, and
-    /// outdated instances restart in the new version.
+    /// Restores the state of a job's rolling update from the record that the previous supervisor wrote. Call
+    /// it once, directly after the [`handle_job`](Self::handle_job) call that takes the job over. If this
+    /// call is omitted, a paused update resumes, and outdated instances restart in the new version.
     pub fn handle_job_record(&mut self, now: Instant, record: JobRecord) {
         self.with_job(now, &record.job.clone(), |job, _, _| job.restore(record, now));
     }
@@ -415,7 +415,7 @@ impl Supervisor {
 // Handles workers' responses to start requests, and withholds queued starts when replacement is no longer
 // allowed.
 
-/// The minimum backoff of an instance that a full worker refused.
+/// The minimum time before a job instance is retried after a worker refused it for lack of capacity.
 const FULL_WORKER_BACKOFF: Duration = Duration::from_secs(1);
 
 impl Supervisor {
@@ -452,11 +452,11 @@ impl Supervisor {
         }
     }
 
-    /// Reports that a worker refused to start this task because it is full. Call it before
+    /// Reports that a worker refused to start this task because the worker is full. Call this before
     /// [`handle_start_answered`](Self::handle_start_answered). Other instances and jobs then avoid the worker
     /// until it has fewer tasks.
     ///
-    /// A late refusal does not affect the worker that the task has since been placed on.
+    /// If the refusal arrives after the task was placed on a different worker, that worker is not affected.
     pub fn handle_full_worker(&mut self, now: Instant, tag: &Tag, node: &NodeId) {
         self.now = now;
         let Some(job) = self.jobs.get_mut(&tag.job) else { return };
@@ -478,8 +478,8 @@ impl Supervisor {
         }
     }
 
-    /// Withdraws a queued start of a replacement attempt if replacement is no longer allowed. Returns whether
-    /// it did.
+    /// Withdraws a queued task start if it would replace an attempt on a lost worker, and such replacements
+    /// are no longer allowed. Returns whether the start was withdrawn.
     fn withhold_start(&mut self, action: &Action) -> bool {
         let Action::Start { tag, .. } = action else { return false };
         let job = self.jobs.get_mut(&tag.job).filter(|_| !self.may_replace);
@@ -531,13 +531,13 @@ impl Supervisor {
         }
     }
 
-    /// Reports that a worker left gracefully: it announced that it had stopped with no tasks left. Its
-    /// attempts are treated as ended, even if their ends were not reported, and are started elsewhere at
-    /// once. A worker that exits while a task outlives its process is [lost](Self::handle_node_lost) instead,
-    /// until it returns.
+    /// Reports that a worker left gracefully: it announced that it had stopped with no tasks left. The
+    /// attempts on that worker are treated as ended, even if it never reported their end, and are started
+    /// elsewhere at once. If a task keeps running after the worker process exits, the worker is
+    /// [lost](Self::handle_node_lost) instead, until it returns.
     ///
-    /// This applies to the worker generation that reported last. If a record names a later generation, the
-    /// worker is only treated as lost.
+    /// The call applies to the worker generation that reported last. If an instance record names a later
+    /// generation, the worker is only treated as lost.
     pub fn handle_node_left(&mut self, now: Instant, node: &NodeId) {
         self.handle_node_lost(now, node);
         if self.has_record_of_later_boot(node) {
@@ -557,8 +557,9 @@ impl Supervisor {
         self.mark_all_dirty();
     }
 
-    /// Sets the workers that the cluster no longer admits. Once such a worker is lost, its tasks are replaced without waiting for its return.
-    /// [`LostPolicy::StopAfter`](crate::LostPolicy::StopAfter) still waits until the worker has ended them.
+    /// Sets the workers that the cluster no longer admits. Once such a worker is lost, its tasks are replaced
+    /// without waiting for it to return. A job with [`LostPolicy::StopAfter`](crate::LostPolicy::StopAfter)
+    /// still waits until the worker has stopped those tasks.
     pub fn handle_revoked(&mut self, now: Instant, workers: BTreeSet<NodeId>) {
         self.now = now;
         if self.nodes.revoked != workers {
@@ -583,8 +584,9 @@ impl Supervisor {
             .collect()
     }
 
-    /// Reports the response to an [`Action::List`](crate::Action::List), which must contain all of the
-    /// worker's tagged tasks. `None` means that the request failed, and it is retried.
+    /// Handles a worker's response to an [`Action::List`](crate::Action::List). The response must contain all
+    /// of the worker's tasks that belong to a job instance. An `answer` of `None` means that the request
+    /// failed and will be retried.
     pub fn handle_listing(&mut self, now: Instant, node: &NodeId, listing: u64, answer: Option<Listing>) {
         self.now = now;
         let known = self.nodes.node(node).map(|node| node.report.generation);
@@ -621,8 +623,8 @@ impl Supervisor {
         .collect()
     }
 
-    /// Returns whether another supervisor has placed an attempt on a later generation of the worker than has
-    /// reported to this supervisor.
+    /// Returns whether an instance record shows an attempt on a newer process of the worker `node` than the
+    /// one that has reported to this supervisor. Such an attempt was placed by another supervisor.
     fn has_record_of_later_boot(&self, node: &NodeId) -> bool {
         let Some(known) = self.nodes.node(node).map(|node| node.report.generation) else { return false };
         let instances = self.jobs.values().flat_map(|job| job.instances.values());

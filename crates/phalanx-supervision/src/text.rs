@@ -6,8 +6,8 @@ pub const REASON_BYTES_MAX: usize = 256;
 /// The maximum number of log lines kept per ended attempt.
 pub const LAST_LINES_MAX: usize = 50;
 
-/// The maximum total length in bytes of the log lines kept per ended attempt. At this limit, the five
-/// attempts in a record use a sixth of the record's size limit.
+/// The maximum total length in bytes of the log lines that are kept for each ended attempt. An instance
+/// record holds five attempts, so their lines use at most a sixth of the record's size limit.
 pub const LAST_LINES_BYTES_MAX: usize = 2 << 10;
 
 /// Truncates `text` to `REASON_BYTES_MAX` at a character boundary.

@@ -15,8 +15,8 @@ use siphasher::sip::SipHasher13;
 use crate::filter::Filter;
 use crate::topic::{LEVELS_MAX, TopicName};
 
-/// The number of level positions. It is one more than `LEVELS_MAX`, because a widened filter can have a `#`
-/// after the deepest level allowed.
+/// The number of positions that a level can have in a topic filter. It is one more than `LEVELS_MAX`, because
+/// widening a filter can append a `#` after the deepest level allowed.
 const POSITIONS: usize = LEVELS_MAX + 1;
 
 /// The keyed hash that identifies a filter to other nodes. Different filters collide only by chance.
@@ -44,15 +44,16 @@ pub(crate) struct Shape {
 #[error("invalid filter shape: the node that sent it is faulty or hostile")]
 pub(crate) struct ShapeError;
 
-/// A shape with its wildcard hashes precomputed for topic lookups.
+/// The shape of a topic filter (its number of levels and the positions of its wildcards), with the hashes of
+/// the wildcards precomputed for topic lookups.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Probe {
     pub(crate) shape: Shape,
-    /// The sum of the hashes of the shape's wildcards.
+    /// The sum of the hashes of the wildcards (`+` and `#`) in `shape`. It is precomputed for topic lookups.
     wildcards: u64,
 }
 
-/// The hashed levels of a topic.
+/// The hashes of a topic name's levels, which are the parts between its slashes.
 #[derive(Debug)]
 pub(crate) struct Levels {
     /// Prefix sums: `sums[n]` is the sum of the hashes of the first `n` levels.
@@ -80,8 +81,8 @@ impl Hasher {
         self.sum(filter.as_str().split('/'))
     }
 
-    /// Returns the fingerprint of `filter` with everything from its first wildcard on replaced by `#`; see
-    /// [`Shape::wide`].
+    /// Replaces everything from the first wildcard in `filter` onwards with `#`, and returns the fingerprint
+    /// of the result. See [`Shape::wide`].
     pub(crate) fn wide(&self, filter: &Filter) -> Fingerprint {
         self.sum(literal_prefix(filter).chain(["#"]))
     }
@@ -137,17 +138,20 @@ impl Shape {
         shape
     }
 
-    /// Returns the shape of the widened filter: the levels before the first wildcard, followed by `#`.
+    /// Returns the shape that `filter` has after it is widened. Widening keeps the levels before the first
+    /// wildcard and replaces the rest with `#`.
     pub(crate) fn wide(filter: &Filter) -> Self {
         Self { plus: 0, levels: literal_prefix(filter).count() as u8, is_open: true }
     }
 
-    /// Returns whether the shape is already widened: it ends with `#` and has no `+`.
+    /// Returns whether filters of this shape match everything under a literal prefix: they end with `#` and
+    /// have no `+`.
     pub(crate) fn is_wide(self) -> bool {
         self.is_open && self.plus == 0
     }
 
-    /// Returns whether the shape contains a `+`. Without `+` there are only two shapes per number of levels.
+    /// Returns whether filters of this shape contain the `+` wildcard. Without `+`, there are only two shapes
+    /// for a given number of levels: with and without `#`.
     pub(crate) fn has_plus(self) -> bool {
         self.plus != 0
     }
@@ -174,8 +178,8 @@ impl TryFrom<(u8, u32, bool)> for Shape {
 }
 
 impl Levels {
-    /// Returns the fingerprint of the filter that has the probe's shape and matches this topic, or `None` if
-    /// no filter of that shape can match.
+    /// Returns the fingerprint of the filter that matches this topic and has the same number of levels and
+    /// wildcard positions as `probe`. Returns `None` if no such filter can match.
     #[inline]
     pub(crate) fn at(&self, probe: &Probe) -> Option<Fingerprint> {
         let shape = probe.shape;

@@ -93,8 +93,8 @@ impl Message {
 pub struct SubscriberId(pub u64);
 
 impl SubscriberId {
-    /// The reserved ID to which the ordering marks of [`Exchange::mark`](crate::Exchange::mark) are
-    /// delivered. No real subscriber has it.
+    /// The reserved subscriber ID that receives the ordering marks sent with
+    /// [`Exchange::mark`](crate::Exchange::mark). No real subscriber has this ID.
     pub const MARKS: Self = Self(u64::MAX - 1);
 }
 

@@ -88,8 +88,8 @@ impl Outbox {
         }
     }
 
-    /// Passes all receipts to `settle`, so that publishers do not wait for an unreachable node. The messages
-    /// stay queued.
+    /// Passes the receipt of every queued message to `settle`, so that publishers get their acknowledgements
+    /// without waiting for an unreachable node. The messages stay queued.
     pub(crate) fn release_receipts(&mut self, settle: impl FnMut(Receipt)) {
         self.waiting.iter_mut().filter_map(|waiting| waiting.receipt.take()).for_each(settle);
     }

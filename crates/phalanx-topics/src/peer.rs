@@ -18,8 +18,8 @@ use crate::wire::{self, RouteUpdate, SyncRequest, WireMessage};
 /// limit of a call between nodes.
 const REQUEST_BYTES_MAX: usize = 960 << 10;
 
-/// The maximum number of retained-message updates queued for a peer. The peer requests dropped updates again
-/// later.
+/// The maximum number of retained-message updates queued for a peer. Excess updates are dropped, and the peer
+/// requests them again later.
 const RETAINED_MAX: usize = 8;
 
 /// The delay before retrying after a failed request.
@@ -32,7 +32,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Peer {
     pub(crate) boot: Boot,
     pub(crate) index: PeerIndex,
-    /// The epoch of this node's requests to the peer. A peer that is added again gets a higher one.
+    /// The epoch number that this node puts in its requests to the peer. If the peer is removed and added
+    /// again, it gets a higher epoch.
     epoch: u64,
     pub(crate) is_live: bool,
     /// Whether the peer supports topics. Versions before 0.1.4 do not.
@@ -41,8 +42,8 @@ pub(crate) struct Peer {
     retained: VecDeque<Bytes>,
     sync_state: SyncState,
     in_flight: Option<InFlight>,
-    /// Whether the last request had no space for a queued message. If so, the next request carries only
-    /// messages.
+    /// Whether a queued message did not fit into the last request to this peer. If so, the next request
+    /// carries nothing but queued messages.
     messages_deferred: bool,
     retry_at: Option<Instant>,
     /// When the route checksum is next verified, or `None` if the peer has never been sent routes.
@@ -55,7 +56,8 @@ pub(crate) struct Peer {
 /// The latest sequence numbers received from a peer, used to discard duplicates.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Received {
-    /// The peer's latest epoch. Its sequence numbers restart with each epoch.
+    /// The latest epoch seen in the peer's requests. The peer restarts its sequence numbers in each new
+    /// epoch.
     epoch: u64,
     request: u64,
     /// The sequence number of the last message received from the peer.
@@ -103,7 +105,8 @@ impl Peer {
         self.received.epoch > 0
     }
 
-    /// Returns the position in this node's route log up to which the peer is in sync.
+    /// Returns how far the peer has caught up with this node's log of route changes, as a position in that
+    /// log.
     pub(crate) fn synced_until(&self) -> Option<u64> {
         self.sync_state.until()
     }
@@ -150,9 +153,9 @@ impl Peer {
                 || self.check_at.is_some_and(|at| at <= now.at))
     }
 
-    /// Returns whether the peer needs a route update. If this node has never had a route, it sends its empty
-    /// route list only to peers that have contacted it. Those peers forward every message to this node until
-    /// they have the list.
+    /// Returns whether the peer needs an update of this node's routes. A node that has never had a route
+    /// sends its empty route list only to peers that have contacted it. Those peers need the list because
+    /// they forward every message to this node until they have it.
     fn lacks_routes(&self, log: &RouteLog) -> bool {
         let is_needed = log.end() > 0 || self.check_at.is_some() || self.received.epoch > 0;
         is_needed && self.sync_state.until() != Some(log.end())

@@ -71,9 +71,10 @@ pub(crate) enum SyncState {
     /// The peer has no routes, or its routes do not match the checksum.
     #[default]
     Unsynced,
-    /// The peer has the first `sent` routes of a snapshot that was taken at log position `since`.
+    /// The peer has received the first `sent` routes of a snapshot. The snapshot was taken at position
+    /// `since` in the log of route changes.
     Partial { snapshot: Arc<[Fingerprint]>, sent: usize, since: u64 },
-    /// The peer has every change up to this log position.
+    /// The peer has received every route change up to this position in the change log.
     Until(u64),
 }
 
@@ -85,7 +86,7 @@ pub(crate) struct RouteChunk {
     /// Whether more chunks of the snapshot follow.
     pub(crate) is_partial: bool,
     pub(crate) changes: Changes,
-    /// The peer's sync state once it has applied this chunk.
+    /// The record of which routes the peer will have received after it has applied this chunk.
     pub(crate) next_state: SyncState,
 }
 

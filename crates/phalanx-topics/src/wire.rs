@@ -51,15 +51,16 @@ pub(crate) struct SyncRequest<'a> {
 pub(crate) struct RouteUpdate {
     /// Whether the receiver must first discard all routes from the sender.
     pub(crate) is_reset: bool,
-    /// Whether more updates must follow before the receiver's copy is complete.
+    /// Whether more updates must follow before the receiver has a complete copy of the sender's routes.
     pub(crate) is_partial: bool,
     /// The fingerprints of the added routes, eight bytes each.
     pub(crate) added: Bytes,
     /// The fingerprints of the removed routes, eight bytes each.
     pub(crate) removed: Bytes,
-    /// The shapes of all of the sender's routes.
+    /// The shapes of all of the sender's routes. A shape is a topic filter's number of levels and the
+    /// positions of its wildcards.
     pub(crate) shapes: Vec<Shape>,
-    /// The checksum of all of the sender's routes. Not compared if `is_partial` is set.
+    /// The checksum of all of the sender's routes. The receiver does not verify it if `is_partial` is set.
     pub(crate) checksum: RouteChecksum,
 }
 
@@ -78,11 +79,12 @@ pub(crate) struct WireMessage<'a> {
 /// The response to a [`SyncRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SyncResponse {
-    /// The generation of the responding node. It ignores requests meant for another generation.
+    /// The generation of the responding node. That node ignores requests that are addressed to another
+    /// generation.
     pub(crate) boot: Generation,
     /// Whether the responder recognized the sender and accepted the request. If not, it processed nothing.
     pub(crate) is_known: bool,
-    /// `false` if the responder's copy of the routes did not match the checksum in the request.
+    /// Whether the responder's copy of the requester's routes matches the checksum in the request.
     pub(crate) routes_match: bool,
     /// The sequence number of the last message that the responder has delivered to its subscribers.
     pub(crate) acked: u64,

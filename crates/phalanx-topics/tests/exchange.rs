@@ -104,8 +104,8 @@ impl Cluster {
         }
     }
 
-    /// Delivers at most one request from each node, and returns whether there was any. `loses` decides for
-    /// each whether the request or its response is lost.
+    /// Delivers at most one request from each node, and returns whether any node had one. `loses` is called
+    /// for each request, and returns whether to drop the request and whether to drop its response.
     fn step(&mut self, mut loses: impl FnMut() -> (bool, bool)) -> bool {
         let mut has_sent = false;
         for at in 0..self.nodes.len() {
@@ -302,8 +302,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
 
-    /// Loses requests and responses, and partitions nodes temporarily. No message may be delivered twice,
-    /// each publisher's messages must stay in order, and all nodes must end up with the same routes.
+    /// The test randomly drops requests and responses, and partitions nodes temporarily. No message may be
+    /// delivered twice, each publisher's messages must stay in order, and all nodes must end up with the same
+    /// routes.
     #[test]
     fn messages_are_never_duplicated_or_reordered_and_routes_converge(steps in steps()) {
         let mut cluster = Cluster::new(3);

@@ -21,17 +21,22 @@ pub struct EndpointConfig {
     /// with ICMP, and the link is lost within another second.
     pub keep_alive_interval: Duration,
     /// The keep-alive interval for links between a control node and a worker, used by both ends. Defaults to
-    /// 6 s, so that the control node's heartbeat every 5 s normally makes keep-alives unnecessary. A control
-    /// node has thousands of these links, and keep-alives would dominate its idle load. With 10,000 workers,
-    /// one packet per second on each link costs four times as much as the workers' reports.
+    /// 6 s, so that the control node's heartbeat every 5 s normally makes keep-alives unnecessary.
+    ///
+    /// Avoiding them matters because a control node has thousands of these links, and keep-alives would
+    /// dominate its idle load. With 10,000 workers, one packet per second on each link costs four times as
+    /// much as the workers' reports.
     pub worker_keep_alive_interval: Duration,
-    /// The maximum number of concurrent incoming handshakes. Defaults to 64, which a slow, busy machine can
-    /// finish within `handshake_timeout`. Further diallers are queued, because running them all at once would
-    /// make all of them time out. One address can use all slots only while no other address is waiting.
+    /// The maximum number of concurrent incoming handshakes. Defaults to 64, which even a slow, busy machine
+    /// can finish within `handshake_timeout`.
+    ///
+    /// Further diallers are queued, because running all their handshakes at once would make all of them time
+    /// out. A single remote address can take all slots only while no other address is waiting.
     pub half_open_max: usize,
-    /// How long a dialler may wait for a handshake slot before it is refused as busy. Defaults to 8 s. That
-    /// leaves time for the handshake within the 12 s that an answered dial may take. It is also below
-    /// `idle_timeout`, after which the dialler's connection would be lost.
+    /// How long a dialler may wait for a handshake slot before it is refused as busy. Defaults to 8 s.
+    ///
+    /// A dial that gets an answer may take 12 s in total, so the default leaves time for the handshake
+    /// itself. The default is also below `idle_timeout`, after which the dialler's connection would be lost.
     pub turn_timeout: Duration,
     /// The number of concurrent handshakes at which new diallers must first pass QUIC address validation.
     /// Defaults to 32.
@@ -46,7 +51,8 @@ pub struct EndpointConfig {
 }
 
 impl EndpointConfig {
-    /// Caps the keep-alive intervals so that links do not time out between two keep-alives.
+    /// Caps the keep-alive intervals at three fifths of the idle timeout, so that a link does not time out
+    /// between two keep-alives.
     pub(crate) fn with_capped_keep_alives(mut self) -> Self {
         let longest = self.idle_timeout * 3 / 5;
         self.keep_alive_interval = self.keep_alive_interval.min(longest);

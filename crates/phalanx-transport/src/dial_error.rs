@@ -51,12 +51,12 @@ pub enum DialError {
     #[error("the address leads back to this node itself")]
     Myself,
     /// The authenticated peer knows a higher generation of this node.
-    #[error("the peer knows a later boot of this node (generation {known}); use a higher generation")]
+    #[error("the peer knows a later run of this node (generation {known}); use a higher generation")]
     Stale {
         /// The latest generation of this node that the peer knows.
         known: Generation,
     },
-    /// This node is a worker, and the peer knows a control node of the same name.
+    /// This node is a worker, and the peer knows a control node that has the same name as this worker.
     #[error("a control node has this node's name; rename the worker")]
     NameTaken,
     /// The two ends have no wire version in common.

@@ -19,7 +19,8 @@ pub(crate) struct FaultyNetwork {
     is_blocked: Arc<AtomicBool>,
     /// The maximum size of a datagram that is delivered, in bytes.
     bytes_max: Arc<AtomicUsize>,
-    /// The maximum datagram size reported for the first hop, or 0 to report the real one.
+    /// The maximum datagram size that this network reports for the first hop of a path, or 0 to report the
+    /// real size.
     first_hop: usize,
 }
 

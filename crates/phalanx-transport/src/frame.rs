@@ -18,8 +18,8 @@ const HEADER_BYTES: usize = 5;
 const SHARE_BYTES_MIN: usize = 4096;
 /// The maximum memory reserved for a body before any of it has arrived.
 const RESERVE_BYTES_MAX: usize = 64 * 1024;
-/// The factor by which a long body's buffer may exceed the bytes received so far. It is large enough that a
-/// chunk of a transfer is copied only once.
+/// While a long frame body arrives, its buffer can be up to this many times the size of the bytes received so
+/// far. The factor is large enough that each chunk of a transfer is copied only once.
 const RESERVE_GROWTH: usize = 4;
 
 /// One message on a stream.

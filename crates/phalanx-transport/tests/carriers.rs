@@ -312,8 +312,8 @@ on_every_carrier! {
         }
     }
 
-    /// More than a flow-control window is in flight when the link is closed. Nothing is lost, and the peer
-    /// reads the rest after the close.
+    /// A link is closed while it has more data in flight than one flow-control window. No data may be lost:
+    /// the peer must be able to read the rest after the close.
     async fn flushing_close_loses_no_sent_data(ends: Ends) {
         let (mut kept, _kept) = ends.a.open(Lane::Control).await.unwrap();
         let reason = CloseReason::Application { code: 7, detail: "moved".into() };

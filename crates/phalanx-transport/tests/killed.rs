@@ -19,8 +19,9 @@ use tokio::time::Instant;
 
 /// The environment variable that makes this binary act as the peer. Its value is the secret.
 const PEER_SECRET_ENV: &str = "PHALANX_TEST_PEER_SECRET";
-/// The time within which a link must be lost, which is below the idle timeout. `docs/design/transport.md`
-/// promises two seconds. The actual times are only printed, since they depend on the machine's load.
+/// The time within which the test expects a link to the killed peer to be reported as lost. It is below the
+/// idle timeout. `docs/design/transport.md` promises two seconds, but the test only prints the actual times,
+/// because they depend on the machine's load.
 const LOST_WITHIN: Duration = Duration::from_secs(8);
 
 /// The number of links to the one peer process. Each must detect the loss on its own.
@@ -106,8 +107,9 @@ async fn killed_process_is_detected_on_idle_links() {
     assert!(matches!(error, DialError::Unreachable { .. }), "{error}");
 }
 
-/// No ICMP message arrives, because the port is open again. Instead, the new process has the old one's key
-/// for stateless resets.
+/// A peer is killed and restarted on the same port. No ICMP message arrives, because the port is open again.
+/// The old link must still end promptly: the new process has the same QUIC stateless reset key as the old
+/// one, and uses it to reset the link.
 #[tokio::test]
 async fn restarted_process_on_the_same_port_resets_old_links() {
     let secret = Secret::generate(&SystemEntropy::new());

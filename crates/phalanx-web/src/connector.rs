@@ -28,7 +28,8 @@ impl Connector {
         }
     }
 
-    /// Opens a read-only connection for the cached data that all users share and may see.
+    /// Opens a read-only connection for fetching data that is cached for all users. Every user is permitted
+    /// to see that data.
     pub(crate) async fn shared_client(&self) -> Result<Client, Trouble> {
         self.client(&Visitor::new("http", Permissions::new(OperatorRole::Read))).await
     }

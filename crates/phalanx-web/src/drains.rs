@@ -14,17 +14,17 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// The number of tracked operations above which the finished ones are discarded.
+/// Once more than this many drain and stop operations are tracked, the finished ones are discarded.
 const DRAINS_MAX: usize = 256;
 
 /// The timeout for a worker's first progress report.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The operation that empties a worker.
+/// A way to clear a worker of its tasks: a drain or a stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
-    /// Wait up to `deadline` for the tasks to move or finish. Then, if `grace` is set, stop the remaining
-    /// ones with that grace period.
+    /// Drain the worker: wait up to `deadline` for its tasks to move to other workers or finish. Then, if
+    /// `grace` is set, stop the remaining tasks with that grace period.
     Drain { deadline: Duration, grace: Option<Duration>, kind: DrainKind },
     /// Stop the tasks, with `deadline` as their grace period.
     Stop { deadline: Duration },

@@ -28,7 +28,8 @@ pub(crate) struct NodeCache {
 }
 
 impl Snapshot {
-    /// Creates a test snapshot of these nodes, with the status of a worker.
+    /// Creates a test snapshot that lists these nodes. The serving node's own status is that of a ready
+    /// worker.
     #[cfg(test)]
     pub(crate) fn from_nodes(nodes: Nodes) -> Self {
         use phalanx::{Boot, Generation, NodeStatus};
@@ -73,7 +74,8 @@ impl NodeCache {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// Returns a receiver that is notified of each change through this server.
+    /// Returns a receiver that is notified whenever a change made through this web server invalidates the
+    /// cache.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }

@@ -22,7 +22,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The number of samples that cover one hour.
 const SAMPLES_MAX: usize = 360;
 
-/// The maximum number of nodes that have their own series. The most recently requested ones are kept.
+/// The maximum number of nodes for which a separate metric history is kept. The nodes whose history was
+/// requested most recently are the ones kept.
 const NODES_MAX: usize = 64;
 
 /// The timeout for querying a control node's metrics.
@@ -58,7 +59,8 @@ struct Counts {
 
 #[derive(Default)]
 struct History {
-    /// The samples, oldest first. `None` marks an interval without viewers.
+    /// The samples, oldest first. `None` marks an interval in which nobody viewed the dashboard, so no sample
+    /// was taken.
     samples: VecDeque<Option<Arc<Sample>>>,
     last: Option<(Instant, BTreeMap<NodeId, Counts>)>,
     shares: Shares,

@@ -8,7 +8,8 @@ use phalanx_base::{AddressList, RosterEntry, RosterState, RosterView};
 use phalanx_operator::{Liveness, Member, MemberState};
 use phalanx_placement::Placement;
 
-/// A cache of the partition placement, because the roster rarely changes.
+/// A cache of the assignment of ring partitions to control nodes. It is worth caching because it depends only
+/// on the roster, which rarely changes.
 #[derive(Debug, Default)]
 pub(crate) struct Shares {
     roster: RosterView,

@@ -38,7 +38,7 @@ pub enum StartError {
     /// The credential does not permit the node's role.
     #[error("the credential does not allow the role {role}: a control node needs the cluster secret")]
     Role {
-        /// The role that the node was to have.
+        /// The role with which the node tried to start.
         role: Role,
     },
     /// The store cannot be read or written.

@@ -10,8 +10,9 @@ use tokio::time::timeout;
 
 use crate::peering::node::Running;
 
-/// The time limit for a shutdown after a panic: the tasks' stop grace period, plus as long again for the
-/// other steps. Without a limit, a step that waits for the panicked task would hang forever.
+/// The time limit for a shutdown after a panic. It is twice the tasks' stop grace period: one half for
+/// stopping tasks, and one half for the other steps. Without a limit, a step that waits for the panicked task
+/// would hang forever.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Stops the node when dropped, so that it also stops if the graceful shutdown panics.

@@ -20,8 +20,8 @@ use crate::worker::Worker;
 /// How long a worker without a discovery strategy waits for a control node to connect to it.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long discovery may take to find a control node. This is longer than the worker takes to report why
-/// discovered nodes are unreachable, so that the caller gets that report instead.
+/// How long discovery may take to find a control node. If discovery finds nodes that are unreachable, the
+/// worker reports why before this timeout expires. The caller then gets that report instead of a timeout.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// How long a worker waits for an owner after reaching a control node. The control nodes of a new cluster
@@ -110,7 +110,7 @@ struct Readiness {
 }
 
 impl Readiness {
-    /// Whether a reason why the worker is not ready is already known.
+    /// Returns whether an error that keeps the worker from being ready is already known.
     fn has_known_error(&self) -> bool {
         let is_unreached = |notice: &Notice| matches!(notice, Notice::Unreached { .. });
         match self.view.borrow().status {
@@ -141,8 +141,8 @@ impl Readiness {
     }
 }
 
-/// Waits for the time within which a worker should get an owner or report why it has none. Returns the error
-/// to use if neither has happened by then.
+/// Sleeps for as long as a worker should need to get an owner, or to report why it has none. Then returns the
+/// timeout error that the caller should use if neither has happened.
 async fn timeout_error(has_strategy: bool, links: &SharedLinks) -> ReadyError {
     sleep(if has_strategy { DISCOVERY_TIMEOUT } else { LINK_TIMEOUT }).await;
     if !links.lock().has_any() {

@@ -125,7 +125,8 @@ pub(crate) struct Setup {
     error: Option<StartError>,
 }
 
-/// An idle node that has a name, a generation and a bound socket.
+/// The parts that every node has, before it starts to run as a control node or a worker. They include its
+/// name, its generation and its bound socket.
 pub(crate) struct Base {
     pub(crate) boot: Boot,
     pub(crate) endpoint: Endpoint,
@@ -135,16 +136,17 @@ pub(crate) struct Base {
     pub(crate) notices: NoticeRegistry,
     pub(crate) store_writer: StoreWriter,
     pub(crate) environment: Environment,
-    /// The identity that the node presents as a worker.
+    /// The identity that the node presents to its peers when it acts as a worker.
     pub(crate) identity: WorkerIdentity,
     pub(crate) jobs: JobHandlers,
     pub(crate) tracer: Option<Arc<dyn Tracer>>,
     pub(crate) strategies: Vec<DynDiscover>,
-    /// Responds to other nodes' requests for this node's metrics, once they are available.
+    /// The handler that answers other nodes' requests for this node's metrics. It can answer once the metrics
+    /// have been set up.
     pub(crate) metrics: MetricsHandler,
     pub(crate) config: Config,
-    /// The cluster's name, followed by its ID and the seal that authenticates its control nodes'
-    /// announcements.
+    /// The cluster's name. The next two fields hold the cluster's ID and the seal, which signs and verifies
+    /// the control nodes' discovery announcements.
     pub(crate) cluster: String,
     pub(crate) cluster_id: ClusterId,
     pub(crate) seal: Arc<dyn ClusterSeal>,

@@ -163,8 +163,8 @@ impl Worker {
         self.topics.clone()
     }
 
-    /// Waits until the worker has the given status or stops. Its owner learns of the status a moment later.
-    /// Cancellation safe.
+    /// Waits until the worker has the given status or stops. The control node that owns the worker learns of
+    /// the status a moment later. Cancellation safe.
     pub async fn wait_for(&self, status: NodeStatus) {
         // An error means that the worker has stopped.
         let _ = self.node.worker.view().wait_for(|view| view.status == status).await;
@@ -230,8 +230,8 @@ impl Worker {
         self.log.subscribe()
     }
 
-    /// Subscribes to events, starting with the retained ones after the event with this node's sequence number
-    /// `number`. Pass 0 for all retained events.
+    /// Subscribes to this node's events. The stream starts with the retained events whose sequence numbers
+    /// are greater than `number`. Pass 0 for all retained events.
     #[must_use]
     pub fn subscribe_since(&self, number: u64) -> ClusterEvents {
         self.log.subscribe_since(number)

@@ -15,8 +15,8 @@ use tokio::time::sleep;
 use crate::control::Control;
 use crate::data::ObjectLocation;
 
-/// How many times the workers are listed again if a control node did not respond and no listed worker is
-/// eligible.
+/// The maximum number of retries for listing the workers. The listing is retried if it has no eligible worker
+/// and some control node did not respond.
 const RELIST_TRIES: u32 = 8;
 const RELIST_DELAY: Duration = Duration::from_secs(1);
 
@@ -65,7 +65,8 @@ impl Workforce {
         Self { workers: nodes.nodes.into_iter().map(worker).collect(), unreachable: nodes.silent, seed }
     }
 
-    /// Labels the workers that hold the object which a task must run next to.
+    /// Adds a label to the workers that hold the stored object `near`, so that a task that needs the object
+    /// can be placed on one of them.
     pub(crate) fn note_object_location(&mut self, near: &ObjectLocation) {
         near.label(self.workers.iter_mut().map(|worker| &mut worker.summary));
     }
@@ -180,7 +181,8 @@ impl Workforce {
 }
 
 impl Control {
-    /// Queries every control node for the workers it hosts, and returns them as a snapshot to choose from.
+    /// Queries every control node for the workers that it hosts. Returns a snapshot of these workers, from
+    /// which the caller can choose one for a task or a key.
     pub async fn workforce(&self) -> Workforce {
         Workforce::new(self.nodes().await, self.handles.entropy.bits64())
     }

@@ -54,7 +54,7 @@ impl Etcd {
         Ok(Self { client: Helper::role("etcd-client", &[&clients.join(",")])?, _members })
     }
 
-    /// Runs an order in the client process.
+    /// Has the client process run the workload that `order` describes, and returns the measurement.
     pub(crate) fn measure(&mut self, order: &Order) -> Result<Measurement, Failure> {
         self.client.execute(order)
     }

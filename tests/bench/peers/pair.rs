@@ -14,9 +14,9 @@ pub(crate) enum Peer {
     Ours,
     /// Phalanx without TCP, so that all traffic uses QUIC.
     OursOverUdp,
-    /// Phalanx with callers on the application's own runtime.
+    /// Phalanx, with the calls made from the application's own async runtime instead of the node's.
     OursElsewhere,
-    /// Phalanx with a handler that waits for another task.
+    /// Phalanx with a request handler that waits for another async task.
     OursDelegating,
     /// TCP with one connection per caller.
     Tcp,
@@ -56,7 +56,8 @@ pub(crate) struct Pair {
     client: Helper,
     /// The process that responds to requests.
     server: Helper,
-    /// A third process that the system needs: the NATS server or Erlang's port mapper.
+    /// An extra process that the benchmarked system needs besides its client and server: the NATS server or
+    /// Erlang's port mapper.
     _auxiliary: Option<ExternalServer>,
 }
 

@@ -7,7 +7,7 @@ use super::quinn_echo::{Dialler, ONE_REQUEST};
 use crate::Failure;
 use crate::client::{Caller, Client, reply, serve_orders};
 
-/// Runs the client, which executes orders.
+/// Runs the benchmark client, which executes the workloads that the parent process requests.
 pub(super) async fn run_client(greeting: &str) -> Result<(), Failure> {
     let connection = Dialler::new(greeting)?.connect().await?;
     reply("ready")?;

@@ -81,7 +81,7 @@ pub(super) async fn serve() -> Result<(), Failure> {
     }
 }
 
-/// Runs the client, which executes orders.
+/// Runs the benchmark client, which executes the workloads that the parent process requests.
 pub(super) async fn run_client(greeting: &str) -> Result<(), Failure> {
     let (address, pem) = parse_greeting(greeting)?;
     let trust = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)).domain_name(SERVER_NAME);

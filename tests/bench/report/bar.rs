@@ -4,7 +4,8 @@ use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-/// A target for the ratio of Phalanx's value to the baseline's, or for Phalanx's value itself.
+/// The performance target of a benchmark row. It limits either Phalanx's value itself, or the ratio of that
+/// value to the baseline's.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Bar {
     /// The ratio must be at least this value.
@@ -13,7 +14,7 @@ pub(crate) enum Bar {
     RatioMax(f64),
     /// Phalanx's value must be at least this value.
     ValueMin(f64),
-    /// Phalanx's value must be at most this value.
+    /// The target is met if the value measured for Phalanx is at most this number.
     ValueMax(f64),
     /// The row is informational and has no target.
     Reported,

@@ -49,7 +49,7 @@ pub(crate) fn plot(rows: &[Row]) -> String {
     picture
 }
 
-/// Returns the horizontal position of a ratio.
+/// Returns the x coordinate at which `ratio` lies on the chart's logarithmic axis.
 fn x(ratio: f64) -> f64 {
     let fraction = (ratio.clamp(FLOOR, CEILING) / FLOOR).log10() / (CEILING / FLOOR).log10();
     LEFT + fraction * (WIDTH - LEFT - RIGHT)

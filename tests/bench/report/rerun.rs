@@ -2,8 +2,9 @@
 
 use super::Row;
 
-/// Measures a group of rows with `rounds` rounds. If a selected row has rounds on both sides of its target,
-/// measures the whole group again with `2 * rounds + 1` rounds and returns only those results.
+/// Measures a group of benchmark rows with `rounds` rounds. A row is undecided if some of its rounds meet its
+/// target and others miss it. If a row selected by `is_wanted` is undecided, measures the whole group again
+/// with `2 * rounds + 1` rounds, and returns only the new results.
 pub(crate) fn measure_with_rerun(
     rounds: usize,
     is_wanted: impl Fn(&Row) -> bool,

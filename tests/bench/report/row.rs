@@ -96,7 +96,8 @@ pub(crate) struct Row {
     pub(crate) peer_value: Option<f64>,
     /// The median of the per-round ratios of Phalanx's value to the baseline's.
     pub(crate) ratio: Option<f64>,
-    /// The lowest and highest per-round ratio, which show how noisy the run was.
+    /// The lowest and highest ratio of Phalanx's value to the baseline's, over all rounds. Their spread shows
+    /// how noisy the run was.
     pub(crate) ratios: Option<(f64, f64)>,
     /// The row's target.
     pub(crate) bar: Bar,

@@ -16,7 +16,8 @@ const CONCURRENCY: usize = 64;
 /// The size of a small request.
 const SMALL_BYTES: usize = 64;
 
-/// All baselines, plus Phalanx with callers on the application's runtime.
+/// The systems that Phalanx is compared with, plus a variant of Phalanx whose callers run on the
+/// application's own runtime.
 const PEERS: [Peer; 8] = [
     Peer::Tcp,
     Peer::Tls,

@@ -10,21 +10,23 @@ use crate::report::{Bar, Row, Unit, median};
 /// The duration of a round. It exceeds the heartbeat interval, so a heartbeat is sent during the transfer.
 const ROUND_MS: u64 = 6_000;
 
-/// The size of the transfer that measures the standalone rate before each round.
+/// The size of the transfer that runs before each round to measure the transfer rate without concurrent
+/// calls.
 const SOLO_BYTES: u64 = 256 << 20;
 
-/// The rate limit of the transfer during calls, as a fraction of its standalone rate. The actual rate can be
-/// lower, because the transfer competes with the calls for CPU. Below the fraction `PACE_MIN`, the result is
-/// invalid.
+/// The rate limit of the bulk transfer that runs during the calls, as a fraction of the rate that it reaches
+/// alone. The actual rate can be lower, because the transfer competes with the calls for CPU. If the actual
+/// fraction is below `PACE_MIN`, the result is invalid.
 const PACE: f64 = 0.9;
 const PACE_MIN: f64 = 0.7;
 
 /// The rate limit of the transfer that runs during the calls.
 #[derive(Debug, Clone, Copy)]
 enum Speed {
-    /// The sender limits the transfer to [`PACE`] times its standalone rate.
+    /// The sender limits the transfer to the fraction [`PACE`] of the rate that it reaches when nothing else
+    /// runs.
     Paced,
-    /// The sender has no limit, as between Erlang nodes.
+    /// The sender does not limit the transfer's rate. This is how Erlang nodes send to each other.
     Unbounded,
 }
 
@@ -42,8 +44,9 @@ impl Speed {
     }
 }
 
-/// Compares Phalanx with QUIC, which uses separate connections for calls and bulk, and with Erlang, which
-/// uses one for both.
+/// Measures the latency of small calls during a bulk transfer. Phalanx is compared with plain QUIC, which
+/// uses separate connections for the calls and the transfer, and with Erlang, which uses one connection for
+/// both.
 pub(super) fn calls_beside_bulk(arguments: &Arguments) -> Vec<Row> {
     let bars = [
         (Peer::Quinn, Speed::Paced, Bar::RatioMax(1.5)),
@@ -70,7 +73,8 @@ fn row(name: &str, peer: Peer, speed: Speed, bar: Bar, rounds: usize) -> Row {
     }
 }
 
-/// Returns a note with the transfer's rate, and a reason to invalidate the row if the rate was too low.
+/// Returns a note that states the bulk transfer's rate. If the rate was too low for a valid result, also
+/// returns the reason for marking the benchmark row invalid.
 fn rate_notes(side: &str, rounds: &[Round]) -> (String, Option<String>) {
     let median_of = |figure: fn(&Round) -> f64| median(rounds.iter().map(figure)).unwrap_or(0.0);
     let rate = median_of(|round| round.with_calls.mebibytes_per_second());
@@ -83,7 +87,7 @@ fn rate_notes(side: &str, rounds: &[Round]) -> (String, Option<String>) {
 
 /// The measurements of one system in one round.
 struct Round {
-    /// The transfer without calls, measured just before the transfer with calls.
+    /// The measurement of the bulk transfer on its own, taken just before the one with concurrent calls.
     alone: Measurement,
     with_calls: Measurement,
 }

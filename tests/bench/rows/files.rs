@@ -21,7 +21,7 @@ const FILE_BYTES: usize = 10 << 10;
 const NAME: &str = "files_10k";
 const PEER: &str = "one put each";
 
-/// Compares one `put` of a directory with one `put` per file.
+/// Compares uploading a directory of small files in one transfer with uploading the files one at a time.
 pub(super) fn files_10k(arguments: &Arguments) -> Vec<Row> {
     let (unit, bar) = (Unit::FilesPerSecond, Bar::RatioMin(3.0));
     vec![match measure(arguments.rounds) {

@@ -26,8 +26,8 @@ const SETTLE: Duration = Duration::from_secs(30);
 /// How long to measure the idle cluster: four heartbeats per worker.
 const IDLE: Duration = Duration::from_secs(20);
 
-/// How long to call the workers in the undisturbed cluster. `CHANGED_MS` is how long to call them while a
-/// control node is killed or joins.
+/// How long the benchmark calls the workers while the cluster is undisturbed. `CHANGED_MS` is the same
+/// duration for the phases in which a control node is killed or joins.
 const QUIET_MS: u64 = 10_000;
 const CHANGED_MS: u64 = 30_000;
 
@@ -117,11 +117,12 @@ fn rows(
 
 struct Disturbed {
     change_ms: f64,
-    /// Calls that cycle through all workers before the membership change. `during` measures the same calls
-    /// across the change, starting one second before it.
+    /// The measurement of calls to each worker in turn, taken before the membership change. `during` measures
+    /// the same calls while the membership changes, starting one second earlier.
     quiet: Measurement,
     during: Measurement,
-    /// Calls that cycle through [`BUSY`] workers, reaching each every 100 ms.
+    /// The measurement of calls that are sent to [`BUSY`] workers in turn, so that each worker gets a call
+    /// every 100 ms.
     busy: Measurement,
 }
 

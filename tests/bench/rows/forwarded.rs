@@ -16,12 +16,12 @@ const CONCURRENCY: [usize; 2] = [1, 64];
 
 const BYTES: usize = 64;
 
-/// The baseline for forwarded calls.
+/// What the benchmark compares forwarded calls with.
 #[derive(Clone, Copy)]
 enum Baseline {
-    /// The same worker, called through its owner.
+    /// The baseline calls the same worker through the control node that owns it, without forwarding.
     Direct,
-    /// NATS, which also has a process between the caller and the responder.
+    /// NATS. Like a forwarded call, its requests pass through a process between the caller and the responder.
     Nats,
 }
 

@@ -32,13 +32,15 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// Measures the group's rows, repeating with more rounds if a result is undecided.
+    /// Runs this group's benchmarks and returns their result rows. If a result is inconclusive, measures
+    /// again with more rounds.
     pub(crate) fn run(&self, arguments: &Arguments) -> Vec<Row> {
         let measure = |rounds| (self.measure)(&arguments.with_rounds(rounds));
         measure_with_rerun(arguments.rounds, |row| arguments.wants(&row.name), measure)
     }
 
-    /// Returns whether any of the prefixes in `rows` can match a row of this group.
+    /// Returns whether this group of benchmarks may contain one whose name starts with one of the prefixes in
+    /// `rows`.
     pub(crate) fn is_wanted(&self, rows: &[String]) -> bool {
         rows.iter().any(|row| row.starts_with(self.name) || self.name.starts_with(row.as_str()))
     }

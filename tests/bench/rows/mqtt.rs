@@ -7,7 +7,7 @@ use crate::order::{Measurement, Order};
 use crate::peers::{Broker, Clients, RunningBroker};
 use crate::report::{Bar, Row, Unit, median};
 
-/// The duration of one round.
+/// The duration of one measured round of the MQTT benchmark.
 const ROUND_MS: u64 = 1_500;
 const WARM_UP_MS: u64 = 700;
 
@@ -15,7 +15,8 @@ const WARM_UP_MS: u64 = 700;
 /// subscriber.
 const WINDOW: u32 = 32;
 
-/// The baseline brokers. The targets apply only to the first.
+/// The MQTT brokers that Phalanx is compared with. The performance targets apply only to the comparison with
+/// the first broker.
 const PEERS: [(&str, Broker); 2] = [("mosquitto", Broker::Mosquitto), ("rumqttd", Broker::Rumqttd)];
 
 /// An arrangement of publishers and subscribers, and the metrics reported for it.
@@ -25,8 +26,8 @@ pub(super) struct Scenario {
     clients: (usize, usize),
     /// The batch size and the number of batches in flight when measuring throughput.
     fast: (u32, u32),
-    /// The total number of messages per second when measuring the broker's CPU time. Each message is sent in
-    /// its own write.
+    /// The total message rate, per second, at which the broker's CPU time is measured. Each message is sent
+    /// in a separate socket write.
     paced: u32,
     /// The number of control nodes. Publishers connect to the first, and subscribers to the last.
     nodes: usize,
@@ -73,7 +74,8 @@ pub(super) const FAN_OUT: Scenario = Scenario {
     metrics: &[RATE, CPU],
 };
 
-/// 64 pairs whose publisher and subscriber connect to different control nodes. The baselines use one broker.
+/// A scenario with 64 publisher-subscriber pairs, in which the two clients of each pair connect to different
+/// control nodes. The baselines use a single broker.
 pub(super) const ACROSS: Scenario = Scenario {
     name: "mqtt_across",
     clients: (64, 64),
@@ -102,8 +104,8 @@ const RATE: Metric = Metric {
     bar: Bar::RatioMin(1.0),
 };
 
-/// CPU time per message at a rate that every broker sustains. A saturated broker batches messages, which
-/// would lower the cost.
+/// The CPU time per message, measured at a message rate that every broker can sustain. At a higher rate, a
+/// saturated broker would batch messages and so appear cheaper.
 const CPU: Metric = Metric {
     name: "_cpu",
     pattern: |kind| (1, WINDOW, kind.paced),
@@ -121,7 +123,7 @@ const LATENCY: Metric = Metric {
     bar: Bar::Reported,
 };
 
-/// The clients of one broker, or the error that ended its measurement.
+/// One side of a broker comparison: the clients of that broker, or the error that ended its measurement.
 type Side<'a> = Result<Clients<'a>, String>;
 
 impl Scenario {

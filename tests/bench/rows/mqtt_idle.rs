@@ -8,7 +8,8 @@ use crate::report::{Bar, Row, Unit};
 /// The number of idle clients, each with its own subscription.
 const CLIENTS: usize = 4_000;
 
-/// The number of clients that connect before the measurement, to exclude the broker's one-time allocations.
+/// The number of clients that connect before the measurement starts, so that the broker's one-time
+/// allocations are not measured.
 const FIRST: usize = 100;
 
 /// Measures the broker's anonymous memory per client. Kernel memory for the connections is not included.

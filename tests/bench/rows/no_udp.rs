@@ -13,7 +13,8 @@ use crate::report::{Bar, Row, Unit};
 /// The time limit of the demo, which kills two nodes and adds two while it runs tasks.
 const DEMO_MAX_MS: f64 = 240_000.0;
 
-/// Measures the demo's run time. The nodes must discover on their own which transport works.
+/// Measures the demo's run time on a network that blocks UDP. The nodes must discover on their own which
+/// transport works.
 pub(super) fn no_udp(arguments: &Arguments) -> Vec<Row> {
     let (unit, bar) = (Unit::Milliseconds, Bar::ValueMax(DEMO_MAX_MS));
     let transports = [("no_udp/tls", "tls"), ("no_udp/wss", "wss")];

@@ -12,7 +12,7 @@ use crate::report::{Bar, Row, Unit};
 const CONTROLS: usize = 128;
 const WORKERS: usize = 100_000;
 
-/// Measures the computation after one of 128 control nodes leaves.
+/// Measures the time to recompute worker placement after one of 128 control nodes leaves.
 pub(super) fn plan_100k(arguments: &Arguments) -> Vec<Row> {
     let (unit, bar) = (Unit::Milliseconds, Bar::ValueMax(200.0));
     vec![match measure(arguments.rounds) {

@@ -8,7 +8,7 @@ use crate::order::Measurement;
 use crate::peers::Runner;
 use crate::report::{Bar, Row, Unit};
 
-/// The number of logs that the worker retains, which is the default.
+/// The number of program logs that the worker retains. It equals the worker's default.
 const LOGS: usize = 1_000;
 
 /// The number of programs per round. Many are needed, because the kernel reports the CPU time of exited

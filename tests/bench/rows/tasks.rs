@@ -13,8 +13,8 @@ const WARM_UP_MS: u64 = 700;
 /// The number of concurrent tasks.
 const CONCURRENCY: usize = 64;
 
-/// The number of events per task in the `events` row. The events of all tasks together fit in the worker's
-/// outbox.
+/// The number of events that each task emits in the `events` benchmark. It is small enough that the events of
+/// all tasks together fit in the worker's outbox.
 const EVENTS: u32 = 1_000;
 
 /// Measures task cycles per second between one control node and one worker.
@@ -29,7 +29,8 @@ pub(super) fn events(arguments: &Arguments) -> Vec<Row> {
     vec![row("events", Unit::EventsPerSecond, Bar::Reported, EVENTS, arguments.rounds)]
 }
 
-/// Measures cycles in which each task emits `events` events, and reports the rate of events.
+/// Measures task cycles (start, emit, stop) in which each task emits `events` events. Returns the event rate
+/// as a row of the benchmark report.
 fn row(name: &str, unit: Unit, bar: Bar, events: u32, rounds: usize) -> Row {
     match measure(events, rounds) {
         Ok(found) => {

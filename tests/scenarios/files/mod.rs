@@ -18,8 +18,8 @@ use tests::Cluster;
 
 const MEGABYTE: usize = 1 << 20;
 
-/// A cluster of two control nodes and one worker, which exports its directory `served` for reading and
-/// writing as the root `data`.
+/// A cluster of two control nodes and one worker. The worker exports its directory `served` for reading and
+/// writing, under the root name `data`.
 struct Fixture {
     cluster: Cluster,
     worker: String,

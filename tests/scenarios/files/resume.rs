@@ -43,8 +43,8 @@ pub(super) async fn drop_at(call: impl Future<Output = Result<Receipt, FilesClie
 
 const HALF: u64 = 16 << 20;
 
-/// An upper bound on the bytes in flight: a window on each of two links, the worker's queue, and a few
-/// chunks.
+/// An upper bound on a transfer's bytes in flight. It covers the flow-control windows of two links, the
+/// worker's queue, and a few chunks.
 const WINDOW: u64 = 6 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -160,8 +160,8 @@ async fn transfer_resumes_after_owner_is_lost() {
     }
 }
 
-/// A file handler that reads all data, but drops the transfer without acknowledging it. This simulates an
-/// acknowledgement that is lost because the control node that forwards it leaves.
+/// A file handler that reads all data, but drops the transfer without acknowledging it. This simulates the
+/// loss of the acknowledgement when the control node that should forward it leaves the cluster.
 struct Unacknowledging {
     bytes: usize,
     started: Arc<AtomicU32>,

@@ -35,8 +35,8 @@ async fn read(output: &mut Output, bytes: u64, text: &mut [Vec<u8>; 2]) -> bool 
     true
 }
 
-/// A program blocks while its reader is idle, and the reader then gets all of the output, although this
-/// worker's log can hold only a seventh of it.
+/// A program must block while nobody reads its output. Once reading resumes, the reader must get all of the
+/// output, even though the worker's log can hold only a seventh of it.
 #[tokio::test(flavor = "multi_thread")]
 async fn program_writes_no_faster_than_it_is_read() {
     let worker = fixture().worker(CAPPED);
@@ -130,8 +130,8 @@ async fn only_one_reader_is_attached_and_others_get_an_error() {
     alone.close_stdin().await.unwrap();
 }
 
-/// A second reader is refused once the first has acknowledged several megabytes, which the worker has then
-/// discarded. The first reader still gets all of the output.
+/// Once the first reader has acknowledged several megabytes of output, the worker discards them, so it must
+/// refuse a second reader. The first reader must still get all of the output.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_reader_does_not_displace_first_reader() {
     let (program, mut output) = start(&fixture().worker(WORKER), shell("seq 1 2000000")).await;
@@ -164,7 +164,8 @@ async fn exited_program_refuses_input() {
     assert_eq!(output.exit(), Some(Exit::Code(0)));
 }
 
-/// The program ignores SIGTERM and is blocked on an idle reader, so it is killed after the grace period.
+/// A program ignores SIGTERM, and is blocked because nobody reads its output. Stopping it must still work: it
+/// is killed after the grace period.
 #[tokio::test(flavor = "multi_thread")]
 async fn blocked_program_can_be_stopped() {
     let (program, mut output) = start(&fixture().worker(WORKER), shell("trap '' TERM; seq 1 4000000")).await;

@@ -188,7 +188,8 @@ pub(crate) fn shell(script: &str) -> Run {
 /// The name of the shared worker that has the default limits.
 pub(crate) const WORKER: &str = "programs-w";
 
-/// The name of the shared worker that has the smallest allowed log and a low event rate limit.
+/// The name of a worker, shared between tests, that has the smallest allowed log size and a low event rate
+/// limit.
 pub(crate) const CAPPED: &str = "programs-capped";
 
 /// The name of the shared worker that runs at most two programs at a time.

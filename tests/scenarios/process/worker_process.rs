@@ -10,8 +10,8 @@ use super::fixture::Fixture;
 pub(crate) struct WorkerProcess(Child);
 
 impl WorkerProcess {
-    /// Starts a worker that runs programs in `directory`. `exit_mode` is `keep` if programs may outlive the
-    /// worker, and `kill` otherwise.
+    /// Starts a worker that runs programs in `directory`. With an `exit_mode` of `keep`, the programs keep
+    /// running after the worker exits. With `kill`, they do not.
     pub(crate) fn start(fixture: &Fixture, name: &str, directory: &Path, exit_mode: &str) -> Self {
         Self::start_in_cgroup(fixture, name, directory, exit_mode, None)
     }

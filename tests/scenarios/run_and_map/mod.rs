@@ -33,7 +33,7 @@ impl Number {
     }
 }
 
-/// The error of a task whose input is [`WRONG`], or that was stopped.
+/// The error with which a test task fails if its input is [`WRONG`] or if it is stopped.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Odd;
 
@@ -73,7 +73,7 @@ struct LogState {
 
 struct Squarer {
     log: Log,
-    /// The names of the workers on which tasks run until they are stopped.
+    /// The names of the workers on which tasks hang: they never finish unless they are stopped.
     stuck: Arc<Mutex<BTreeSet<String>>>,
 }
 

@@ -11,9 +11,9 @@ use tokio::sync::watch;
 
 use super::guests::{add_worker, endless, policy, signer, source};
 
-/// A guest that emits its input as an event. It then echoes each command as a reply and an event, and counts
-/// it in its key-value store. When stopped, it returns the count. It does not reply to the command `x`, and
-/// fails on `q`.
+/// A WebAssembly guest that first emits its input as an event. It then echoes each command as both a reply
+/// and an event, and counts the commands in its key-value store. When stopped, it returns the count. It does
+/// not reply to the command `x`, and fails on the command `q`.
 const ECHO: &str = r#"
     (data (i32.const 16) "count")
     (data (i32.const 32) "told to quit")

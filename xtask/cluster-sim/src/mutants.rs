@@ -266,10 +266,12 @@ fn detect(options: &Options, mutant: &Mutant) -> Result<MutantResult, String> {
     Ok(MutantResult { name: mutant.name.to_owned(), found, seeds_needed, property })
 }
 
-/// The mutant that breaks the simulator's determinism instead of a property of the cluster.
+/// The name of the mutant (injected bug) that makes the simulator nondeterministic. The other mutants break a
+/// property of the cluster instead.
 const UNSORTED: &str = "unsorted";
 
-/// Runs each seed in two processes, until their trace hashes differ.
+/// Runs each seed in two separate processes, and stops at the first seed for which the hashes of the two
+/// traces differ.
 fn compare(options: &Options, mutant: &Mutant) -> Result<MutantResult, String> {
     let options = Options { jobs: 2, ..options.clone() };
     for seeds_needed in 1..=SEEDS_MAX {

@@ -7,7 +7,8 @@ use phalanx_sim::{Blackout, Class, Cluster, Config, Fault, Faults, Report, Sim, 
 /// The number of fault-free minutes at the end of a run.
 const QUIET_MINUTES: u64 = 2;
 
-/// The outbox size for odd seeds. It is small enough that some events are dropped.
+/// The size of a worker's event outbox in runs with an odd seed. It is small enough that some events are
+/// dropped.
 const SMALL_OUTBOX_BYTES: usize = 256;
 
 /// A named combination of fault classes and a workload.
@@ -45,14 +46,14 @@ const CONTROLS: usize = 3;
 /// The number of control nodes in the topics scenario. Four allow an even network split.
 const TOPICS_CONTROLS: usize = 4;
 
-/// One in this many seeds adds the topics workload to a scenario that uses the default workload.
+/// A scenario with the default workload also runs the topics workload for one in this many seeds.
 const SEEDS_FOR_TOPICS: u64 = 4;
 
-/// The length of a blackout round. In each round, the disks fill up at `DISKS_FULL_AT` and the blackout
-/// begins at `BLACKOUT_AT`.
+/// The length of one round of the simulation's blackout scenario. In each round, the disks fill up at
+/// `DISKS_FULL_AT` and the blackout begins at `BLACKOUT_AT`.
 ///
-/// A supervised simulation makes no changes in the second half of a round. This checks that changes accepted
-/// while the disks were full are persisted even if no later write follows.
+/// A simulation with supervised jobs makes no changes in the second half of a round. This checks that changes
+/// accepted while the disks were full are persisted even if no later write follows.
 const ROUND: Duration = Duration::from_secs(90);
 const DISKS_FULL_AT: Duration = Duration::from_secs(35);
 const DISKS_FULL_FOR: Duration = Duration::from_secs(20);

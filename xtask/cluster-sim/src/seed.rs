@@ -31,7 +31,8 @@ pub(crate) struct SeedResult {
     pub(crate) explanation: Option<String>,
     /// The comma-separated numbers of the injected faults that suffice to reproduce the violation.
     pub(crate) only: Option<String>,
-    /// Whether this is a preliminary result, which is sent again with an explanation after shrinking.
+    /// Whether this is a preliminary result. If so, it is sent again with an explanation once the faults that
+    /// reproduce the violation have been minimized.
     #[serde(default)]
     pub(crate) is_explained_later: bool,
 }

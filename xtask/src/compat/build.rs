@@ -7,7 +7,8 @@ use std::process::{Command, Stdio};
 use crate::Workspace;
 use crate::cargo::cargo;
 
-/// The directories of an earlier version, under the workspace's target directory.
+/// The source and build directories of an earlier Phalanx version. Both are under the workspace's target
+/// directory.
 #[derive(Debug)]
 pub(super) struct Source {
     /// The directory with the version's committed files.

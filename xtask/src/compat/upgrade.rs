@@ -15,7 +15,8 @@ const WORKERS: [&str; 2] = ["worker-1", "worker-2"];
 /// The number of instances of the test job.
 const TASKS: usize = 4;
 
-/// The test job. It uses `when = "always"`, because the earlier version treats a stopped task as completed.
+/// The definition of the test job. Its restart policy is `when = "always"`, because the earlier Phalanx
+/// version treats a stopped task as completed.
 const JOB: &str = r#"
 name = "web"
 count = 4

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::workspace::Package;
 
-/// The features that pull in a compiler as a dependency. They are treated separately, because checking that
-/// dependency takes longer than checking the rest of the crate.
+/// The features that pull in a compiler as a dependency. They are checked separately, because checking the
+/// compiler takes longer than checking the rest of the crate.
 const COMPILERS: &[&str] = &["wasm"];
 
 /// A selection of a package's features to build with.
@@ -48,7 +48,8 @@ pub(super) fn distinct_sets(package: &Package) -> Vec<FeatureSet> {
     sets
 }
 
-/// Returns whether the package has a feature in `COMPILERS`, in which case `Light` differs from `All`.
+/// Returns whether the package has one of the features in `COMPILERS`. Only then does the feature set `Light`
+/// differ from the feature set `All`.
 pub(super) fn brings_compiler(package: &Package) -> bool {
     COMPILERS.iter().any(|name| package.features.contains_key(*name))
 }

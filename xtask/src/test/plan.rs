@@ -42,12 +42,12 @@ fn succeeds(command: &mut Process) -> bool {
     quiet.status().is_ok_and(|status| status.success())
 }
 
-/// The clippy arguments for all code, including tests. It uses all features, as the test build does, so that
-/// the two share procedural macros and other host artifacts. `alone` checks other feature sets crate by
-/// crate.
+/// The clippy arguments for all code, including tests. All features are enabled, as in the test build, so
+/// that the two builds share procedural macros and other host artifacts. The function `alone` checks other
+/// feature sets crate by crate.
 const CLIPPY: &str = "clippy --workspace --all-targets --all-features -- -D warnings";
 
-/// Returns the steps of a standard run.
+/// Returns the steps of a standard test run, such as the format check, the lints and the tests.
 pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     let mut steps = vec![
         step("fmt", Action::Run(Command::cargo("fmt --all --check"))),

@@ -15,7 +15,8 @@ pub(super) fn run(command: &Command, workspace: &Workspace) -> Result<(), String
     succeeded(status.map_err(|error| format!("cannot run cargo: {error}"))?)
 }
 
-/// Runs a command that must succeed and must run at least one test. An error includes the tally too.
+/// Runs a test command and returns the counts of its test results. The command must succeed and run at least
+/// one test. The counts are returned with an error too.
 pub(super) fn run_tests(command: &Command, workspace: &Workspace) -> Result<Tally, (Tally, String)> {
     let mut process = process(command, workspace);
     if stderr().is_terminal() {

@@ -44,7 +44,8 @@ pub(super) fn find() -> Vec<SkippedTests> {
     deduplicate(servers::without_server().chain(machine::unsupported_tests()))
 }
 
-/// Removes duplicate selections, keeping the first reason for each.
+/// Removes repeated entries for the same skipped tests. Each remaining entry has the first reason that was
+/// found.
 fn deduplicate(found: impl Iterator<Item = (Tests, String)>) -> Vec<SkippedTests> {
     let mut skipped: Vec<SkippedTests> = Vec::new();
     for (tests, reason) in found {

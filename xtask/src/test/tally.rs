@@ -14,7 +14,8 @@ impl Tally {
     /// The tally of a successful step that runs no tests.
     pub(super) const ONE_PASSED: Tally = Tally { passed: 1, failed: 0, skipped: 0 };
 
-    /// Returns the tally of a failed step that runs no tests, together with `reason`.
+    /// Returns a tally of one failure, together with `reason`. This is the result of a step that failed and
+    /// that runs no tests.
     pub(super) fn one_failed(reason: String) -> (Self, String) {
         (Tally { passed: 0, failed: 1, skipped: 0 }, reason)
     }

@@ -33,7 +33,8 @@ struct Edge<'a> {
     uses: Locations<'a>,
 }
 
-/// Reports the cycles that are too large, each with the edge that is cheapest to cut.
+/// Reports the dependency cycles that contain too many modules. Each report names the dependency that is
+/// easiest to remove.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     let mut crates: BTreeMap<&str, Modules<'_>> = BTreeMap::new();
     for file in sources.files.iter().filter(|file| !file.is_test_file()) {
@@ -202,7 +203,8 @@ mod tests {
         check(&sources(&files))
     }
 
-    /// Checks a chain of six modules, in which `last` is the content of the final one.
+    /// Runs the check for dependency cycles on six modules, each of which uses the next. `last` is the source
+    /// code of the final module.
     fn ring(last: &str) -> Vec<Violation> {
         found(&[
             ("a.rs", "use crate::b::B;\nuse crate::b::C;"),

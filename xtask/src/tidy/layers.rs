@@ -20,7 +20,7 @@ const SIBLINGS: &[&str] = &[
     "phalanx-metadata",
 ];
 
-/// The crates that may also depend on jobs and metadata.
+/// The upper-layer crates, which are also allowed to depend on `phalanx-jobs` and `phalanx-metadata`.
 const UPPER: &[&str] = &["phalanx-topics", DRIVERS, TELEMETRY];
 /// The crate of the built-in job classes.
 const DRIVERS: &str = "phalanx-drivers";
@@ -42,20 +42,22 @@ const BELOW_SUPERVISION: &[&str] = &[BASE, "phalanx-placement"];
 
 const FACADE: &str = "phalanx";
 const SIMULATOR: &str = "phalanx-sim";
-/// The crate of the operator protocol. It is above the facade, so that it also works with an embedded node.
+/// The crate of the operator protocol. It is layered above the `phalanx` crate, so that it also works with a
+/// node that is embedded in an application.
 const OPERATOR: &str = "phalanx-operator";
 /// The crate that serves the operator API over HTTP.
 const WEB: &str = "phalanx-web";
 const PROGRAM: &str = "phalanx-cli";
 
-/// The demo, which may use the facade, the optional drivers and the dashboard.
+/// The name of the demo package. It may depend on the `phalanx` crate, the optional drivers and the
+/// dashboard.
 const DEMONSTRATION: &str = "cluster-demo";
 /// The executable that runs many simulations.
 const SIMULATIONS: &str = "cluster-sim";
 const EXAMPLES: &str = "examples";
 
-/// The crates that an example may use to build its own stack without the facade. Examples may also use the
-/// simulator.
+/// The lower-level crates that an example may depend on, to assemble a node without the `phalanx` crate.
+/// Examples may also use the simulator.
 const BELOW_EXAMPLES: &[&str] =
     &["phalanx-base", "phalanx-membership", "phalanx-placement", "phalanx-discovery", "phalanx-transport"];
 
@@ -67,7 +69,8 @@ const BENCHMARKS: &str = "bench";
 /// The package that compiles the manual's code snippets, which may use every library.
 const PAGES: &str = "pages";
 
-/// The package that checks that the facade exports everything its traits need.
+/// The name of a check package. It verifies that the facade crate exports everything that is needed to use
+/// its traits.
 const ALONE: &str = "facade";
 
 /// The package of the development tasks, which must build even when nothing else does.

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use super::Violation;
 use super::source::{Source, Sources};
 
-/// Reports a `name.rs` next to a directory `name`, and a `name_tests.rs` next to the module `name`.
+/// Reports two layout violations: a file `name.rs` next to a directory `name`, and a file `name_tests.rs`
+/// next to the module `name`.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
     let modules: BTreeSet<&str> =
         sources.files.iter().map(|file| file.path.trim_end_matches(".rs").trim_end_matches("/mod")).collect();

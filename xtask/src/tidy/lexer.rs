@@ -42,8 +42,8 @@ pub(super) fn literals(text: &str) -> Vec<Range<usize>> {
     found
 }
 
-/// Returns the offsets at which `word` occurs in blanked code as a whole word, and not as part of a longer
-/// identifier.
+/// Returns the offsets at which `word` occurs as a whole word, and not as part of a longer identifier. The
+/// comments and literals in `code` must already be blanked out.
 pub(super) fn occurrences<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     code.match_indices(word).map(|(at, _)| at).filter(move |at| {
         let after = code.as_bytes().get(at + word.len());
@@ -163,7 +163,8 @@ fn raw_string_end(bytes: &[u8], at: usize) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// Blanks `text`, asserts that offsets are preserved, and collapses the whitespace.
+    /// Blanks out the comments and literals in `text`, asserts that this preserves offsets, and collapses the
+    /// whitespace.
     fn code_of(text: &str) -> String {
         let code = blank_comments_and_literals(text);
         assert_eq!(code.len(), text.len());

@@ -27,7 +27,8 @@ struct Page {
     text: String,
 }
 
-/// The files and programs that pages may refer to.
+/// The files and programs that exist in the workspace, and that Markdown pages are therefore allowed to refer
+/// to.
 #[derive(Debug, Default)]
 struct Known {
     /// The paths of all files, relative to the workspace root.

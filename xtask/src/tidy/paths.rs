@@ -15,7 +15,8 @@ pub(super) struct PathRef<'a> {
     pub(super) exported_as: Option<&'a str>,
 }
 
-/// Returns the paths in blanked code, in no particular order.
+/// Returns the Rust paths that `code` refers to, in no particular order. Comments and literals in `code` must
+/// already be blanked out.
 pub(super) fn referenced_paths(code: &str) -> Vec<PathRef<'_>> {
     let (mut found, mut trees) = (Vec::new(), Vec::<Range<usize>>::new());
     for at in occurrences(code, "use") {

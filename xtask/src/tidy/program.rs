@@ -13,7 +13,8 @@ const PROGRAM: &str = "phalanx-cli";
 /// The framework feature that the CLI needs: the resolver for DNS service records.
 const FEATURE: &str = "dns";
 
-/// Reports a violation if the CLI, built alone, lacks `FEATURE`.
+/// Reports a violation if building the CLI package on its own does not enable the Cargo feature `FEATURE` of
+/// `phalanx`.
 pub(super) fn check(workspace: &Workspace) -> Result<Option<Violation>, String> {
     let Some(package) = workspace.packages.iter().find(|package| package.name == PROGRAM) else {
         return Ok(None);

@@ -8,7 +8,7 @@ use crate::cargo::cargo;
 /// The crates whose cores must work with any async runtime, or with none.
 const CRATES: &[&str] = &["phalanx-base", "phalanx-membership", "phalanx-placement", "phalanx-jobs"];
 
-/// The package that these crates must not depend on.
+/// The async runtime that the crates in `CRATES` must not depend on.
 const RUNTIME: &str = "tokio";
 
 /// Reports the crates in `CRATES` that have the runtime among their normal dependencies.

@@ -40,8 +40,8 @@ pub(super) fn test_regions(code: &str) -> Vec<Range<usize>> {
     regions
 }
 
-/// Returns the `mod name;` declarations of a file. `text` is the file's content, and `code` is its blanked
-/// form.
+/// Returns the `mod name;` declarations of a file. `text` is the file's content, and `code` is the same
+/// content with comments and literals blanked out.
 pub(super) fn module_files(text: &str, code: &str, tests: &[Range<usize>]) -> Vec<ModuleFile> {
     let declared = occurrences(code, "mod").filter_map(|at| {
         let name = name_at(code, at + "mod".len())?;
@@ -70,7 +70,8 @@ fn path_attribute(attributes: &str) -> Option<String> {
     value.split_once('"').map(|(path, _)| path.to_owned())
 }
 
-/// Returns the end of the item, field, variant, match arm or statement whose attributes continue at `from`.
+/// Returns the offset at which an item, field, variant, match arm or statement ends. The scan starts at
+/// `from`, and first skips any further attributes.
 fn item_end(code: &str, mut from: usize) -> usize {
     while code[from..].trim_start().starts_with("#[") {
         let open = from + code[from..].find('[').unwrap_or(0);

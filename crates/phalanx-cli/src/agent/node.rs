@@ -26,8 +26,8 @@ const STORE: &str = "node.redb";
 /// File mode of the data directory: accessible to its owner only.
 const DIRECTORY_MODE: u32 = 0o700;
 
-/// Number of attempts to open a store that another process has locked. With the backoff, they take three
-/// seconds in total.
+/// Number of attempts to open a store that another process has locked. With the backoff between them, the
+/// attempts take three seconds in total.
 const IN_USE_ATTEMPTS: usize = 60;
 const IN_USE_BACKOFF: Duration = Duration::from_millis(50);
 

@@ -54,9 +54,9 @@ impl SecretFile {
         self.reload.clone()
     }
 
-    /// Loads the file whenever it changes. After a failure the node keeps its secrets. The read is then
-    /// retried every second even without a change, because a repair such as `chown` does not change the
-    /// file's [`Fingerprint`].
+    /// Reloads the secret file whenever it changes. If loading fails, the node keeps its current secrets and
+    /// retries every second, even if the file appears unchanged. The retries are needed because a repair such
+    /// as `chown` does not change the file's [`Fingerprint`].
     pub(super) async fn follow(mut self, node: &Node) -> Infallible {
         let Some(path) = self.source.file().map(Path::to_owned) else { return pending().await };
         let mut seen = self.last_read;

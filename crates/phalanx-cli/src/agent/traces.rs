@@ -61,7 +61,7 @@ mod off {
     enum Never {}
 
     impl Tracer for Never {
-        fn start(&self, _: &SpanInfo<'_>) -> Option<Box<dyn Span>> {
+        fn begin(&self, _: &SpanInfo<'_>) -> Option<Box<dyn Span>> {
             match *self {}
         }
     }

@@ -101,8 +101,8 @@ fn topics_unsupported(node: &NodeId) -> String {
     format!("{node} runs a version that does not support topics: upgrade it")
 }
 
-/// Unwraps the connected node's response to a request about topics. If the node is too old to support topics,
-/// the error names it.
+/// Unwraps the response to a request about topics. If the connected node is too old to support topics,
+/// returns an error that names that node.
 pub(super) async fn topics_response<T>(target: &Target, response: Result<T, AskError>) -> Result<T, Failure> {
     match response {
         Err(AskError::Failed(refusal)) if refusal.kind == FailureKind::NotUnderstood => {

@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use crate::size::Size;
 
-/// Maximum number of excess bytes that are counted to report the size of an oversized input.
+/// How many bytes beyond the size limit are still read from an oversized input, only to report its size in
+/// the error.
 const COUNTED_MAX: u64 = 1 << 30;
 
 /// Returns the bytes of `argument`, or of standard input if it is `-`.

@@ -16,8 +16,8 @@ pub(crate) struct PlacementArguments {
     /// Run on a worker that holds this object, given as SET/NAME; the task gets its path in $PHALANX_DATA
     #[arg(long, value_name = "OBJECT", value_parser = object, help_heading = "Placement")]
     near: Option<String>,
-    /// Prefer or avoid workers that match a selector, such as 'zone=a:50' or 'spot:-100'; at weight 100, a
-    /// match counts as much as the worker's load. Can be repeated
+    /// Prefer or avoid workers that match a selector, such as 'zone=a:50' or 'spot:-100'. A weight of 100
+    /// makes a match count as much as the worker's load; can be repeated
     #[arg(long, value_name = "SELECTOR:WEIGHT", value_parser = preference, allow_hyphen_values = true, help_heading = "Placement")]
     prefer: Vec<(Selector, i16)>,
     /// Strategy for ranking the matching workers

@@ -33,8 +33,8 @@ pub(crate) struct Arguments {
     format: FormatArguments,
 }
 
-/// Parses the refresh interval. It has an upper bound because a node disconnects a client that is idle for a
-/// minute.
+/// Parses the refresh interval. The interval has an upper bound, because a node disconnects a client that is
+/// idle for a minute.
 fn refresh_interval(text: &str) -> Result<Duration, String> {
     let refresh_interval: Duration = text.parse::<TimeSpan>().map_err(|error| error.to_string())?.into();
     let range = Duration::from_millis(100)..=Duration::from_secs(30);

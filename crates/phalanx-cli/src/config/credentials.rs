@@ -21,8 +21,9 @@ const NAMES: [(&str, &str); 6] = [
     ("mqtt-client-authorities", "mqtt-client-authorities"),
 ];
 
-/// Overrides keys with the credentials found in `directory`. Like environment variables, they are specific to
-/// this start, and so take precedence over the file.
+/// Sets configuration keys to the paths of the systemd credentials found in `directory`. These take
+/// precedence over the configuration file because, like environment variables, they are specific to this
+/// start of the agent.
 pub(super) fn read(layers: &mut Layers, directory: &Path) {
     for (name, key) in NAMES {
         let path = directory.join(name);

@@ -24,8 +24,8 @@ pub(crate) fn invitation(path: &Path) -> Result<Login, String> {
     }
 }
 
-/// Sets the keys that the invitation implies, unless another layer has set them. Fails if that layer
-/// contradicts the invitation.
+/// Sets the configuration keys that follow from the worker's invitation, unless another configuration source
+/// has set them. Fails if such a source contradicts the invitation.
 pub(super) fn read(layers: &mut Layers) -> Result<(), ConfigError> {
     let Some(given) = layers.given(FILE) else { return Ok(()) };
     let (path, source) = (given.values.concat(), given.origin.to_string());

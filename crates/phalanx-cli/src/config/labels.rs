@@ -5,8 +5,8 @@ use std::str::FromStr;
 use phalanx::Labels;
 use phalanx_base::LabelsError;
 
-/// A node's labels. As in `phalanx node label`, `zone=a` is short for the label `zone` with the key `zone`
-/// set to `a`.
+/// The labels in a node's configuration. As in `phalanx node label`, `zone=a` is shorthand for a label that
+/// is named `zone` and has one key, also named `zone`, with the value `a`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NodeLabels(pub(super) Labels);
 

@@ -85,8 +85,8 @@ impl Layers {
         self.given.get(name)
     }
 
-    /// Returns the warnings about environment variables that are meant for client commands but override the
-    /// file.
+    /// Returns a warning for each environment variable that is meant for the CLI's client commands, but also
+    /// overrides a setting in the configuration file.
     pub(crate) fn overrides(&self) -> impl Iterator<Item = &str> {
         self.overrides.values().map(String::as_str)
     }
@@ -142,9 +142,9 @@ impl Layers {
 }
 
 impl Layers {
-    /// Returns a warning if an environment variable that client commands also read overrides the file. For
-    /// `socket`, warns even if the file does not set that key, because the default socket path depends on the
-    /// file's other settings.
+    /// Returns a warning if an environment variable overrides a key in the configuration file, and client
+    /// commands read the same variable. For the `socket` key, warns even if the file does not set it, because
+    /// the default socket path depends on the file's other settings.
     fn override_warning(&self, key: &Key, values: &[String]) -> Option<String> {
         let file = self.file.as_ref().filter(|_| SHARED_WITH_CLIENT.contains(&key.name))?;
         let before = self.given(key.name).filter(|given| matches!(given.origin, Origin::File(_)));

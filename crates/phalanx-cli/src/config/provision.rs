@@ -28,7 +28,8 @@ pub(crate) struct Limits {
     pub(crate) idle: Duration,
 }
 
-/// A sample of the suffix that is appended to the prefix, for validating the length of worker names.
+/// An example of the suffix that follows the configured prefix in a provisioned worker's name. It is used to
+/// check that the full names are not too long.
 const SAMPLE_SUFFIX: &str = "-00000000";
 
 /// Reads the provisioning settings. Returns `None` if neither program is set, which is the default.

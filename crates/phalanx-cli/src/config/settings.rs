@@ -62,7 +62,8 @@ pub(crate) struct Settings {
     pub(crate) log: Log,
     pub(crate) drivers: Drivers,
     pub(crate) provision: Option<Provision>,
-    /// Warnings about environment variables that are meant for client commands but override the file.
+    /// Warnings about environment variables that were meant for client commands, but that also override the
+    /// agent's configuration file.
     pub(crate) overrides: Vec<String>,
 }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use phalanx::{Address, Role, StrategyAddress};
 use phalanx_operator::forms::{TimeSpan, TimeSpanError};
 
-/// The parsed value of `audit`: whether an action that cannot be logged is refused.
+/// The parsed value of the `audit` setting: whether an operator's action is refused if it cannot be written
+/// to the audit log.
 pub(super) struct Audit {
     pub(super) is_required: bool,
 }

@@ -184,7 +184,8 @@ impl Shared {
         drop(self.has_changed.wait_timeout_while(self.buffer(), limit, is_left));
     }
 
-    /// Waits for buffered text and takes it. Also returns the number of lines that were dropped after it.
+    /// Waits until there is buffered text, and takes it. Also returns the number of later lines that were
+    /// dropped instead of being buffered.
     fn take(&self) -> (Vec<u8>, u64) {
         let mut buffer = self.buffer();
         buffer.is_writing = false;

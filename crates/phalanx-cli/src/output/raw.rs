@@ -16,9 +16,9 @@ pub(crate) struct RawArguments {
     pub(crate) raw: bool,
 }
 
-/// Writes untrusted bytes and a newline, and exits on a closed pipe as
-/// [`print_while_read`](super::print_while_read) does. Without `--raw`, a terminal gets exactly one escaped
-/// line.
+/// Writes untrusted bytes and a newline to standard output. Like
+/// [`print_while_read`](super::print_while_read), exits the process if the output pipe is closed. On a
+/// terminal, the bytes are escaped so that they form exactly one line, unless `--raw` is given.
 pub(crate) fn print_line_while_read(line: &[u8], raw: RawArguments) -> Result<(), Failure> {
     let is_exact = raw.raw || !io::stdout().is_terminal();
     let mut shown = if is_exact { line.to_vec() } else { escape::bytes(line).into_bytes() };
@@ -53,7 +53,8 @@ impl RawOutput {
         write(io::stderr().lock(), self.err.as_mut(), bytes)
     }
 
-    /// Writes the bytes that were held back because they could have continued in the next chunk.
+    /// Writes any bytes that were held back from the last chunk because they might have been the start of a
+    /// sequence that continues in the next one.
     pub(crate) fn end(&mut self) -> io::Result<()> {
         let rest = |escaper: &mut Option<StreamEscaper>| {
             escaper.as_mut().map(StreamEscaper::end).unwrap_or_default()

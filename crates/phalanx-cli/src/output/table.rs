@@ -154,17 +154,18 @@ const TRUNCATED_WIDTH_MIN: usize = 16;
 /// The priority of a column, ordered from most to least important. The number ranks columns of the same kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
-    /// A name that users copy, or a state. Shown in full, and truncated or dropped only after all less
-    /// important columns.
+    /// A column with a state, or with a name that users copy. It is truncated or dropped only after all less
+    /// important columns have been.
     Key(usize),
-    /// An explanation, which is useful even when it is truncated.
+    /// A column that holds an explanation, which is useful even when it is truncated.
     Reason(usize),
-    /// Any other column, ranked from left to right.
+    /// A column of any other kind. Among these columns, those further left are more important.
     Other(usize),
 }
 
 impl Priority {
-    /// Returns the width that this column must get before a less important one is shown.
+    /// Returns the minimum width for a column of this priority whose full width is `width`. Less important
+    /// columns are shown only if this column gets at least the minimum.
     fn min_width(self, width: usize) -> usize {
         match self {
             Self::Key(_) => width,

@@ -110,7 +110,7 @@ fn fit(browser: &mut Browser, width: u32, is_dark: bool) {
     browser.set_window(width, u32::try_from(height).unwrap().min(HEIGHT_MAX), is_dark);
 }
 
-/// Takes a screenshot, and saves it with the largest palette that keeps it under `BYTES_MAX`.
+/// Takes a screenshot, and saves it with as many colours as fit in a file smaller than `BYTES_MAX`.
 fn save_screenshot(browser: &mut Browser, packer: &mut Browser, file: &Path) {
     let picture = browser.screenshot();
     let packed = [(128, 30), (48, 150), (24, 400), (12, 800)].into_iter().map(|(colours, apart)| {

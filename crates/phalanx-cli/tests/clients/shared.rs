@@ -66,7 +66,7 @@ fn stalled_client(port: u16) -> TcpStream {
     stream
 }
 
-/// Publishes the orders, and waits until all of them are acknowledged.
+/// Publishes each of `orders` as an MQTT message, and waits until all of them are acknowledged.
 fn publish(port: u16, qos: &str, orders: &[String]) {
     let mut command = Command::new("mosquitto_pub");
     command.args(["-p", &port.to_string(), "-q", qos, "-t", "orders/1", "-l"]).stdin(Stdio::piped());

@@ -26,7 +26,7 @@ const WRITERS: usize = 4;
 /// The index of the worker whose disk fills up.
 const FULL_WORKER: usize = 5;
 
-/// The schedule on which workers are killed, and the number of objects to write meanwhile.
+/// The test's schedule for killing workers, and the number of objects that it writes meanwhile.
 pub(crate) struct Failures {
     pub(crate) every: Duration,
     pub(crate) downtime: Duration,

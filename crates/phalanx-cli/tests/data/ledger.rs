@@ -85,7 +85,8 @@ impl Ledger {
         }
     }
 
-    /// Reads every object, and returns a description of each one whose content the writes do not allow.
+    /// Reads every object that the test wrote. Returns a description of each object whose content cannot have
+    /// resulted from the recorded writes.
     pub(crate) async fn check(&self, data: &DataSet) -> Vec<String> {
         let names = self.names.lock().unwrap().clone();
         let mut wrong = Vec::new();

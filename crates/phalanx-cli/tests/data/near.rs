@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::agents::{Agent, CommandOutput, TestEnv, eventually};
 
-/// A control node and three workers, with a set that has two replicas.
+/// A control node and three workers, with a data set that has two replicas.
 struct Cluster<'a> {
     env: &'a TestEnv,
     control: Agent<'a>,

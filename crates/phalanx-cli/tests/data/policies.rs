@@ -31,7 +31,7 @@ fn put(env: &TestEnv, control: &Agent<'_>, object: &str) {
     control.cli(&["data", "put", object, "input"]).exits_with(0);
 }
 
-/// Waits until `data show` reports the set in this state.
+/// Waits until `data show` reports that the data set is in this state.
 fn wait_for_state(control: &Agent<'_>, state: &str) -> Value {
     eventually(state, || {
         let description: Value =

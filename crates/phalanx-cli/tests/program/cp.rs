@@ -101,7 +101,8 @@ fn files_and_directories_are_copied_in_both_directions() {
     }
 }
 
-/// Kills a copy halfway, runs it again, and returns the JSON output of the second run.
+/// Kills `phalanx cp` when it has copied half of a file, runs the command again, and returns the JSON output
+/// of the second run.
 fn killed_at_half(env: &TestEnv, bytes: usize) -> serde_json::Value {
     noise(&env.path("big"), bytes);
     let copy = via_control(&["cp", "big", "worker-1:box/"], &[]);

@@ -20,7 +20,7 @@ const ESCAPED: &str = r"\u{1b}]0;title\u{7}\u{1b}[2J\rx\u{8}\u{202e}\u{85}\u{9b}
 const OWN_SEQUENCES: [&str; 7] =
     ["\r\u{1b}[K", "\r\u{1b}[2K", "\u{1b}[H\u{1b}[J", "\u{1b}[1m", "\u{1b}[0m", "\u{1b}[4m", "\r\n"];
 
-/// The destructive commands, which run after all others and in this order.
+/// The destructive CLI commands. The test runs them after all other commands, in this order.
 const DESTRUCTIVE: [&str; 11] = [
     "task stop",
     "task kill",
@@ -195,7 +195,8 @@ fn values(task: &str) -> BTreeMap<&'static str, String> {
     harmless.into_iter().chain(FREE_TEXT.map(|name| (name, HOSTILE.to_owned()))).collect()
 }
 
-/// Runs a command on terminals, asserts that it emits no foreign control characters, and returns its output.
+/// Runs a command with terminals as its stdout and stderr, and returns both outputs. Asserts that they
+/// contain no control characters other than the CLI's own escape sequences.
 fn check(env: &TestEnv, arguments: &[String]) -> (String, String) {
     let (out, err) = run(env, arguments);
     assert_eq!((find_control(&out), find_control(&err)), (None, None), "{arguments:?}: {out:?} {err:?}");

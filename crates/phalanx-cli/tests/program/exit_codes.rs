@@ -11,10 +11,10 @@ use crate::escaping::{Command, commands};
 const FILE_COMMANDS: [&str; 7] =
     ["agent", "config check", "config show", "debug", "invite operator", "invite worker", "class push"];
 
-/// The commands that pass on a remote program's exit code, and exit with 255 if it cannot run.
+/// The CLI commands that exit with a remote program's exit code, or with 255 if the program cannot run.
 const EXEC_COMMANDS: [&str; 3] = ["exec", "docker run", "docker exec"];
 
-/// The commands that succeed for a name that does not exist.
+/// The commands that succeed even if their argument names something that does not exist.
 const ANY_NAME_COMMANDS: [&str; 2] = ["data create", "revoke"];
 
 /// Returns a value for each placeholder in a usage line. Each value is valid, but names nothing that exists.

@@ -23,7 +23,8 @@ fn exit_status(json: &Value, text_key: &str) -> Status {
     [&json["state"], &json[text_key], &json["exit_code"], &json["exit_signal_name"]].map(Clone::clone)
 }
 
-/// Waits for a task to end, and returns its exit status according to `task ls`, `task describe` and `events`.
+/// Waits for a task to end, and returns the three exit statuses that the commands `task ls`, `task describe`
+/// and `events` report for it.
 fn exit_statuses(cluster: &Cluster<'_>, task: &str) -> [Status; 3] {
     let listed = eventually("the task has ended", || {
         let listed = cluster.cli(&["task", "ls", "--all", "-o", "json"]).json();

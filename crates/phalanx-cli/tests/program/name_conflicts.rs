@@ -12,7 +12,7 @@ use crate::agents::{Agent, TestEnv, eventually, within};
 use crate::workers::{Cluster, via_control};
 
 /// How soon a killed and restarted worker must be ready, whatever its store contains. This is shorter than
-/// the idle timeout of its old link.
+/// the time after which the killed process's link would be closed as idle.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Returns the text of the node's name conflict notice, if it has one.

@@ -27,7 +27,8 @@ pub(crate) struct Step {
     pub(crate) shown: Vec<String>,
 }
 
-/// When the commands of a `console` block are run.
+/// The point at which the test of the manual runs the commands of a `console` block: in page order, last, or
+/// never.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum When {
     InTurn,

@@ -286,8 +286,8 @@ fn dropped_log_output_is_reported() {
     assert!(result.out.len() > 1 << 20, "{}", result.out.len());
 }
 
-/// When the agent is killed, `exec` fails immediately, because its program dies with the agent. Following the
-/// log of a program started with `--keep` resumes after the agent restarts.
+/// When the agent is killed, `exec` must fail immediately, because its program dies with the agent. A program
+/// started with `--keep` survives, so `task logs -f` for it must resume after the agent restarts.
 #[test]
 fn output_readers_report_a_killed_agent() {
     let env = TestEnv::new();

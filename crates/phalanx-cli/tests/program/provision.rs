@@ -9,8 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::agents::{Agent, TestEnv, within};
 
-/// How long five agents may take to start or stop on a busy machine, given that the provisioner polls every
-/// five seconds.
+/// The timeout for five agents to start or stop. It allows for a busy machine and for the provisioner's
+/// five-second polling interval.
 const PROVISION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The script that starts a worker. Each worker runs one program at a time, so a job with five instances

@@ -44,8 +44,8 @@ fn mount(env: &TestEnv, name: &str, text: &str, version: &str) {
     fs::rename(&temporary, env.path(name)).unwrap();
 }
 
-/// Writes a control node's secret file: plain for `control-1`, with a BOM, CRLF and quotes for `control-2`,
-/// and as a mounted secret otherwise.
+/// Writes a control node's secret file. `control-1` gets a plain file. `control-2` gets one with a byte order
+/// mark, CRLF line endings and quotes. Any other node gets the file as a mounted secret.
 fn install_secret(env: &TestEnv, node: &str, text: &str, version: &str) {
     let name = format!("{node}.secret");
     match node {

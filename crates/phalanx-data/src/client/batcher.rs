@@ -30,8 +30,8 @@ struct QueuedWrite {
 /// The writes that wait for one replica while a request to it is in flight.
 type WriteQueue = VecDeque<QueuedWrite>;
 
-/// The write queues of one set's client, one for each replica with a request in flight. Clones share the
-/// queues.
+/// The queues of pending writes in a data set's client. There is one queue for each replica that has a
+/// request in flight. Clones share the queues.
 #[derive(Clone, Default)]
 pub(super) struct WriteBatcher(Arc<Mutex<BTreeMap<ReplicaId, WriteQueue>>>);
 
@@ -40,8 +40,8 @@ pub(super) struct WriteBatcher(Arc<Mutex<BTreeMap<ReplicaId, WriteQueue>>>);
 struct BatchSender {
     batcher: WriteBatcher,
     replica: ReplicaId,
-    /// Whether the queue was drained and removed, so that another sender may already have taken over the
-    /// replica.
+    /// Whether this sender has emptied its queue and removed it. If so, another sender may already be sending
+    /// writes to the same replica.
     is_finished: bool,
 }
 

@@ -67,7 +67,7 @@ pub enum DataError {
     NoPlaces {
         /// The name of the set.
         set: SetName,
-        /// How long the client waited for a placement, in seconds.
+        /// How long the client waited for the data set's replicas to be assigned to workers, in seconds.
         waited_s: u64,
     },
     /// A read quorum confirms that there is no such object.
@@ -93,7 +93,8 @@ pub enum DataError {
         /// How each replica failed.
         failures: Vec<Refusal>,
     },
-    /// A list may lack objects, or contain removed ones.
+    /// Some shards have too few in-sync replicas, so the list of objects might lack some objects or include
+    /// removed ones.
     #[error(
         "the list of {set} is incomplete: {} of {PARTS} shards have too few in-sync replicas ({}); retry later, or see `phalanx data show {set}`",
         .shards.len(),

@@ -17,7 +17,7 @@ use crate::name::ObjectName;
 use crate::replica_set::ReplicaState;
 use crate::shard::{PARTS, Part};
 
-/// The fewest names in a page.
+/// The minimum page size, in object names, that a listing requests from each shard.
 const PAGE_NAMES_MIN: u32 = 16;
 
 /// The timeout of each attempt to fetch pages. The first is short, so that a worker that freezes during a
@@ -46,7 +46,8 @@ pub struct Listing {
     cursors: BTreeMap<Part, Option<ObjectName>>,
     /// Fetched objects that have not been returned yet, sorted.
     fetched: VecDeque<ObjectInfo>,
-    /// How many of `fetched` precede every object that is still to be fetched.
+    /// The number of objects at the front of `fetched` that can be returned now, because no object that is
+    /// still to be fetched sorts before them.
     ready: usize,
     page_names: u32,
     incomplete: Vec<(Part, Vec<Refusal>)>,
@@ -100,9 +101,9 @@ impl Listing {
         Ok(self.next().await)
     }
 
-    /// Returns the next object that any replica has, to salvage what is left of a degraded set. The list may
-    /// be incomplete: call [`check_complete`](Self::check_complete) at its end, or use
-    /// [`try_next`](Self::try_next).
+    /// Returns the next object that any reachable replica has, even if the data set is degraded. Use this to
+    /// salvage what is left of such a set. The list might be incomplete, so call
+    /// [`check_complete`](Self::check_complete) at its end, or use [`try_next`](Self::try_next) instead.
     pub async fn next(&mut self) -> Option<ObjectInfo> {
         if self.ready == 0 {
             self.fill().await;
@@ -111,7 +112,7 @@ impl Listing {
         self.fetched.pop_front()
     }
 
-    /// Checks that the list is complete so far.
+    /// Checks that no shard has been left out of the listing so far.
     ///
     /// # Errors
     /// [`DataError::Incomplete`] names the shards that have too few in-sync replicas.
@@ -155,8 +156,8 @@ impl Listing {
         }
     }
 
-    /// Returns the shards with less than a page buffered. Fetching them together saves round trips, and
-    /// bounds memory at two pages per shard.
+    /// Returns the shards for which less than one page of objects is buffered. Fetching the next pages of
+    /// exactly these shards together saves round trips, and keeps at most two pages per shard in memory.
     fn running_low(&self) -> Vec<Part> {
         let mut waiting = BTreeMap::<Part, u32>::new();
         for object in &self.fetched {

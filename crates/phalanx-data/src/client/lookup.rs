@@ -27,7 +27,8 @@ pub(super) const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
 /// One replica's answer to the lookup of an object name.
 pub(super) struct ReplicaEntry {
     status: ReplicaStatus,
-    /// Whether the worker verifies bytes before it sends them.
+    /// Whether the worker that holds the replica checks an object's bytes for corruption before it sends
+    /// them.
     verifies: bool,
     pub(super) entry: Option<Entry>,
     /// The bytes of a small object, if they match its digest.
@@ -47,9 +48,10 @@ impl ReplicaEntry {
 #[derive(Debug, Clone)]
 pub(super) struct Holder {
     pub(super) worker: NodeId,
-    /// Whether the worker answered with the wanted entry. Otherwise it has not answered, or is behind.
+    /// Whether the worker answered with the wanted entry. If `false`, the worker either has not answered or
+    /// has an outdated replica.
     pub(super) has_entry: bool,
-    /// Whether the worker is known to verify bytes before it sends them.
+    /// Whether the worker is known to check an object's bytes for damage before it sends them.
     pub(super) verifies: bool,
 }
 
@@ -59,13 +61,13 @@ pub(super) struct Located {
     pub(super) entry: Entry,
     /// The verified bytes of a small object.
     pub(super) content: Option<Bytes>,
-    /// The workers to read from, the most promising first.
+    /// The workers from which the object can be read, in the order in which to try them.
     pub(super) holders: Vec<Holder>,
     pub(super) may_be_stale: bool,
 }
 
-/// Returns the newest entry in the answers. Ignores entries up to the floor (the time at which the set was
-/// last removed), which workers delete lazily.
+/// Returns the newest entry in the replicas' answers. Entries written before the data set was last removed
+/// are ignored, because workers delete such entries only lazily.
 fn newest(replies: &Replies<ReplicaEntry>, shard_config: &Orders) -> Option<Entry> {
     replies
         .answers
@@ -76,7 +78,8 @@ fn newest(replies: &Replies<ReplicaEntry>, shard_config: &Orders) -> Option<Entr
 }
 
 impl DataSet {
-    /// Finds an object, or its version with this digest. Waits up to `linger` for the replicas beyond the quorum.
+    /// Finds an object, or the version of it that has this digest. After a quorum of replicas has answered,
+    /// waits up to `linger` for the remaining ones.
     pub(super) async fn locate(
         &self,
         name: &ObjectName,
@@ -134,8 +137,8 @@ impl DataSet {
         })
     }
 
-    /// Orders the workers for reading: first those that have the entry, and among them those that verify
-    /// bytes. Ties rotate at random to spread the load.
+    /// Returns the workers in the order in which to read from them. Workers that have `entry` come first, and
+    /// among those, the ones that verify the bytes they serve. Ties are rotated at random to spread the load.
     fn rank_holders(&self, quorum: &Quorum, replies: &Replies<ReplicaEntry>, entry: Entry) -> Vec<Holder> {
         let holder = |worker: NodeId| {
             let answer = replies.answers.get(&worker);
@@ -217,8 +220,8 @@ impl DataSet {
         }
     }
 
-    /// Reads an object's entry from the replicas that accept writes, waiting only for enough answers to
-    /// overlap a write quorum.
+    /// Reads an object's entry from the replicas that accept writes. Waits only until enough replicas have
+    /// answered that at least one of them must be part of any write quorum.
     pub(super) async fn current_entries(
         &self,
         shard_id: &PartOf,

@@ -119,8 +119,8 @@ impl DataSet {
         }
     }
 
-    /// Returns the set's metadata, and the shard of an object with its configuration. Waits until that shard
-    /// has workers.
+    /// Returns the data set's metadata, the shard that holds the named object, and that shard's
+    /// configuration. Waits until workers have been assigned to the shard.
     async fn resolve_shard(&self, name: &ObjectName) -> Result<(Arc<KnownSet>, PartOf, Orders), DataError> {
         let shard_id = PartOf::holding(&self.set, name);
         let known = self.wait_for_placement(&[shard_id.part]).await?;

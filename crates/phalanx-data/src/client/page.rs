@@ -46,7 +46,8 @@ pub(super) fn sources(view: &ShardView) -> Vec<Replica> {
 }
 
 impl DataSet {
-    /// Lists a page at each source, and keeps the newest entry of each name.
+    /// Fetches one page of the shard's listing from each replica in `sources`, and merges the pages. For each
+    /// object name, the newest entry wins.
     pub(super) async fn page(
         &self,
         view: &ShardView,
@@ -74,7 +75,8 @@ impl DataSet {
         Ok(Page { objects, resume_after })
     }
 
-    /// Merges lists up to the name `end`. Lists omit tombstones, so a replica that lacks a name is asked whether it was removed.
+    /// Merges the object lists of several replicas, up to the name `end`. The lists omit tombstones, so if
+    /// one replica's list lacks a name, that replica is asked whether the object was removed.
     async fn merge(
         &self,
         shard_id: &PartOf,

@@ -13,7 +13,7 @@ use crate::cluster::KnownSet;
 use crate::replica_set::{Orders, ReplicaState};
 use crate::shard::Part;
 
-/// The maximum number of times that one request follows a shard to a newer replica set.
+/// The maximum number of times that one request is redirected because its shard has a newer replica set.
 pub(super) const REDIRECTS_MAX: usize = 3;
 
 /// The answers and failures received so far for a request that was sent to several workers.
@@ -67,16 +67,17 @@ impl Quorum {
         self.shard_config.places.readers().cloned().collect()
     }
 
-    /// Merges a shard configuration that a worker reported. Returns whether the replica set changed, so that
-    /// the request must be repeated.
+    /// Merges a shard configuration that a worker reported. Returns `true` if the replica set changed, in
+    /// which case the request must be repeated.
     pub(super) fn learn(&mut self, shard_config: &Orders) -> bool {
         let before = self.shard_config.places.number;
         self.shard_config.learn(shard_config);
         self.shard_config.places.number != before
     }
 
-    /// Whether the answers form a read quorum, and so contain every acknowledged write. That is the case if
-    /// the replicas without a usable answer are too few to have acknowledged a write by themselves.
+    /// Returns whether the answers form a read quorum, which means that together they contain every
+    /// acknowledged write. They do if the replicas that gave no usable answer are too few to form a write
+    /// quorum by themselves.
     pub(super) fn is_met<T>(&self, replies: &Replies<T>, state: impl Fn(&T) -> ReplicaState) -> bool {
         let replica_set = &self.shard_config.places;
         let has_answered = |worker: &NodeId| replies.answers.contains_key(worker);

@@ -40,7 +40,8 @@ pub struct Reading {
     fetcher: Option<Fetcher>,
     /// The offset of the next byte from the worker.
     at: u64,
-    /// The hash of all bytes before `at`. `None` while a range comes from workers that verify it themselves.
+    /// The running hash of all bytes before `at`. It is `None` while only a byte range is being read from
+    /// workers that verify the data themselves.
     hasher: Option<blake3::Hasher>,
     /// The failures since the last progress.
     failures: Vec<Refusal>,
@@ -126,7 +127,8 @@ impl Reading {
         &self.entry
     }
 
-    /// Whether too few in-sync replicas answered to rule out that the object was overwritten or removed.
+    /// Returns whether the object may have been overwritten or removed. This is the case if too few in-sync
+    /// replicas answered to rule that out.
     #[must_use]
     pub fn may_be_stale(&self) -> bool {
         self.may_be_stale
@@ -220,8 +222,9 @@ impl Reading {
         Err(self.unreadable())
     }
 
-    /// Restarts the read at offset 0 with hashing on. A range from a worker that does not verify can only be
-    /// checked against the hash of the whole object.
+    /// Restarts the read at offset 0, and hashes the bytes from there. This is needed when a worker does not
+    /// verify the byte ranges that it sends, because such a range can be checked only against the hash of the
+    /// whole object.
     fn restart_hashed(&mut self) {
         (self.at, self.hasher) = (0, Some(blake3::Hasher::new()));
     }
@@ -238,8 +241,9 @@ impl Reading {
         DataError::Unreadable { name: self.name.clone(), failures }
     }
 
-    /// Starts over at the next replica if the last error was a hash mismatch. Only workers older than 0.1.13
-    /// cause a mismatch, because newer ones report damage instead of sending damaged bytes.
+    /// Restarts the read at the next replica if the last error was a hash mismatch, and returns whether it
+    /// did. Only workers older than 0.1.13 cause a mismatch, because newer ones report damage instead of
+    /// sending damaged bytes.
     fn may_retry(&mut self, mismatches_before: usize, wanted: &Range<u64>) -> bool {
         let may_retry = self.mismatches > mismatches_before && self.mismatches < self.holders.len();
         if may_retry {

@@ -89,8 +89,8 @@ impl DataSet {
         self.put(name.as_str(), buffer.freeze()).await
     }
 
-    /// Checks that at least one replica answers this caller, so that a caller without access cannot fill the
-    /// temporary directory.
+    /// Checks that at least one replica answers this caller's requests. This keeps a caller without access
+    /// from filling the temporary directory with an upload.
     async fn check_writable(&self, name: &ObjectName) -> Result<(), DataError> {
         let mut write_op = self.begin_large(name.clone(), 0, 0).await?;
         let replies = self.current_entries(&write_op.shard_id, &write_op.shard_config, name, 1).await;

@@ -26,7 +26,7 @@ impl WorkerStatus {
     }
 }
 
-/// A replica that has answered a survey.
+/// A replica that has answered a survey, which is a status request to all replicas of a data set.
 #[derive(Debug, Clone)]
 pub(crate) struct Replica {
     pub(crate) worker: NodeId,
@@ -36,17 +36,19 @@ pub(crate) struct Replica {
     pub(crate) is_present: bool,
 }
 
-/// The result of a survey for one shard: the replicas that answered, and whether they form a read quorum.
+/// The replicas of one shard that answered a status request, and whether they form a read quorum.
 pub(crate) struct ShardView {
     pub(crate) shard: Part,
     pub(crate) replicas: Vec<Replica>,
-    /// Why these replicas may lack an acknowledged write; `None` if they are a read quorum.
+    /// `None` if these replicas form a read quorum. Otherwise they might lack an acknowledged write, and this
+    /// lists why the quorum was not reached.
     pub(crate) shortfall: Option<Vec<Refusal>>,
-    /// Entries up to this timestamp belong to a removed set.
+    /// Entries up to this timestamp were written before the data set was removed, and no longer count.
     pub(crate) floor: Stamp,
 }
 
-/// Surveys one set repeatedly, and remembers newer replica sets that workers report.
+/// Repeatedly fetches the status of all replicas of one data set. If a worker reports a newer replica set for
+/// a shard, it is remembered for the next time.
 pub(crate) struct Surveyor {
     set: DataSet,
     quorums: BTreeMap<Part, Quorum>,
@@ -62,8 +64,8 @@ impl Surveyor {
         })
     }
 
-    /// Surveys these shards, and waits up to `linger` for the workers beyond the quorums. Skips the workers
-    /// in `failed`.
+    /// Fetches the status of every replica of `shards`. Once each shard has a quorum of answers, waits up to
+    /// `linger` for the remaining workers. Skips the workers in `failed`.
     pub(crate) async fn survey(
         &mut self,
         shards: &[Part],

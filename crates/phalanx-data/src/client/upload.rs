@@ -24,7 +24,8 @@ use crate::entry::{Entry, SMALL_BYTES_MAX, What};
 use crate::name::ObjectName;
 use crate::wire::{Copies, CopyCommand, CopyTask, CopyTaskEnd, EntrySent};
 
-/// The longest wait for a replica that makes no progress, once enough others have the bytes.
+/// How long an upload waits for a replica that makes no progress, once enough other replicas have received
+/// the object.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// The maximum number of attempts to upload an object to one worker.
@@ -33,8 +34,8 @@ const ATTEMPTS_MAX: u32 = 5;
 /// The backoff between upload attempts, which is multiplied by the attempt number.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
-/// The interval of keepalive commands to a worker while the client hashes the bytes that an earlier attempt
-/// sent.
+/// The interval between keepalive commands to a worker while the client resumes an upload. The client first
+/// has to hash the bytes that an earlier attempt already sent.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The progress of a large object's upload or download.
@@ -82,9 +83,11 @@ impl Progress {
         }
     }
 
-    /// Returns once no upload makes progress any more. A slow replica is worth waiting for, since repair
-    /// would otherwise send it the whole object again, but a frozen replica is not. The allowed pause grows
-    /// with the upload's duration, because the final sync also takes longer for a large upload.
+    /// Returns once the uploads to all replicas have stopped making progress. A slow replica is worth waiting
+    /// for, because repair would otherwise send it the whole object again. A frozen replica is not.
+    ///
+    /// The longer the upload has run, the longer it may go without progress, because the final sync to disk
+    /// also takes longer for a large upload.
     pub(super) async fn stalled(&self) {
         let wait = (STRAGGLER_WAIT + self.begun.elapsed() / 10).min(STALL_MAX);
         loop {
@@ -283,8 +286,8 @@ async fn with_keepalive<T>(task: &TaskHandle<Copies>, work: impl Future<Output =
     }
 }
 
-/// Returns the upload task's own error if it arrives in time, or else the error `seen` by the client. The
-/// flag is whether a retry may succeed.
+/// Returns the error with which the worker's upload task failed. If no such error arrives in time, returns
+/// `seen`, the error that the client saw. The returned flag is true if a retry might succeed.
 async fn upload_error(task: &TaskHandle<Copies>, seen: String) -> (String, bool) {
     match tokio::time::timeout(Duration::from_secs(2), task.output()).await {
         Ok(Err(error)) => classify_error(&error),

@@ -21,18 +21,20 @@ const SAMPLE_LIFETIME: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy)]
 struct Sample {
     taken: Instant,
-    /// The workers' time in milliseconds since the Unix epoch; `None` if too few replicas answered.
+    /// The time according to the workers' clocks, in milliseconds since the Unix epoch. `None` if too few
+    /// replicas answered.
     workers_ms: Option<u64>,
 }
 
-/// The last sample of the workers' clocks for each shard. Concurrent writers share one request. Clones share
-/// the samples.
+/// A cache of the time that the workers' clocks last reported, with one sample per shard. Concurrent writers
+/// share one request for a new sample. Clones share the cache.
 #[derive(Clone, Default)]
 pub(super) struct WorkerClocks(Arc<OnceLock<Vec<Mutex<Option<Sample>>>>>);
 
 impl DataSet {
-    /// Returns a time that the clocks of `needed` replicas have reached, so that a single fast clock has no
-    /// effect. Returns `None` if too few replicas answer.
+    /// Returns a time that the clocks of at least `needed` replicas have reached, in Unix milliseconds. A
+    /// single clock that is ahead therefore does not affect the result. Returns `None` if too few replicas
+    /// answer.
     pub(super) async fn workers_ms(
         &self,
         shard_id: &PartOf,

@@ -22,11 +22,12 @@ use crate::store::Written;
 use crate::timestamp::Stamp;
 use crate::wire::EntrySent;
 
-/// The maximum number of rounds of a write. A round is repeated with a higher timestamp, or for a new replica
-/// set.
+/// The maximum number of times that one write is sent to the replicas. A write is sent again if it needs a
+/// higher timestamp, or if the shard has a new replica set.
 const ROUNDS_MAX: u32 = 8;
 
-/// How long to wait for each further replica's answer in a round that already has to be repeated.
+/// How long a write waits for each remaining replica's answer, once it is clear that the write must be sent
+/// again anyway.
 const REPEAT_WAIT: Duration = Duration::from_millis(250);
 
 /// How long a write of records is retried while too few replicas store it. Attempts are `RECORDS_BACKOFF`
@@ -40,7 +41,7 @@ const RECORDS_BACKOFF: Duration = Duration::from_millis(100);
 pub struct Kept {
     /// The entry that was written, with its final timestamp.
     pub entry: Entry,
-    /// The workers that have the write on disk so far. Others may follow.
+    /// The workers that have stored the write on disk so far. More workers may store it later.
     pub workers: Vec<NodeId>,
 }
 

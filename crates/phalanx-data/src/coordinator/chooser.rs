@@ -9,8 +9,8 @@ use super::Keeper;
 use crate::policy::Policy;
 use crate::replica_set::Orders;
 
-/// Rebalancing may fill a worker up to this fraction of its capacity. It may exceed the fraction if the
-/// worker that gives up the replica is fuller.
+/// Rebalancing moves a replica to a worker only if that fills at most this fraction of the worker's capacity.
+/// A higher fill level is allowed if the worker that gives up the replica is fuller still.
 const SHARING_FULLNESS_MAX: f64 = 0.5;
 
 /// Chooses workers for the replicas of one set during one planning round.
@@ -19,7 +19,8 @@ pub(super) struct WorkerChooser<'k> {
     requirements: Requirements,
     preferences: Preferences,
     spread: Option<LabelPath>,
-    /// The fewest replicas of this set that any worker allowed by the selector had when the round began.
+    /// The lowest number of this data set's replicas on any worker that the selector allows, as of the start
+    /// of the round.
     least_share: usize,
     random: u64,
 }
@@ -32,7 +33,7 @@ struct Candidate<'k> {
     free: u64,
     /// The worker's number of replicas, including those assigned in this round.
     replicas: u32,
-    /// The worker's number of replicas of this set.
+    /// The number of this data set's replicas that are on the worker.
     share: usize,
     bytes_max: u64,
 }
@@ -113,8 +114,8 @@ impl<'k> WorkerChooser<'k> {
         Some(chosen)
     }
 
-    /// Chooses a better worker for the replica on `worker`, if there is one. `others` hold the shard's other
-    /// replicas, and `before` is the replica set before this move.
+    /// Chooses a better worker for the replica that is now on `worker`, if there is one. `others` lists the
+    /// workers that hold the shard's other replicas. `before` is the replica set before this move.
     pub(super) fn better(
         &mut self,
         worker: &NodeId,

@@ -19,7 +19,7 @@ use crate::shard::{Part, PartOf};
 pub struct ReplicaStates {
     /// The state and the number of quarantined objects of each listed shard.
     pub shards: BTreeMap<PartOf, (ReplicaState, u64)>,
-    /// The state of every other shard.
+    /// The replica state of every shard that is not listed in `shards`.
     pub others: ReplicaState,
 }
 
@@ -34,7 +34,8 @@ impl ReplicaStates {
         self.shards.get(shard).copied().unwrap_or((self.others, 0))
     }
 
-    /// Whether the worker names this shard as one of its filled replicas, even if that is empty.
+    /// Whether the worker explicitly reports a replica of this shard that has finished its initial copy. The
+    /// replica may be empty.
     pub(super) fn lists_filled(&self, shard_id: &PartOf) -> bool {
         self.shards.get(shard_id).is_some_and(|(state, _)| *state != ReplicaState::Filling)
     }
@@ -80,8 +81,8 @@ impl Keeper {
         ShardHealth { part: shard_id.part, replicas: replica_set.readers().map(replica).collect() }
     }
 
-    /// Whether a worker knows of a removal of the set that the policy does not record. If so, data from two
-    /// sets with the same name is being merged.
+    /// Returns whether a worker knows that a data set of this name was once removed, while `policy` does not
+    /// record that removal. If so, the data of the removed set is being merged with that of the current one.
     #[doc(hidden)]
     #[must_use]
     pub fn has_unrecorded_removal(&self, set: &SetName, policy: &Policy) -> bool {
@@ -91,7 +92,7 @@ impl Keeper {
         })
     }
 
-    /// Returns the sets that have objects or records on the workers, but are not in `known`.
+    /// Returns the data sets that have objects or records on the workers, but are not in `known`.
     #[doc(hidden)]
     #[must_use]
     pub fn orphans(&self, known: &BTreeSet<SetName>) -> Vec<OrphanedSet> {

@@ -67,7 +67,7 @@ pub enum Step {
     Release {
         /// The shard of the replica.
         of: PartOf,
-        /// The worker that holds the former replica.
+        /// The worker that holds the replica to release.
         worker: NodeId,
     },
     /// Mark a replica as filled (complete) or filling (still being populated). Execute this step before the
@@ -77,12 +77,13 @@ pub enum Step {
         of: PartOf,
         /// The worker that joins the replica set.
         worker: NodeId,
-        /// Whether the shard is new, so that an empty replica has everything.
+        /// Whether the replica is marked as complete. This is the case for a new shard, which has no data to
+        /// copy.
         filled: bool,
     },
     /// Copy everything from these replicas, and then mark the receiver as in sync.
     Fill {
-        /// The shard to fill.
+        /// The shard whose data is copied.
         of: PartOf,
         /// The workers to copy from, the one with the most entries first.
         from: Vec<NodeId>,
@@ -93,7 +94,7 @@ pub enum Step {
     Heal {
         /// The shard with the damaged replica.
         of: PartOf,
-        /// The first worker to try as a source.
+        /// The worker to try first as the source of an intact copy.
         from: NodeId,
         /// The worker with the damaged replica.
         to: NodeId,
@@ -128,19 +129,23 @@ pub struct Keeper {
     inventories: BTreeMap<NodeId, Inventory>,
     /// The time since which each worker with replicas has been unreachable.
     unreachable_since: BTreeMap<NodeId, Instant>,
-    /// The comparisons that found nothing to copy, keyed by shard, source and receiver. Each value holds the
-    /// replica set's version number and the polling round in which the comparison ended.
+    /// The replica comparisons that found nothing to copy, keyed by shard, source worker and receiving
+    /// worker. Each value holds the replica set's version number and the polling round in which the
+    /// comparison ended.
     empty_syncs: BTreeMap<(PartOf, NodeId, NodeId), (PlacesNumber, u64)>,
-    /// The number of polling rounds so far: calls of [`handle_workers`](Self::handle_workers).
+    /// The number of polling rounds so far. Each call of [`handle_workers`](Self::handle_workers) is one
+    /// round.
     rounds: u64,
-    /// The former replicas that were released, each with the number of the replica set at that time.
+    /// The former replicas that workers have deleted on request, each with the number (version) that the
+    /// shard's replica set had at that time.
     released: BTreeMap<(PartOf, NodeId), PlacesNumber>,
-    /// The replica sets that workers returned for a [`Step::Tell`]. They are kept here because worker reports
-    /// omit the replica sets of empty shards.
+    /// The replica sets that workers returned in reply to a [`Step::Tell`]. They must be remembered here,
+    /// because a worker's regular report omits the replica sets of empty shards.
     returned_replica_sets: BTreeMap<PartOf, BTreeMap<NodeId, Places>>,
-    /// The entry counts of the previous round, for [`tally`](Self::tally).
+    /// The replicas' entry counts from the previous polling round, which [`tally`](Self::tally) uses.
     previous_counts: tally::PreviousCounts,
-    /// The time at which the moves started so far are paid off at the rebalancing rate limit.
+    /// The time at which the replica moves started so far would finish if they ran exactly at the rate limit
+    /// for rebalancing.
     rebalanced_until: Option<Instant>,
 }
 
@@ -170,7 +175,8 @@ impl Keeper {
         );
     }
 
-    /// Records the result of a [`Step::Give`]: `copied` entries were copied under the replica set `number`.
+    /// Records the result of a [`Step::Give`], which copied `copied` entries from one replica to another.
+    /// `number` is the version of the replica set that the step ran under.
     pub fn handle_given(
         &mut self,
         shard_id: &PartOf,
@@ -186,13 +192,15 @@ impl Keeper {
         }
     }
 
-    /// Records the replica set that a worker returned for a [`Step::Tell`].
+    /// Records the replica set that a worker reported after it was sent the shard's configuration in a
+    /// [`Step::Tell`].
     #[doc(hidden)]
     pub fn handle_told(&mut self, shard_id: &PartOf, worker: &NodeId, replica_set: Places) {
         self.returned_replica_sets.entry(shard_id.clone()).or_default().insert(worker.clone(), replica_set);
     }
 
-    /// Records that a former replica was released under the replica set `number`.
+    /// Records that `worker` has released its former replica of a shard. `number` is the version of the
+    /// shard's replica set at that time.
     pub fn handle_released(&mut self, shard_id: &PartOf, worker: &NodeId, number: PlacesNumber) {
         self.released.insert((shard_id.clone(), worker.clone()), number);
         if let Some(inventory) = self.inventories.get_mut(worker) {
@@ -208,8 +216,8 @@ impl Keeper {
         self.previous_counts.retain(|shard_id, _| shard_id.set != *set);
     }
 
-    /// Plans the next steps for a set. `may_replace` is whether an unreachable worker may be declared lost;
-    /// pass `false` if this control node may itself be cut off.
+    /// Plans the next repair steps for a data set. `may_replace` says whether an unreachable worker may be
+    /// declared lost. Pass `false` if this control node might itself be cut off from the cluster.
     pub fn steps(
         &mut self,
         now: Instant,
@@ -258,7 +266,8 @@ impl Keeper {
         steps
     }
 
-    /// Returns the newest shard configuration that the metadata or any worker knows.
+    /// Returns the newest known configuration of a shard. It combines `shard_config`, which comes from the
+    /// cluster metadata, with what the workers have reported.
     fn newest(&self, shard_id: &PartOf, shard_config: &Orders) -> Orders {
         let mut newest = shard_config.clone();
         for (_, known, _) in self.replicas(shard_id) {
@@ -272,10 +281,10 @@ impl Keeper {
         newest
     }
 
-    /// For a shard that is empty and degraded, returns the workers outside its replica set that report a
-    /// filled replica and were not queried yet.
+    /// Returns the workers that report a filled replica of the shard although they are not in its replica
+    /// set, and that have not been queried yet. Applies only to a shard that is empty and degraded.
     ///
-    /// If the metadata was rolled back, such a worker may know a newer replica set.
+    /// If the cluster metadata was rolled back, such a worker may know a newer replica set.
     fn unlisted_holders(&self, shard_id: &PartOf, replica_set: &Places) -> Vec<&NodeId> {
         if replica_set.present.iter().all(|worker| self.is_filled(shard_id, worker))
             || self.replicas(shard_id).next().is_some()
@@ -313,7 +322,8 @@ impl Keeper {
         self.state(shard_id, worker) == Some(ReplicaState::Filling)
     }
 
-    /// Whether the worker is reachable and its replica is not filling.
+    /// Returns whether the worker is reachable and its replica of the shard is no longer receiving its
+    /// initial copy of the data.
     fn is_filled(&self, shard_id: &PartOf, worker: &NodeId) -> bool {
         self.is_reachable(worker) && !self.is_filling(shard_id, worker)
     }
@@ -345,7 +355,7 @@ impl Keeper {
         self.size(shard_id, worker).is_some_and(|size| lacking(size) > free)
     }
 
-    /// Whether all current replicas are reachable and have equal sums.
+    /// Whether all current replicas of the shard are reachable and have equal checksums.
     fn are_equal(&self, shard_id: &PartOf, present: &BTreeSet<NodeId>) -> bool {
         let mut sums = present.iter().map(|worker| self.size(shard_id, worker).map(|size| size.sum));
         let first = sums.next().flatten();
@@ -409,7 +419,8 @@ impl Keeper {
         }
     }
 
-    /// Whether every write that a lost former replica acknowledged is certain to be on a reachable replica.
+    /// Returns whether the former replica on the worker `lost` is no longer needed. That is the case if every
+    /// write that it acknowledged is certain to be on a reachable replica.
     fn is_dispensable(
         &self,
         shard_id: &PartOf,
@@ -434,8 +445,8 @@ impl Keeper {
         unreachable + filling.saturating_sub(replaced) < policy.needed()
     }
 
-    /// Returns the workers that should accept writes: the members that can stay, plus replacements for the
-    /// others where available.
+    /// Returns the workers that should accept writes for a shard. These are the members of its replica set
+    /// that can stay, plus a replacement for each other member if one is available.
     fn members(
         &self,
         shard_id: &PartOf,
@@ -483,8 +494,9 @@ impl Keeper {
 
 // Plans which replicas to fill, heal, synchronize and release.
 impl Keeper {
-    /// Adds steps that mark each replica that joins a replica set as filled or filling, because its worker
-    /// may still have a mark from an earlier membership.
+    /// Adds a step for each replica that joins a replica set. The step marks the replica as filled (complete)
+    /// or filling (still being populated). This is needed because the worker may still have an outdated mark
+    /// from an earlier time in the replica set.
     fn mark_joining(&self, shard_id: &PartOf, before: &Places, after: &Places, steps: &mut Vec<Step>) {
         let filled = before.readers().next().is_none();
         let joining = after.present.iter().filter(|worker| before.readers().all(|holder| holder != *worker));
@@ -496,7 +508,7 @@ impl Keeper {
         }));
     }
 
-    /// Plans the repair of a shard whose replica set stays as it is.
+    /// Plans the repair of a shard's existing replicas, without moving any to other workers.
     fn repair(&self, shard_id: &PartOf, replica_set: &Places, is_removed: bool, steps: &mut Vec<Step>) {
         let mut reachable: Vec<&NodeId> =
             replica_set.readers().filter(|worker| self.is_reachable(worker)).collect();
@@ -528,8 +540,8 @@ impl Keeper {
         steps.extend(syncs.filter(|step| !matches!(step, Step::Give { to, .. } if receivers.contains(&to))));
     }
 
-    /// Plans the steps that make the current replicas equal, and that release former replicas with nothing
-    /// left to contribute.
+    /// Plans the copies that bring a shard's current replicas in sync. Also plans the release of each former
+    /// replica that holds nothing that the current replicas lack.
     fn converge(&self, shard_id: &PartOf, replica_set: &Places) -> Vec<Step> {
         let sync = |from: &NodeId, to: &NodeId| Step::Give {
             of: shard_id.clone(),
@@ -567,8 +579,11 @@ impl Keeper {
         steps
     }
 
-    /// Whether the current replica `to` is known to have all entries of a former replica. That is the case if
-    /// `to` was compared with the former replica, or later had the same checksum as a replica that was.
+    /// Returns whether the replica on worker `to` is known to have all entries of the replica on `former`,
+    /// which has left the replica set. This is known in two cases:
+    /// - `to` was compared directly with `former`.
+    /// - Another replica was compared with `former`, and later had the same checksum as `to`.
+    ///
     /// Checksums from the first polling round after a comparison do not count, because that round may have
     /// started before the comparison ended.
     fn has_all_of(&self, shard_id: &PartOf, replica_set: &Places, former: &NodeId, to: &NodeId) -> bool {
@@ -590,17 +605,20 @@ impl Keeper {
 /// Rebalancing starts no move while this many shards of the set are moving.
 const MOVING_MAX: usize = 16;
 
-/// The average rate at which one control node starts rebalancing moves, over all its sets.
+/// The average rate, in bytes per second, at which one control node may start moving replicas for
+/// rebalancing. All data sets that it coordinates share this limit.
 const BYTES_PER_SECOND: u64 = 32 << 20;
 
-/// How far ahead of the rate limit moves may start. This covers the interval between two polling rounds.
+/// The burst allowance of the rate limit on rebalancing: a replica move can start this much earlier than the
+/// average rate allows. It covers the interval between two polling rounds.
 const BURST: Duration = Duration::from_secs(10);
 
 /// The amount of rebalancing that may still start in this round.
 struct Budget {
     shards: usize,
     limit: Instant,
-    /// The time at which the moves started so far are paid off at the rate limit.
+    /// The time at which the replica moves started so far would finish if their bytes were copied at the rate
+    /// limit.
     until: Instant,
 }
 
@@ -619,7 +637,8 @@ impl Budget {
 }
 
 impl Keeper {
-    /// Returns a better replica set for a shard, if there is one and the budget allows the move.
+    /// Returns a replica set that balances the workers' load better than the shard's current one. Returns
+    /// `None` if there is none, or if `budget` does not allow moving more data.
     fn rebalanced(
         &self,
         shard_id: &PartOf,

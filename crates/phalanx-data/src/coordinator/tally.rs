@@ -23,7 +23,7 @@ pub struct Tally {
     pub bytes: u64,
     /// The number of under-replicated shards: a worker is unreachable, or its replica is not filled yet.
     pub parts_short: u64,
-    /// The number of under-replicated shards for which no other worker is available.
+    /// The number of under-replicated shards for which no further worker is available to hold a replica.
     pub parts_without_room: u64,
     /// The number of shards without a read quorum.
     pub shards_unavailable: u64,
@@ -31,13 +31,14 @@ pub struct Tally {
     pub replicas_filling: u64,
 }
 
-/// The entry count of each shard's fullest replica in the previous polling round. A replica counts as
-/// complete once it has reached this count. Current counts cannot be compared, because workers are polled one
-/// by one while writes continue.
+/// For each shard, the highest entry count that any of its replicas had in the previous polling round. A
+/// replica counts as complete once it has reached this count. Counts from the current round cannot be
+/// compared with each other, because workers are polled one by one while writes continue.
 pub(super) type PreviousCounts = BTreeMap<PartOf, u64>;
 
 impl Keeper {
-    /// Computes the replication statistics of a set. Call it once after each polling round.
+    /// Computes the replication statistics of a data set. Call this once after each round of polling the
+    /// workers.
     pub fn tally(
         &mut self,
         now: Instant,
@@ -87,7 +88,7 @@ impl Keeper {
         tally
     }
 
-    /// Whether another worker could take a replica of the shard.
+    /// Returns whether a worker that is not in `present` could store a replica of the shard.
     fn has_spare(&self, policy: &Policy, shard_id: &PartOf, present: &BTreeSet<NodeId>) -> bool {
         WorkerChooser::new(self, policy, &[], 0).next(present, self.fullest(shard_id).disk_bytes()).is_some()
     }

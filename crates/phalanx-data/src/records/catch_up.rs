@@ -14,8 +14,9 @@ use crate::timestamp::Stamp;
 /// The maximum bytes of records that are applied to an engine in one call.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// The replica incarnation (how often the replica was released) and floor (when the set was last removed)
-/// that an engine was built for. If either changes, the engine must be rebuilt.
+/// The state of the replica that a query engine was built for. `incarnation` counts how often the replica was
+/// released, and `floor` is when the data set was last removed. If either changes, the engine must be
+/// rebuilt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct EngineEpoch {
     incarnation: u64,
@@ -27,22 +28,24 @@ impl EngineEpoch {
         Self { incarnation: numbering.life, floor: numbering.orders.floor }
     }
 
-    /// Returns the name of the directory for an engine of this epoch.
+    /// Returns the name of the directory in which a record engine that was built for this epoch stores its
+    /// files.
     fn directory(self) -> String {
         format!("{}-{}-{:x}", self.incarnation, self.floor.ms, self.floor.lot)
     }
 }
 
-/// The open engine of one replica.
+/// The query engine of one replica, while it is open.
 pub(super) struct OpenEngine<E> {
     engine: E,
     epoch: EngineEpoch,
-    /// The value of [`ReplicaStore::losses`] when the engine was opened. It detects a rebuilt index, which
-    /// numbers records differently.
+    /// The value of [`ReplicaStore::losses`] when the engine was opened. A change in that value means that
+    /// the index was rebuilt, after which records have different numbers.
     losses: u64,
 }
 
-/// Opens the engine of a replica, and deletes the directories of earlier epochs.
+/// Opens a replica's record engine in the directory for `epoch`. Deletes the directories of earlier epochs,
+/// whose engines are outdated.
 fn open<E: Engine>(parent: &Path, epoch: EngineEpoch, losses: u64) -> Result<OpenEngine<E>, AnyError> {
     let directory = parent.join(epoch.directory());
     fs::create_dir_all(&directory)?;

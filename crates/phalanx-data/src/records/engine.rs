@@ -94,8 +94,8 @@ impl<E: Engine> JobClass for Records<E> {
     type Error = AnyError;
 }
 
-/// A query to one worker. The reply merges the results of the worker's replicas of these shards, and lists
-/// the shards that it could not answer for.
+/// A query about records, sent to one worker. The worker runs it on its replicas of the shards in `parts`,
+/// and merges the results. Its reply also lists the shards that it could not query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordsQuery<Q> {
     /// The set to query.

@@ -15,10 +15,12 @@ use crate::replica_set::ReplicaState;
 use crate::shard::Part;
 use crate::store::Size;
 
-/// How long to wait for the replicas beyond a read quorum. Each of them is a fallback if an engine fails.
+/// How long to wait for the remaining replicas once a read quorum has responded. They serve as fallbacks if
+/// the query engine fails on another replica.
 const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
 
-/// The deadline of a query to one worker, which may have to build its engines first.
+/// The deadline for a query to one worker. It is long because the worker may first have to build its query
+/// engines from the stored records.
 const QUERY_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The result of a query over a set's records.
@@ -27,7 +29,8 @@ const QUERY_DEADLINE: Duration = Duration::from_secs(60);
 pub struct Answer<F> {
     /// The merged result of all shards except the missing ones.
     pub found: F,
-    /// The shards for which no in-sync replica answers, and why: their records are not in the answer.
+    /// The shards for which no in-sync replica responded, each with the reasons. The records of these shards
+    /// are missing from the result.
     pub missing: Vec<(Part, Vec<Refusal>)>,
     /// The shards for which the answer may lack some records, because their replicas currently differ or are
     /// too few for a read quorum. A shard that is neither behind nor missing contributes all its acknowledged
@@ -105,8 +108,9 @@ impl<E: Engine> RecordSet<E> {
     }
 }
 
-/// Returns the replicas that may answer for a shard. Empty replicas are excluded. A filling replica qualifies
-/// only if a read quorum answered and no replica has more entries.
+/// Returns the replicas that may answer a query for a shard. Empty replicas are excluded. A replica that is
+/// still being filled from the others qualifies only if a read quorum answered and no other replica has more
+/// entries.
 fn candidates(view: &ShardView) -> BTreeMap<NodeId, Candidate> {
     let most = view.replicas.iter().map(|replica| replica.size.entries).max();
     let replicas = view.replicas.iter().filter(|replica: &&Replica| {
@@ -140,8 +144,8 @@ pub(super) struct QueryPlan {
 }
 
 impl QueryPlan {
-    /// Creates a plan that tries each shard's replica with the most entries first, since it lacks the least.
-    /// Ties rotate by shard number to spread the load.
+    /// Creates a query plan. For each shard, the replica with the most entries is tried first, because it is
+    /// missing the fewest. Ties are rotated by shard number to spread the load.
     pub(super) fn new(shards: impl IntoIterator<Item = (Part, BTreeMap<NodeId, Candidate>)>) -> Self {
         let order = |(shard, replicas): (Part, BTreeMap<NodeId, Candidate>)| {
             let rotation = usize::from(shard.number()).checked_rem(replicas.len()).unwrap_or_default();
@@ -215,8 +219,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whichever workers fail, no shard is answered twice, and a shard is answered if any of its replicas
-        /// can answer.
+        /// Whichever workers fail, the query must use at most one answer per shard. It must get that answer
+        /// as long as any replica of the shard can respond.
         #[test]
         fn each_shard_is_answered_once(
             replicas in proptest::collection::vec(proptest::collection::btree_map(0_u8..5, (0_u64..3, any::<bool>()), 0..4), 1..8),

@@ -12,7 +12,7 @@ use crate::server::{DataServer, ExpiryClock};
 use crate::shard::{Part, PartOf};
 use crate::store::ReplicaStore;
 
-/// The engine of each replica. A query locks the engine while it runs.
+/// The query engine of each replica. A query holds the engine's lock until the query finishes.
 type Engines<E> = Mutex<BTreeMap<PartOf, Arc<Mutex<Option<OpenEngine<E>>>>>>;
 
 /// Answers queries about the records that a [`DataServer`] stores. Register it as the handler of [`Records`],

@@ -76,7 +76,8 @@ impl Engine for Numbers {
     }
 }
 
-/// A worker with one replica, and the records that it should have.
+/// A test worker that stores one replica, together with the records that the test expects the replica to
+/// contain.
 struct Worker {
     directory: TempDir,
     store: ReplicaStore,

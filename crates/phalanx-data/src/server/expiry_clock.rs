@@ -10,7 +10,8 @@ use super::Clock;
 
 pub(crate) struct ExpiryClock {
     own: Clock,
-    /// The control node's time in its last request for replica states; 0 before the first request.
+    /// The wall-clock time that a control node sent with its last request for replica states, in
+    /// milliseconds. It is 0 before the first request.
     reported_ms: AtomicU64,
 }
 
@@ -23,13 +24,13 @@ impl ExpiryClock {
         self.reported_ms.store(now_ms, Ordering::SeqCst);
     }
 
-    /// Returns the worker's own time, which the file system uses too.
+    /// Returns the time by the worker's own clock, which is also the clock behind file timestamps.
     pub(super) fn own_ms(&self) -> u64 {
         (self.own)()
     }
 
-    /// Returns a time that both clocks have reached. Until a control node reports its time, this is 0, so
-    /// nothing expires.
+    /// Returns the earlier of this worker's own time and the time that a control node has reported, in
+    /// milliseconds. Until a control node reports its time, this is 0, so nothing expires.
     pub(crate) fn agreed_ms(&self) -> u64 {
         self.own_ms().min(self.reported_ms.load(Ordering::SeqCst))
     }

@@ -19,7 +19,8 @@ const WRITES_MAX: usize = 4_096;
 /// One caller's queued writes, and the channel for their results.
 struct QueuedWrites {
     me: NodeId,
-    /// The worker's own time, and the time by which entries expire, in milliseconds.
+    /// Two readings of the current time in milliseconds: the worker's own clock, and the clock that decides
+    /// which entries have expired.
     now_ms: (u64, u64),
     writes: Vec<Write>,
     reply: oneshot::Sender<Result<Vec<Written>, CopyError>>,
@@ -74,7 +75,8 @@ impl GroupCommitter {
         self.queued.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Commits up to [`WRITES_MAX`] queued writes. The callers of the remaining writes run the next commit.
+    /// Commits up to [`WRITES_MAX`] queued writes. Any other writes stay queued, and one of their callers
+    /// runs the next commit.
     fn commit(&self) {
         let batch = {
             let mut queued = self.queued();

@@ -145,7 +145,8 @@ pub(super) async fn run_download(
     }
 }
 
-/// Serves one fetch. The fetch's note is the offset at which to start.
+/// Sends an object's bytes in response to one fetch. The note attached to the fetch holds the offset at which
+/// to start.
 async fn send(
     cx: &TaskContext<Copies>,
     store: &Arc<ReplicaStore>,

@@ -22,7 +22,7 @@ use crate::shard::PartOf;
 /// The size of a chunk in bytes. Changing it would change the stored format.
 pub(super) const CHUNK_BYTES: u64 = 256 << 10;
 
-/// The number of hashes in a row of [`CHUNK_HASHES`], so that a row fits a page.
+/// The number of hashes in a row of [`CHUNK_HASHES`], chosen so that a row fits in one database page.
 const ROW_HASHES: u64 = 120;
 
 /// Computes the BLAKE3 hash of an object and the hashes of its chunks in one pass.
@@ -39,7 +39,8 @@ fn hasher_at(chunk: u64) -> blake3::Hasher {
     hasher
 }
 
-/// Returns the chaining values of the root's two children in the tree over at least two chunks.
+/// Builds the BLAKE3 hash tree over `hashes`, and returns the chaining values of the root's two children.
+/// `hashes` must cover at least two chunks.
 fn children(hashes: &[ChainingValue]) -> [ChainingValue; 2] {
     let (left, right) = hashes.split_at(hashes.len().next_power_of_two() / 2);
     [left, right].map(|side| match side {
@@ -100,7 +101,7 @@ pub(crate) struct ObjectFile {
     entry: Entry,
     id: u128,
     file: File,
-    /// The hashes of consecutive chunks, and the number of the first one.
+    /// The number of a chunk, and the hashes of the consecutive chunks that start with it.
     hashes: (u64, Vec<ChainingValue>),
 }
 

@@ -26,10 +26,10 @@ const TOMBSTONE_GRACE_MS: u64 = 24 * 60 * 60 * 1_000;
 pub enum Released {
     /// The replica is completely deleted.
     Gone,
-    /// Only one batch of the replica was deleted. Repeat the request.
+    /// The replica is deleted in batches, and more of it remains. Repeat the request.
     More,
-    /// The worker keeps the replica, because it knows a different replica set or is still a current member.
-    /// Holds the worker's shard configuration.
+    /// The worker did not delete the replica, because it knows a different replica set for the shard or is
+    /// still a member of that set. The value is the shard configuration that the worker has.
     Elsewhere(Orders),
 }
 
@@ -50,9 +50,11 @@ impl ReplicaStore {
         }
     }
 
-    /// Deletes a replica that was found redundant under the replica set `number`, because all other replicas
-    /// have its entries. A worker that knows a different replica set keeps the replica, since under that
-    /// replica set it may be the last one.
+    /// Deletes a replica that is redundant because all other replicas have its entries. `number` is the
+    /// version of the replica set on which that decision was based.
+    ///
+    /// If this worker knows a different version, it keeps the replica, because in that replica set the
+    /// replica may be the last one.
     ///
     /// # Errors
     /// [`ReplicaStoreError`] if the index fails; the replica is unchanged.
@@ -94,7 +96,8 @@ impl ReplicaStore {
         self.clean_up_at(now_ms, now_ms)
     }
 
-    /// Deletes obsolete data like [`tidy`](Self::tidy), but expires objects by the time `agreed_ms`.
+    /// Deletes obsolete data like [`tidy`](Self::tidy), but uses `agreed_ms` instead of `now_ms` as the
+    /// current time when deciding which objects have expired.
     pub(crate) fn clean_up_at(&self, now_ms: u64, agreed_ms: u64) -> Result<bool, ReplicaStoreError> {
         self.objects.expire_uploads(now_ms).map_err(|error| io_error(&self.directory, error))?;
         let replicas = self.copies()?;
@@ -139,16 +142,17 @@ impl ReplicaStore {
         Ok(true)
     }
 
-    /// Frees space by compacting the index or deleting interrupted uploads, for use when no former version is
-    /// left to delete. Returns whether a refused write may fit now.
+    /// Frees space by compacting the index or deleting interrupted uploads. Call this when there are no
+    /// former object versions left to delete. Returns whether a write that was refused for lack of space may
+    /// fit now.
     pub(super) fn reclaim(&self) -> bool {
         self.compact(true) || self.objects.drop_interrupted()
     }
 }
 
 impl IndexUpdate<'_, '_> {
-    /// Deletes up to `count_max` entries, and as many former versions, with timestamps up to `upto`. Returns
-    /// whether none remain.
+    /// Deletes entries and former versions with timestamps up to `upto`, at most `count_max` of each. Returns
+    /// whether all such entries and versions are gone.
     fn delete_upto(&mut self, shard_id: &PartOf, upto: Stamp, count_max: usize) -> DbResult<bool> {
         let found = self.oldest(shard_id, upto, count_max, |_| true)?;
         self.delete(shard_id, &found)?;
@@ -159,8 +163,8 @@ impl IndexUpdate<'_, '_> {
         Ok(found.len() < count_max && former.len() < count_max)
     }
 
-    /// Deletes one batch of objects written before `before_ms`, and of tombstones that are a day older still.
-    /// Returns whether none remain.
+    /// Deletes one batch of expired entries. An object has expired if it was written before `before_ms`. A
+    /// tombstone is kept for one day longer. Returns whether no expired entries remain.
     fn expire(&mut self, shard_id: &PartOf, before_ms: u64) -> DbResult<bool> {
         let tombstones_before_ms = before_ms.saturating_sub(TOMBSTONE_GRACE_MS);
         let found = self.oldest(shard_id, Stamp { ms: before_ms, lot: 0 }, DELETE_BATCH_MAX, |entry| {

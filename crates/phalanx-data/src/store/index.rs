@@ -19,7 +19,7 @@ use super::{DbResult, ReplicaStore, ReplicaStoreError, io_error};
 /// The size of redb's cache of the index. The operating system's page cache holds more.
 const CACHE_BYTES: usize = 64 << 20;
 
-/// How long a request waits while the index is checked, rebuilt or compacted.
+/// How long a request waits for the index while the index is being checked, rebuilt or compacted.
 const BUSY_WAIT: Duration = Duration::from_secs(5);
 
 /// A function that opens a caller-provided index file.
@@ -28,7 +28,8 @@ pub(super) type OpenFile = Box<dyn Fn() -> io::Result<Box<dyn IndexFile>> + Send
 /// The index database, with the state that coordinates its recovery.
 #[derive(Default)]
 pub(super) struct Index {
-    /// Opens the caller-provided index file; `None` if the index is in the store's directory.
+    /// A function that opens the index file provided by the caller, or `None` if the index is in the store's
+    /// directory.
     custom_file: Option<OpenFile>,
     database: RwLock<Option<Database>>,
     /// The number of threads that have exclusive access to the database, or are waiting for it.
@@ -180,7 +181,8 @@ impl ReplicaStore {
         })
     }
 
-    /// Opens a caller-provided index file. It has no page checksums, so its integrity is checked every time.
+    /// Opens an index file that the caller provides. Such a file has no page checksums, so its integrity is
+    /// checked every time it is opened.
     fn open_custom_file(&self, open_file: &OpenFile) -> Result<Database, ReplicaStoreError> {
         let file = || open_file().map_err(|error| io_error(&self.directory, error));
         let open = || {

@@ -76,10 +76,10 @@ pub struct ReplicaStore {
     /// The number of objects in quarantine.
     quarantined: AtomicU64,
     damage_found: AtomicU64,
-    /// Whether an index was lost and no operator has acknowledged that.
+    /// Whether the store has lost its index, and no operator has acknowledged the loss yet.
     is_lost: AtomicBool,
     losses: AtomicU64,
-    /// Whether there may be object files without an entry.
+    /// Whether the disk may hold object files that have no entry in the index.
     needs_sweep: AtomicBool,
     /// Held while missing chunk hashes are computed.
     hashing: Mutex<()>,

@@ -29,10 +29,11 @@ pub enum Content {
     Arrived(u128),
 }
 
-/// A verified upload that has become the file of an object.
+/// The result of verifying an upload and storing it as an object's file.
 pub(super) struct Placed {
     pub(super) hashes: Vec<ChainingValue>,
-    /// Whether the upload replaced a file: that of an earlier attempt, a damaged one, or an orphan.
+    /// Whether the upload replaced an existing file. That file may have been left by an earlier attempt,
+    /// damaged, or orphaned.
     pub(super) has_replaced: bool,
 }
 

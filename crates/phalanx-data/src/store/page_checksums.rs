@@ -22,7 +22,7 @@ use super::open_private;
 /// redb's page size. It reads and writes whole pages, except for the header, which has checksums of its own.
 const PAGE_BYTES: usize = 4_096;
 
-/// The number of checksums that are buffered between two commits.
+/// The number of page checksums that are buffered before they are flushed.
 const BUFFERED_MAX: usize = 16_384;
 
 /// The first byte of a B-tree leaf in redb.
@@ -33,9 +33,11 @@ const LEAF: u8 = 1;
 pub(super) enum Mode {
     /// A page that does not match its checksum is an error.
     Verify,
-    /// Pages are not verified until [`Pages::recompute`]: redb checks the file.
+    /// redb is checking the file itself, so page checksums are not verified until [`Pages::recompute`] is
+    /// called.
     Check,
-    /// Writes are discarded, and a damaged page is readable if it still looks like a leaf. The caller validates each row.
+    /// The mode for salvaging a damaged index. Writes are discarded, and a damaged page can be read if it
+    /// still looks like a B-tree leaf page. The caller must validate each row.
     Salvage,
 }
 
@@ -117,7 +119,8 @@ impl Pages {
         self.checksums.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Computes all checksums from an index that passed redb's check, and verifies reads from then on.
+    /// Recomputes the checksums of all index pages, and verifies every read from then on. The index must have
+    /// passed redb's integrity check.
     pub(super) fn recompute(&self) -> io::Result<()> {
         let (length, mut buffer) = (self.index.len()?, vec![0; 256 * PAGE_BYTES]);
         let mut checksums = self.checksums();

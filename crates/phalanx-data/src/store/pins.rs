@@ -19,11 +19,11 @@ use crate::name::ObjectName;
 use crate::shard::PartOf;
 use crate::timestamp::Stamp;
 
-/// How long a pin lasts if no task claims it. This allows for a task that must wait for an earlier attempt to
-/// end.
+/// How long a pin (a stored copy of a task's input, or a hard link to it) is kept if no task claims it. The
+/// timeout is long because a task may have to wait for an earlier attempt to end.
 const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// The maximum number of pins that no task has claimed yet.
+/// The maximum number of objects that are pinned as task inputs but that no task has claimed yet.
 const UNCLAIMED_MAX: usize = 1_000;
 
 /// The maximum length of a pinned file's name, chosen so that every file system accepts it.
@@ -43,8 +43,8 @@ pub enum Held {
 /// A file that is pinned as a task's input, whether or not a task has claimed it.
 struct PinnedFile {
     directory: String,
-    /// The content ID of the object file that this pin is a hard link to; `None` if the pin takes its own
-    /// space.
+    /// The content ID of the object file that this pinned file is a hard link to. `None` if the pinned file
+    /// takes up disk space of its own.
     content: Option<u128>,
     bytes: u64,
 }
@@ -59,7 +59,8 @@ fn unclaimed_name(pin_id: u128) -> String {
     format!("held-{pin_id:032x}")
 }
 
-/// Returns the prefix of the directory names of a task's pins. `task` is the task's permanent ID.
+/// Returns the name prefix of the directories that hold a task's pinned input objects. `task` is the task's
+/// permanent ID.
 fn task_prefix(task: &str) -> String {
     format!("task-{:032x}-", first_half(blake3::hash(task.as_bytes())))
 }
@@ -131,7 +132,7 @@ impl Pins {
         Ok(pins)
     }
 
-    /// Creates an empty instance for a store that has no directory.
+    /// Creates an empty collection of pinned task inputs, for a store that has no directory.
     pub(super) fn none() -> Self {
         Self { path: PathBuf::new(), files: Mutex::default() }
     }
@@ -140,12 +141,13 @@ impl Pins {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the bytes that pins take in addition to the objects.
+    /// Returns the disk space, in bytes, that pinned task inputs use in addition to the stored objects.
     pub(super) fn bytes(&self) -> u64 {
         self.files().iter().filter(|file| file.content.is_none()).map(|file| file.bytes).sum()
     }
 
-    /// Records that these objects' files are being deleted, so that their pins now count as taking space.
+    /// Records that the files of these objects are being deleted. A pinned task input is a hard link to such
+    /// a file, so from now on it counts as using disk space of its own.
     pub(super) fn detach(&self, objects: &[u128]) {
         for file in self.files().iter_mut().filter(|file| file.content.is_some()) {
             file.content = file.content.filter(|content| !objects.contains(content));
@@ -231,7 +233,8 @@ impl ReplicaStore {
         only_file(&path)
     }
 
-    /// Returns the path of a task's pinned input, even if it was assigned before a restart.
+    /// Returns the path of the input object that is pinned for a task, even if it was assigned to the task
+    /// before the worker restarted.
     #[must_use]
     pub fn taken(&self, task: &str) -> Option<PathBuf> {
         let prefix = task_prefix(task);
@@ -246,7 +249,8 @@ impl ReplicaStore {
         self.pins.remove(|directory| directory.starts_with(&prefix));
     }
 
-    /// Deletes all pins except those of the given tasks, which are still running.
+    /// Deletes all pinned inputs (objects reserved on disk for a task), except those of the given tasks,
+    /// which are still running.
     pub fn keep_only<'t>(&self, tasks: impl IntoIterator<Item = &'t str>) {
         let kept: BTreeSet<String> = tasks.into_iter().map(task_prefix).collect();
         // A directory name is the task's prefix followed by the 32-digit pin ID.
@@ -257,7 +261,7 @@ impl ReplicaStore {
         self.pins.remove(|directory| !is_kept(directory));
     }
 
-    /// Deletes the pins that no task has claimed in time.
+    /// Deletes the objects that were pinned as task inputs, but that no task has claimed in time.
     fn expire_unclaimed(&self, now_ms: u64) {
         let is_old = |directory: &str| {
             let created =
@@ -272,7 +276,8 @@ impl ReplicaStore {
     }
 }
 
-/// Creates a pin's directory and the file in it.
+/// Creates the directory for a pinned task input, with the object's file in it. The file is a hard link or,
+/// for a small object, a copy.
 fn create_pin(
     objects: &Objects,
     path: &Path,
@@ -294,7 +299,8 @@ fn only_file(directory: &Path) -> io::Result<PathBuf> {
     fs::read_dir(directory)?.next().ok_or(ErrorKind::NotFound)?.map(|file| file.path())
 }
 
-/// Provides the store's pinned inputs to a worker's tasks, of any job class.
+/// Gives a worker's tasks access to their pinned inputs, which are objects that the replica store has
+/// reserved for them. Works for tasks of any job class.
 pub(crate) struct TaskInputs(pub(crate) Arc<ReplicaStore>);
 
 impl phalanx_jobs::Shelf for TaskInputs {

@@ -20,11 +20,12 @@ use crate::maintenance::{Cursor, Verified};
 use crate::name::ObjectName;
 use crate::shard::PartOf;
 
-/// The minimum that one entry counts against the byte budget of a verification step: the cost of a seek.
+/// The minimum number of bytes that a verification step charges to its budget for each entry. This accounts
+/// for the cost of a disk seek.
 pub(crate) const ENTRY_COST_BYTES: u64 = 16 << 10;
 
-/// The object size above which the result of a verification for a task is cached for retries, because the
-/// verification may take longer than the request's deadline.
+/// When an object that is larger than this is verified for a task, the result is cached. Verifying such an
+/// object may take longer than the request's deadline, and a retry can then use the cached result.
 const SLOW_BYTES: u64 = 256 << 20;
 const REUSED_FOR_MS: u64 = 10 * 60 * 1_000;
 
@@ -156,8 +157,9 @@ impl ReplicaStore {
         })
     }
 
-    /// Verifies an object from the offset `from`, and returns the offset reached. A quarantined object that
-    /// proves intact to its end is released from quarantine, since an operator may have restored its file.
+    /// Verifies an object, starting at the offset `from`, and returns the offset reached. If a quarantined
+    /// object turns out to be intact up to its end, it is released from quarantine. That can happen when an
+    /// operator has restored its file.
     fn verify_object(
         &self,
         shard_id: &PartOf,
@@ -182,7 +184,7 @@ impl ReplicaStore {
         Ok(at)
     }
 
-    /// Verifies a whole large object before a task gets its file.
+    /// Checks the entire content of a large object for damage before its file is given to a task.
     pub(super) fn verify_for_task(
         &self,
         now_ms: u64,

@@ -83,7 +83,8 @@ impl DamagedIndex {
         shards
     }
 
-    /// Returns the entries of a shard before its first damaged page, and those after its last one.
+    /// Returns the entries of a shard that can still be read from the damaged index. These are the entries
+    /// before the first damaged page and those after the last damaged page.
     fn entries(&mut self, shard_id: &PartOf) -> BTreeMap<ObjectName, Entry> {
         let (set, shard) = (shard_id.set.as_str(), shard_id.part.number());
         let mut entries = BTreeMap::new();
@@ -114,7 +115,8 @@ impl DamagedIndex {
             .then_some(content)
     }
 
-    /// Whether the table of timestamps confirms an entry's name and timestamp.
+    /// Returns whether the damaged index's table of timestamps also lists this entry, with the same name and
+    /// timestamp.
     fn confirms(&mut self, shard_id: &PartOf, name: &ObjectName, entry: &Entry) -> bool {
         let key =
             (shard_id.set.as_str(), shard_id.part.number(), entry.stamp.ms, entry.stamp.lot, name.as_str());
@@ -223,7 +225,8 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// Ends the *index lost* state, and deletes the damaged index and the object files without an entry.
+    /// Ends the state in which the store reports its index as lost. Deletes the damaged index file, and
+    /// schedules the deletion of object files that have no index entry.
     pub(crate) fn discard_lost(&self) -> Result<(), ReplicaStoreError> {
         if self.objects.is_enabled {
             let aside = self.directory.join(DAMAGED_INDEX);

@@ -18,10 +18,12 @@ use crate::replica_set::Orders;
 use crate::shard::PartOf;
 use crate::timestamp::Stamp;
 
-/// The state of a replica's record sequence, which its engine must catch up with before a query.
+/// The state of the sequence in which a replica numbers its incoming records. The replica's query engine must
+/// catch up with this sequence before it answers a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Numbering {
-    /// The replica's incarnation: the number of times that this worker has released it.
+    /// The number of times that this worker has released (deleted) its replica of the shard. It distinguishes
+    /// the current replica from earlier ones.
     pub life: u64,
     /// The sequence number of the last batch of records that arrived.
     pub last: u64,
@@ -29,7 +31,7 @@ pub struct Numbering {
     pub orders: Orders,
 }
 
-/// A batch of records, with its sequence number at one replica.
+/// A batch of records, with the sequence number that one replica assigned to it on arrival.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Numbered {
     /// The sequence number of the batch.
@@ -115,8 +117,8 @@ impl IndexUpdate<'_, '_> {
         Ok(())
     }
 
-    /// Deletes the leading sequence numbers whose records were deleted, up to `count_max`. Returns whether
-    /// none remain to delete.
+    /// Deletes up to `count_max` of a shard's oldest sequence numbers, and stops at the first one whose
+    /// record still exists. Returns whether the trimming is finished.
     pub(super) fn trim_sequence(&mut self, shard_id: &PartOf, count_max: usize) -> DbResult<bool> {
         let (set, shard) = (shard_id.set.as_str(), shard_id.part.number());
         let mut obsolete = Vec::new();
@@ -133,7 +135,8 @@ impl IndexUpdate<'_, '_> {
         Ok(obsolete.len() < count_max)
     }
 
-    /// Starts a new incarnation of a released replica, so that its engine is rebuilt if the replica returns.
+    /// Increments the incarnation number of a replica that this worker has released. If the worker later
+    /// holds the replica again, the new number causes its record engine to be rebuilt.
     pub(super) fn end_incarnation(&mut self, shard_id: &PartOf) -> DbResult<()> {
         let key = (shard_id.set.as_str(), shard_id.part.number());
         let numbers = self.tables.sequences.get(key)?.map(|numbers| numbers.value());

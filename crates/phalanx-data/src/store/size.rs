@@ -6,7 +6,7 @@ use super::ENTRY_OVERHEAD_BYTES;
 use super::tables::SizeRow;
 use crate::entry::{Entry, What};
 
-/// The size and checksum of one replica. Replicas with equal entries have equal sums.
+/// The size and checksum of one replica. Replicas with the same entries have the same checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Size {
     /// The number of entries, including tombstones.
@@ -15,7 +15,7 @@ pub struct Size {
     pub objects: u64,
     /// The total size of the current objects in bytes.
     pub bytes: u64,
-    /// The bytes that former versions take.
+    /// The number of bytes taken up by former versions of objects.
     pub former_bytes: u64,
     /// The sum of the fingerprints of all entries.
     pub sum: u128,

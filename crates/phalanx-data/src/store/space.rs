@@ -14,12 +14,13 @@ use super::{ReplicaStore, ReplicaStoreError, io_error, open_private};
 /// The part of the index's size that is not counted as usage: even an empty index takes about this much.
 const INDEX_BASE_BYTES: u64 = 1 << 20;
 
-/// The upper limit on the margin of free space that writes leave on the file system. `RESERVE_MAX` limits the
-/// reserve file.
+/// The upper limit on the free space that writes must leave on the file system. `RESERVE_MAX` is the
+/// corresponding limit on the size of the reserve file.
 const MARGIN_MAX: u64 = 64 << 20;
 const RESERVE_MAX: u64 = 4 << 20;
 
-/// The minimum size of the reserve file. A smaller one would not fit a transaction.
+/// The minimum size of the file that reserves disk space for deletes. A smaller reserve would not be enough
+/// for one transaction.
 const RESERVE_MIN: u64 = 512 << 10;
 
 /// The space that the replicas take, as of the last commit.
@@ -31,10 +32,11 @@ pub(super) struct Usage {
     pub(super) file_bytes: AtomicU64,
     /// The bytes deleted from the index since its last compaction.
     pub(super) freed: AtomicU64,
-    /// Whether nearly all space is taken by data other than former versions, which could be deleted.
+    /// Whether the store is nearly full. Former versions of objects do not count, because they can be deleted
+    /// to free space.
     pub(super) is_full: AtomicBool,
-    /// The bytes of object files that only a lost index referred to. Refilling the replicas replaces these
-    /// files in place.
+    /// The total size in bytes of the object files that were orphaned when the index was lost. Refilling the
+    /// replicas replaces these files in place.
     orphaned: AtomicU64,
 }
 
@@ -69,8 +71,8 @@ impl ReplicaStore {
         (taken, self.config.bytes_max.min(on_disk.saturating_add(self.usage.orphaned.load(SeqCst))))
     }
 
-    /// Returns the maximum that [`Usage::used`] may reach. `placed` is the bytes that are already on disk but
-    /// not yet counted.
+    /// Returns the maximum that [`Usage::used`] may reach. `placed` is the number of bytes that are already
+    /// on disk but not yet included in that count.
     pub(super) fn limit(&self, placed: u64) -> u64 {
         self.config.bytes_max.saturating_sub(self.overhead()).min(self.disk_limit(placed))
     }
@@ -104,7 +106,8 @@ impl ReplicaStore {
         if bytes < RESERVE_MIN { 0 } else { bytes }
     }
 
-    /// Creates the reserve file if there is space. It lets deletes commit after another program has filled the disk.
+    /// Creates the reserve file, which sets aside some disk space, if the disk has room for it. The reserved
+    /// space lets deletes commit even after another program has filled the disk.
     pub(crate) fn keep_reserve(&self) {
         let Some((available, total)) = file_system(&self.directory) else { return };
         let (path, bytes) = (self.reserve_path(), self.reserve_bytes(total));
@@ -139,7 +142,8 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// Compacts the index if half of it was freed, or a sixteenth when space is short. Returns whether it did.
+    /// Compacts the index if half of its size has been freed. If disk space is short (`is_short`), a
+    /// sixteenth is enough. Returns whether the index was compacted.
     pub(super) fn compact(&self, is_short: bool) -> bool {
         let (bytes, freed) = (allocated(&self.index_path()), self.usage.freed.load(SeqCst));
         let is_useful = match is_short {
@@ -162,8 +166,8 @@ impl ReplicaStore {
         self.compact(self.usage.used.load(SeqCst).saturating_add(INDEX_BASE_BYTES) > self.limit(0));
     }
 
-    /// Deletes the object files that a crash or a failed commit left without an entry. If an index was lost,
-    /// only counts their size.
+    /// Deletes the object files that have no index entry, which a crash or a failed commit can leave behind.
+    /// If the index was lost, the files are kept and only their size is counted.
     pub(crate) fn sweep(&self, is_cancelled: impl Fn() -> bool) -> Result<(), ReplicaStoreError> {
         if !self.needs_sweep.swap(false, SeqCst) {
             return Ok(());
@@ -191,7 +195,8 @@ impl ReplicaStore {
         swept
     }
 
-    /// Notes that a refill has replaced an orphaned file.
+    /// Subtracts `bytes` from the total size of orphaned files (those without an index entry), because a
+    /// newly stored object has replaced such a file.
     pub(super) fn adopt_orphan(&self, bytes: u64) {
         let orphaned = self.usage.orphaned.load(SeqCst);
         self.usage.orphaned.store(orphaned.saturating_sub(bytes), SeqCst);

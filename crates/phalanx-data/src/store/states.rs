@@ -17,10 +17,12 @@ use crate::probe::ReplicaStatus;
 use crate::replica_set::ReplicaState;
 use crate::shard::{PARTS, Part, PartOf};
 
-/// The maximum number of fills in progress that are tracked: all shards of 1,000 sets.
+/// The maximum number of replicas that are tracked while they are being filled from other replicas. It is
+/// enough for all shards of 1,000 data sets.
 const FILLS_MAX: usize = 1_000 * PARTS as usize;
 
-/// The part of the replica states that is not persisted.
+/// The in-memory state of a store's replicas: which ones are confirmed to be in sync, and which are being
+/// filled from other replicas. It is not persisted.
 #[derive(Default)]
 pub(super) struct States {
     confirmed: BTreeSet<PartOf>,
@@ -34,8 +36,8 @@ impl States {
     }
 }
 
-/// Whether replicas without a mark count as filled. They do in a store created by an earlier version, which
-/// wrote no marks.
+/// Returns whether a replica counts as complete if the index has no `FILLED` mark for it. That is the case in
+/// a store created by an earlier version, which wrote no such marks.
 fn unmarked_is_filled(transaction: &ReadTransaction) -> DbResult<bool> {
     Ok(transaction.open_table(META)?.get(FILL_MARKS)?.is_none())
 }
@@ -101,8 +103,9 @@ impl ReplicaStore {
         Ok(shards.iter().zip(rows).map(status).collect())
     }
 
-    /// Returns the next shards that have a mark or a stored configuration, and the state of all shards that
-    /// have neither.
+    /// Returns the next page of shards for which the store has a record: either a flag that says whether the
+    /// replica is complete, or a stored configuration. Also returns the replica state that applies to all
+    /// shards without a record.
     pub(crate) fn known_shards(
         &self,
         after: Option<&PartOf>,
@@ -130,7 +133,8 @@ impl ReplicaStore {
         })
     }
 
-    /// Persists whether replicas are filled, and cancels their fills in progress.
+    /// Persists whether the replicas of `shards` are filled, which means that they hold a complete copy.
+    /// Cancels any fill of these replicas that is in progress.
     pub(crate) fn mark(&self, shards: &[PartOf], filled: bool) -> Result<(), ReplicaStoreError> {
         self.transact(0, |update| {
             shards.iter().for_each(|shard_id| self.states().forget(shard_id));
@@ -150,7 +154,8 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// Marks a replica as in sync, unless the fill was cancelled. Returns whether it did. Idempotent.
+    /// Marks a replica as in sync after its data has been copied from other replicas, unless that copy was
+    /// cancelled. Returns whether the replica was marked. Idempotent.
     pub(crate) fn end_fill(&self, shard_id: &PartOf, token: u64) -> Result<bool, ReplicaStoreError> {
         let is_valid = || self.states().fills.get(shard_id) == Some(&token);
         let has_mark = self.read(|transaction| {

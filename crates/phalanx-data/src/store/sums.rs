@@ -17,14 +17,15 @@ use crate::timestamp::Stamp;
 pub struct Sum {
     /// The first minute of the range, counted from the Unix epoch.
     pub minute: u64,
-    /// The number of entries in the range.
+    /// The number of entries in the time range that this checksum covers.
     pub count: u64,
-    /// The wrapping sum of the entries' fingerprints.
+    /// The checksum of the entries in a time range: the sum of their fingerprints, wrapping on overflow.
     pub sum: u128,
 }
 
 impl ReplicaStore {
-    /// Returns up to `count_max` sums of a replica, one for each interval of `step` minutes that has entries.
+    /// Returns up to `count_max` checksums of a replica's entries: one for each interval of `step` minutes in
+    /// which entries were written.
     ///
     /// # Errors
     /// [`ReplicaStoreError`] if the index cannot be read.

@@ -10,7 +10,8 @@ pub(super) const FORMAT: u8 = 1;
 
 /// A replica's set name and shard number.
 pub(super) type ReplicaKey = (&'static str, u8);
-/// The stored form of a replica's size: entries, objects, bytes, bytes of former versions, and sum.
+/// The stored form of a replica's size. The fields are the number of entries, the number of objects, their
+/// bytes, the bytes of former versions, and a checksum of all entries.
 pub(super) type SizeRow = (u64, u64, u64, u64, u128);
 /// A set name, a shard number and an object name.
 pub(super) type NameKey = (&'static str, u8, &'static str);
@@ -18,7 +19,8 @@ pub(super) type NameKey = (&'static str, u8, &'static str);
 pub(super) type VersionKey = (&'static str, u8, &'static str, u64, u64);
 /// The fields of a [`VersionKey`] with the timestamp before the object name, so that entries sort by time.
 pub(super) type TimeKey = (&'static str, u8, u64, u64, &'static str);
-/// The time at which a version was superseded, followed by its [`VersionKey`].
+/// The index key of a superseded object version: the time at which it was superseded, followed by the fields
+/// of its [`VersionKey`].
 pub(super) type FormerTimeKey = (u64, &'static str, u8, &'static str, u64, u64);
 
 /// Metadata of the whole store, such as its `format` and `cluster`.
@@ -32,7 +34,8 @@ pub(super) const SIZES: TableDefinition<'_, ReplicaKey, SizeRow> = TableDefiniti
 pub(super) const ENTRIES: TableDefinition<'_, NameKey, &[u8]> = TableDefinition::new("entries");
 /// The current entries, ordered by timestamp.
 pub(super) const TIMES: TableDefinition<'_, TimeKey, ()> = TableDefinition::new("times");
-/// The number of entries and the sum of their fingerprints, for each minute of timestamps.
+/// A summary of each shard's entries, grouped by the minute of their timestamp. A row holds the number of
+/// entries in that minute and the sum of their fingerprints.
 pub(super) const MINUTES: TableDefinition<'_, (&str, u8, u64), (u64, u128)> = TableDefinition::new("minutes");
 /// The bytes of small objects.
 pub(super) const CONTENTS: TableDefinition<'_, u128, &[u8]> = TableDefinition::new("contents");
@@ -40,29 +43,32 @@ pub(super) const CONTENTS: TableDefinition<'_, u128, &[u8]> = TableDefinition::n
 pub(super) const FILES: TableDefinition<'_, u128, u64> = TableDefinition::new("files");
 /// The former versions of overwritten and removed objects.
 pub(super) const FORMER: TableDefinition<'_, VersionKey, &[u8]> = TableDefinition::new("former");
-/// The former versions, in the order in which they expire.
+/// The former versions of overwritten and removed objects, in the order in which they expire.
 pub(super) const FORMER_TIMES: TableDefinition<'_, FormerTimeKey, ()> = TableDefinition::new("former-times");
 
 /// The entry names of each replica's record batches, by sequence number.
 pub(super) const RECORDS: TableDefinition<'_, (&str, u8, u64), &str> = TableDefinition::new("records");
-/// The incarnation and last sequence number of each replica that has records.
+/// For each replica that has records: its incarnation (how often this worker has released the replica) and
+/// its last sequence number.
 pub(super) const SEQUENCES: TableDefinition<'_, ReplicaKey, (u64, u64)> = TableDefinition::new("numbers");
 
 /// The quarantined objects, with their entries.
 pub(super) const DAMAGED: TableDefinition<'_, NameKey, &[u8]> = TableDefinition::new("damaged");
-/// The chunk hashes of each file, in numbered rows.
+/// The table of the hashes of each object file's chunks. A file's hashes are stored in numbered rows.
 pub(super) const CHUNK_HASHES: TableDefinition<'_, (u128, u64), &[u8]> = TableDefinition::new("chunk-hashes");
-/// Whether each replica is filled.
+/// The table that records whether each replica has been filled, that is, populated from the other replicas.
 pub(super) const FILLED: TableDefinition<'_, ReplicaKey, bool> = TableDefinition::new("filled");
 
 /// The key in [`META`] that holds the total size of [`FILES`].
 pub(super) const FILE_BYTES: &str = "file-bytes";
 /// The key in [`META`] that holds the bytes deleted from the index since its last compaction.
 pub(super) const FREED_BYTES: &str = "freed-bytes";
-/// The key in [`META`] whose presence shows that the index has had [`FILLED`] since its creation.
+/// A marker key in the table [`META`]. If it is present, the table [`FILLED`] has existed ever since the
+/// index was created.
 pub(super) const FILL_MARKS: &str = "fill-marks";
 
-/// Opens a table that an index written by version 0.1.12 lacks until its next commit.
+/// Opens a table, or returns `None` if it does not exist. An index written by version 0.1.12 lacks some
+/// tables until its next commit.
 pub(super) fn optional<K: Key + 'static, V: Value + 'static>(
     transaction: &ReadTransaction,
     table: TableDefinition<'_, K, V>,

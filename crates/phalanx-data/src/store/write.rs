@@ -40,9 +40,11 @@ pub enum Written {
     Kept,
     /// The replica has a newer write with this timestamp. Retry with a higher one.
     Later(Stamp),
-    /// This worker does not accept writes to the shard. The configuration names the workers that do.
+    /// This worker does not accept writes to the shard. The enclosed shard configuration names the workers
+    /// that do.
     Elsewhere(Orders),
-    /// The write predates the removal of the set, or is older than the set's retention period.
+    /// The write was discarded, because it predates the removal of the data set or is older than the data
+    /// set's retention period.
     Dead,
     /// The worker has no space for the write.
     Full,
@@ -88,7 +90,7 @@ pub(super) fn content_id(shard_id: &PartOf, name: &str, timestamp: Stamp) -> u12
     first_half(hasher.finalize())
 }
 
-/// Serializes a value that consists of numbers, strings and bytes, which cannot fail.
+/// Serializes a value that consists only of numbers, strings and bytes. Serializing such a value cannot fail.
 pub(super) fn encoded<T: serde::Serialize>(value: &T) -> Vec<u8> {
     postcard::to_stdvec(value).expect("numbers, strings and bytes always encode")
 }
@@ -127,8 +129,8 @@ impl ReplicaStore {
         self.write_at((now_ms, now_ms), me, writes)
     }
 
-    /// Applies writes like [`write`](Self::write), but rejects an entry as too old only if it has expired by
-    /// the time `agreed_ms`.
+    /// Applies writes like [`write`](Self::write), but checks expiry against `agreed_ms` instead of `now_ms`.
+    /// An entry is rejected as too old only if it has expired by `agreed_ms`.
     pub(crate) fn write_at(
         &self,
         (now_ms, agreed_ms): (u64, u64),
@@ -234,7 +236,8 @@ impl IndexUpdate<'_, '_> {
         Ok(Written::Kept)
     }
 
-    /// Records the bytes of an entry. A small object without bytes is quarantined.
+    /// Stores the content of an index entry. If a small object comes without its content, it is quarantined
+    /// as damaged.
     pub(super) fn store(
         &mut self,
         shard_id: &PartOf,
@@ -292,8 +295,8 @@ impl IndexUpdate<'_, '_> {
         self.count(shard_id, name, entry, false)
     }
 
-    /// Updates the sums for an added or removed entry. This must happen in the same transaction, or differing
-    /// replicas could look equal.
+    /// Updates the replica's entry counts and checksums after an entry was added or removed. This must happen
+    /// in the same transaction as that change, or replicas with different entries could have equal checksums.
     fn count(&mut self, shard_id: &PartOf, name: &ObjectName, entry: &Entry, adds: bool) -> DbResult<()> {
         if !adds && phalanx_base::planted!("data-sums-apart") {
             return Ok(());
@@ -328,15 +331,16 @@ impl IndexUpdate<'_, '_> {
 
 // Write transactions on the index, and the usage totals that they update.
 
-/// The index size above which every commit saves redb's allocator state. Saving costs a second sync, but
-/// without the state redb reads the whole index after a crash. A smaller index saves the state only when
-/// writes pause.
+/// The index size above which every commit also saves redb's allocator state. Saving the state costs a second
+/// disk sync, but without it redb must read the whole index after a crash. For a smaller index, the state is
+/// saved only when writes pause.
 const ALWAYS_SAVE_BYTES: u64 = 1 << 30;
 
 type Change<'c, T> = &'c dyn Fn(&mut IndexUpdate<'_, '_>) -> DbResult<T>;
 
 impl ReplicaStore {
-    /// Takes the writer lock, which is held from placing new files until the obsolete ones are deleted.
+    /// Takes the writer lock. A writer holds it from before it moves new object files into place until it has
+    /// deleted the obsolete ones.
     pub(super) fn writer(&self) -> Result<MutexGuard<'_, ()>, ReplicaStoreError> {
         self.detect_vanished_index();
         self.wait_for_index()?;
@@ -353,8 +357,9 @@ impl ReplicaStore {
         self.apply_change(now_ms, 0, &change)
     }
 
-    /// Runs a write transaction for a caller that holds the writer lock and has `placed` bytes of new files
-    /// on disk. If the disk is full, frees the reserve and retries.
+    /// Runs a write transaction. The caller must hold the writer lock. `placed` is the size in bytes of the
+    /// new files that the caller has already put on disk. If the disk is full, frees the space reserved for
+    /// emergencies and retries.
     pub(super) fn apply_change<T>(
         &self,
         now_ms: u64,
@@ -418,8 +423,8 @@ impl ReplicaStore {
         Ok((changed, obsolete_files))
     }
 
-    /// Saves redb's allocator state if there was no commit since the previous call. Pass that call's return
-    /// value as `previous`.
+    /// Saves redb's allocator state if nothing was committed since the previous call to this method.
+    /// `previous` must be the value that the previous call returned.
     pub(crate) fn checkpoint_if_idle(&self, previous: u64) -> Result<u64, ReplicaStoreError> {
         if previous > 0 && self.unsaved_commits.load(SeqCst) == previous {
             let _writer = self.writer()?;
@@ -483,7 +488,7 @@ impl IndexUpdate<'_, '_> {
         Ok(true)
     }
 
-    /// Deletes a former version and its content.
+    /// Deletes a former version of an object, including its content.
     pub(super) fn delete_version(
         &mut self,
         shard_id: &PartOf,
@@ -534,7 +539,8 @@ mod tests {
     }
 
     proptest! {
-        /// Neither the order of writes nor duplicates may affect the result.
+        /// Replicas that receive the same writes must end up with the same entry, whatever the order of the
+        /// writes and even if some are duplicated.
         #[test]
         fn replicas_with_the_same_writes_converge(
             (mut writes, shuffled) in proptest::collection::vec(entries(), 1..8)

@@ -22,7 +22,8 @@ pub(super) enum LookupMode {
     Services,
     /// NAPTR records, falling back to SRV and then to A and AAAA.
     Chain,
-    /// `Addresses` for a name that is known locally (in the hosts file), and `Chain` for any other.
+    /// Uses the `Addresses` mode for a name that is in the local hosts file, and the `Chain` mode for any
+    /// other name.
     Auto,
     /// The SRV records of a Kubernetes service's named port, falling back to A and AAAA.
     NamedPort(String),

@@ -17,11 +17,13 @@ pub(super) enum Rule {
     Addresses(TransportKind, DnsName),
 }
 
-/// Returns the follow-up queries for `records`, sorted by order, preference and transport. Skips records for
-/// other services, with other flags, or with a rewrite rule (RFC 3403; RFC 3263 does the same for SIP).
+/// Returns the DNS queries that the NAPTR `records` lead to, sorted by the records' order, preference and
+/// transport. Skips records for other services, with other flags, or with a rewrite rule (RFC 3403; RFC 3263
+/// does the same for SIP).
 ///
-/// A client that needs one server would stop at the lowest order that it supports. Here the higher orders are
-/// kept as fallbacks, which are dialed only if no earlier node responds.
+/// A client that needs only one server would use only the records with the lowest `order` value that it
+/// supports. Here records with higher values are kept as fallbacks, which are dialed only if no earlier node
+/// responds.
 pub(super) fn rules(records: &[NaptrRecord]) -> Vec<Rule> {
     let ranked = |record: &NaptrRecord| {
         let transport = transport(&record.services)?;

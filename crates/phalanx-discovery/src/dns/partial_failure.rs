@@ -11,7 +11,8 @@ use crate::ResolveError;
 pub(super) struct PartialFailureLog(AtomicBool);
 
 impl PartialFailureLog {
-    /// Logs the first failure of a search that found candidates, or the recovery if `failed` is `None`.
+    /// Logs that some DNS queries failed in a search that still found candidates. Only the first failure in a
+    /// row is a warning. If `failed` is `None` after such a failure, logs the recovery.
     pub(super) fn log(&self, failed: Option<&ResolveError>) {
         let was_failing = self.0.swap(failed.is_some(), Ordering::Relaxed);
         match failed {

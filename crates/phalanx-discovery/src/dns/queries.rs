@@ -35,8 +35,8 @@ pub(super) struct Queries<'a> {
 pub(super) struct Failures {
     /// The error of the first query that got no answer.
     failed: Option<ResolveError>,
-    /// The last negative answer. After a NAPTR lookup and its fallbacks, this is the answer closest to the
-    /// name that the user configured.
+    /// The last DNS answer which said that a name or record does not exist. After a NAPTR lookup and its
+    /// fallbacks, this is the answer for the name closest to the one that the user configured.
     negative: Option<ResolveError>,
     count: usize,
 }

@@ -18,8 +18,8 @@ use super::messages::{self, Entries, Lease, encode};
 use crate::http::{self, HttpError, Lines, quoted, read_body, read_secret, transfer};
 use crate::{Attempt, DiscoverContext};
 
-/// The maximum number of keys to read from a range. It far exceeds the number of control nodes, so that a few
-/// unrelated keys hide none of them.
+/// The maximum number of keys to read from an etcd range. It far exceeds the number of control nodes, so that
+/// a few unrelated keys cannot push any node's record out of the result.
 const ENTRIES_MAX: u64 = 1_024;
 
 /// The maximum size of a response: ten times `ENTRIES_MAX` typical records, or a few values of etcd's maximum
@@ -51,7 +51,7 @@ struct Request<'a> {
 enum Failure {
     /// A failure of this member only, so another member may succeed.
     Member(String),
-    /// An error that every member would return.
+    /// An error that every etcd member would return, so there is no point in trying another.
     All(RequestError),
 }
 
@@ -333,8 +333,8 @@ impl ErrorResponse {
         Self { status: status.as_u16(), message, is_from_etcd }
     }
 
-    /// Returns whether a new auth token may help, because the current one expired, was lost in a restart, or
-    /// predates a change of users.
+    /// Returns whether a new auth token may fix this error. That is the case if the current token has
+    /// expired, was lost when etcd restarted, or was issued before etcd's users changed.
     fn needs_new_token(&self) -> bool {
         let texts = ["invalid auth token", "auth store is old", "user name is empty"];
         self.status == 401 || texts.iter().any(|text| self.message.contains(text))

@@ -137,9 +137,9 @@ pub(super) fn token(json: &[u8]) -> Result<String, String> {
     parse(json).map(|TokenResponse { token }| token)
 }
 
-/// Extracts the message from an error response in any of etcd's formats. The message is empty if there is
-/// none or the body is another server's HTML page. The flag is `true` if the message came from etcd's
-/// gateway, which responds in JSON.
+/// Extracts the message from an error response in any of etcd's formats. The message is empty if the body has
+/// none, or if the body is an HTML page from some other server. The returned flag is `true` if the message
+/// came from etcd's JSON gateway.
 pub(super) fn parse_error(body: &[u8]) -> (String, bool) {
     if let Ok(json) = parse::<Value>(body) {
         let message = error_text(&json);

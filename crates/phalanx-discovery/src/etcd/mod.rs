@@ -90,8 +90,8 @@ pub struct Etcd {
     preferred: AtomicUsize,
     /// The user's auth token, which is reused until etcd rejects it.
     token: Mutex<Option<String>>,
-    /// The last lookup result and its cluster, kept so that no change is missed between a lookup and the next
-    /// watch.
+    /// The result of the last lookup, and the cluster that it was for. It is kept so that a change between
+    /// that lookup and the start of the next watch is not missed.
     last_seen: Mutex<Option<LastSeen>>,
     cache: WatchCache<Listing>,
     outage: Outage,
@@ -114,7 +114,8 @@ struct Listing {
     revision: i64,
     /// Whether the listing is up to date, meaning that the watch has reported no later revision.
     is_current: bool,
-    /// The endpoint and key range, as shown in the journal with `lines`.
+    /// The etcd endpoint and key range. The discovery journal, a diagnostic log of queries, shows them
+    /// together with `lines`.
     name: String,
     lines: Vec<String>,
 }

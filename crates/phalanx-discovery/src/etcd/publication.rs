@@ -45,7 +45,8 @@ struct Publication<'a> {
 }
 
 impl Publication<'_> {
-    /// Keeps the record published, and returns only on failure. `lease` is kept set to the current lease ID.
+    /// Keeps this node's record published in etcd, and returns only on failure. Stores the ID of the current
+    /// etcd lease in `lease`.
     async fn keep_published(&self, lease: &mut Option<i64>) -> RequestError {
         loop {
             let ttl = match self.publish(lease).await {

@@ -27,7 +27,8 @@ pub(crate) struct WatchCache<T> {
     list_lock: AsyncMutex<()>,
     /// The current watch, locked by the caller that waits for changes.
     pub(crate) watch: AsyncMutex<Option<Watch>>,
-    /// Whether a watch is active, for callers that find `watch` locked.
+    /// Whether a watch is active. Callers read this flag when they cannot inspect the `watch` field because
+    /// it is locked.
     is_watched: AtomicBool,
 }
 
@@ -53,8 +54,9 @@ impl<T> WatchCache<T> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Fetches and caches a listing with `list`, and applies `read` to it. If another caller fetched one
-    /// while this one waited for the lock, reuses that listing instead.
+    /// Awaits `list` to fetch a listing, caches the listing, and applies `read` to it. Only one caller
+    /// fetches at a time. If another caller fetched a listing while this call was waiting, that listing is
+    /// used instead.
     pub(crate) async fn list<R, E>(
         &self,
         list: impl Future<Output = Result<T, E>>,
@@ -91,9 +93,10 @@ impl<T> WatchCache<T> {
         *slot = watch;
     }
 
-    /// Returns whether an active watch keeps the cached listing up to date. First passes any pending lines to
-    /// `handle_line`, which returns `false` to end the watch. If another caller is waiting for changes, that
-    /// caller handles the lines instead.
+    /// Returns whether an active watch is keeping the cached listing up to date.
+    ///
+    /// First passes any lines that the watch has received to `handle_line`, which can return `false` to end
+    /// the watch. If another caller is waiting for changes, that caller handles the lines instead.
     pub(crate) fn is_watched(&self, mut handle_line: impl FnMut(&[u8]) -> bool) -> bool {
         let Ok(mut slot) = self.watch.try_lock() else { return self.is_watched.load(Ordering::Relaxed) };
         let Some(watch) = slot.as_mut() else { return false };
@@ -120,7 +123,8 @@ impl<T> fmt::Debug for WatchCache<T> {
 pub(crate) struct Watch {
     lines: Lines,
     ends_at: Instant,
-    /// The time at which the watch counts as healthy, or `None` once that has been reported.
+    /// The time at which the watch will have stayed open long enough to count as healthy. `None` once it has
+    /// been reported as healthy.
     healthy_at: Option<Instant>,
 }
 

@@ -19,12 +19,12 @@ const PAGE_ITEMS: &str = "50";
 /// The maximum size of a page, enough for five objects of Kubernetes' maximum size.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
-/// The maximum number of Pods or EndpointSlices to keep. That many slices hold far more endpoints than can
-/// become candidates.
+/// The maximum number of Pods or EndpointSlices to keep. Even at this limit, the slices hold far more
+/// endpoints than discovery can return as candidates.
 const ITEMS_MAX: usize = 1_024;
 
-/// The maximum number of endpoints to keep. It exceeds the candidate limit so that ready endpoints can be
-/// preferred.
+/// The maximum number of Kubernetes endpoints to keep from a list. This is more than discovery can return as
+/// candidates, so that there is room to choose the ready endpoints over the others.
 const ENDPOINTS_MAX: usize = 8 * Candidates::LENGTH_MAX;
 
 /// The maximum number of pages per list, which also bounds a server that returns few or no objects per page.

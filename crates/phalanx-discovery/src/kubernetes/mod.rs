@@ -89,7 +89,8 @@ pub struct Kubernetes {
     filter: EndpointFilter,
     request_time_max: Duration,
     refresh: Refresh,
-    /// The last lookup result, kept so that no change is missed between a lookup and the next watch.
+    /// The result of the last lookup. It is kept so that a change between that lookup and the start of the
+    /// next watch is not missed.
     last_seen: Mutex<Option<BTreeSet<Candidate>>>,
     cache: WatchCache<Listing>,
     outage: Outage,

@@ -26,7 +26,7 @@ const LINE_BYTES_MAX: usize = 2 << 20;
 /// delay also limits the load when the objects change constantly.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(250);
 
-/// Waits until the candidates differ from those last seen.
+/// Waits until the candidate addresses that Kubernetes reports differ from those last seen.
 pub(super) async fn changed(strategy: &Kubernetes, context: &DiscoverContext) {
     let mut slot = strategy.cache.watch.lock().await;
     let mut backoff = Backoff::default();
@@ -89,7 +89,8 @@ async fn follow(
     }
 }
 
-/// Returns the cached candidates if a watch is active, and records this in the journal.
+/// Returns the cached candidate addresses if a watch is keeping them up to date. The use of the cache is
+/// recorded in the journal of discovery attempts.
 pub(super) fn cached_candidates(strategy: &Kubernetes, context: &DiscoverContext) -> Option<Candidates> {
     let can_read = |line: &[u8]| handle_line(strategy, line).is_ok();
     if !strategy.cache.is_watched(can_read) {

@@ -30,7 +30,8 @@ const LOG_INTERVAL_MIN: Duration = Duration::from_secs(10);
 pub(super) struct SignedAnnouncement {
     pub(super) revision: u64,
     pub(super) boot: Boot,
-    /// The beacon packets, one signed with each of the cluster's secrets.
+    /// The multicast packets that announce this node. There is one packet per cluster secret, signed with
+    /// that secret.
     pub(super) beacons: Vec<Vec<u8>>,
     pub(super) farewells: Vec<Vec<u8>>,
 }
@@ -45,7 +46,7 @@ pub(super) struct Snapshot {
     /// A counter that increases whenever a node appears or announces something new.
     pub(super) change_count: u64,
     pub(super) ignored: Ignored,
-    /// The groups and interfaces in use, formatted for the journal.
+    /// The multicast groups and network interfaces in use, formatted for the journal of discovery attempts.
     pub(super) names: String,
     /// The error from the last failed send or socket refresh. A lookup that finds no node returns it.
     pub(super) failure: Option<String>,

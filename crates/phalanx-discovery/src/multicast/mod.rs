@@ -54,8 +54,9 @@ const GATHER_WAIT: Duration = schedule::RESPONSE_JITTER.saturating_mul(2);
 /// The delay before retrying when no multicast socket can be opened.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The next beacon revision. All strategies in the process share the counter, because receivers compare
-/// revisions per run of a node. A new announcement from any strategy therefore supersedes all earlier ones.
+/// The revision number for the next multicast beacon. All strategies in the process share this counter,
+/// because receivers track one revision for each node process. A new announcement from any strategy therefore
+/// supersedes all earlier ones.
 static REVISION: AtomicU64 = AtomicU64::new(1);
 
 /// A strategy that finds control nodes on the local network through the beacons that they send to a multicast
@@ -267,7 +268,7 @@ impl Running {
     }
 }
 
-/// Builds the journal entry for a multicast lookup.
+/// Builds the entry that describes a multicast lookup and its result in the discovery journal.
 fn attempt(groups: &[SocketAddr], received: &Result<Snapshot, MulticastError>) -> Attempt {
     let (name, outcome) = match received {
         Err(error) => {

@@ -17,8 +17,8 @@ use super::packet::{Beacon, DecodeError, Packet};
 /// been renamed.
 pub(super) const NODES_MAX: usize = 2 * 128;
 
-/// The maximum number of signature checks per second. At 50 µs each, this is 1% of a core. A node costs one
-/// check per change of its announcement, not one per beacon.
+/// The maximum number of beacon signatures that are verified per second. At 50 µs each, this takes 1% of a
+/// core. A node's signature is verified only when its announcement changes, not for every beacon.
 pub(super) const CHECKS_PER_SECOND_MAX: u32 = 200;
 
 /// The number of rejected packets to remember, so that a flood of one forged packet costs a single signature
@@ -77,8 +77,8 @@ struct Entry {
 /// The table of control nodes that were discovered through beacons.
 pub(super) struct NodeTable {
     scope: ClusterScope,
-    /// The nodes (name and generation) that this strategy announces itself. Their beacons loop back and are
-    /// ignored.
+    /// The nodes (name and generation) for which this discovery strategy sends beacons. Those beacons loop
+    /// back, and are ignored.
     own: BTreeSet<Boot>,
     entries: BTreeMap<NodeId, Entry>,
     rejected: VecDeque<Box<[u8]>>,
@@ -101,8 +101,8 @@ impl NodeTable {
         }
     }
 
-    /// Sets the nodes (name and generation) that this strategy announces itself, so that the table excludes
-    /// them.
+    /// Sets the nodes (name and generation) for which this discovery strategy sends beacons. The table
+    /// excludes these nodes.
     pub(super) fn set_own(&mut self, own: BTreeSet<Boot>) {
         self.entries.retain(|_, entry| !own.contains(&entry.node.boot));
         self.own = own;
@@ -224,7 +224,8 @@ fn ignore(count: &mut u64) -> Reaction {
 }
 
 impl Ignored {
-    /// Formats the nonzero counts for logs and the journal. Returns an empty string if no packet was ignored.
+    /// Formats the number of ignored packets for each reason, for logs and the discovery journal. Omits
+    /// counts of zero, so the string is empty if no packet was ignored.
     pub(super) fn summary(&self) -> String {
         let counts = [
             (self.malformed, "malformed"),

@@ -17,8 +17,8 @@ const GROUP_V4: Ipv4Addr = Ipv4Addr::new(239, 255, b'p', b'h');
 /// section 2.7), because it is not registered. The last four bytes are `phlx` in ASCII.
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff12, 0, 0, 0, 0, 0, 0x7068, 0x6c78);
 
-/// The minimum beacon interval. A shorter one would flood the network, while one above `INTERVAL_MAX` would
-/// delay discovery too much.
+/// The minimum interval between beacons. A shorter interval would flood the network. An interval above
+/// `INTERVAL_MAX` would delay discovery too much.
 pub(super) const INTERVAL_MIN: Duration = Duration::from_millis(100);
 pub(super) const INTERVAL_MAX: Duration = Duration::from_secs(60);
 

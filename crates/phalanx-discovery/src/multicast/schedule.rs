@@ -11,13 +11,15 @@ use phalanx_base::Entropy;
 
 /// The number of beacons to send at the fast initial rate.
 const FAST_MAX: u32 = 5;
-/// The factor by which the initial beacons are more frequent: one per second at the default interval.
+/// How many times more often the first multicast beacons are sent than later ones. With the default interval,
+/// this gives one beacon per second.
 const FAST_DIVISOR: u32 = 5;
-/// The minimum time between a beacon and a response to a query, which limits a flood of queries to two
-/// beacons per second. It is well within a lookup's wait, so every lookup gets a response.
+/// The minimum time from one beacon to the next beacon that responds to a query. A flood of queries therefore
+/// causes at most two beacons per second. A lookup waits much longer than this, so every lookup still gets a
+/// response.
 pub(super) const RESPONSE_GAP: Duration = Duration::from_millis(500);
-/// The divisor that shortens `RESPONSE_GAP` for short beacon intervals: the gap is at most the interval
-/// divided by this number.
+/// The divisor that caps `RESPONSE_GAP` when the beacon interval is short. The minimum time between a beacon
+/// and a response is at most the interval divided by this number.
 pub(super) const RESPONSE_GAP_DIVISOR: u32 = 10;
 /// The maximum random delay before responding to a query, if the last beacon was not recent.
 pub(super) const RESPONSE_JITTER: Duration = Duration::from_millis(100);
@@ -38,7 +40,8 @@ impl Schedule {
         Self { interval, fast_left: 0, last: None, next: None }
     }
 
-    /// Returns the lifetime, in milliseconds, of a beacon that is sent at `interval`.
+    /// Returns how long a discovery beacon stays valid, in milliseconds, if beacons are sent every
+    /// `interval`.
     pub(super) fn lifetime_ms(interval: Duration) -> u32 {
         u32::try_from((interval * MISSED_MAX).as_millis()).unwrap_or(u32::MAX)
     }
@@ -72,7 +75,7 @@ impl Schedule {
         true
     }
 
-    /// Moves the next beacon forward in response to a query.
+    /// Schedules the next beacon (multicast announcement) earlier, because another host has queried for it.
     pub(super) fn handle_query(&mut self, now: Instant, entropy: &dyn Entropy) {
         let Some(next) = self.next else { return };
         let soon = now + jitter(RESPONSE_JITTER, entropy);

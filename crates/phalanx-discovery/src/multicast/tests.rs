@@ -14,7 +14,7 @@ use super::packet::{Beacon, BeaconError, DecodeError, PACKET_BYTES_MAX, Packet, 
 use super::schedule::{RESPONSE_GAP, RESPONSE_GAP_DIVISOR, RESPONSE_JITTER, Schedule};
 use crate::{Announcement, ClusterScope, StrategyAddress};
 
-/// A seal that uses real Ed25519 signatures and counts verifications.
+/// A signer and verifier of beacons that uses real Ed25519 signatures and counts its verifications.
 struct Seal {
     pair: Option<Ed25519KeyPair>,
     public: Vec<u8>,
@@ -73,8 +73,8 @@ fn packets_match_recorded_bytes() {
     assert_eq!(Query::packet(&"c".repeat(129)), None);
 }
 
-/// The beacon's signature with the key whose seed is 32 bytes of 1. Ed25519 signatures are deterministic (RFC
-/// 8032).
+/// The expected signature of the test beacon, made with the key whose seed is 32 bytes with the value 1. It
+/// can be recorded because Ed25519 signatures are deterministic (RFC 8032).
 const RECORDED_SEAL: &str = "6e41fe03f3639e8362a145a819be28210935a1c4c0e94bd46c61815325b246da\
     fb6f2b41c8f03ce8e073dbdc482e4853b012db9da66de9bc817d097df7270203";
 
@@ -143,7 +143,8 @@ fn signature_checks_are_rate_limited() {
     assert_eq!(table.nodes().count(), 1);
 }
 
-/// The seal of a cluster that is rotating its secret.
+/// A message signer for a cluster that is rotating its secret. It holds one signing key for each of the two
+/// secrets.
 struct RotatingSeal([Arc<Seal>; 2]);
 
 impl ClusterSeal for RotatingSeal {

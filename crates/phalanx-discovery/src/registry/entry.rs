@@ -54,8 +54,8 @@ impl Entry {
     }
 }
 
-/// The file name of a registry entry. Names are unique, so removing a dead process's file can never remove
-/// its successor's.
+/// The file name of a node's entry in the registry. Each process uses a unique name, so removing the file of
+/// a dead process can never remove the file of the process that replaced it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct EntryName {
     boot: Boot,

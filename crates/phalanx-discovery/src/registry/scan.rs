@@ -87,7 +87,8 @@ fn open(path: &Path) -> rustix::io::Result<File> {
     rustix::fs::open(path, flags, Mode::empty()).map(File::from)
 }
 
-/// Removes the entry of a process that has exited, and returns the reason for the journal.
+/// Tries to remove the registry entry of a process that has exited. Returns a description of the outcome for
+/// the discovery journal.
 fn remove_stale(path: &Path) -> &'static str {
     match std::fs::remove_file(path) {
         Ok(()) => "its process has exited: removed",

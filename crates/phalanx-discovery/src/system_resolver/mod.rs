@@ -43,8 +43,8 @@ const NEGATIVE_TTL_MAX: Duration = Duration::from_secs(1);
 /// The number of DNS answers to cache, each for its TTL.
 const CACHE_SIZE: u64 = 1024;
 
-/// The maximum number of records to use from one answer, which can be up to 64 KiB. It is twice the number of
-/// candidates that a node dials.
+/// The maximum number of records to use from one DNS answer. An answer can be as large as 64 KiB. The limit
+/// is twice the number of candidates that a node dials.
 const ANSWERS_MAX: usize = 1024;
 
 /// The maximum number of concurrent queries per name server: eight hosts with eight names each, for both

@@ -10,8 +10,9 @@ use crate::invalid_lines::InvalidLine;
 /// The name server that the C library uses if `resolv.conf` lists none.
 const LOCAL_SERVER: &str = "nameserver 127.0.0.1\n";
 
-/// The numeric options that hickory supports, with the minimum and maximum that the C library accepts. A
-/// timeout of zero would fail every lookup immediately.
+/// The numeric `resolv.conf` options that the hickory resolver supports, each with the minimum and maximum
+/// that the C library accepts. The limits matter because, for example, a timeout of zero would fail every
+/// lookup immediately.
 const NUMBERS: [(&str, u32, u32); 3] = [("ndots", 0, 15), ("timeout", 1, 30), ("attempts", 1, 5)];
 
 /// Returns the valid part of a `resolv.conf`, and the lines that had invalid entries.

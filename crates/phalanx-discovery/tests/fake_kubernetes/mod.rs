@@ -64,7 +64,7 @@ pub(crate) struct Shared {
     state: Mutex<State>,
     /// A counter of object changes, which wakes the watches.
     changes: watch::Sender<u64>,
-    /// A counter of forced disconnects, which ends all watches.
+    /// A counter of forced disconnects. Incrementing it ends all active watches.
     cuts: watch::Sender<u64>,
     /// The number of bytes sent to clients for `Fault::EndlessLine`.
     endless_bytes: watch::Sender<u64>,

@@ -34,7 +34,8 @@ impl Store {
         self.floor = self.version;
     }
 
-    /// Returns whether `version` has been compacted.
+    /// Returns whether the resource version `version` is no longer available, because the history was
+    /// compacted.
     pub(crate) fn is_gone(&self, version: u64) -> bool {
         version < self.floor
     }

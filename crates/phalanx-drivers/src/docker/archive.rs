@@ -44,8 +44,8 @@ const UNPACK_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The maximum number of image names reported for one archive. Real archives have far fewer.
 const NAMES_MAX: usize = 256;
 
-/// Allows one load at a time, because otherwise a changed image name could not be attributed to the archive
-/// that changed it.
+/// Ensures that only one image archive is loaded at a time. A load can repoint image names, and with
+/// concurrent loads it would be unclear which archive repointed a name.
 static LOAD_LOCK: Mutex<()> = Mutex::const_new(());
 
 /// The prefix of the daemon's output lines that name a loaded image.
@@ -54,14 +54,17 @@ const LOADED: &str = "Loaded image: ";
 /// The prefix that Podman adds to an image name without a registry.
 const PODMAN_LOCAL_REGISTRY: &str = "localhost/";
 
-/// A block of zeros from which held-back zeros are sent.
+/// A block of zeros to send from. An archive's trailing zeros are held back until the transfer's hash is
+/// verified, and are then sent as slices of this block.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 type Chunks = mpsc::Sender<io::Result<Bytes>>;
 
-/// Loads the archive sent as the task's first transfer and returns the full references of its images. The
-/// image names that the load assigned are checked against the policy in a task on `runtime`, so the check
-/// runs even if this future is dropped or the transfer is interrupted.
+/// Loads the image archive that is sent as the task's first transfer, and returns the full references of its
+/// images.
+///
+/// The names of the loaded images are then checked against the policy. That check is spawned on `runtime`, so
+/// it runs even if this future is dropped or the transfer is interrupted.
 pub(super) async fn load(
     cx: &TaskContext<Docker>,
     api: &Api,
@@ -149,7 +152,8 @@ fn until_end(mut chunks: mpsc::Receiver<io::Result<Bytes>>) -> impl Stream<Item 
     })
 }
 
-/// The data held back because it may be the end of the archive.
+/// The possible end of an image archive: the last nonzero chunk and the zeros after it. It is withheld from
+/// the Docker daemon until more data arrives or the transfer's hash is verified.
 #[derive(Debug, Default)]
 struct HeldTail {
     chunk: Bytes,
@@ -227,7 +231,8 @@ async fn names(api: &Api) -> Result<BTreeMap<String, String>, DockerError> {
     Ok(names)
 }
 
-/// Checks the loaded image names against the policy and reverts each one that is not allowed.
+/// Checks the names of the loaded images against the policy. If a name is not allowed, undoes the change that
+/// the load made to it.
 async fn check(
     api: &Api,
     policy: &Policy,
@@ -315,8 +320,8 @@ mod tests {
     }
 
     proptest! {
-        /// For any chunking of an archive, the released bytes equal the pushed bytes, and the last nonzero
-        /// chunk and everything after it are held back until the final release.
+        /// However an archive is split into chunks, exactly its bytes must be passed on. The last chunk with
+        /// a nonzero byte, and all chunks after it, must be held back until `release` is called.
         #[test]
         fn archive_tail_is_held_back(pieces in prop::collection::vec((any::<bool>(), 1..100_000_usize), 1..12)) {
             let pieces = pieces.into_iter().map(|(is_zero, length)| vec![u8::from(!is_zero); length]);

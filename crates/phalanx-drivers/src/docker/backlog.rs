@@ -14,14 +14,15 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::class::{CHUNK_BYTES_MAX, Chunk, Gap, OutputState, PAGE_BYTES_MAX, Page, Stream};
 use super::run::BACKLOG_BYTES_MAX;
 
-/// How long a container waits for its attached caller to poll again. Longer than one request takes, so a
-/// caller that is still connected polls in time.
+/// How long a container waits for its attached caller to poll for output again. This is longer than one poll
+/// takes, so a caller that is still connected always polls in time.
 pub(super) const READER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest time that one output request waits for new output.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// The per-piece overhead counted against the size limits of the backlog and of a page.
+/// The bytes that each piece of output is charged in addition to its content. They count towards the size
+/// limits of the backlog and of a page.
 const PIECE_OVERHEAD_BYTES: usize = 64;
 
 /// Contiguous output of one stream.
@@ -50,7 +51,8 @@ struct State {
     /// The offset that the furthest reader has reached.
     read: u64,
     polled_at: Instant,
-    /// Whether unread output is retained, which blocks the container when the backlog is full.
+    /// Whether unread output is retained rather than dropped. If so, the container blocks while the backlog
+    /// is full.
     retains_unread: bool,
     has_started: bool,
     final_state: Option<OutputState>,
@@ -133,7 +135,8 @@ fn now() -> Instant {
 }
 
 impl Backlog {
-    /// Creates an empty backlog. With `retains_unread`, unread output is kept until the reader stops polling.
+    /// Creates an empty buffer for a container's output. If `retains_unread` is set, unread output is kept as
+    /// long as the reader keeps polling.
     pub(super) fn new(retains_unread: bool) -> Self {
         Self(watch::Sender::new(State {
             pieces: VecDeque::new(),
@@ -157,7 +160,7 @@ impl Backlog {
         self.0.send_modify(|state| state.push(stream, bytes));
     }
 
-    /// Records a gap of `bytes` bytes at the current offset.
+    /// Advances the output offset past `bytes` bytes of output that were lost.
     pub(super) fn skip(&self, bytes: u64) {
         self.0.send_modify(|state| state.end += bytes);
     }
@@ -236,8 +239,8 @@ mod tests {
     proptest! {
         // Run few cases, because each one writes megabytes.
         #![proptest_config(ProptestConfig::with_cases(24))]
-        /// For any interleaving of writes and reads, each byte is read once and in order or falls in a gap,
-        /// an attached reader sees no gap, and the size limit holds.
+        /// For any interleaving of writes and reads, each byte is either read once and in order, or reported
+        /// as lost. An attached reader loses no bytes, and the backlog stays within its size limit.
         #[test]
         fn each_byte_is_read_or_in_a_gap(
             steps in prop::collection::vec((any::<bool>(), 1..CHUNK_BYTES_MAX, 0..8_u8), 1..150),

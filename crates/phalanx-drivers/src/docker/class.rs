@@ -117,7 +117,8 @@ pub enum Said {
     },
     /// The container wrote output.
     Output(Chunk),
-    /// The container's output exceeded the event rate limit. This range is lost, except for the last lines.
+    /// This range of the container's output was not emitted, because it exceeded the rate limit for events.
+    /// The range is lost, except for the last lines.
     Skipped {
         /// The offset of the first skipped byte.
         from: u64,
@@ -183,7 +184,7 @@ pub enum Answer {
     Exec(ExecOutput),
     /// The container's resource usage.
     Stats(Stats),
-    /// The orphan containers, limited to the oldest [`ORPHANS_MAX`].
+    /// The worker's containers that belong to no running task, limited to the oldest [`ORPHANS_MAX`].
     Orphans(Vec<Orphan>),
     /// The container was removed.
     Removed,
@@ -198,7 +199,7 @@ pub enum Answer {
 /// A page of a container's output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// The range before the first chunk that the worker no longer has.
+    /// The range of output before the first chunk that is missing because the worker no longer has it.
     pub gap: Option<Gap>,
     /// The output in this page, as contiguous chunks.
     pub chunks: Vec<Chunk>,
@@ -213,9 +214,10 @@ pub struct Page {
 pub enum OutputState {
     /// More output is available or may follow.
     GoesOn,
-    /// The page ends the output of a container that exited with this code.
+    /// This is the last page of output. The container exited with this code.
     Ended(i64),
-    /// The page ends the output, and the task ended without an exit code. The task's result gives the reason.
+    /// This is the last page of the output, and the task ended without an exit code. The task's result gives
+    /// the reason.
     Over,
     /// The container has not started yet, for example because its image is being pulled.
     Begins,

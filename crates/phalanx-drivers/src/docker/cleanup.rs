@@ -29,7 +29,8 @@ pub(super) struct RemovalGuard {
     name: String,
     keeps: bool,
     is_armed: bool,
-    /// The application's runtime, used because the task threads stop with the worker.
+    /// The application's runtime, on which the container is removed. The threads that run tasks cannot be
+    /// used for this, because they stop with the worker.
     runtime: Handle,
 }
 

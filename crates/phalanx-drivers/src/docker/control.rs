@@ -40,9 +40,11 @@ pub(super) struct ContainerControl {
 pub(super) struct Reattached {
     /// The container's final state, if it has exited.
     pub(super) ended: Option<Box<ContainerState>>,
-    /// The output since the connection was lost or, if that is unavailable, from now on.
+    /// The container's output, starting where the connection to the daemon was lost. If that earlier output
+    /// is unavailable, it starts at the current time.
     pub(super) output: Output,
-    /// The estimated number of bytes lost before `output`.
+    /// The estimated number of bytes of the container's output that were lost before the `output` stream
+    /// begins.
     pub(super) missing: u64,
 }
 

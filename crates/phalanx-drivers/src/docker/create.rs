@@ -79,7 +79,8 @@ fn host_config(run: &Run, permit: &Permit, log: HostConfigLogConfig) -> HostConf
     }
 }
 
-/// Configures the daemon's size-limited log as two rotated files, so half of it is discarded at a time.
+/// Configures the Docker daemon to keep a container's log in two rotated files. When the log reaches its size
+/// limit, only the older half is discarded.
 pub(super) fn log_config(driver: &str, log_bytes_max: u64) -> HostConfigLogConfig {
     let file_bytes = (log_bytes_max / 2).max(1);
     let options = [("max-size", format!("{file_bytes}b")), ("max-file", "2".to_owned())];

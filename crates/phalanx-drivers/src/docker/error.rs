@@ -13,8 +13,8 @@ pub enum DockerError {
     /// The daemon is unreachable. Any container that was already created is removed when the daemon is back.
     #[error("cannot reach the worker's Docker daemon ({0}): start it, or set its socket in the policy")]
     DaemonAbsent(String),
-    /// The policy does not allow this image. An uploaded archive may have been partly loaded, but without
-    /// this image name.
+    /// The policy does not allow this image. If the image came in an uploaded archive, part of the archive
+    /// may have been loaded, but nothing was loaded under this image name.
     #[error(
         "the worker's policy does not allow the image {0:?}: use another image, or allow it in the policy"
     )]

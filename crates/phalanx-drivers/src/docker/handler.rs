@@ -60,9 +60,14 @@ struct Shared {
 
 impl Containers {
     /// Creates a handler that enforces `policy`. Its containers are labeled with the cluster and worker
-    /// names. Containers left by earlier runs of the worker are removed or reported, as the policy specifies.
-    /// That happens now or, if the daemon is unreachable, before the first call that reaches it. Containers
-    /// of dropped tasks are removed on the runtime that calls this function.
+    /// names.
+    ///
+    /// Containers left by earlier runs of the worker are removed or reported, as the policy specifies. This
+    /// happens immediately if the daemon is reachable, and otherwise before the first call that reaches the
+    /// daemon.
+    ///
+    /// When a task is dropped, its container is removed on the tokio runtime from which this function was
+    /// called.
     ///
     /// # Errors
     ///

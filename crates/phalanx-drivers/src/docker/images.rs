@@ -129,7 +129,8 @@ fn pull_failed(image: &Reference, error: Error) -> DockerError {
 mod tests {
     use super::*;
 
-    /// The daemon returns 404 both for a denied pull and for a missing image.
+    /// The Docker daemon returns 404 both for a denied pull and for a missing image. A denied pull must still
+    /// give `PullFailed`, not `ImageNotFound`.
     #[test]
     fn denied_pull_is_not_reported_as_missing_image() {
         let image = Reference::parse("team/app:1").unwrap();

@@ -97,13 +97,17 @@ pub(super) async fn reconcile(
             continue;
         }
         match on_orphans {
-            OnOrphans::Report => tracing::info!(container, task, "found a container from an earlier boot"),
+            OnOrphans::Report => {
+                tracing::info!(container, task, "found a container from an earlier worker process")
+            }
             OnOrphans::Remove => match remove(api, container).await {
-                Ok(()) => tracing::info!(container, task, "removed a container from an earlier boot"),
+                Ok(()) => {
+                    tracing::info!(container, task, "removed a container from an earlier worker process")
+                }
                 Err(error @ DockerError::DaemonAbsent(_)) => return Err(error),
                 // A container that cannot be removed must not prevent others from running.
                 Err(error) => {
-                    tracing::warn!(container, task, %error, "cannot remove a container from an earlier boot; remove it manually");
+                    tracing::warn!(container, task, %error, "cannot remove a container that an earlier worker process started; remove it manually");
                 }
             },
         }

@@ -16,7 +16,8 @@ use super::control::Output;
 /// How long to wait for a log entry that is expected to exist.
 const LOG_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many new bytes of one stream are buffered while the other stream catches up to its resume position.
+/// Limits buffering while a container's output resumes after an interruption. One output stream may buffer
+/// this many new bytes while the other is still catching up to its resume position.
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
 /// The offset basis of 64-bit FNV-1a, a hash that is independent of chunking. It detects a different log but
@@ -62,8 +63,8 @@ impl OutputPosition {
         self.0[stream as usize].bytes
     }
 
-    /// Skips the already read output in `log` and returns the rest. Returns `None` if the log does not start
-    /// with that output.
+    /// Skips the output at the start of `log` that has already been read, and returns the rest. Returns
+    /// `None` if the log does not start with that output.
     pub(super) async fn resume(&self, mut log: Output) -> Option<Output> {
         let (mut seen, mut ahead, mut ahead_bytes) = (Self::default(), Vec::new(), 0);
         let has_caught_up =

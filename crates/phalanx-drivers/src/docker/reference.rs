@@ -83,8 +83,8 @@ impl Pattern {
         (is_name && is_tag && is_digest).then_some(Self::Some { name, version })
     }
 
-    /// Returns whether the pattern matches `reference`. A pattern with a tag matches no digest, because the
-    /// image behind a digest may have had any tag.
+    /// Returns whether the pattern matches the image `reference`. A pattern with a tag never matches a
+    /// reference by digest, because a digest does not show which tag the image had.
     pub(super) fn matches(&self, reference: &Reference) -> bool {
         let Self::Some { name, version } = self else { return true };
         let is_version = match (version, &reference.version) {

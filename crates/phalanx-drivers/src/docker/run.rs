@@ -11,7 +11,8 @@ use super::limits::Limits;
 /// process driver.
 pub const ARGUMENTS_MAX: usize = 4_096;
 
-/// The maximum total size of a run's strings in bytes, so that the run fits in one message.
+/// The maximum total size in bytes of the strings in a container's specification, so that the specification
+/// fits in one message.
 pub const TEXT_BYTES_MAX: usize = 512 << 10;
 
 /// How many bytes of a container's most recent output the worker buffers for callers. Enough for scrollback,
@@ -276,7 +277,7 @@ impl Run {
         self
     }
 
-    /// Makes the container wait for the caller that [follows](super::follow) its output, so that none is
+    /// Makes the container wait for the caller that [follows](super::follow) its output, so that no output is
     /// lost.
     #[must_use]
     pub fn attached(mut self) -> Self {

@@ -68,7 +68,8 @@ impl Tasks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a task and its container name. With `is_attached`, the backlog retains unread output.
+    /// Registers a task and its container name. If `is_attached` is set, the container's output buffer keeps
+    /// all output that has not been read yet.
     pub(super) fn register(
         self: &Arc<Self>,
         task: &TaskId,

@@ -15,23 +15,24 @@ use tokio::time::{Instant, timeout};
 /// milliseconds.
 const PIECES_WAITING_MAX: usize = 32;
 
-/// How often the broadcast checks whether a slow consumer is starving another.
+/// How often a broadcast of chunks checks whether a slow consumer is making another consumer wait.
 const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A consumer's end of a broadcast.
 pub(super) struct Consumer {
-    /// The chunks, followed by `None` at the end. A queue that closes without `None` was disconnected.
+    /// The queue of chunks, which ends with `None`. If the queue closes without a `None`, this consumer was
+    /// disconnected from the broadcast.
     pub(super) pieces: mpsc::Receiver<Option<Bytes>>,
-    /// Closed without a value when the consumer is disconnected, so that it notices even while waiting for
-    /// something other than the next chunk.
+    /// This channel closes when the broadcast disconnects the consumer. The consumer can therefore notice the
+    /// disconnection even while it is not waiting for the next chunk.
     pub(super) disconnected: oneshot::Receiver<()>,
 }
 
 struct Queue {
     pieces: mpsc::Sender<Option<Bytes>>,
     completed: oneshot::Sender<()>,
-    /// The total time for which this consumer has blocked the broadcast while another consumer's queue was
-    /// empty.
+    /// The total time for which the broadcast has waited for this consumer while another consumer had an
+    /// empty queue.
     lag: Duration,
 }
 
@@ -95,8 +96,8 @@ impl Broadcast {
         }
     }
 
-    /// Waits until a queue has capacity. Returns `false` if its consumer is gone or has delayed the others
-    /// for too long.
+    /// Waits until the queue at index `at` has capacity. Returns `false` if the queue's consumer is gone, or
+    /// has held up the other consumers for too long.
     async fn wait_for_capacity(&mut self, at: usize) -> bool {
         loop {
             if self.queues[at].pieces.is_closed() {

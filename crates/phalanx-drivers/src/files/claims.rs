@@ -13,14 +13,17 @@ use tokio::time::timeout;
 
 use super::error::FilesError;
 
-/// How long a call may take to release its claim: the longest that one write to a slow disk takes.
+/// How long to wait for an earlier call to release its exclusive claim on a file copy. This is the longest
+/// that one write to a slow disk takes.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The active claims by name, at most one per running transfer.
+/// The exclusive claims that running file transfers hold on their copies, keyed by name. Each transfer holds
+/// at most one.
 #[derive(Debug, Default)]
 pub(super) struct Claims(Mutex<BTreeMap<String, watch::Sender<bool>>>);
 
-/// An exclusive claim on a copy. Released when it and all of its `superseded` futures are dropped.
+/// A transfer's exclusive right to perform one file copy. The claim is released once this value and all
+/// futures returned by its `superseded` method have been dropped.
 #[derive(Debug)]
 pub(super) struct Claim(watch::Receiver<bool>);
 
@@ -55,7 +58,7 @@ impl Claims {
 }
 
 impl Claim {
-    /// Resolves when a later call asks for this claim.
+    /// Resolves when a later call wants to take over the copy that this claim reserves.
     pub(super) fn superseded(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut superseded = self.0.clone();
         async move {

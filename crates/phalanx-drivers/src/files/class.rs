@@ -66,8 +66,8 @@ pub enum FilesCommand {
     Arrived,
     /// Discard the part of an upload that has been received.
     Restart,
-    /// Hash a download's source up to an offset. The caller resumes from its partial copy only if the hashes
-    /// match.
+    /// Hash the source of a download up to an offset. The caller resumes an interrupted download only if its
+    /// partial copy has the same hash.
     Hash {
         /// The offset in the content stream up to which to hash.
         through: u64,
@@ -79,12 +79,13 @@ pub enum FilesCommand {
 /// The reply to a [`FilesCommand`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FilesReply {
-    /// The worker is still scanning the staged data. Ask again.
+    /// The worker is still scanning the data that it has already received for this upload. Repeat the
+    /// command.
     Looking,
     /// The position up to which the upload has been received.
     Arrived(Place),
-    /// The position up to which the source has been hashed. May be before the requested offset, but never
-    /// after it.
+    /// The position up to which the source has been hashed. It can be before the requested offset, but is
+    /// never after it.
     Hashed(Place),
     /// The acknowledgement of [`FilesCommand::Done`].
     Done,

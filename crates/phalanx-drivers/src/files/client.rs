@@ -72,8 +72,8 @@ pub(super) enum AttemptError {
     Fatal(FilesClientError),
     /// The attempt was interrupted, and a retry may make progress.
     Retry(String),
-    /// The worker did not confirm the task's start. A retry may succeed, but this attempt's duration counts
-    /// toward the retry timeout.
+    /// The worker did not confirm that the task started. A retry may succeed, but the time spent on this
+    /// attempt counts towards the retry timeout.
     Unconfirmed(String),
     /// The worker was unreachable or refused the task. Retried like [`Unconfirmed`](Self::Unconfirmed).
     NotStarted(String),
@@ -105,7 +105,7 @@ pub(super) struct Call {
     pub(super) on_skip: Option<SkipCallback>,
     /// Whether a directory may be downloaded.
     pub(super) allows_directories: bool,
-    /// The furthest offset that any attempt has reached.
+    /// The highest byte offset that any attempt at this file copy has reached.
     pub(super) furthest: u64,
 }
 
@@ -206,8 +206,8 @@ impl FilesClient {
         Box::pin(self.put_outgoing(self.call(root, path), &outgoing, true)).await
     }
 
-    /// Uploads an opened source, retrying as needed. With `is_first`, the worker has not been reached before,
-    /// so an unreachable worker is a fatal error.
+    /// Uploads a file or directory that is already open, and retries as needed. `is_first` means that the
+    /// worker has not been reached yet. In that case, failing to reach the worker is not retried.
     pub(super) async fn put_outgoing(
         &self,
         mut call: Call,

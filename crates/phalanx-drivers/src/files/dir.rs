@@ -255,7 +255,8 @@ impl Dir {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
     pub(super) text: String,
-    /// Whether the name can be copied: it is UTF-8 and not reserved by this crate.
+    /// Whether an entry with this name can be copied: the name is valid UTF-8 and is not reserved by this
+    /// crate.
     pub(super) is_plain: bool,
 }
 

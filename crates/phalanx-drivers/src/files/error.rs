@@ -76,7 +76,8 @@ pub enum FilesError {
     TooLarge {
         /// The path at which the limit was exceeded.
         path: String,
-        /// The size of the file, or of the copy up to it, in bytes.
+        /// The size in bytes that exceeded the limit: either the file's own size, or the total size of the
+        /// copy up to that file.
         bytes: u64,
         /// The size limit in bytes.
         bytes_max: u64,
@@ -124,7 +125,8 @@ pub enum FilesError {
     /// A later call took over sending the same content to the same destination.
     #[error("superseded by a later copy of the same content to the same destination")]
     Superseded,
-    /// Another process, or a call that has not released its claim, holds the lock.
+    /// The destination is locked, either by another process or by an earlier call that has not released it
+    /// yet.
     #[error("the destination is busy with another operation: try again later")]
     InUse,
     /// The worker already runs the maximum number of transfers.
@@ -164,8 +166,8 @@ impl FilesError {
         }
     }
 
-    /// Sets the error's path to `name` if it is empty. Errors about the top entry of a copy need this,
-    /// because that entry's path in the manifest is empty.
+    /// Sets the error's path to `name` if the path is empty. This is needed for errors about the top-level
+    /// file or directory being copied, whose path in the manifest is empty.
     #[must_use]
     pub(super) fn with_default_path(mut self, name: &str) -> Self {
         if let Some(path) = self.path_mut()

@@ -24,28 +24,31 @@ use super::upload::{self, Outgoing};
 /// Additional workers get another pass.
 const WORKERS_MAX: usize = 256;
 
-/// How long a pass over the source waits for workers to report their resume positions. The limit keeps a
-/// worker that is down, or has much staged data to scan, from delaying the others. A late worker can still
-/// join before the pass reaches its position.
+/// How long an upload waits for the workers to report their resume positions before it starts reading the
+/// source. Without this limit, a worker that is down or has much partial data to scan would delay the others.
+/// A late worker can still join, as long as reading has not passed its resume position.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The default total time for which one worker may delay the others.
+/// The default limit on the total time for which one slow worker may delay an upload to the other workers.
 const LAG_MAX: Duration = Duration::from_secs(2);
 
-/// The reason given when a worker is dropped from the shared pass and gets the rest separately.
+/// The reason given when a worker falls too far behind in an upload to many workers. That worker then gets
+/// the rest of the data separately.
 const TOO_SLOW: &str = "the worker could not keep up with the others";
 
 /// A callback that receives each worker's progress.
 type WorkerProgressCallback = Arc<dyn Fn(&NodeId, Progress) + Send + Sync>;
 
-/// An upload of one file or directory to many workers. The source is read and hashed once and sent to all
-/// workers concurrently, each from its own resume position.
+/// An upload of one file or directory to many workers. The source is read and hashed once, and is sent to all
+/// workers concurrently. Each worker resumes from the data that it already has.
 ///
-/// Fast workers wait for a slow one for a total of at most [`lag_max`](Self::lag_max). A worker that exceeds
-/// this limit, disconnects or is not ready in time gets the rest separately after the others finish. That
-/// part of the source is then read again. A disconnected worker therefore blocks no other worker. Only the
-/// overall result waits for it, up to the [retry timeout](Self::patience). A worker that is unreachable both
-/// at the start and after the others finish is not waited for.
+/// Fast workers wait for a slow one for at most [`lag_max`](Self::lag_max) in total. A worker is left behind
+/// if it exceeds this limit, disconnects or is not ready in time. It gets the remaining data separately after
+/// the others have finished, for which that part of the source is read again.
+///
+/// A disconnected worker therefore blocks no other worker. Only the overall result waits for it, up to the
+/// [retry timeout](Self::patience). The result does not wait for a worker that is unreachable both at the
+/// start and after the others have finished.
 #[derive(Clone)]
 pub struct FanOut {
     workers: BTreeMap<NodeId, WorkerHandle>,
@@ -93,7 +96,8 @@ impl FanOut {
         self
     }
 
-    /// Sets the total time for which one worker may delay the others. Default: 2 seconds.
+    /// Sets how long one slow worker is allowed to delay the upload to the other workers, in total. Default:
+    /// 2 seconds.
     #[must_use]
     pub fn lag_max(mut self, lag_max: Duration) -> Self {
         self.lag_max = lag_max;
@@ -169,7 +173,7 @@ impl FanOut {
         client
     }
 
-    /// Makes one pass over the source for the workers that are ready.
+    /// Reads the source once, and uploads it to all the workers that are ready to receive it.
     async fn pass(
         &self,
         clients: &[FilesClient],
@@ -212,10 +216,12 @@ fn missed_pass() -> AttemptError {
     AttemptError::Retry("the worker was not ready in time, or its partial copy differs".to_owned())
 }
 
-/// A worker's request to join a pass at its resume position.
+/// A worker's request to join one read pass over the upload's source, starting at the position where its own
+/// copy resumes.
 type JoinRequest = (Place, oneshot::Sender<Consumer>);
 
-/// Collects the workers that are ready within the timeout, waiting longer if necessary for at least one.
+/// Collects the workers that become ready for the upload before the timeout. If none has, keeps waiting for
+/// the first one.
 async fn ready(joining: &mut mpsc::Receiver<JoinRequest>) -> Vec<JoinRequest> {
     let (mut ready, until) = (Vec::new(), Instant::now() + READY_TIMEOUT);
     loop {
@@ -228,8 +234,9 @@ async fn ready(joining: &mut mpsc::Receiver<JoinRequest>) -> Vec<JoinRequest> {
     }
 }
 
-/// Reads the source once and broadcasts it. A worker is included if it joins before the pass reaches its
-/// resume position. After a read error, no worker gets the end marker.
+/// Reads the source once, from start to end, and broadcasts it to the workers. A worker can join as long as
+/// the reading has not passed the offset from which that worker needs data. After a read error, no worker
+/// gets the end marker.
 async fn feed(mut broadcast: Broadcast, outgoing: &Outgoing, mut joining: mpsc::Receiver<JoinRequest>) {
     let (mut waiting, mut at) = (ready(&mut joining).await, 0);
     loop {
@@ -257,7 +264,8 @@ async fn feed(mut broadcast: Broadcast, outgoing: &Outgoing, mut joining: mpsc::
     }
 }
 
-/// Sends the chunks from a worker's broadcast queue to that worker.
+/// Sends one worker its chunks of an upload that goes to many workers. The chunks come from that worker's
+/// queue.
 async fn forward(
     task: &TaskHandle<Files>,
     place: &Place,

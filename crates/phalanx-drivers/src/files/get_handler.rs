@@ -71,8 +71,10 @@ fn handle(source: &mut Source, command: FilesCommand) -> Result<FilesReply, File
 /// A received command that has not been replied to yet.
 type PendingCommand = (FilesCommand, CommandReply<Files>);
 
-/// Serves one fetch. If the caller abandons it, the task ends. A command that arrives after all data was sent
-/// also counts as confirmation of the transfer, because the command can overtake the transfer's receipt.
+/// Sends the data for one fetch request of a download. If the caller abandons the fetch, the task ends.
+///
+/// A command that arrives after all data was sent also confirms the transfer, because the command can arrive
+/// before the transfer's own acknowledgement.
 async fn serve_fetch(
     cx: &TaskContext<Files>,
     mut source: Source,

@@ -32,7 +32,7 @@ impl Incoming {
         self.stage.manifest().bytes()
     }
 
-    /// Returns the offset received so far and the hash of the content before it.
+    /// Returns how many bytes of the content have been received so far, and the hash of those bytes.
     pub(super) fn place(&self) -> Place {
         Place { offset: self.offset(), so_far: self.stage.cursor().prefix_digest(self.stage.manifest()) }
     }

@@ -11,7 +11,7 @@ use super::path::shown;
 /// The default limit on concurrent transfers. Each holds an open file and a few chunks in memory.
 const TRANSFERS_MAX: usize = 16;
 
-/// The access that callers have to a root.
+/// The access that callers have to a root, which is a directory that the worker exposes for file transfers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     /// Files and directories may be downloaded.
@@ -94,7 +94,7 @@ impl FilesPolicy {
         self
     }
 
-    /// Opens the roots.
+    /// Opens each root directory that the policy gives access to.
     pub(super) fn open(&self) -> Result<OpenedPolicy, FilesPolicyError> {
         let mut roots = BTreeMap::new();
         for (name, (path, access)) in &self.roots {

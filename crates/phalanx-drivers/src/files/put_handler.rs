@@ -15,12 +15,12 @@ use super::server::{
 };
 use super::stage::Stage;
 
-/// The maximum number of bytes hashed per command, so that the slowest disk still replies before the
-/// deadline.
+/// The maximum number of bytes that one command hashes. The limit lets the worker reply before the deadline
+/// even on a very slow disk.
 const SCAN_BYTES: u64 = 256 << 20;
 
-/// An incoming copy and the exclusive claim on it. Both move into each blocking operation, so the claim is
-/// not released while that operation runs.
+/// An incoming file copy and the exclusive lock on it. They are moved together into each blocking operation,
+/// so that the lock cannot be released while the operation runs.
 struct Staged {
     incoming: Incoming,
     _claim: Claim,
@@ -86,7 +86,8 @@ async fn next_chunk(cx: &TaskContext<Files>, transfer: &mut Transfer) -> Result<
     rejecting_commands(cx, transfer.next()).await?.transpose().map_err(|_| FilesError::Interrupted)
 }
 
-/// Replies to commands about the resume position until the content transfer starts.
+/// Answers the sender's commands that determine where an interrupted upload resumes. Returns when the
+/// transfer of the content starts.
 async fn negotiate_resume(
     cx: &TaskContext<Files>,
     mut staged: Staged,

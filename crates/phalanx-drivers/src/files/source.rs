@@ -38,13 +38,14 @@ pub(super) struct Source {
     /// The position up to which the content stream has been hashed.
     cursor: Cursor,
     bytes_read: u64,
-    /// The indexes of files that have grown and must be hashed again. The last file in the list is hashed
-    /// first, and `rehash` holds its progress.
+    /// The indexes of files that have grown and must be hashed again. They are taken from the end of the
+    /// list, and `rehash` holds the progress on the current file.
     grown: Vec<usize>,
     rehash: Box<Prefix>,
 }
 
-/// The hash of a prefix of one file, computed independently of the cursor.
+/// The hash of the first bytes of one file. It is computed separately from the hashing at the source's
+/// current read position.
 #[derive(Debug, Default)]
 pub(super) struct Prefix {
     hasher: blake3::Hasher,
@@ -91,7 +92,7 @@ impl Source {
         })
     }
 
-    /// Returns an error for each skipped entry.
+    /// Returns an error for each directory entry that the copy skips.
     pub(super) fn skipped(&self) -> impl Iterator<Item = FilesError> + '_ {
         self.skipped.iter().filter_map(Entry::skip_error)
     }
@@ -120,8 +121,8 @@ impl Source {
         &self.cursor
     }
 
-    /// Reads `bytes_max` bytes of the content stream from `offset`, or fewer at its end. Bytes that continue
-    /// the hashed prefix are hashed too.
+    /// Reads `bytes_max` bytes of the content stream from `offset`, or fewer if the stream ends first. If the
+    /// bytes directly follow the part that is already hashed, they are also added to the running hash.
     pub(super) fn read(&mut self, offset: u64, bytes_max: usize) -> Result<Bytes, FilesError> {
         let left = self.manifest.bytes().saturating_sub(offset);
         let wanted = bytes_max.min(usize::try_from(left).unwrap_or(usize::MAX));
@@ -160,8 +161,9 @@ impl Source {
         }
     }
 
-    /// Returns up to `bytes_max` bytes to send from offset `at`: the content stream, followed by the hashes
-    /// of all entries. Returns an empty chunk at the end. Everything before `at` must have been hashed.
+    /// Returns up to `bytes_max` bytes to send, starting at offset `at`. The data to send consists of the
+    /// content stream followed by the hashes of all entries. Returns an empty chunk at the end. Everything
+    /// before `at` must already have been hashed.
     pub(super) fn piece(&mut self, at: u64, bytes_max: usize) -> Result<Bytes, FilesError> {
         let bytes = self.manifest.bytes();
         if at < bytes {
@@ -173,8 +175,9 @@ impl Source {
         Ok(Bytes::copy_from_slice(&hashes[from..hashes.len().min(from.saturating_add(bytes_max))]))
     }
 
-    /// Like [`piece`](Self::piece), but verifies grown files before returning any hashes. Returns `None`
-    /// while that verification, which reads at most `budget` bytes per call, is incomplete.
+    /// Like [`piece`](Self::piece), but first verifies any files that have grown, before it returns the
+    /// hashes that follow the content. Each call reads at most `budget` bytes for this, and returns `None` if
+    /// the verification is not finished yet.
     pub(super) fn verified_piece(
         &mut self,
         at: u64,
@@ -197,8 +200,8 @@ impl Source {
         }
     }
 
-    /// Performs one step of computing the combined hash of the content before `offset`, reading at most
-    /// `budget` bytes.
+    /// Continues to compute the hash of all content before `offset`. Each call reads at most `budget` bytes,
+    /// so the hash may take several calls.
     pub(super) fn prefix_digest_step(
         &mut self,
         offset: u64,
@@ -234,8 +237,9 @@ impl Source {
         Ok(())
     }
 
-    /// Rehashes the files that have grown, to verify that the bytes already read are unchanged. Reads at most
-    /// `budget` bytes and returns whether the verification is complete.
+    /// Rehashes the source files that have grown during the copy, to verify that the bytes already read from
+    /// them are unchanged. Reads at most `budget` bytes per call. Returns whether the verification is
+    /// complete.
     pub(super) fn confirm(&mut self, budget: u64) -> Result<bool, FilesError> {
         let mut left = budget;
         self.skip_completed();

@@ -34,7 +34,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub(super) struct Outgoing {
     manifest: Arc<Manifest>,
-    /// The open source, locked by one blocking operation at a time.
+    /// The open file or directory to upload. One blocking operation at a time locks it.
     source: Arc<Mutex<Source>>,
 }
 
@@ -139,9 +139,9 @@ pub(super) fn with_end_flag<T>(
     (content.chain(end), all)
 }
 
-/// Returns the result of a task after its content was sent. Waits for the result even if the transfer failed,
-/// because only the transfer's receipt may have been lost, for example with the control node that relayed it.
-/// In that case the task has all the content, and nothing is sent again.
+/// Returns the result of an upload task after its content was sent. Waits for the result even if the transfer
+/// reported a failure, because the content may have arrived and only the receipt been lost. This happens, for
+/// example, if the control node that relayed the transfer fails. Nothing is sent again in that case.
 pub(super) async fn await_result(
     task: &TaskHandle<Files>,
     sent: Result<(), TransferError>,
@@ -155,7 +155,8 @@ pub(super) async fn await_result(
     task_result_or(task, fallback, limit).await
 }
 
-/// Asks the worker for its resume position until it has finished scanning.
+/// Asks the worker where to resume the upload, and repeats the question until the worker has finished
+/// scanning the data that it already has.
 async fn resume_position(task: &TaskHandle<Files>) -> Result<Place, AttemptError> {
     loop {
         match send_command(task, FilesCommand::Arrived).await? {
@@ -174,7 +175,8 @@ async fn interruption_error(task: &TaskHandle<Files>, error: TransferError) -> A
     }
 }
 
-/// Converts a transfer error into the error to use if the task reports none.
+/// Converts a transfer error into the error with which the upload attempt fails if the worker's task reports
+/// no error of its own.
 ///
 /// # Errors
 ///

@@ -32,7 +32,7 @@ impl FileSnapshot {
 /// The source of a manifest entry's content.
 #[derive(Debug)]
 pub(super) enum Origin {
-    /// A file, with its metadata at the time of the walk.
+    /// A regular file, with its metadata from when the directory was scanned.
     File(FileSnapshot),
     /// The target of a symbolic link.
     Link(String),

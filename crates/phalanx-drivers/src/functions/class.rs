@@ -68,7 +68,7 @@ pub struct Function {
 pub enum Refused {
     /// No function is registered with this name.
     NoSuchFunction,
-    /// The function's types differ from the caller's.
+    /// The function on the worker has different argument or result types than the caller expects.
     OtherSignature {
         /// The signature of the worker's function.
         theirs: Signature,

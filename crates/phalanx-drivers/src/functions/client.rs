@@ -26,9 +26,9 @@ pub enum FunctionError<E> {
          both ends"
     )]
     OtherSignature {
-        /// The caller's types.
+        /// The function signature that the caller expects.
         ours: Box<Signature>,
-        /// The function's types.
+        /// The signature with which the function is registered on the worker.
         theirs: Box<Signature>,
     },
     /// The worker cannot decode the argument, because its argument type has the same name as the caller's but

@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 /// The maximum length of a type name in bytes. Caller and worker truncate longer names in the same way.
 pub const TYPE_NAME_BYTES_MAX: usize = 256;
 
-/// A function's argument, result and error types, by name. Module paths are omitted, because two programs may
-/// define the same type in different modules. Different types with the same name are detected only if their
-/// encodings are incompatible.
+/// The names of a function's argument, result and error types.
+///
+/// Module paths are omitted, because two programs may define the same type in different modules. If two
+/// different types have the same name, the mismatch is detected only if their encodings are incompatible.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signature {
     /// The type of the argument.

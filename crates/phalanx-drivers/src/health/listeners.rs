@@ -33,7 +33,8 @@ pub(super) fn addresses(port: u16) -> io::Result<Vec<IpAddr>> {
     Ok(found)
 }
 
-/// Parses a row of a table; `None` unless it is a listener.
+/// Parses a row of the kernel's TCP socket table into an address and a port. Returns `None` unless the socket
+/// is listening.
 fn listener(row: &str) -> Option<(IpAddr, u16)> {
     let mut columns = row.split_ascii_whitespace();
     let (address, port) = columns.nth(1)?.split_once(':')?;

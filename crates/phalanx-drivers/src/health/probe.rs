@@ -54,7 +54,8 @@ pub(crate) fn timeout_message(time_limit: Duration) -> String {
     format!("no response within {time_limit:?}")
 }
 
-/// For an unspecified address, tries the IPv4 loopback, then each address with a listener on the port, then the IPv6 loopback.
+/// Connects to `port` at the address `at`. If `at` is unspecified (such as `0.0.0.0`), tries the IPv4
+/// loopback first, then each local address that has a listener on the port, and finally the IPv6 loopback.
 async fn connect(at: IpAddr, port: u16) -> io::Result<TcpStream> {
     if !at.is_unspecified() {
         return TcpStream::connect((at, port)).await;
@@ -156,8 +157,9 @@ mod tests {
         }
     }
 
-    /// A probe that cannot get a file descriptor returns an error instead of a failed check. The test reruns
-    /// itself in a child process with a low open-file limit, so that other tests are not affected.
+    /// A health probe that cannot get a file descriptor must return an error, and must not report the program
+    /// as unhealthy. The test reruns itself in a child process with a low open-file limit, so that other
+    /// tests are not affected.
     #[tokio::test]
     async fn a_check_without_a_file_descriptor_has_no_verdict() {
         const IN_CHILD: &str = "PHALANX_TEST_FEW_FILES";

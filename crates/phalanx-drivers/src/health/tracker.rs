@@ -16,7 +16,8 @@ const MESSAGE_CHARS_MAX: usize = 100;
 #[derive(Debug)]
 pub(crate) struct HealthTracker {
     check: HealthCheck,
-    /// The end of the start period. Earlier failures do not count unless a check has passed.
+    /// The end of the start period. A check that fails before this time is ignored, unless an earlier check
+    /// has passed.
     start_period_end: Instant,
     has_passed: bool,
     failures: u32,

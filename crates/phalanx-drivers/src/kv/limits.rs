@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::class::KvError;
 
-/// The upper bound for the key length limit in bytes, so that several keys fit in a page.
+/// The highest value to which the key length limit can be set, in bytes. It ensures that several keys fit in
+/// one page of a key listing.
 pub const KEY_BYTES_CEILING: usize = 4 << 10;
 
 /// The upper bound for the value size limit in bytes. A value must fit in a 1 MiB message with its key and

@@ -1,10 +1,11 @@
 //! Rate-limits output events. Output beyond the limit is reported as skipped.
 
-/// How many times per second the budget is refilled. Frequent, so that occasional output is emitted without
-/// delay.
+/// How many times per second the token bucket for output events is refilled. Refills are frequent so that
+/// occasional output is emitted without delay.
 pub(crate) const TICKS_PER_SECOND: u64 = 10;
 
-/// A token bucket for output events, with the range that was skipped.
+/// A token bucket that rate-limits output events. It also records the range of output that was skipped
+/// because of the limit.
 #[derive(Debug)]
 pub(crate) struct Budget {
     bytes_max: u64,
@@ -29,8 +30,8 @@ impl Budget {
         self.available = grown.min(self.bytes_max);
     }
 
-    /// Spends budget on the range `from..to`. If there is not enough, records the range as skipped and
-    /// returns `false`.
+    /// Charges the output bytes `from..to` to the rate limit's budget. If the budget is too small, records
+    /// the range as skipped and returns `false`.
     pub(crate) fn spend(&mut self, from: u64, to: u64) -> bool {
         let length = to.saturating_sub(from);
         // Once output has been skipped, resume emitting only when the budget is half full. Otherwise chunks
@@ -58,8 +59,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Each offset is either emitted or skipped, once and in order, and no second emits more than twice
-        /// the rate.
+        /// Each byte of output is either emitted or reported as skipped, exactly once and in order. In any
+        /// one second, at most twice the rate limit is emitted.
         #[test]
         fn every_offset_is_emitted_or_skipped(
             steps in prop::collection::vec((1..3_000_u64, 0..3_u64), 1..300),

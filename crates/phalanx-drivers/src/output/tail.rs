@@ -60,7 +60,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// For any chunking, the result is the last lines of the full output, each truncated.
+        /// However the output is split into chunks, the result is the same: the last lines of the full
+        /// output, each truncated to the length limit.
         #[test]
         fn last_lines_do_not_depend_on_chunking(
             lengths in prop::collection::vec(0..2_000_usize, 0..150),

@@ -43,7 +43,8 @@ pub(super) struct Cgroups {
 }
 
 impl Cgroups {
-    /// Creates the cgroups needed for `limits` under `parent`, as far as this process has permission.
+    /// Creates the cgroups that enforce `limits`, under `parent`. Skips any cgroup that this process has no
+    /// permission to create.
     pub(super) fn create(parent: &ParentCgroup, name: &str, limits: &Limits) -> Self {
         let mut groups = Self::default();
         if parent.is_unified() {

@@ -162,7 +162,7 @@ pub struct Follow {
 /// A page of a program's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// The range before the first chunk that the log no longer has.
+    /// The range of output just before this page's first chunk that the log no longer holds, if any.
     pub gap: Option<Gap>,
     /// The output in this page, as contiguous chunks.
     pub chunks: Vec<Chunk>,
@@ -177,10 +177,10 @@ pub struct Page {
 pub enum LogState {
     /// More output is available or may follow.
     GoesOn,
-    /// The page ends the output of a program that exited with this status.
+    /// This is the last page of output. The program exited with this status.
     Ended(Exit),
-    /// The page ends the log, but no exit status was recorded, because the machine failed or a signal killed
-    /// the supervisor.
+    /// This is the last page of the log. No exit status was recorded, because the machine failed or a signal
+    /// killed the program's supervisor.
     Lost,
 }
 

@@ -48,9 +48,9 @@ pub async fn follow(
     worker.request::<Process>(Follow { task: task.clone(), from, bytes_max, wait_ms }).await
 }
 
-/// Returns the disk error that left, or will leave, a gap at `offset` in a task's log. Returns `None` if the
-/// output was only rotated out. Also returns `None` if the worker does not know the cause, for example
-/// because it has restarted or is older than version 0.1.2.
+/// Returns the disk error that explains why a task's log lacks, or will lack, the output at `offset`. Returns
+/// `None` if the output was merely deleted by log rotation. Also returns `None` if the worker does not know
+/// the cause, for example because it has restarted or is older than version 0.1.2.
 ///
 /// # Errors
 ///
@@ -141,9 +141,9 @@ impl Program {
         self.task.output().await
     }
 
-    /// Returns a reader for the complete output of an [attached](Run::attached) program. There is one reader
-    /// at a time. A new reader replaces the current one if the worker still has the output from its first
-    /// byte, and is refused otherwise.
+    /// Returns a reader for the complete output of an [attached](Run::attached) program. Only one reader can
+    /// be active at a time. A new reader replaces the current one if the worker still has all output from the
+    /// first byte on. Otherwise the new reader is refused.
     #[must_use]
     pub fn output(&self) -> Output {
         Output::new(self.task.clone())

@@ -31,12 +31,13 @@ impl<'a> EventEmitter<'a> {
         Self { cx, budget: event_bytes_per_second_max.map(Budget::new), live }
     }
 
-    /// Returns whether the budget needs no refill.
+    /// Returns whether the rate limiter for output events needs no refill, because its budget is full or
+    /// there is no limit.
     pub(super) fn is_budget_full(&self) -> bool {
         self.budget.as_ref().is_none_or(Budget::is_full)
     }
 
-    /// Refills the budget by one tick's share.
+    /// Adds one timer tick's allowance of bytes to the rate limit for output events.
     pub(super) fn refill(&mut self) {
         if let Some(budget) = &mut self.budget {
             budget.refill();
@@ -57,7 +58,8 @@ impl<'a> EventEmitter<'a> {
         self.live.note_end(end);
     }
 
-    /// Records that the log could not be written from its current end.
+    /// Records that a write to the program's log failed, so the log lacks the output from its current end
+    /// onward.
     pub(super) fn note_log_failure(&self, why: String) {
         self.live.note_log_failure(why);
     }

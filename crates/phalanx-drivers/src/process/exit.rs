@@ -12,8 +12,8 @@ use crate::timeout;
 
 const LEASE_EXPIRED: &str = "its worker had no contact with a control node for longer than stop-after";
 
-/// Returns the task's result for a program that has exited. If a program that must succeed has failed, the
-/// details go to the task's log, which is all that the job supervisor sees.
+/// Returns the task's result for a program that has exited. If the program was required to succeed but
+/// failed, the details are written to the task's log, because the job supervisor sees only that log.
 pub(super) async fn finish(
     cx: &TaskContext<Process>,
     ended: Ended,
@@ -46,7 +46,8 @@ pub(super) async fn finish(
     result
 }
 
-/// Ends a task whose program was stopped for a failed health check or a timeout. The reason replaces its exit status.
+/// Fails a task whose program was stopped because of a failed health check or a timeout. The task reports
+/// `why` instead of the program's exit status.
 pub(super) async fn fail(
     cx: &TaskContext<Process>,
     ended: Ended,
@@ -80,8 +81,8 @@ pub(super) fn end_reason(error: &ProcessError) -> Option<String> {
     }
 }
 
-/// Returns a hint for operators if a program failed while its memory limit was enforced as an address space
-/// limit.
+/// Returns a hint for operators if a program failed and its memory limit was enforced by limiting its address
+/// space, not by a cgroup.
 pub(super) fn address_space_hint(
     in_force: &InForce,
     ended: &Result<Finished, ProcessError>,

@@ -52,7 +52,8 @@ pub struct Programs {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) policy: Policy,
-    /// The known tasks. Locked while a task directory is created, so that a new one is not evicted.
+    /// The tasks that this handler knows. The lock is held while a task's directory is created, so that the
+    /// new directory cannot be evicted meanwhile.
     pub(super) tasks: Mutex<Tasks>,
     /// Whether the warning about address space limits has been logged.
     pub(super) has_warned: AtomicBool,
@@ -272,8 +273,9 @@ impl Shared {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the disk error that prevented, or will prevent, writing `offset` of a log. Call this only once
-    /// the task's directory exists, so that errors found while creating it are recorded.
+    /// Returns the disk error because of which the log `name` lacks, or will lack, the byte at `offset`. Call
+    /// this only after the task's directory exists, because errors from creating the directory are not
+    /// recorded before then.
     fn log_failure(&self, name: &str, offset: u64) -> Option<String> {
         let (live, _) = self.tasks().find(name)?;
         live.log_failure().filter(|failure| failure.from <= offset).map(|failure| failure.why.clone())
@@ -308,7 +310,8 @@ impl Shared {
         Ok(Prepared { registered, begin, in_force, live, health })
     }
 
-    /// Returns a run's rate limit for output events in bytes per second, or `None` if they are disabled.
+    /// Returns the rate limit for a program's output events, in bytes per second. Returns `None` if `run`
+    /// disables output events.
     pub(super) fn event_rate_limit(&self, run: &Run) -> Option<u64> {
         run.output_events.then_some(self.policy.event_bytes_per_second_max)
     }

@@ -54,8 +54,8 @@ impl Run {
         decode(self.environment.get(HEALTH_VARIABLE)?).ok()
     }
 
-    /// Returns the environment to persist for a kept program: only the health check, because the real
-    /// variables may contain secrets.
+    /// Returns the environment to persist for a program that outlives the worker process. It holds only the
+    /// health check's variable, because the program's own variables may contain secrets.
     pub(super) fn kept_environment(&self) -> BTreeMap<String, String> {
         let check =
             self.environment.get(HEALTH_VARIABLE).map(|check| (HEALTH_VARIABLE.to_owned(), check.clone()));
@@ -69,7 +69,8 @@ impl Run {
     }
 }
 
-/// Builds the run for a probe command, with the working directory and limits of the checked program.
+/// Builds the `Run` specification for a health check command. The command gets the working directory and
+/// limits of the program that it checks.
 fn probe_run(run: &Run, argv: &[String], environment: BTreeMap<String, String>) -> Run {
     let (program, arguments) =
         argv.split_first().map_or((String::new(), &[][..]), |(first, rest)| (first.clone(), rest));
@@ -84,7 +85,8 @@ fn probe_run(run: &Run, argv: &[String], environment: BTreeMap<String, String>) 
 /// The result of a health check, with the reason if it failed.
 type Verdict = Result<(), String>;
 
-/// The reason why a check could not run, such as a full disk on the worker. Not counted against the program.
+/// The reason why a health check could not run, such as a full disk on the worker. This does not count as a
+/// failed check.
 struct Inconclusive(String);
 
 /// The state needed to run a program's health check.
@@ -92,14 +94,15 @@ pub(super) struct HealthChecker {
     shared: Arc<Shared>,
     cx: Arc<TaskContext<Process>>,
     check: HealthCheck,
-    /// The run of the checked program.
+    /// The specification with which the checked program was started.
     run: Run,
     groups: Cgroups,
     /// The task's directory.
     directory: PathBuf,
 }
 
-/// A health check and the checked program's run, without its environment variables.
+/// A health check, paired with the `Run` specification of the program that it checks. The specification's
+/// environment variables are removed.
 pub(super) type Health = (HealthCheck, Run);
 
 impl Shared {

@@ -53,7 +53,8 @@ pub enum Means {
 /// A program's effective resource limits and how each is enforced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InForce {
-    /// The effective limits: the stricter of the requested limits and the policy's.
+    /// The limits in effect. Each is the limit that the caller requested or the limit in the worker's policy,
+    /// whichever is stricter.
     pub limits: Limits,
     /// The mechanism that enforces the memory limit.
     pub memory: Means,
@@ -61,7 +62,7 @@ pub struct InForce {
     pub processes: Means,
     /// The mechanism that enforces the CPU percentage.
     pub cpu_percent: Means,
-    /// The mechanism that enforces the CPU time and open file limits.
+    /// The mechanism that enforces two limits: CPU time and the number of open files.
     pub others: Means,
 }
 

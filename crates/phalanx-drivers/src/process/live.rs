@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use super::protocol::Ended;
 use super::retention::{CreateDirError, Retention, RetentionLimits};
 
-/// The number of finished tasks kept in memory because their directories are incomplete. Each takes up to
-/// about 50 KB.
+/// The maximum number of finished tasks whose state stays in memory because it could not be fully written to
+/// disk. Each takes up to about 50 KB.
 const REMEMBERED_MAX: usize = 64;
 
 /// A failure to write part of a log to disk.
@@ -38,7 +38,8 @@ struct Progress {
     is_closed: bool,
 }
 
-/// The in-memory state of a running task, or of a finished one whose directory is incomplete.
+/// The in-memory state of a running task. It is kept after the task ends if the task's log or exit status
+/// could not be written to disk.
 #[derive(Debug, Default)]
 pub(super) struct LiveTask {
     progress: watch::Sender<Progress>,
@@ -53,7 +54,8 @@ impl LiveTask {
         self.progress.send_modify(|progress| progress.end = end);
     }
 
-    /// Returns the log's end offset. Output before it that is missing on disk will never appear.
+    /// Returns the log's end offset. If output before this offset is missing on disk, it will never be
+    /// written.
     pub(super) fn end(&self) -> u64 {
         self.progress.borrow().end
     }
@@ -124,8 +126,8 @@ impl Tasks {
         self.running.entry(name.to_owned()).or_default().clone()
     }
 
-    /// Unregisters a finished task. Its state stays in memory if `remembers` returns `true`, meaning that its
-    /// directory lacks the exit status or part of the log.
+    /// Unregisters a finished task. Its state stays in memory if `remembers` returns `true`, which means that
+    /// the exit status or part of the log could not be written to disk.
     pub(super) fn end(&mut self, name: &str, remembers: impl FnOnce(&LiveTask) -> bool) {
         let Some(live) = self.running.remove(name) else { return };
         live.close();

@@ -35,7 +35,8 @@ const UNHEALTHY_GRACE: Duration = Duration::from_secs(10);
 const OLD_SUPERVISOR: &str =
     "its supervisor program is too old to enforce a timeout: upgrade phalanx-supervise";
 
-/// A future that serves a program's output until the reader has all of it. Dropping it detaches the program.
+/// A future that streams a program's output to an attached reader until all of it is delivered. Dropping the
+/// future detaches the reader from the program.
 pub(super) type ServeFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The state of the program's standard input.
@@ -57,10 +58,10 @@ pub(super) struct Monitor<'a> {
     must_succeed: bool,
     ticks: Interval,
     emitter: EventEmitter<'a>,
-    /// The future that serves attached output, while the program waits for a reader or the reader is still
-    /// reading.
+    /// The future that streams the program's output to an attached caller. It is set while the program waits
+    /// for that caller, or while the caller is still reading.
     serving: Option<ServeFuture>,
-    /// The deadline for serving the remaining output.
+    /// The deadline for sending the program's remaining output to the attached reader.
     serves_until: Option<Instant>,
     /// The program's exit report, held while its output is still being read.
     ended: Option<Ended>,
@@ -79,7 +80,7 @@ enum Wakeup {
     Kill,
     Tick,
     Report(std::io::Result<Report>),
-    /// The reader has received all output or is no longer waited for.
+    /// The reader has received all of the program's output, or the task has stopped waiting for the reader.
     Served,
     /// The program has failed its health check, for this reason.
     Unhealthy(String),
@@ -119,13 +120,13 @@ impl<'a> Monitor<'a> {
         Self { checks, ..self }
     }
 
-    /// Sets the future that serves the output of an attached program.
+    /// Sets the future that streams the program's output to an attached reader.
     pub(super) fn serving(self, serving: Option<ServeFuture>) -> Self {
         Self { serving, ..self }
     }
 
-    /// Runs until the program exits. Dropping the future kills the program and its descendants, unless it is
-    /// kept.
+    /// Runs until the program exits. Dropping the future kills the program and its descendants, unless the
+    /// program is configured to outlive the worker process.
     pub(super) async fn run(mut self, begin: TaskStart) -> Result<Finished, ProcessError> {
         let ended = self.event_loop(begin).await;
         if !matches!(ended, Ok(_) | Err(ProcessError::ShuttingDown)) {
@@ -215,8 +216,8 @@ impl<'a> Monitor<'a> {
         Ok(())
     }
 
-    /// Reports that the program was kept, and emits the output that the previous worker process may have
-    /// missed.
+    /// Reports that the program survived a restart of the worker, and emits the output that the previous
+    /// worker process may have missed.
     async fn catch_up(&mut self, kept: KeptProgram) -> Result<(), ProcessError> {
         let KeptProgram { status, from, directory, must_kill } = kept;
         if must_kill {
@@ -268,8 +269,8 @@ impl<'a> Monitor<'a> {
         }
     }
 
-    /// Requests the program's environment, which health checks need. For a kept program, only the supervisor
-    /// knows it.
+    /// Asks the supervisor for the program's environment variables, which health checks need. If the program
+    /// outlived an earlier worker process, only the supervisor knows them.
     async fn request_environment(&mut self) {
         if self.checks.is_some() {
             self.send(&Request::GetEnvironment).await;
@@ -285,8 +286,8 @@ impl<'a> Monitor<'a> {
         self.stop(sleep(UNHEALTHY_GRACE).deadline()).await;
     }
 
-    /// Sends a request to the supervisor, ignoring errors. A failure means that the supervisor is gone, and
-    /// its last report is more informative.
+    /// Sends a request to the program's supervisor, and ignores errors. Sending fails only if the supervisor
+    /// is gone, and then the supervisor's last report says more than the send error.
     async fn send(&mut self, request: &Request) {
         let _ = self.supervised.send(request).await;
     }
@@ -401,7 +402,7 @@ pub(super) struct TaskSettings {
     pub(super) must_succeed: bool,
 }
 
-/// Whether a task starts a new program or resumes a kept one.
+/// Whether a task starts a new program, or resumes one that survived a restart of the worker.
 pub(super) enum TaskStart {
     /// The task is starting a new program.
     Started(NewProgram),
@@ -415,7 +416,7 @@ pub(super) struct KeptProgram {
     /// The offset from which to emit its output.
     pub(super) from: u64,
     pub(super) directory: PathBuf,
-    /// Whether the program must be killed because the policy no longer allows keeping it.
+    /// Whether the program must be killed, because the policy no longer allows it to outlive the agent.
     pub(super) must_kill: bool,
 }
 

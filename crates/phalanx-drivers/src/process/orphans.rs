@@ -16,8 +16,8 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, se
 /// fork, so two or three scans normally find all.
 const SCANS_MAX: usize = 100;
 
-/// Returns the mark for a task directory. Uses FNV-1a, because later worker versions must compute the same
-/// number.
+/// Returns the number that marks the processes of the task with this directory. It is an FNV-1a hash of the
+/// path, because later worker versions must compute the same number.
 fn mark_of(directory: &Path) -> u64 {
     let bytes = directory.as_os_str().as_bytes().iter();
     let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -27,14 +27,16 @@ fn mark_of(directory: &Path) -> u64 {
     hash >> 2 | 1 << 62
 }
 
-/// Marks this process and its descendants as belonging to the task with this directory.
+/// Sets an inherited mark on this process. The mark identifies the process and its descendants as part of the
+/// task whose directory is `directory`.
 pub(super) fn mark(directory: &Path) {
     let limit = Rlimit { current: Some(mark_of(directory)), ..getrlimit(Resource::Locks) };
     // This fails if the hard limit is finite, in which case the program runs without a mark.
     let _ = setrlimit(Resource::Locks, limit);
 }
 
-/// Kills every process that is marked with one of these task directories. Blocks while it reads `/proc`.
+/// Kills every process of the tasks that have these directories. A process is recognized by an inherited
+/// marker that is derived from its task's directory. Blocks while it reads `/proc`.
 pub(super) fn kill<'a>(directories: impl IntoIterator<Item = &'a Path>) {
     let marks: BTreeSet<u64> = directories.into_iter().map(mark_of).collect();
     if marks.is_empty() {

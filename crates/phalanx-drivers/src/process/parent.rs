@@ -17,8 +17,8 @@ const LEAF: &str = "phalanx-agent";
 pub(super) struct ParentCgroup {
     mount: PathBuf,
     path: PathBuf,
-    /// The content of `/proc/self/cgroup` (cgroups(7)) if the path is relative to the worker's own cgroup, or
-    /// `None` if it is relative to the mount.
+    /// The content of `/proc/self/cgroup` (cgroups(7)) if `path` is relative to the worker's own cgroup.
+    /// `None` if `path` is relative to the cgroup mount point.
     own: Option<String>,
 }
 
@@ -35,7 +35,8 @@ impl ParentCgroup {
         Some(Self { mount: mount.to_owned(), path, own })
     }
 
-    /// Returns whether the parent is inside the worker's own cgroup, and so ends with the worker's service.
+    /// Returns whether this parent cgroup is inside the worker's own cgroup. If so, it is removed when the
+    /// worker's service stops.
     pub(super) fn is_below_own(&self) -> bool {
         self.own.is_some()
     }

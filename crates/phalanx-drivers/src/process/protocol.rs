@@ -21,7 +21,8 @@ pub(super) const FRAME_BYTES_MAX: usize = 1 << 20;
 
 const LENGTH_BYTES: usize = 4;
 
-/// The maximum number of bytes that newer fields add to a message when they are all `None`, `false` or empty.
+/// The number of zero bytes appended when decoding a message from an older version. They stand in for the
+/// newer trailing fields, which then decode as `None`, `false` or empty.
 const ADDED_BYTES_MAX: usize = 4;
 
 /// A request from the worker to a supervisor. The end of the request stream means that the worker's process
@@ -39,7 +40,8 @@ pub(super) enum Request {
     Signal(i32),
     /// Kill the program and its descendants.
     Kill,
-    /// Stop keeping the program, so that it is killed when the worker's process exits.
+    /// Stop letting the program outlive the worker's process. The program is then killed when that process
+    /// exits.
     StopKeeping,
     /// Resize the program's terminal.
     Resize(TerminalSize),
@@ -61,16 +63,17 @@ pub(super) struct StartSpec {
     pub(super) directory: PathBuf,
     /// The size limit of the log. With 0, neither the log nor the exit status is written.
     pub(super) log_bytes_max: u64,
-    /// The number of output bytes read per 50 ms step.
+    /// The number of bytes of the program's output that the supervisor reads every 50 ms.
     pub(super) output_bytes_per_step: u64,
     pub(super) stdin_open: bool,
     pub(super) terminal: Option<TerminalSize>,
-    /// Whether output is also written to the supervisor's standard error, whose reader then paces the
-    /// program.
+    /// Whether the program's output is also written to the supervisor's standard error. The program can then
+    /// write only as fast as that stream is read.
     pub(super) is_attached: bool,
     /// Whether output is sent to the worker in addition to being logged.
     pub(super) emits_output: bool,
-    /// Whether the program outlives the worker's process, with the supervisor waiting for the next one.
+    /// Whether the program outlives the worker's process. If so, the program's supervisor waits for the next
+    /// worker process to connect.
     pub(super) keeps: bool,
     /// The cgroups to remove when the program exits.
     pub(super) cgroups: Vec<PathBuf>,
@@ -106,7 +109,7 @@ pub(super) struct Launch {
     pub(super) arguments: Vec<String>,
     pub(super) environment: BTreeMap<String, String>,
     pub(super) working_directory: PathBuf,
-    /// The allowed roots. The resolved working directory must be under one of them.
+    /// The directories in which programs may run. The resolved working directory must be under one of them.
     pub(super) roots: Vec<PathBuf>,
     /// The `cgroup.procs` files through which the launcher joins the task's cgroups.
     pub(super) cgroup_joins: Vec<PathBuf>,
@@ -132,7 +135,8 @@ pub(super) struct Resources {
 pub(super) enum Report {
     /// The program's process has started.
     Started { pid: i32, enforces_deadlines: bool },
-    /// The program wrote output. Offsets also count bytes that were not sent.
+    /// The program wrote output. The chunk's offset is its position in the whole output, including any bytes
+    /// that were not sent to the worker.
     Output(Chunk),
     /// The log has grown to this offset. Replaces [`Report::Output`] when output events are disabled.
     Logged { end: u64 },
@@ -146,7 +150,7 @@ pub(super) enum Report {
     Ended(Ended),
     /// The program could not be started. This is the final message.
     Failed(String),
-    /// The first message to a restarted worker that has reconnected.
+    /// The supervisor's status. This is its first message after a restarted worker reconnects to it.
     Status(SupervisorStatus),
     /// The environment variables that the program was started with.
     Environment(BTreeMap<String, String>),
@@ -154,7 +158,8 @@ pub(super) enum Report {
     Expired,
 }
 
-/// The state of a kept program, reported to a worker that reconnects.
+/// The state of a program that outlived its worker process. The program's supervisor reports it when a worker
+/// reconnects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SupervisorStatus {
     pub(super) pid: i32,
@@ -176,7 +181,7 @@ pub(super) struct Ended {
     pub(super) stderr_bytes: u64,
     pub(super) last_lines: Vec<String>,
     pub(super) out_of_memory: bool,
-    /// The offset up to which output was sent to a worker process.
+    /// The offset up to which the supervisor has sent the program's output to a worker process.
     pub(super) sent: u64,
     pub(super) expiry: Option<Expiry>,
 }

@@ -32,8 +32,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const EXIT_POLLS_MAX: usize = 250;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How many bytes of the output sent to the previous worker process are emitted again. This covers output
-/// that may have been lost in pipe buffers or in events that were in flight to a control node.
+/// After a worker restart, this many bytes of a program's output are emitted again although the previous
+/// worker process was already sent them. They may have been lost in pipe buffers, or in events that were in
+/// flight to a control node.
 const REPLAY_BYTES: u64 = 256 << 10;
 
 /// Kills the processes, and removes the cgroups, that killed supervisors have left behind.
@@ -48,10 +49,12 @@ pub(super) fn clear_orphans(policy: &Policy) {
     }
 }
 
-/// Returns the tasks whose programs were kept, and registers them so that their directories are not evicted.
+/// Returns the tasks whose programs were set to outlive the previous worker process. Registers those tasks,
+/// so that their directories are not evicted.
 pub(super) fn kept(shared: &Shared) -> Vec<Kept<Process>> {
     let directories = task_dir::all(&shared.policy.logs).unwrap_or_else(|error| {
-        tracing::error!(%error, "cannot read the directory of program logs; kept programs cannot be resumed");
+        tracing::error!(%error, "cannot read the directory of program logs; programs that outlived the previous worker \
+             process cannot be resumed");
         Vec::new()
     });
     let mut tasks = shared.tasks();
@@ -65,14 +68,14 @@ pub(super) fn kept(shared: &Shared) -> Vec<Kept<Process>> {
     kept
 }
 
-/// The state in which a kept program was found.
+/// The state in which a restarted worker finds a program that was set to outlive the previous worker process.
 enum KeptState {
     Running(Box<SupervisorHandle>, SupervisorStatus),
     Ended(Ended),
     Gone(ProcessError),
 }
 
-/// Resumes a task whose program was kept.
+/// Resumes a task whose program outlived the previous worker process.
 pub(super) async fn resume(
     shared: &Arc<Shared>,
     cx: &Arc<TaskContext<Process>>,
@@ -113,7 +116,8 @@ pub(super) async fn resume(
     finished
 }
 
-/// Reconnects to a kept program's supervisor, or determines how the program ended.
+/// Reconnects to the supervisor of a program that was set to outlive the agent. If the program is no longer
+/// running, determines how it ended.
 async fn find(cx: &Arc<TaskContext<Process>>, directory: &Path) -> KeptState {
     let is_supervised = |directory: &Path| {
         let directory = directory.to_owned();
@@ -146,7 +150,8 @@ async fn find(cx: &Arc<TaskContext<Process>>, directory: &Path) -> KeptState {
     KeptState::Gone(ProcessError::SupervisorLost("it does not respond".to_owned()))
 }
 
-/// Determines how a program without a supervisor ended.
+/// Determines how a program ended when its supervisor process is gone, from the files in the task's
+/// directory.
 fn ended(directory: &Path) -> KeptState {
     match task_dir::read_end(directory) {
         Ok(Some(ended)) => KeptState::Ended(ended),
@@ -160,19 +165,21 @@ fn ended(directory: &Path) -> KeptState {
     }
 }
 
-/// Extracts a kept program's health check. The program keeps running even if another version wrote a check
-/// that this one cannot decode.
+/// Extracts the health check of a program that has outlived the previous agent process. If another version
+/// wrote a check that this version cannot decode, returns `None`, and the program keeps running without a
+/// check.
 fn health(cx: &TaskContext<Process>, run: &mut Run) -> Option<Health> {
     match run.take_health() {
         Ok(check) => check.map(|check| (check, run.clone())),
         Err(error) => {
-            tracing::warn!(task = %cx.id(), %error, "cannot decode a kept program's health check; continuing without it");
+            tracing::warn!(task = %cx.id(), %error, "cannot decode the health check of a program that outlived the previous worker process; \
+                 continuing without the check");
             None
         }
     }
 }
 
-/// Resumes monitoring a kept program that is still running.
+/// Resumes monitoring a program that outlived the previous worker process and is still running.
 async fn monitor_kept(
     cx: &Arc<TaskContext<Process>>,
     run: &Run,
@@ -203,7 +210,8 @@ async fn emit_remaining_output(
     emitter.emit_skipped().await
 }
 
-/// Cleans up after a task. If the worker is shutting down, a kept program's record stays in place.
+/// Cleans up after a task. If the worker is shutting down and the program outlives it, the program's record
+/// stays on disk.
 pub(super) async fn close(
     cx: &TaskContext<Process>,
     registered: Registered,

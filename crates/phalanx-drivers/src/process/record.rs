@@ -11,7 +11,8 @@ use super::class::{ARGUMENTS_BYTES_MAX, Run};
 use super::task_dir;
 use crate::private;
 
-/// The record's file name in the task's directory. The file exists until the task's end is reported.
+/// The name of the file, in the task's directory, that records a program that outlives the agent. The file
+/// exists until the task's end is reported.
 const KEPT: &str = "kept";
 
 /// The format version, stored as the first byte, so that a build ignores records in another format.
@@ -20,14 +21,15 @@ const VERSION: u8 = 1;
 /// The maximum record size to read: twice the size limit of the arguments.
 const RECORD_BYTES_MAX: u64 = 2 * ARGUMENTS_BYTES_MAX as u64;
 
-/// The persisted state of a task whose program is kept.
+/// The persisted state of a task whose program outlives the agent. The restarted agent uses it to resume the
+/// task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) task: TaskId,
     pub(super) on_disconnect: OnDisconnect,
     pub(super) instance: Option<Instance>,
-    /// The requested run without its environment, which may contain secrets and which the program already
-    /// has.
+    /// The specification of the program that was started, without its environment variables. They are left
+    /// out because they can contain secrets, and the running program already has them.
     pub(super) run: Run,
     /// The task's cgroups.
     pub(super) groups: Vec<PathBuf>,
@@ -55,7 +57,8 @@ impl Record {
         (directory.file_name().and_then(|name| name.to_str()) == Some(name.as_str())).then_some(record)
     }
 
-    /// Removes the record when the task's end has been, or is about to be, reported.
+    /// Deletes the file from which a restarted worker would resume the task. Called when the task's end has
+    /// been reported, or is about to be.
     pub(super) fn remove(directory: &Path) {
         // If this fails, the next worker process resumes the task, which ends immediately.
         let _ = fs::remove_file(directory.join(KEPT));

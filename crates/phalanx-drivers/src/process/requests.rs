@@ -39,7 +39,8 @@ pub(super) struct Stdin {
 }
 
 impl Stdin {
-    /// Records that a write has left the queue. If it was lost, all later writes are lost too.
+    /// Records that a write to the program's standard input has left the queue. If `is_lost` is set, the
+    /// input counts as closed, so all later writes are lost too.
     pub(super) fn taken(&self, is_lost: bool) {
         self.waiting.fetch_sub(1, Ordering::SeqCst);
         if is_lost {
@@ -57,7 +58,8 @@ impl Stdin {
     }
 }
 
-/// Binds the socket in a task's directory on which the supervisor of a kept program waits for the worker.
+/// Binds a socket in a task's directory. If the program outlives the agent, its supervisor waits on this
+/// socket for the restarted worker to connect.
 pub(super) fn listen(directory: &Path) -> io::Result<UnixListener> {
     let directory = File::open(directory)?;
     let listener = UnixListener::bind(socket(&directory))?;
@@ -75,14 +77,15 @@ pub(super) struct RequestHandler {
     pub(super) terminal: Option<File>,
     pub(super) directory: PathBuf,
     pub(super) environment: BTreeMap<String, String>,
-    /// The socket on which to wait for the worker's next process, or `None` if the program is not kept.
+    /// The socket on which the supervisor waits for a restarted worker to reconnect, or `None` if the program
+    /// does not outlive the worker process.
     pub(super) listener: Option<UnixListener>,
     pub(super) sink: Arc<Sink>,
 }
 
 impl RequestHandler {
-    /// Spawns the thread that serves workers. It kills the program when the worker is gone and the program is
-    /// not, or no longer, kept.
+    /// Spawns the thread that serves requests from worker processes. When the worker's process is gone, the
+    /// thread kills the program, unless the program is still meant to outlive that process.
     pub(super) fn start(mut self) {
         spawn(move || {
             self.serve(&mut io::stdin());

@@ -31,7 +31,8 @@ pub(super) struct RetentionLimits {
 /// An error from creating a task's directory.
 #[derive(Debug)]
 pub(super) enum CreateDirError {
-    /// The running tasks' logs could use up the total size limit.
+    /// There is no space for another task, because the logs of the running tasks could grow to fill the total
+    /// size limit.
     Full,
     /// A disk operation failed.
     Disk(io::Error),
@@ -43,7 +44,7 @@ impl From<io::Error> for CreateDirError {
     }
 }
 
-/// The directory of a finished task. Sorts in eviction order.
+/// The directory of a finished task. These values sort in the order in which the directories are evicted.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Ended {
     at: Option<SystemTime>,
@@ -54,7 +55,8 @@ struct Ended {
 /// The index of all task directories, used to enforce the retention limits.
 #[derive(Debug, Default)]
 pub(super) struct Retention {
-    /// The root's modification time at the last scan or creation. `None` forces a rescan.
+    /// The modification time of the directory that holds all task directories, as of the last scan or the
+    /// last creation of a task directory. `None` forces a rescan.
     changed: Option<SystemTime>,
     /// The directories whose task was running or supervised at the last check.
     in_use: BTreeSet<String>,

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::Limits;
 
-/// The maximum number of a program's arguments, and of its environment variables. Enough for any build or
-/// shell script. The kernel limits only their size.
+/// The maximum number of arguments of a program. The same limit applies to its environment variables. It is
+/// enough for any build or shell script. The kernel limits only their size, not their number.
 pub const ARGUMENTS_MAX: usize = 4_096;
 
 /// The maximum total size of a program's arguments and environment in bytes: half of what the kernel accepts
@@ -49,12 +49,12 @@ pub struct Run {
 /// The fate of a program when its worker's process exits for any reason.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WhenAgentEnds {
-    /// The program and its descendants are killed, and its task is lost.
+    /// The program and its descendants are killed when the agent exits, and the task ends as lost.
     #[default]
     Kill,
     /// The program keeps running, and the restarted worker resumes its task with the same ID, output and
     /// input. The exit status is preserved even if the program exits in between. The worker's policy must
-    /// allow this. A program that was asked to stop is no longer kept.
+    /// allow this. Once a program has been asked to stop, it no longer outlives the agent.
     Keep,
 }
 

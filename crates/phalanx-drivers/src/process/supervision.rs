@@ -130,7 +130,8 @@ impl Sink {
         });
     }
 
-    /// Attaches a restarted worker, sending it the current status and all later reports.
+    /// Connects a restarted worker to this supervisor. Sends the worker the program's current status, and
+    /// directs all later reports to it.
     pub(super) fn attach_worker(&self, worker: UnixStream, pid: i32, stdin: &Stdin) {
         self.with(|state| {
             let end = state.log.as_ref().map_or(0, LogWriter::end);
@@ -291,8 +292,8 @@ impl Pumps {
         });
     }
 
-    /// Waits until all streams have ended. Waits for a slow worker, but not for a stream that an unrelated
-    /// process holds open.
+    /// Waits until all of the program's output streams have ended. It keeps waiting while a slow worker
+    /// delays the output, but gives up on a stream that an unrelated process holds open.
     fn wait(self) {
         let mut open = self.started;
         while open > 0 {
@@ -305,8 +306,9 @@ impl Pumps {
     }
 }
 
-/// Spawns the thread that writes the launcher's instructions and then the program's input, to standard input
-/// or the terminal. Returns the write queue if input is open.
+/// Spawns the thread that feeds the child process. The thread first writes the launcher's instructions, and
+/// then writes the program's input to standard input or the terminal. Returns the write queue if input is
+/// open.
 fn feed(
     begin: &StartSpec,
     mut input: ChildStdin,

@@ -88,7 +88,8 @@ impl Supervisor {
     }
 }
 
-/// The context of a task whose program is kept, used to check whether the task was asked to stop.
+/// The context of a task whose program outlives the worker's process. It is used to check whether the task
+/// was asked to stop.
 pub(super) type KeptTask = Arc<TaskContext<Process>>;
 
 /// Returns a task's deadlines in the supervisor's format.
@@ -100,8 +101,9 @@ pub(super) fn deadlines(cx: &TaskContext<Process>, timeout: Option<Duration>) ->
     }
 }
 
-/// A handle to a running supervisor. Dropping it before the final report kills the program and its
-/// descendants. The exception is a kept program whose task was not asked to stop, which outlives the worker.
+/// A handle to the running supervisor process of a program. Dropping the handle before the supervisor's final
+/// report kills the program and its descendants. The exception is a program that is set to outlive the
+/// worker: it keeps running unless its task was asked to stop.
 pub(super) struct SupervisorHandle {
     /// The supervisor's process, if it is a child of this process.
     process: Option<Child>,
@@ -233,13 +235,14 @@ impl SupervisorHandle {
         self.send_deadline_request(&Request::Update { lease_ms, grace_ms }).await;
     }
 
-    /// Announces that the worker is stopping the program.
+    /// Notifies the supervisor process that the worker is stopping the program.
     pub(super) async fn note_stopping(&mut self) {
         self.send_deadline_request(&Request::Stopping).await;
     }
 
-    /// Sends a deadline request only if the supervisor supports it, because an older supervisor treats a
-    /// request that it cannot decode as the worker's exit.
+    /// Sends a request about a deadline to the program's supervisor, but only if that supervisor supports
+    /// deadlines. An older supervisor could not decode the request, and would conclude that the worker has
+    /// exited.
     async fn send_deadline_request(&mut self, request: &Request) {
         if self.enforces_deadlines {
             // This fails only if the supervisor is gone.
@@ -252,7 +255,8 @@ impl SupervisorHandle {
         self.kept_task.is_some()
     }
 
-    /// Stops keeping the program, so that it is killed when the worker's process exits.
+    /// Tells the supervisor that the program must no longer outlive the worker's process. The program is then
+    /// killed when that process exits.
     pub(super) async fn stop_keeping(&mut self) {
         if self.kept_task.take().is_some() {
             // This fails only if the supervisor is gone.
@@ -260,8 +264,8 @@ impl SupervisorHandle {
         }
     }
 
-    /// Ensures that dropping the handle kills the program even if it is kept. Used when the task ends before
-    /// its program.
+    /// Makes dropping this handle kill the program, even if the program is set to outlive the agent. Used
+    /// when the task ends before its program does.
     pub(super) fn abandon(&mut self) {
         self.kept_task = None;
     }

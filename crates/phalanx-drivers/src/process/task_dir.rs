@@ -118,7 +118,8 @@ pub(super) fn is_abandoned(directory: &Path) -> bool {
     directory.join(ABANDONED).exists()
 }
 
-/// Removes a task's abandoned marker.
+/// Removes the marker file that tells the supervisor to kill the program because the worker has abandoned the
+/// task.
 pub(super) fn unabandon(directory: &Path) {
     let _ = fs::remove_file(directory.join(ABANDONED));
 }

@@ -17,8 +17,8 @@ use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, kill_process, kill_process_group, wait, waitid,
 };
 
-/// The maximum number of scans for processes that have left the group, ten seconds in total. Processes that
-/// keep forking for longer cannot be stopped by signals.
+/// The maximum number of scans for processes that have left the program's process group. This many scans take
+/// ten seconds. Processes that keep forking for longer cannot be stopped by signals.
 const SWEEPS_MAX: usize = 2_000;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -60,8 +60,8 @@ impl Tree {
         }
     }
 
-    /// Waits for the leader to exit and kills the rest of its group. Meanwhile reaps inherited orphans, as
-    /// init would.
+    /// Waits for the program's main process (the group leader) to exit, and then kills the rest of its
+    /// process group. While waiting, reaps the orphaned processes that it has inherited, as init would.
     pub(super) fn wait(&self) -> io::Result<ExitStatus> {
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         loop {

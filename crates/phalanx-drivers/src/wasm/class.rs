@@ -130,8 +130,8 @@ pub struct Returned {
     pub version: String,
     /// The bytes that the function returned.
     pub output: Bytes,
-    /// The fuel consumed, about one unit per instruction. For a task, counted since it last waited for a
-    /// command.
+    /// The WebAssembly fuel consumed, at about one unit per instruction. For a task, this counts only the
+    /// fuel since the task last waited for a command.
     pub fuel: u64,
 }
 

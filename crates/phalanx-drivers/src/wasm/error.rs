@@ -8,9 +8,11 @@ use super::names::shortened;
 /// The maximum length in bytes of compiler or guest text included in an error.
 pub const TEXT_BYTES_MAX: usize = 512;
 
-/// An error from managing a module or running a function. If the variant is listed before
-/// [`WasmError::OutOfFuel`], nothing has run or changed. For that variant and all later ones, the guest has
-/// started, and its data writes and events remain in effect.
+/// An error from managing a module or running a function.
+///
+/// The variants listed before [`WasmError::OutOfFuel`] mean that nothing has run or changed. `OutOfFuel` and
+/// all later variants mean that the guest has started. Any data that it wrote and any events that it emitted
+/// remain in effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum WasmError {
     /// The module has no signature.
@@ -62,7 +64,7 @@ pub enum WasmError {
          remove the existing one"
     )]
     VersionTaken,
-    /// The transfer was interrupted or never started.
+    /// The upload of the WebAssembly module was interrupted or never started.
     #[error("the module's transfer was interrupted: push it again")]
     Interrupted,
     /// The received bytes do not match the announced length or hash.

@@ -100,7 +100,8 @@ impl Budget {
         Self { per_second, left: per_second, refill_at: 0 }
     }
 
-    /// Consumes one unit. Returns the remaining count, or `None` if the budget is exhausted.
+    /// Consumes one unit of this per-second budget. Returns the number of units left, or `None` if the budget
+    /// is exhausted.
     fn take(&mut self, ticking: &TickGuard) -> Option<u32> {
         if ticking.now() >= self.refill_at {
             (self.left, self.refill_at) = (self.per_second, ticking.after(Duration::from_secs(1)));

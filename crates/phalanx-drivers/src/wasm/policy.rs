@@ -18,8 +18,8 @@ pub const SIGNERS_MAX: usize = 64;
 /// The highest value allowed for `module_bytes_max`. It is capped because a module is held in memory while it
 /// is received.
 const MODULE_BYTES_CEILING: u64 = 64 << 20;
-/// The highest value allowed for `modules_max`. Together with `VERSIONS_CEILING`, it ensures that the list of
-/// all modules fits in one message.
+/// The highest value allowed for `modules_max`. This limit and `VERSIONS_CEILING` together ensure that the
+/// list of all modules fits in one message.
 const MODULES_CEILING: usize = 128;
 const VERSIONS_CEILING: usize = 16;
 /// The upper bound for the size of an output, event or reply: one message minus its envelope.
@@ -64,10 +64,11 @@ pub struct WasmLimits {
     pub memory_bytes_max: usize,
     /// The maximum number of elements per table. A guest can have up to four tables.
     pub table_elements_max: usize,
-    /// The fuel limit of one turn, about one unit per instruction. A call is one turn. In a task, each wait
-    /// for a command starts a new turn.
+    /// The limit on the work that a guest may do in one turn, in units of fuel. One unit is about one
+    /// instruction. A call is a single turn. In a task, each wait for a command starts a new turn.
     pub fuel_max: u64,
-    /// The time limit of one turn: a call, or a task's execution between two waits for a command.
+    /// The time limit for one turn of a module's code. A turn is either a whole call, or the part of a task's
+    /// execution between two waits for a command.
     pub turn_time: Duration,
     /// The total time limit of a task, including its waiting.
     pub task_time: Duration,

@@ -139,7 +139,8 @@ pub struct SignedModule {
 }
 
 impl SignedModule {
-    /// Creates a module without a signature, so that an externally made one can be put into `announced`.
+    /// Creates a module without a signature. The caller can then put a signature that was made elsewhere into
+    /// the `announced` field.
     ///
     /// # Errors
     ///

@@ -16,7 +16,7 @@ pub(super) enum StopReason {
     TimedOut,
 }
 
-/// The guest's side of the stop flag.
+/// The flag that stops a running WebAssembly guest, as seen by the guest, which checks it on each tick.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Stop(Arc<AtomicU8>);
 

@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use wasmtime::Engine;
 
-/// The length of an epoch, which bounds how long a stopped guest keeps running.
+/// The interval at which the WebAssembly engine's epoch counter advances. It bounds how long a guest keeps
+/// running after it is told to stop.
 const TICK: Duration = Duration::from_millis(10);
 
-/// Advances the epoch while any [`TickGuard`] exists. Its thread exits after the ticker is dropped.
+/// A timer for WebAssembly guests. It advances the engine's epoch counter while any [`TickGuard`] exists. Its
+/// thread exits after the ticker is dropped.
 #[derive(Debug)]
 pub(super) struct Ticker(Arc<Shared>);
 
@@ -75,7 +77,8 @@ impl Shared {
     }
 }
 
-/// A guard that keeps the ticker running for one guest and reads the tick count.
+/// A guard that keeps the timer thread ticking while one WebAssembly guest runs. It also gives access to the
+/// tick count.
 #[derive(Debug)]
 pub(super) struct TickGuard(Arc<Shared>);
 
@@ -85,7 +88,7 @@ impl TickGuard {
         self.0.ticks.load(Ordering::Relaxed)
     }
 
-    /// Returns the tick at which at least `time` will have passed.
+    /// Returns the tick count by which at least `time` will have passed from now.
     pub(super) fn after(&self, time: Duration) -> u64 {
         let ticks = time.as_millis().div_ceil(TICK.as_millis());
         // Add one, because part of the current tick has already elapsed.

@@ -12,7 +12,7 @@ use crate::wire::OnDisconnect;
 
 #[derive(Debug)]
 pub(crate) struct Deadlines {
-    /// How long the task may run without an owner; `None` for no limit.
+    /// How long the task may keep running while no control node owns its worker. `None` means no limit.
     stop_after: Option<Duration>,
     values: Mutex<Values>,
     /// A notification channel that holds one message while there is a change that the handler has not seen.
@@ -43,7 +43,8 @@ impl Deadlines {
         self.notify();
     }
 
-    /// Renews the task's lease, so that it expires `stop_after` later than the worker's lease.
+    /// Renews the task's lease, so that it expires when the duration `stop_after` has passed since
+    /// `worker_lease`, the expiry of the worker's own lease.
     pub(crate) fn renew(&self, worker_lease: Instant) {
         if let Some(stop_after) = self.stop_after {
             // An expiry time that overflows the clock means no expiry.
@@ -70,9 +71,11 @@ impl<C: JobClass> TaskContext<C> {
         self.shared.deadlines.values().stop_grace
     }
 
-    /// Returns when the task's work outside this process must begin to stop, unless the lease is renewed
-    /// first. Returns `None` if the task may run without an owner indefinitely. For a task that survived a
-    /// worker restart, also returns `None` until the worker has an owner.
+    /// Returns when the task's lease expires, unless it is renewed first. At that time, any work that the
+    /// task runs outside this process must begin to stop.
+    ///
+    /// Returns `None` if the task is allowed to run indefinitely while its worker has no owner. For a task
+    /// that survived a worker restart, also returns `None` until the worker has an owner.
     #[doc(hidden)]
     #[must_use]
     pub fn lease(&self) -> Option<Instant> {

@@ -39,7 +39,7 @@ pub(crate) enum FromUser {
         bytes: Option<u64>,
     },
     Emit(TaskId, Bytes),
-    /// An event emitted within a span other than the task's own.
+    /// An event that a task emitted within a tracing span other than the task's own span.
     TracedEmit(TaskId, Bytes, Box<TraceParent>),
     /// Log lines of a task, each within the line length limit.
     Log(TaskId, Vec<String>),
@@ -80,7 +80,7 @@ impl Refusal {
         self.reason.get().cloned().unwrap_or(Reason::NotSupported)
     }
 
-    /// Sets the flag and never returns. The I/O driver sees the flag and drops the handler.
+    /// Marks the request as refused, and never returns. The I/O driver sees the mark and drops the handler.
     async fn set<T>(&self) -> T {
         self.is_set.store(true, Ordering::Relaxed);
         let never: Infallible = pending().await;

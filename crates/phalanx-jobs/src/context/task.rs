@@ -198,7 +198,7 @@ impl<C: JobClass> TaskContext<C> {
         self.shared.kept
     }
 
-    /// Returns the caller's policy for this task when its worker has no owner.
+    /// Returns the policy, chosen by the caller, for what happens to this task while its worker has no owner.
     #[must_use]
     pub fn on_disconnect(&self) -> OnDisconnect {
         self.shared.on_disconnect
@@ -218,8 +218,10 @@ impl<C: JobClass> TaskContext<C> {
         self.is_stop_requested()
     }
 
-    /// Reports that a class-specific command has asked the task to stop. The task is then shown as stopping
-    /// and ends as killed instead of succeeded, but its output is kept. The worker sets no stop deadline.
+    /// Reports that the task was asked to stop by a command of its own job class. The task is then shown as
+    /// stopping. If it finishes successfully, it is reported as killed, but its output is kept. The worker
+    /// sets no deadline for the stop.
+    ///
     /// Cancellation safe: the report is sent entirely or not at all.
     pub async fn note_stopping(&self) {
         self.shared.stop_requested.store(true, Ordering::Relaxed);
@@ -262,9 +264,9 @@ impl<C: JobClass> TaskContext<C> {
         }
     }
 
-    /// Sends an event to the control node's [`EventHandler`](crate::EventHandler). Waits only for the
-    /// worker's inbox, never for the network. If the outbox is full, the oldest events are dropped and
-    /// reported as a gap.
+    /// Sends an event to the control node's [`EventHandler`](crate::EventHandler). The call waits only until
+    /// the worker has queued the event, never for the network. If the worker's buffer of unacknowledged
+    /// events is full, the oldest events are dropped, and the handler gets a notice of lost events instead.
     ///
     /// # Errors
     /// Returns an [`EmitError`] if the event was not accepted. It then has no sequence number and is never
@@ -275,9 +277,9 @@ impl<C: JobClass> TaskContext<C> {
         self.to_driver.send(message).await.map_err(|_| EmitError::ShuttingDown)
     }
 
-    /// Sends an event like [`emit`](Self::emit), but within another span than the task's own, such as that of
-    /// a [command](CommandReply::trace). The event handler gets the trace from
-    /// [`EventContext::trace`](crate::EventContext::trace).
+    /// Sends an event like [`emit`](Self::emit), but within the tracing span `trace` instead of the task's
+    /// own span. For example, pass the span of a [command](CommandReply::trace). The event handler gets the
+    /// trace from [`EventContext::trace`](crate::EventContext::trace).
     ///
     /// # Errors
     /// Fails like [`emit`](Self::emit).

@@ -12,7 +12,8 @@ use crate::wire::{ClassId, TaskId};
 /// to do.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BlockReason {
-    /// An event handler is still running, so the position at which the next owner resumes is not yet known.
+    /// An event handler is still running, so it is not yet known from which event the worker's next owner
+    /// must resume.
     Handler {
         /// The task whose events are being handled.
         task: TaskId,
@@ -26,10 +27,11 @@ pub enum BlockReason {
     },
     /// The next owner declined the handover offer.
     OfferDeclined {
-        /// The next owner.
+        /// The control node that was to become the worker's next owner.
         receiver: NodeId,
     },
-    /// The next owner was offered the worker but has not claimed it yet.
+    /// The current owner has offered to hand the worker over, but the next owner has not claimed the worker
+    /// yet.
     OfferUnanswered {
         /// The next owner.
         receiver: NodeId,
@@ -38,7 +40,8 @@ pub enum BlockReason {
     NoReceiver,
     /// The worker has just started its session and has not yet reported the positions of its event logs.
     Resuming,
-    /// The worker is connecting to its next owner, which has not asked for it yet.
+    /// The worker is connecting to the control node that will own it next. That node has not requested the
+    /// handover yet.
     Calling {
         /// The next owner.
         receiver: NodeId,

@@ -12,8 +12,8 @@ use super::limits::DispatchedBatches;
 use super::{ControlEvent, Effects, HandledClasses};
 use crate::wire::TaskId;
 
-/// The maximum number of earlier boots kept while their event handlers are still running. Each restart adds
-/// at most one.
+/// The maximum number of a worker's earlier incarnations whose event logs are retained because their event
+/// handlers are still running. Each restart of the worker adds at most one.
 const CLOSING_BOOTS_MAX: usize = 4;
 
 /// The result of an event handler for one batch of a task's events.
@@ -27,14 +27,16 @@ pub(super) struct BatchResult<'a> {
     pub(super) checkpoint: Option<Bytes>,
 }
 
-/// The event logs of a worker's current boot and of earlier boots that are still being closed.
+/// The event logs of a worker's current process, and those of its earlier processes that are still being
+/// closed.
 #[derive(Debug)]
 pub(super) struct Boots {
     worker: NodeId,
-    /// The classes that have a handler here.
+    /// The job classes that have an event handler on this control node.
     handled: HandledClasses,
     current: Option<BootLogs>,
-    /// The logs of earlier boots, kept until their handlers have been notified of the tasks' ends.
+    /// The event logs of earlier worker processes. They are kept until the event handlers have been notified
+    /// that the tasks ended.
     closing: VecDeque<BootLogs>,
     /// The batches of this worker's events that handlers are processing.
     dispatched: DispatchedBatches,
@@ -51,7 +53,7 @@ impl Boots {
         }
     }
 
-    /// Returns the logs of the current boot, or `None` if the worker has never connected.
+    /// Returns the event logs of the current worker process, or `None` if the worker has never connected.
     pub(super) fn current(&self) -> Option<&BootLogs> {
         self.current.as_ref()
     }
@@ -60,18 +62,19 @@ impl Boots {
         self.current.as_mut()
     }
 
-    /// Returns the generation of the current boot.
+    /// Returns the generation of the current worker process.
     pub(super) fn generation(&self) -> Option<Generation> {
         self.current.as_ref().map(BootLogs::generation)
     }
 
-    /// Returns whether event handlers for earlier boots are still running.
+    /// Returns whether event handlers are still running for earlier runs of the worker process.
     pub(super) fn are_closing(&self) -> bool {
         !self.closing.is_empty()
     }
 
-    /// Returns whether this node tracks the events of `task` in the boot with this generation, even if only
-    /// to report the task as lost. A task that survived a restart is tracked only under the current boot.
+    /// Returns whether this node tracks the events of `task` for the worker process with this generation,
+    /// even if only to report the task as lost. A task that survived a worker restart is tracked only for the
+    /// current process.
     pub(super) fn follows(&self, generation: Generation, task: &TaskId) -> bool {
         let continues = self.current.as_ref().is_some_and(|current| current.contains(task));
         let closing = self.closing.iter().filter(|_| !continues && !planted!("closing-state-lost"));
@@ -79,8 +82,8 @@ impl Boots {
         all.any(|logs| logs.generation() == generation && logs.contains(task))
     }
 
-    /// Switches to a new boot after a worker restart. Tasks of the old boot are reported as lost once the
-    /// worker has listed the ones that continue.
+    /// Switches to the event logs of a restarted worker's new process. The tasks of the old process are
+    /// reported as lost, but only after the worker has listed those that survived the restart.
     pub(super) fn begin(&mut self, now: Instant, generation: Generation, fx: &mut Effects) {
         let next = BootLogs::new(self.worker.clone(), generation, self.handled.clone());
         let Some(mut last) = self.current.replace(next) else { return };
@@ -96,21 +99,22 @@ impl Boots {
         self.update_state_budget();
     }
 
-    /// Discards the current boot's logs. Another node follows the events now, so the local state would become
-    /// stale.
+    /// Discards this node's state of the event logs of the current worker process. Another control node
+    /// handles the events now, so the local state would become stale.
     pub(super) fn reset(&mut self, generation: Generation, fx: &mut Effects) {
         self.current = Some(BootLogs::new(self.worker.clone(), generation, self.handled.clone()));
         self.update_state_budget();
         fx.event(ControlEvent::Forgotten(self.worker.clone()));
     }
 
-    /// Marks the current boot's session as lost.
+    /// Marks the session with the current worker process as lost.
     pub(super) fn lose(&mut self) {
         self.current.iter_mut().for_each(BootLogs::lose);
     }
 
-    /// Notifies the handlers of earlier boots that their tasks are lost, except for tasks that the current
-    /// boot has listed.
+    /// After a worker has restarted, tells the event handlers of the tasks from its earlier incarnations that
+    /// those tasks are lost. Skips tasks that the current worker process has listed, because they survived
+    /// the restart.
     pub(super) fn report_lost_tasks(&mut self, now: Instant, fx: &mut Effects) {
         let current = self.current.as_ref();
         for closing in &mut self.closing {
@@ -134,8 +138,9 @@ impl Boots {
         }
     }
 
-    /// Dispatches batches that were deferred because handlers were at capacity. Includes the current boot
-    /// only if `serves_current` is set.
+    /// Dispatches the event batches that were deferred because too many event handlers were running. Batches
+    /// from earlier runs of the worker process are always included, and those from the current run only if
+    /// `serves_current` is set.
     pub(super) fn dispatch_held_back(&mut self, now: Instant, serves_current: bool, fx: &mut Effects) {
         let current = self.current.iter_mut().filter(|_| serves_current);
         for logs in current.chain(&mut self.closing) {
@@ -143,8 +148,8 @@ impl Boots {
         }
     }
 
-    /// Records a handler's result. Returns the acknowledgement to send to the worker, or `None` for a batch
-    /// of an earlier boot.
+    /// Records an event handler's result for a batch. Returns the acknowledgement to send to the worker, or
+    /// `None` if the batch came from an earlier run of the worker process.
     pub(super) fn handle_returned(
         &mut self,
         now: Instant,
@@ -170,7 +175,8 @@ impl Boots {
         self.update_state_budget();
     }
 
-    /// Sets the memory budget for the current boot's task states to what earlier boots leave free.
+    /// Sets the memory budget for the task states of the current worker process. It gets whatever the task
+    /// states of the worker's earlier processes leave free.
     fn update_state_budget(&mut self) {
         let taken = self.closing.iter().map(BootLogs::states_bytes).sum();
         self.current.iter_mut().for_each(|current| current.reserve_for_earlier_boots(taken));

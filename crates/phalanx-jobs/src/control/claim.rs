@@ -11,13 +11,15 @@ use crate::ownership::{Handover, Stage};
 pub(super) enum Claim {
     /// This node has not claimed the worker.
     None,
-    /// The worker was sent to another owner by a redirect or a release.
+    /// This node has redirected the worker to another owner, or has released it to find its owner by itself.
     Redirected,
-    /// An attach is in flight or, if it was refused, will be retried at `retry_at`.
+    /// This node has sent the worker an `Attach` request to become its owner. If the worker refused it, the
+    /// request is retried at `retry_at`.
     Attaching { retry_at: Option<Instant> },
     /// The worker accepted this node as its host and issued this fencing token.
     Active(Fence),
-    /// This node hosts the worker under this fence and is handing it over to another control node.
+    /// This node hosts the worker with this fencing token, and is handing the worker over to another control
+    /// node.
     HandingOver(Fence, Handover),
 }
 
@@ -30,8 +32,8 @@ impl Claim {
         }
     }
 
-    /// Returns whether events may be dispatched to handlers. Dispatch stops once another node is about to
-    /// resume from this node's position.
+    /// Returns whether this node may pass the worker's events to its event handlers. This stops during a
+    /// handover, once the next owner is about to resume the events where this node left off.
     pub(super) fn serves_events(&self) -> bool {
         match self {
             Self::Active(_) => true,
@@ -40,9 +42,9 @@ impl Claim {
         }
     }
 
-    /// Returns whether the worker must send heartbeats. Two kinds of worker need not, because their links
-    /// have their own keep-alive: a redirected worker, and another control node's worker that this node does
-    /// not own.
+    /// Returns whether the worker must send heartbeats to this node. A redirected worker need not. Neither
+    /// need the built-in worker of another control node, unless this node owns it. The links of such workers
+    /// have their own keep-alive.
     pub(super) fn expects_heartbeats(&self) -> bool {
         !matches!(self, Self::None | Self::Redirected)
     }

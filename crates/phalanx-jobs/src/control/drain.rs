@@ -37,10 +37,11 @@ impl fmt::Display for Blocked {
 /// The progress of a control node's drain. `total` is the sum of the other four counts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DrainProgress {
-    /// The number of workers that the node has to hand over, including control nodes in their role as
-    /// workers.
+    /// The number of workers that the draining node has to hand over. Control nodes that also act as workers
+    /// are included.
     pub total: usize,
-    /// The number of workers that have another owner, or were redirected to it after reconnecting.
+    /// The number of workers that now have another owner, or that reconnected and were redirected to their
+    /// new owner.
     pub moved: usize,
     /// The number of workers that were lost or stopped during the drain.
     pub lost: usize,
@@ -49,9 +50,9 @@ pub struct DrainProgress {
     pub released: usize,
     /// The number of workers that the node still hosts.
     pub left: usize,
-    /// The blocked workers with their reasons: those that remain, those that were released, and those that
-    /// have moved but still have calls in flight. Lists at most [`BLOCKED_NAMED_MAX`], actionable reasons
-    /// first.
+    /// The workers whose handover is blocked, each with the reason. This covers workers that are still hosted
+    /// here, that were released without a handover, or that have moved but still have calls in flight. Lists
+    /// at most [`BLOCKED_NAMED_MAX`], starting with those that an operator can act on.
     pub blocked: Vec<Blocked>,
     /// Whether the drain has finished. Workers counted in `left` then stay, because no other control node can
     /// take them.
@@ -59,8 +60,8 @@ pub struct DrainProgress {
 }
 
 impl DrainProgress {
-    /// Sums the progress of several shards. `done` stays false, because only the caller that waits for the
-    /// shards knows it.
+    /// Sums the drain progress of several shards. `done` is always false in the result, because only the
+    /// caller that waits for the shards knows whether the drain has finished.
     #[must_use]
     pub fn joined(shards: impl IntoIterator<Item = Self>) -> Self {
         let mut sum = Self::default();
@@ -78,7 +79,8 @@ impl DrainProgress {
     }
 }
 
-/// The blocked workers of one shard to report: the first [`BLOCKED_NAMED_MAX`], ordered by reason.
+/// The workers whose handover is blocked, as one shard of the control node reports them. Only the first
+/// [`BLOCKED_NAMED_MAX`] are included, ordered by reason.
 #[derive(Debug, Default)]
 pub(super) struct BlockedList(BTreeSet<Blocked>);
 
@@ -95,7 +97,8 @@ impl BlockedList {
     }
 }
 
-/// The drain state of one shard: the outcome for each of its workers since the drain began.
+/// The progress of a control node's drain within one of its shards. It records what has happened to each of
+/// the shard's workers since the drain began.
 #[derive(Debug)]
 pub(super) struct Draining {
     since: Instant,
@@ -103,7 +106,8 @@ pub(super) struct Draining {
     moved: usize,
     lost: usize,
     released: usize,
-    /// The reasons that had blocked the released workers.
+    /// The reasons why workers could not be handed over, for the workers that were let go when the drain
+    /// timed out.
     released_reasons: Vec<Blocked>,
 }
 
@@ -116,7 +120,8 @@ impl Draining {
         self.since
     }
 
-    /// Updates the counts after a worker's proxy may have changed.
+    /// Updates the drain's counts of hosted, moved and lost workers. Call this whenever a worker's proxy may
+    /// have changed.
     pub(super) fn update(&mut self, worker: &NodeId, proxy: Option<&Proxy>) {
         if proxy.is_some_and(|proxy| proxy.serving().is_some()) {
             if !self.hosted.contains(worker) {
@@ -130,7 +135,7 @@ impl Draining {
         }
     }
 
-    /// Records that `workers` were released because the drain timed out.
+    /// Records that this node gave up `workers` without a handover, because the drain timed out.
     pub(super) fn record_released(&mut self, workers: &[NodeId], reasons: Vec<Blocked>) {
         let released = workers.iter().filter(|worker| self.hosted.remove(*worker)).count();
         self.released += released;

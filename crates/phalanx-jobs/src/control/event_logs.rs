@@ -23,10 +23,11 @@ use crate::wire::{
     ClassId, CursorsDigest, EventBody, EventEntry, Instance, Kind, TaskId, TaskSnapshot, TaskState,
 };
 
-/// The end of a gap of unknown length, used when the worker that knew the length is gone.
+/// The last sequence number to report for a range of lost events whose length is unknown, because the worker
+/// process that knew it is gone.
 const OPEN_END: u64 = u64::MAX;
 
-/// The event logs of one boot of a worker, as tracked by its proxy.
+/// The task event logs of one worker process, as tracked by the worker's proxy on a control node.
 #[derive(Debug)]
 pub(crate) struct BootLogs {
     worker: NodeId,
@@ -34,23 +35,25 @@ pub(crate) struct BootLogs {
     tasks: BTreeMap<TaskId, TaskEventLog>,
     waiting: usize,
     waiting_bytes: usize,
-    /// Tasks whose entries are deferred until the handlers have capacity.
+    /// The tasks whose event log entries are deferred until the event handlers have capacity.
     held_back: BTreeSet<TaskId>,
-    /// The classes whose task states this node keeps.
+    /// The job classes for whose tasks this node stores the event handler's state.
     handled: HandledClasses,
     states_bytes: usize,
-    /// The memory available for task states, after subtracting that used by earlier boots.
+    /// The memory available for task states in bytes, after subtracting what is still held for the worker's
+    /// earlier processes.
     states_bytes_max: usize,
     /// Whether a warning about an exceeded limit was already logged in this session.
     has_warned: bool,
-    /// Task states from the previous owner's handover offer, which are too large for the worker to store.
+    /// The event handler states of tasks that the previous owner sent in its handover offer, because they are
+    /// too large for the worker to store.
     offered: BTreeMap<TaskId, Bytes>,
-    /// The tasks whose end was handled, each with the sequence number of that end. They are remembered
-    /// because the worker resends a log if its final acknowledgement is lost.
+    /// The tasks whose final log entry has been handled, each with that entry's sequence number. They are
+    /// remembered because the worker resends a task's log if the final acknowledgement is lost.
     ended: VecDeque<PendingAck>,
-    /// The number of snapshots still expected in the current session.
+    /// The number of event logs whose position the worker has yet to report in the current session.
     expected: usize,
-    /// The number of logs acknowledged to their end in the current session.
+    /// The number of task event logs whose final entry has been acknowledged in the current session.
     closed: u64,
     /// Whether this worker process has ended and the loss of its tasks has been reported.
     is_closed: bool,
@@ -62,7 +65,7 @@ pub(crate) struct PendingAck {
     pub(crate) task: TaskId,
     pub(crate) through: u64,
     pub(crate) checkpoint: Option<Bytes>,
-    /// Whether `through` is the last entry of the log.
+    /// Whether this acknowledgement covers the last entry of the task's event log.
     pub(crate) closes: bool,
 }
 
@@ -101,7 +104,7 @@ impl BootLogs {
         running.map(|(task, log)| (task, &log.class, log.instance.as_ref()))
     }
 
-    /// Returns the total size of the task states in bytes.
+    /// Returns the total size in bytes of the event handler states that are held for the worker's tasks.
     pub(super) fn states_bytes(&self) -> usize {
         self.states_bytes
     }
@@ -111,13 +114,14 @@ impl BootLogs {
         self.tasks.len()
     }
 
-    /// Reduces the state budget by the `states_bytes` that earlier boots use.
+    /// Reduces the memory available for event handler states by `states_bytes`, which is what the states of
+    /// the worker's earlier incarnations use.
     pub(super) fn reserve_for_earlier_boots(&mut self, states_bytes: usize) {
         self.states_bytes_max = STATES_BYTES_MAX.saturating_sub(states_bytes);
     }
 
-    /// Returns whether the task limit is reached. A well-behaved worker would refuse another task before this
-    /// point.
+    /// Returns whether the number of tracked tasks has reached the limit. A correct worker refuses new tasks
+    /// before that happens.
     pub(super) fn is_full(&self) -> bool {
         self.tasks.len() >= TASKS_MAX
     }
@@ -139,7 +143,8 @@ impl BootLogs {
         self.states_bytes = self.tasks.values().map(TaskEventLog::state_bytes).sum();
     }
 
-    /// Opens the log of a task started through this proxy, so that its class is known before its first event.
+    /// Starts tracking the event log of a task that was started through this proxy, so that the task's job
+    /// class is known before its first event arrives.
     pub(crate) fn open(&mut self, task: TaskId, class: ClassId, instance: Option<Instance>) {
         // A retried start of a task that has already ended must not reopen its log.
         if !self.ended.iter().any(|ended| ended.task == task) {
@@ -163,8 +168,8 @@ impl BootLogs {
         true
     }
 
-    /// Reports a task's start when one of its entries arrives, followed by its end if `end` is set. Each is
-    /// reported only once.
+    /// Reports that a task has started, and also that it has ended if `end` is set. Called when an entry of
+    /// the task's event log arrives. The start and the end are each reported only once.
     pub(crate) fn report_lifecycle(&mut self, task: &TaskId, end: Option<EndSummary>, fx: &mut Effects) {
         self.report_started(task, fx);
         if let (Some(end), Some(log)) = (end, self.tasks.get_mut(task)) {
@@ -180,19 +185,23 @@ impl BootLogs {
         }
     }
 
-    /// Records that an acknowledgement is being sent.
+    /// Records that an acknowledgement of task events is being sent. If it covers the log's last entry, the
+    /// log is counted as closed.
     pub(crate) fn acknowledge(&mut self, handled: &PendingAck) {
         self.closed += u64::from(handled.closes);
     }
 
-    /// Returns a digest of the position up to which each log is handled and acknowledged.
+    /// Returns a digest of the cursors of all event logs. A cursor is the position up to which a log's events
+    /// have been handled and acknowledged.
     pub(crate) fn cursors(&self) -> CursorsDigest {
         CursorsDigest::of(self.closed, self.tasks.iter().map(|(task, log)| (task, log.cursor.handled())))
     }
 
-    /// Returns the handler states that the worker does not store and that a handover offer must therefore
-    /// carry. The first list has the states not yet passed to a handler. The second has the IDs of tasks
-    /// whose state a handler holds.
+    /// Returns the event handler states that a handover offer must carry because the worker does not store
+    /// them.
+    ///
+    /// The first list holds the states that have not been passed to a handler yet. The second holds the IDs
+    /// of the tasks whose state is currently held by a handler.
     pub(crate) fn states_to_offer(&self) -> (Vec<TaskState>, Vec<TaskId>) {
         let (mut waiting, mut with_handler) = (Vec::new(), Vec::new());
         for (task, log) in self.tasks.iter().filter(|(_, log)| !log.kept_by_worker) {
@@ -205,8 +214,8 @@ impl BootLogs {
         (waiting, with_handler)
     }
 
-    /// Closes the logs after a worker restart by queuing a gap and a `Lost` end for each task's handler.
-    /// Skips tasks that survived the restart, because they get new logs.
+    /// Closes the event logs after a worker restart. Each task's handler is sent a notice of lost events,
+    /// followed by a `Lost` outcome. Skips tasks that survived the restart, because they get new logs.
     pub(super) fn close(
         &mut self,
         now: Instant,
@@ -227,14 +236,15 @@ impl BootLogs {
         self.dispatch_all(now, dispatched, fx);
     }
 
-    /// Abandons this boot's logs, and warns if any deferred entries are left undelivered.
+    /// Abandons the event logs of this worker process, and warns if any deferred entries are left
+    /// undelivered.
     pub(super) fn abandon(&mut self) {
         if !self.held_back.is_empty() {
             self.warn_limit_exceeded(LimitExceeded::Boots);
         }
     }
 
-    /// Returns whether the boot has ended and all its entries have been handled.
+    /// Returns whether this worker process has ended and all entries of its event logs have been handled.
     pub(crate) fn is_done(&self) -> bool {
         self.is_closed
             && self.tasks.values().all(|log| log.dispatched_through.is_none() && log.waiting.is_empty())
@@ -266,12 +276,14 @@ struct TaskEventLog {
     /// When the last batch was dispatched.
     dispatched_at: Option<Instant>,
     restore: Option<Option<Bytes>>,
-    /// The handler's state after the last batch, kept in case the acknowledgement is lost.
+    /// The event handler's state after the last batch of events. It is kept here in case the acknowledgement
+    /// that carries it to the worker is lost.
     checkpoint: Option<Bytes>,
-    /// Whether the worker stores the latest checkpoint, or will once the acknowledgement arrives.
+    /// Whether the worker stores the latest checkpoint of the event handler's state. This is also true while
+    /// the acknowledgement that carries the checkpoint is still in flight.
     kept_by_worker: bool,
     ended: bool,
-    /// Whether the worker is known to have this log in the current session.
+    /// Whether the worker has confirmed during the current session that it still has this event log.
     confirmed: bool,
 }
 
@@ -314,13 +326,13 @@ impl TaskEventLog {
 
 // Queuing of incoming events and their dispatch to handlers, at most one batch per task at a time.
 
-/// The maximum number of entries per batch: enough to amortize the cost of a batch without delaying its
-/// acknowledgement.
+/// The maximum number of event log entries passed to a handler in one batch. It is large enough to amortize
+/// the cost of a batch, and small enough not to delay the acknowledgement.
 const BATCH_MAX: usize = 64;
 
-/// The number of ended tasks remembered in case their last acknowledgement is lost. The event window is
-/// enough, because each such task occupies an in-flight entry at the worker and acknowledgements arrive in
-/// order.
+/// The number of ended tasks that are remembered in case the acknowledgement of their last event is lost. The
+/// limit on events in flight is enough for this. Each such task still occupies one of the worker's in-flight
+/// entries, and acknowledgements arrive in order.
 const ENDED_MAX: usize = EVENTS_IN_FLIGHT_MAX;
 
 impl BootLogs {
@@ -356,7 +368,7 @@ impl BootLogs {
         }
     }
 
-    /// Dispatches the next batch to each idle handler.
+    /// Passes the next batch of events to each task's event handler, unless that handler is busy.
     pub(crate) fn dispatch_all(
         &mut self,
         now: Instant,
@@ -372,7 +384,8 @@ impl BootLogs {
         }
     }
 
-    /// Dispatches deferred batches while the handlers have capacity.
+    /// Passes the event batches that were held back to their event handlers, for as long as the handlers have
+    /// capacity.
     pub(crate) fn dispatch_held_back(
         &mut self,
         now: Instant,
@@ -386,7 +399,8 @@ impl BootLogs {
         }
     }
 
-    /// Dispatches a task's next batch, unless its handler is busy or the handlers together are at capacity.
+    /// Passes a task's next batch of events to its event handler. Does nothing if that handler is still busy,
+    /// or if the limit on batches in progress across all handlers is reached.
     pub(crate) fn dispatch(
         &mut self,
         now: Instant,
@@ -432,7 +446,8 @@ impl BootLogs {
         }));
     }
 
-    /// Records that a handler has finished a batch. Returns the acknowledgement to send.
+    /// Records that an event handler has finished a batch of a task's events. Returns the acknowledgement to
+    /// send to the worker.
     pub(crate) fn handled(
         &mut self,
         task: &TaskId,
@@ -464,12 +479,13 @@ impl BootLogs {
         Some(handled)
     }
 
-    /// Returns whether no handler is processing a batch.
+    /// Returns `true` if no event handler is currently processing a batch of events.
     pub(crate) fn is_idle(&self) -> bool {
         self.tasks.values().all(|log| log.dispatched_through.is_none())
     }
 
-    /// Returns the task whose handler has been running the longest, with its class and the dispatch time.
+    /// Returns the task whose event handler has been running the longest, with the task's job class and the
+    /// time when the handler was called.
     pub(crate) fn oldest_dispatched(&self) -> Option<(&TaskId, &ClassId, Instant)> {
         let dispatched = self.tasks.iter().filter(|(_, log)| log.dispatched_through.is_some());
         dispatched
@@ -488,7 +504,8 @@ fn shuffled(task: &TaskId) -> u64 {
 // Resumption of event logs in a new session, which reconciles the worker's snapshots with this node's
 // cursors.
 impl BootLogs {
-    /// Drops the queued entries after the session is lost. The worker will resend them.
+    /// Drops the queued event log entries after the session with the worker is lost. The worker will resend
+    /// them.
     pub(crate) fn lose(&mut self) {
         (self.waiting, self.waiting_bytes) = (0, 0);
         self.held_back.clear();
@@ -498,7 +515,8 @@ impl BootLogs {
         }
     }
 
-    /// Starts a new session that opens with the given number of log snapshots.
+    /// Starts a new session with the worker. `snapshots` is the number of event log snapshots that the worker
+    /// sends at the start of the session.
     ///
     /// # Errors
     /// Returns [`Violation::Flood`] if `snapshots` exceeds the number of logs that a worker can have.
@@ -519,18 +537,20 @@ impl BootLogs {
         Ok(())
     }
 
-    /// Returns whether all snapshots of the current session have arrived, so that events may follow.
+    /// Returns whether the worker has sent all task snapshots of the current session. The worker is allowed
+    /// to send events only after that.
     pub(crate) fn is_resumed(&self) -> bool {
         self.expected == 0
     }
 
-    /// Stores the task states that came with the previous owner's handover offer.
+    /// Stores the event handlers' per-task states, which the worker's previous owner sent with its handover
+    /// offer.
     pub(crate) fn expect_states(&mut self, states: Vec<TaskState>) {
         self.offered = states.into_iter().map(|TaskState { task, state }| (task, state)).collect();
     }
 
-    /// Resumes a log from the worker's snapshot. Returns an acknowledgement if this node has handled events
-    /// that the worker still considers unacknowledged.
+    /// Resumes a task's event log from the snapshot that the worker sent. If this node has already handled
+    /// events that the worker still considers unacknowledged, returns an acknowledgement to send for them.
     ///
     /// # Errors
     /// Returns [`Violation::OutOfOrder`] if more snapshots arrive than were announced, or
@@ -577,8 +597,8 @@ impl BootLogs {
         Ok((through > acked).then_some(PendingAck { task, through, checkpoint, closes: false }))
     }
 
-    /// Once all snapshots have arrived, drops the tasks that had none. Such a task never started, or its log
-    /// was completed on another node.
+    /// Once the worker has sent all its snapshots of task event logs, forgets the tasks for which it sent
+    /// none. Such a task either never started, or its events were all handled on another control node.
     fn forget_unconfirmed(&mut self) {
         if self.is_resumed() {
             self.offered.clear();

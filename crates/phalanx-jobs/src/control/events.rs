@@ -15,7 +15,7 @@ use crate::session::Violation;
 use crate::wire::{Ack, Beat, Ending, EventEntry, TaskId, TaskSnapshot};
 
 impl Proxy {
-    /// Returns whether this proxy follows the events of `task` in the given boot.
+    /// Returns whether this proxy tracks the events of `task` for the worker process with this generation.
     pub(crate) fn follows(&self, generation: Generation, task: &TaskId) -> bool {
         self.boots.follows(generation, task)
     }
@@ -39,8 +39,9 @@ impl Proxy {
         Ok(())
     }
 
-    /// Sends the first heartbeat, which lets the worker start sending events, once all its log snapshots have
-    /// arrived. Events use another lane and could otherwise overtake the snapshots.
+    /// Sends the worker its first heartbeat, but only after the snapshots of all its event logs have arrived.
+    /// The worker sends no events before that heartbeat. Without this wait, events could overtake the
+    /// snapshots, because they use another lane.
     pub(super) fn allow_events(&mut self, now: Instant, fence: Fence, owners: &dyn Owners, fx: &mut Effects) {
         if let Some(link) = &self.link
             && self.boots.current().is_some_and(BootLogs::is_resumed)
@@ -83,7 +84,7 @@ impl Proxy {
         }
     }
 
-    /// Acknowledges a batch that a handler has finished and dispatches the next ones.
+    /// Acknowledges a batch of events that the event handler has finished, and dispatches the next batches.
     pub(super) fn handle_returned(&mut self, now: Instant, result: BatchResult<'_>, fx: &mut Effects) {
         let task = result.task;
         if let Some(handled) = self.boots.handle_returned(now, result, fx) {

@@ -9,14 +9,17 @@ use super::claim::Claim;
 use super::proxy::Proxy;
 use crate::ownership::Owners;
 
-/// How long a control node waits for its built-in worker to be claimed by the owner before hosting that
-/// worker itself. The owner may be alive but have no link to this node. A timeout is needed because the
-/// built-in worker does not dial owners, so unlike other workers it never reports being stranded.
+/// How long a control node waits for the assigned owner to claim this node's built-in worker. After that,
+/// this node hosts the worker itself, because the owner may be alive but have no link to it.
+///
+/// Other workers report when they cannot reach their owner. The built-in worker never dials its owner and so
+/// cannot, which is why a timeout is needed.
 const OWN_WORKER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Proxy {
-    /// Handles a worker's report that it cannot reach its live acting owner. This node claims the worker and
-    /// hands it over once the two have a link. If several nodes claim it, the worker accepts the first.
+    /// Handles a worker's report that it cannot reach `owner`, the live control node that should own it. This
+    /// node then claims the worker itself, and hands it over to `owner` once the worker has a link to that
+    /// node. If several nodes claim the worker, it accepts the first.
     pub(super) fn handle_stranded(
         &mut self,
         now: Instant,
@@ -35,14 +38,16 @@ impl Proxy {
         self.fence().is_none() && !owners.is_me(owner) && !owners.is_leaving()
     }
 
-    /// Claims the worker in place of its acting owner. The claim fails if the worker already has a host.
+    /// Claims the worker on behalf of `owner`, the control node that should host it but that the worker
+    /// cannot reach. The claim fails if another control node already hosts the worker.
     fn fail_over(&mut self, now: Instant, owner: NodeId, owners: &dyn Owners, fx: &mut Effects) {
         self.failover_for = Some(owner);
         self.apply_placement(now, owners, fx);
     }
 
-    /// Starts the timer for claiming this node's own worker if that worker has no host, and clears the timer
-    /// otherwise. Runs after each placement step.
+    /// Starts a timer if this proxy is for the control node's own built-in worker and that worker has no
+    /// host. When the timer expires, the node claims the worker itself. In all other cases, clears the timer.
+    /// Runs after each placement step.
     pub(super) fn watch_own_worker(&mut self, now: Instant, owners: &dyn Owners) {
         let is_idle = matches!(self.claim, Claim::None | Claim::Redirected) && self.link.is_some();
         let is_own = owners.is_me(&self.worker) && self.acting.is_some();
@@ -50,8 +55,8 @@ impl Proxy {
             (is_idle && is_own).then(|| self.claim_own_at.unwrap_or(now + OWN_WORKER_TIMEOUT));
     }
 
-    /// Claims this node's own worker once the timer has expired. The worker refuses if it has an owner after
-    /// all.
+    /// Makes this control node claim its built-in worker, once the timer for that claim has expired. The
+    /// worker refuses the claim if it has found another owner by then.
     pub(super) fn claim_own_worker(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
         if self.claim_own_at.take_if(|until| *until <= now).is_some()
             && let Some(owner) = self.acting.as_ref().map(|acting| acting.node.clone())

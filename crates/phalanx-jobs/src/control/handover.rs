@@ -28,18 +28,20 @@ impl Proxy {
             && owners.may_give()
     }
 
-    /// Returns whether the last handover to the worker's acting owner failed.
+    /// Returns whether the last attempt to hand the worker over to the control node that should now own it
+    /// failed.
     pub(crate) fn last_handover_failed(&self) -> bool {
         self.sender.failure().is_some()
     }
 
-    /// Returns whether a handover is in progress that counts toward the limit on concurrent moves.
+    /// Returns whether this worker is being handed over to another control node, and that handover counts
+    /// toward the limit on concurrent handovers.
     pub(crate) fn is_moving(&self) -> bool {
         matches!(&self.claim, Claim::HandingOver(_, handover) if handover.counts())
     }
 
-    /// Starts handing the worker over to its acting owner. A worker that dials control nodes is told by a
-    /// redirect to open a second link, to that owner.
+    /// Starts handing the worker over to the control node that should now host it. If the worker dials
+    /// control nodes itself, it is sent a redirect that tells it to open a second link, to that node.
     pub(crate) fn start_handover(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
         let (Claim::Active(fence), Some(acting), Some(link)) = (&self.claim, &self.acting, &self.link) else {
             return;
@@ -74,8 +76,8 @@ impl Proxy {
         }
     }
 
-    /// Sends the offer once all event handlers are idle. Their batches are acknowledged first, so the
-    /// receiver neither misses nor repeats events.
+    /// Sends the handover offer once all event handlers are idle. The events that they handled are
+    /// acknowledged first, so the receiving control node neither misses nor repeats events.
     pub(super) fn offer_when_idle(&mut self, now: Instant, fx: &mut Effects) {
         let is_idle = self.boots.current().is_none_or(|logs| logs.is_resumed() && logs.is_idle());
         if let Claim::HandingOver(_, handover) = &mut self.claim
@@ -154,8 +156,9 @@ impl Proxy {
         }
     }
 
-    /// Releases the worker immediately, without an offer, so that it finds the acting owner on its own.
-    /// Returns `false` if this node does not host the worker or no other node can take it.
+    /// Releases the worker immediately, without offering a handover. The worker then connects by itself to
+    /// the control node that should host it. Returns `false` if this node does not host the worker or no
+    /// other node can take it.
     pub(crate) fn release(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) -> bool {
         let (Some(fence), Some(link), Some(acting)) = (self.fence(), &self.link, &self.acting) else {
             return false;
@@ -172,8 +175,8 @@ impl Proxy {
         true
     }
 
-    /// Asks the worker's current owner to hand it over. An owner that is down is not asked, because the claim
-    /// reports it as down instead.
+    /// Asks the worker's current owner to hand the worker over. Does nothing if that owner is down. In that
+    /// case, this node's claim tells the worker that the owner is down.
     pub(super) fn request_handover(&self, owner: &NodeId, owners: &dyn Owners, fx: &mut Effects) {
         if owners.is_down(owner) || owners.is_me(owner) {
             return;

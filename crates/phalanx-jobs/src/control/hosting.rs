@@ -21,21 +21,22 @@ impl Proxy {
         }
     }
 
-    /// Returns the link, fence and generation to use for transfers, if this node hosts the worker.
+    /// Returns the link, fencing token and worker generation to use for transfers, if this node hosts the
+    /// worker.
     #[must_use]
     pub fn serving(&self) -> Option<(LinkNumber, Fence, Generation)> {
         let (link, fence) = (self.link.as_ref()?, self.fence()?);
         Some((link.link, fence, link.boot.generation))
     }
 
-    /// Returns whether the proxy has no calls in flight and does not host a worker that belongs to another
-    /// owner.
+    /// Returns whether a drain has nothing left to do for this proxy: no calls are in flight, and the worker
+    /// is not hosted here while another control node should own it.
     pub(crate) fn is_drained(&self, owners: &dyn Owners) -> bool {
         self.in_flight.is_empty() && !(self.is_elsewhere(owners) && self.fence().is_some())
     }
 
-    /// Returns the worker's state for the loss counts. A worker that has a link is alive, wherever it is
-    /// hosted.
+    /// Returns whether the worker counts as hosted, missing or away when lost workers are counted. A worker
+    /// that has a link is alive, no matter which control node hosts it.
     pub(super) fn presence(&self) -> Presence {
         match (self.serving(), self.loss) {
             (Some(_), _) => Presence::Hosted,

@@ -10,9 +10,9 @@ use crate::wire::{Declined, Offer};
 /// The identity of a handover offer. Later offers compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct OfferId {
-    /// The generation of the worker's boot.
+    /// The generation of the worker process that the offer is about.
     generation: Generation,
-    /// The fence of the node that made the offer.
+    /// The fencing token of the control node that made the handover offer.
     fence: Fence,
     number: u64,
 }
@@ -27,13 +27,13 @@ impl From<&Offer> for OfferId {
 /// offers.
 #[derive(Debug, Default)]
 pub(super) struct HandoverReceiver {
-    /// The accepted offer and its expiry time.
+    /// The handover offer that this node has accepted, and when it expires.
     offer: Option<(Offer, Instant)>,
-    /// The last declined offer. A late duplicate of it must not be accepted, because its sender has resumed
-    /// hosting the worker.
+    /// The last handover offer that this node declined. A late duplicate of that offer must not be accepted,
+    /// because its sender has resumed hosting the worker.
     declined: Option<OfferId>,
-    /// The last accepted offer. A duplicate of it must not be declined, because that would let its sender
-    /// resume hosting the worker.
+    /// The last handover offer that this node accepted. A duplicate of it must not be declined, because its
+    /// sender would then resume hosting the worker.
     taken: Option<OfferId>,
 }
 
@@ -68,12 +68,13 @@ impl HandoverReceiver {
         self.offer.as_ref().filter(|(_, until)| now < *until).map(|(offer, _)| offer)
     }
 
-    /// Discards the offer because it was used or its sender is no longer the owner.
+    /// Discards the handover offer, because the offer was used or its sender no longer owns the worker.
     pub(super) fn drop_offer(&mut self) {
         self.offer = None;
     }
 
-    /// Returns whether no offer was ever received, so that no duplicate can arrive.
+    /// Returns whether this node has never received a handover offer for the worker. If so, there is no
+    /// duplicate offer to watch for.
     pub(super) fn is_empty(&self) -> bool {
         self.offer.is_none() && self.declined.is_none() && self.taken.is_none()
     }

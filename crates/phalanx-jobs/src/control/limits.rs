@@ -23,14 +23,14 @@ use crate::wire::{CHECKPOINT_BYTES_MAX, EventBody, PAYLOAD_BYTES_MAX, TaskId};
 /// checkpoint.
 pub(super) const STATES_BYTES_MAX: usize = 4_096 * CHECKPOINT_BYTES_MAX;
 
-/// The maximum number of queued event log entries. This limit and `EVENTS_BYTES_MAX` are twice the worker's
-/// in-flight window, because after a lost link the worker may resend entries that handlers are still
-/// processing.
+/// The maximum number of event log entries that a control node queues for one worker. This limit and
+/// `EVENTS_BYTES_MAX` are twice what the worker may have in flight, because after a lost link the worker can
+/// resend entries that the event handlers are still processing.
 pub(super) const ENTRIES_MAX: usize = 2 * EVENTS_IN_FLIGHT_MAX;
 pub(super) const EVENTS_BYTES_MAX: usize = 2 * (EVENTS_IN_FLIGHT_BYTES_MAX + PAYLOAD_BYTES_MAX);
 
-/// The maximum number of tasks tracked per worker: one for each event log that it can have, and as many again
-/// that are starting.
+/// The maximum number of tasks that a control node tracks per worker. It is twice the number of event logs
+/// that a worker can have, to allow for tasks that are still starting.
 pub(super) const TASKS_MAX: usize = 2 * LOGS_MAX;
 
 /// The maximum number of job classes per worker: the limit for application classes, doubled to allow for the
@@ -46,13 +46,15 @@ pub(super) enum LimitExceeded {
          without their state"
     )]
     States,
-    /// Too many event logs remain from sessions that ended before the worker had listed all its logs.
+    /// The control node holds too many task event logs left over from interrupted sessions. Those sessions
+    /// ended before the worker had listed all its logs.
     #[error(
         "it listed more than {TASKS_MAX} tasks in interrupted sessions: they are dropped until it lists \
          them again"
     )]
     Tasks,
-    /// The worker restarted too often while event handlers for its earlier boots were still running.
+    /// The worker restarted too often while event handlers for the tasks of its earlier processes were still
+    /// running.
     #[error(
         "it restarts repeatedly while event handlers are busy: some handlers are not notified that \
          their tasks are lost"
@@ -60,7 +62,8 @@ pub(super) enum LimitExceeded {
     Boots,
 }
 
-/// The batches of one worker's events that handlers are processing, across all its boots.
+/// The batches of one worker's events that handlers are processing, including events from earlier runs of the
+/// worker process.
 #[derive(Debug, Default)]
 pub(super) struct DispatchedBatches {
     /// The entry count and size in bytes of each batch.

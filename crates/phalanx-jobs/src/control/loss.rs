@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use crate::config::LOST_PROXY_KEPT;
 
-/// How long a worker has to reconnect after this node closed its link to make it do so. Callers wait during
-/// that time.
+/// How long this node waits for a worker after it has closed the worker's link to force a reconnect. Calls to
+/// the worker wait during that time.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A record that the link to a worker was lost.
@@ -24,7 +24,7 @@ impl Loss {
         self.is_reconnecting.then(|| self.at + RECONNECT_TIMEOUT)
     }
 
-    /// Returns the time until which the proxy is kept in case the worker reconnects.
+    /// Returns the time until which the control node keeps the worker's proxy, in case the worker reconnects.
     pub(super) fn kept_until(self) -> Instant {
         self.at + LOST_PROXY_KEPT
     }

@@ -17,11 +17,11 @@ use phalanx_base::NodeId;
 /// The time window within which lost workers count toward the same mass failure.
 pub const MASS_WINDOW: Duration = Duration::from_secs(30);
 
-/// The minimum number of known workers for declaring a mass failure. With fewer, a majority, such as two of
-/// three, could plausibly fail independently.
+/// A mass failure is declared only if at least this many workers are known. In a smaller cluster, most
+/// workers (two of three, say) could plausibly fail for unrelated reasons.
 pub const MASS_KNOWN_MIN: usize = 4;
 
-/// The state of a worker in this node's loss counts.
+/// How this node counts a worker when it tallies lost workers to detect a mass failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Presence {
     /// The worker is not counted: it was never hosted here, is hosted elsewhere, stopped gracefully, or was
@@ -56,7 +56,8 @@ impl LossCounts {
         })
     }
 
-    /// Returns the number of workers that this node hosted at the start of `MASS_WINDOW`.
+    /// Returns the number of workers that this node hosted `MASS_WINDOW` ago: those that it still hosts, plus
+    /// those lost since.
     fn known(self) -> usize {
         self.hosted + self.recent
     }
@@ -75,7 +76,7 @@ pub(super) struct Losses {
 }
 
 impl Losses {
-    /// Updates the counts for a worker whose state has changed.
+    /// Updates the counts of hosted and missing workers after `worker` has changed from one state to another.
     pub(super) fn change(&mut self, worker: &NodeId, from: Presence, to: Presence) {
         match from {
             Presence::Away => {}
@@ -133,7 +134,8 @@ pub struct MassFailure {
 }
 
 impl MassFailure {
-    /// Evaluates new counts. Returns the start and the end of each mass failure exactly once.
+    /// Updates the detector with new counts of lost workers. Returns a change exactly once when a mass
+    /// failure starts, and once when it ends.
     pub fn handle_counts(&mut self, counts: LossCounts) -> Option<MassChange> {
         let is_mass = counts.is_mass();
         match self.peak_missing {
@@ -209,9 +211,10 @@ mod tests {
     }
 
     proptest! {
-        /// Checks against a model that recounts at each step. The counts must match the model. A mass failure
-        /// must begin exactly when most of four or more workers are lost within the window, and last until
-        /// most return. The next timeout must always be within the window.
+        /// Compares mass failure detection with a model that recounts the workers at each step. The counts
+        /// must match the model's. A mass failure must begin exactly when most of at least four workers are
+        /// lost within `MASS_WINDOW`, and must last until most of them return. The next timeout must never be
+        /// more than that window away.
         #[test]
         fn counts_match_model_and_window_is_bounded(turns in actions()) {
             let names: Vec<NodeId> = (0..12).map(|number| NodeId::new(&format!("w{number}")).unwrap()).collect();

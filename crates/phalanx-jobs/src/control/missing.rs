@@ -18,7 +18,7 @@ pub const MISSED_TASKS_MAX: usize = 16;
 pub struct MissedWorker {
     /// The worker's name.
     pub worker: NodeId,
-    /// The generation of the worker's last known boot.
+    /// The generation of the worker's last known process.
     pub generation: Generation,
     /// The fencing token under which this node hosted the worker.
     pub fence: Fence,
@@ -47,8 +47,8 @@ pub struct MissedTask {
 }
 
 impl Proxy {
-    /// Returns the worker's details if it is missing. Returns `None` for a control node's own worker, because
-    /// membership tracks control nodes.
+    /// Returns the worker's details if it disconnected without leaving gracefully. Returns `None` for the
+    /// worker that is built into a control node, because the membership protocol tracks control nodes.
     pub(crate) fn missed(&self, now: Instant) -> Option<MissedWorker> {
         let loss = self.loss.filter(|loss| loss.is_missed && !self.is_control_node())?;
         let logs = self.boots.current()?;

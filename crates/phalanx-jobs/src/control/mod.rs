@@ -127,7 +127,8 @@ pub enum ControlEvent {
         /// A summary of how the task ended.
         end: EndSummary,
     },
-    /// This node no longer follows the worker's events. Drop the event handler states of its tasks.
+    /// This node no longer receives the worker's events. The driver must drop the event handler states of the
+    /// worker's tasks.
     Forgotten(NodeId),
     /// The number of duplicate events that were detected by their sequence numbers and dropped.
     Redelivered(u64),
@@ -164,7 +165,7 @@ pub enum ControlEvent {
 pub struct Handle {
     /// The worker that runs the task.
     pub worker: NodeId,
-    /// The generation of the worker's boot.
+    /// The generation of the worker process that runs the task.
     pub generation: Generation,
     /// The task that emitted the events.
     pub task: TaskId,
@@ -173,7 +174,7 @@ pub struct Handle {
     /// If set, the handler must discard its state and restart from this checkpoint, because another node has
     /// handled events in the meantime.
     pub restore: Option<Option<Bytes>>,
-    /// The entries, each with its first sequence number.
+    /// The event log entries to handle, each paired with the first sequence number that it covers.
     pub entries: Vec<(u64, EventBody)>,
 }
 
@@ -200,7 +201,8 @@ pub(crate) type EventTraces = Vec<(u64, TraceParent)>;
 pub(crate) struct Effects {
     transmits: VecDeque<Transmit>,
     events: VecDeque<ControlEvent>,
-    /// The exit statuses that workers reported, each queued before its task's end event.
+    /// The exit statuses that workers reported. Each status is queued before the event that reports the end
+    /// of its task.
     exit_statuses: VecDeque<(NodeId, TaskId, TaskEnding)>,
     /// The trace of the message or call that is being processed.
     trace: Option<TraceParent>,
@@ -232,7 +234,7 @@ impl Effects {
         self.exit_statuses.push_back((worker, task, exit_status));
     }
 
-    /// Queues the traces of the events in the next batch passed to a handler.
+    /// Queues the trace contexts for the next batch of events that is passed to the task's event handler.
     fn traces(&mut self, worker: NodeId, task: TaskId, traces: EventTraces) {
         if self.traces.len() == TRACED_BATCHES_MAX {
             self.traces.pop_front();

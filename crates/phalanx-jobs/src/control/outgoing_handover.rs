@@ -14,24 +14,25 @@ use crate::ownership::GIVING_PAUSE;
 pub(super) struct HandoverSender {
     /// The control node that asked for the worker before the handover began, and when it asked.
     wanted_by: Option<(NodeId, Instant)>,
-    /// The number of offers that this node has made for the worker.
+    /// The number of times that this node has offered to hand the worker over to another control node.
     offers: u64,
     /// The end of the backoff after a failed handover.
     backoff_until: Option<Instant>,
-    /// The reason why the last handover to the acting owner failed.
+    /// The reason why the last attempt to hand the worker over to another control node failed.
     failure: Option<Blocker>,
     /// When the last handover began.
     began_at: Option<Instant>,
 }
 
 impl HandoverSender {
-    /// Records a request for the worker that arrives before the handover has begun. This happens if the
-    /// requester learns of the new placement first, or if the rate limit delays the handover.
+    /// Records that the control node `by` has asked for the worker before this node began to hand it over.
+    /// This happens if `by` learns of the new placement first, or if the rate limit delays the handover.
     pub(super) fn record_request(&mut self, now: Instant, by: &NodeId) {
         self.wanted_by = Some((by.clone(), now));
     }
 
-    /// Takes the control node that asked for the worker, if its request is still recent.
+    /// Removes the pending request for a handover of this worker. Returns the control node that made the
+    /// request, if the request is still recent.
     pub(super) fn take_requester(&mut self, now: Instant) -> Option<NodeId> {
         let (by, requested_at) = self.wanted_by.take()?;
         (now.saturating_duration_since(requested_at) <= CLAIM_RETRY).then_some(by)
@@ -65,17 +66,19 @@ impl HandoverSender {
         self.backoff_until = Some(now + GIVING_PAUSE);
     }
 
-    /// Clears the last failure, which no longer applies once the worker has a different acting owner.
+    /// Clears the record of the last failed handover. It no longer applies once the worker is assigned to a
+    /// different control node.
     pub(super) fn forget_failure(&mut self) {
         self.failure = None;
     }
 
-    /// Clears the backoff and the last failure after the worker has accepted this node again.
+    /// Clears the handover backoff and the last handover failure, after the worker has accepted this node as
+    /// its owner again.
     pub(super) fn handle_attached(&mut self) {
         (self.backoff_until, self.failure) = (None, None);
     }
 
-    /// Returns the reason why the last handover to the acting owner failed.
+    /// Returns why the last attempt to hand the worker over to the control node that should host it failed.
     pub(super) fn failure(&self) -> Option<&Blocker> {
         self.failure.as_ref()
     }

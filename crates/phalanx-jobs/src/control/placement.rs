@@ -16,12 +16,13 @@ use crate::session::Violation;
 use crate::wire::{Attach, Attached, Kind, Nack, Redirect};
 
 impl Proxy {
-    /// Returns whether the worker's acting owner is another control node.
+    /// Returns whether the worker should currently be hosted by a control node other than this one.
     pub(super) fn is_elsewhere(&self, owners: &dyn Owners) -> bool {
         self.acting.as_ref().is_some_and(|acting| !owners.is_me(&acting.node))
     }
 
-    /// Takes the step that the current placement requires: claim, redirect, keep, or nothing.
+    /// Claims the worker, redirects it, keeps it or does nothing, depending on which control node should
+    /// currently host it.
     pub(crate) fn apply_placement(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
         let acting = owners.acting(&self.worker);
         if acting.as_ref().map(|acting| &acting.node) != self.acting.as_ref().map(|acting| &acting.node) {
@@ -129,8 +130,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Handles a refusal by a worker that has another live owner. Asks that owner for a handover, unless it
-    /// has already made an offer.
+    /// Handles a worker's refusal of this node's claim because the worker has another live owner. Asks that
+    /// owner for a handover, unless the owner has already offered one.
     pub(super) fn handle_nack(&mut self, now: Instant, nack: Nack, owners: &dyn Owners, fx: &mut Effects) {
         let Nack { present, fence } = nack;
         if !matches!(self.claim, Claim::Attaching { .. }) {
@@ -154,7 +155,7 @@ impl Proxy {
         self.claim = Claim::Attaching { retry_at: Some(now + retry) };
     }
 
-    /// Handles the worker's notice that it has accepted another control node.
+    /// Handles the worker's notice that it has accepted another control node as its owner.
     pub(super) fn stand_down(&mut self, now: Instant, owners: &dyn Owners, fx: &mut Effects) {
         let was_handed_over = matches!(self.claim, Claim::HandingOver(..));
         if was_handed_over {

@@ -57,18 +57,20 @@ pub struct Proxy {
     /// The role of the worker's node on its most recent link.
     role: Role,
     pub(super) loss: Option<Loss>,
-    /// The state under which the shard last counted the worker.
+    /// The state (hosted, missing or away) in which this worker is currently included in the shard's counts.
     pub(super) counted: Presence,
 
-    /// The worker's acting owner, according to the latest placement.
+    /// The control node that should currently host the worker, according to the latest placement.
     pub(super) acting: Option<Acting>,
     pub(super) claim: Claim,
     pub(super) last_fence: Fence,
-    /// The owner that the worker named when it refused this node's claim.
+    /// The control node that the worker named as its current owner when it refused this node's claim.
     pub(super) refused_for: Option<NodeId>,
-    /// The acting owner that the worker cannot reach, while this node claims the worker in its place.
+    /// The control node that should host the worker, but that the worker cannot reach. It is set while this
+    /// node claims the worker instead.
     pub(super) failover_for: Option<NodeId>,
-    /// When this node will claim its own worker. Set while that worker has no known owner.
+    /// The time at which this control node will claim ownership of its own built-in worker. Set while that
+    /// worker has no known owner.
     pub(super) claim_own_at: Option<Instant>,
     /// The time until which outcomes of earlier calls may still arrive on this link, after the worker has
     /// moved to another owner.
@@ -84,7 +86,8 @@ pub struct Proxy {
     pub(super) reported: WorkerReport,
     /// The status and fencing token in the last [`ControlEvent::Status`].
     last_emitted_status: Option<(NodeStatus, Option<Fence>)>,
-    /// Whether the worker has been sent the standbys to dial if it loses its owner.
+    /// Whether the worker has been sent the list of standby control nodes, which it dials if it loses its
+    /// owner.
     pub(super) knows_standbys: bool,
 }
 
@@ -135,7 +138,7 @@ impl Proxy {
         self.status
     }
 
-    /// Returns the generation of the worker boot whose events are followed.
+    /// Returns the generation of the worker process whose task events this proxy tracks.
     pub(crate) fn generation(&self) -> Option<Generation> {
         self.boots.generation()
     }
@@ -153,7 +156,7 @@ impl Proxy {
         if let Some(known) = self.generation()
             && known > link.boot.generation
         {
-            return fx.event(ControlEvent::CloseLink(link.link, "a later boot of this worker is known"));
+            return fx.event(ControlEvent::CloseLink(link.link, "a later run of this worker is known"));
         }
         if self.link.is_some() {
             self.lose(now, LinkEnd::Lost, fx);
@@ -330,8 +333,9 @@ impl Proxy {
         self.loss.is_some_and(|loss| loss.kept_until() <= now)
     }
 
-    /// Returns whether the proxy can be dropped because its link is lost and it only ever redirected the
-    /// worker. A proxy that has seen an offer is kept, because duplicates of the offer may still arrive.
+    /// Returns whether the proxy can be dropped: its link is lost, and it never hosted the worker but only
+    /// redirected it. A proxy that has received a handover offer is kept, because duplicates of the offer may
+    /// still arrive.
     pub(crate) fn is_disposable(&self) -> bool {
         // If this node never held a fence, it has tracked no events of the worker's current boot.
         self.is_lost()

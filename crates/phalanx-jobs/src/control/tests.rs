@@ -193,7 +193,8 @@ fn restart_loses_only_tasks_that_do_not_continue() {
     assert!(logs.is_done());
 }
 
-/// Resumes `count` logs, each with a state of maximum size. The states share one buffer, so this is cheap.
+/// Resumes the event logs of `count` tasks, each with an event handler checkpoint of the maximum size. The
+/// checkpoints share one buffer, so they take little memory.
 fn resume_tasks(logs: &mut BootLogs, count: usize) {
     let state = Bytes::from(vec![0; CHECKPOINT_BYTES_MAX]);
     logs.begin(u32::try_from(count).unwrap()).unwrap();
@@ -203,7 +204,8 @@ fn resume_tasks(logs: &mut BootLogs, count: usize) {
     }
 }
 
-/// Returns the state that a task's handler is restored with.
+/// Dispatches an event of task `number`, and returns the saved state that its event handler is restored from,
+/// if any.
 fn restored(logs: &mut BootLogs, number: u64) -> Option<Bytes> {
     let (mut dispatched, mut fx) = (DispatchedBatches::default(), Effects::default());
     logs.receive(event(&task(number), 2, EventBody::Emitted(Bytes::new()))).unwrap();

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-/// The number of classes that get their own value. All others share one, because each class adds dozens of
-/// time series that a metrics server keeps for weeks.
+/// The maximum number of job classes that get their own metric value. All further classes share one value.
+/// The limit exists because each class adds dozens of time series, which a metrics server keeps for weeks.
 const CLASSES_MAX: usize = 64;
 
-/// The name shared by all classes beyond [`CLASSES_MAX`].
+/// The metric label under which all further job classes are counted once there are [`CLASSES_MAX`] of them.
 const OTHER: &str = "other";
 
 /// A metric value for each job class, with stable indexes.

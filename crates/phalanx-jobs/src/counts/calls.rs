@@ -8,11 +8,11 @@ use super::{ByClass, ControlCounts};
 use crate::outcome::Outcome;
 use crate::wire::Verb;
 
-/// The metric labels of the call kinds, in the order of [`Verb`]. Only requests and starts have a job class.
-/// The other kinds address an existing task.
+/// The metric label for each kind of call, in the order of [`Verb`]. Only requests and task starts name a job
+/// class, because the other kinds address an existing task.
 const KINDS: [&str; 6] = ["request", "start", "command", "output", "stop", "kill"];
 
-/// The call metrics of one shard, by kind and class.
+/// The call metrics of one shard, by kind of call and by job class.
 #[derive(Debug)]
 pub(crate) struct CallTally([ByClass<CallCounts>; KINDS.len()]);
 
@@ -25,8 +25,8 @@ pub(crate) struct CallTimer {
 }
 
 impl Default for CallTally {
-    /// Creates the counters of call kinds without a job class up front, so that monitoring sees the first
-    /// call as an increase.
+    /// Creates zeroed counters in advance for the kinds of calls that have no job class, so that monitoring
+    /// sees the first such call as an increase.
     fn default() -> Self {
         let mut kinds: [ByClass<CallCounts>; KINDS.len()] = Default::default();
         for kind in &mut kinds[2..] {

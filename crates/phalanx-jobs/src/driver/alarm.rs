@@ -6,10 +6,11 @@ use std::time::Instant;
 
 use tokio::time::{Sleep, sleep_until};
 
-/// A timer that wakes an I/O driver no later than its cores request.
+/// A timer that wakes an I/O driver no later than the time that its state machines ask for.
 ///
-/// Cores ask to be woken at every call's deadline, but few deadlines expire. The timer is therefore only
-/// moved earlier and never cancelled. A driver that is woken needlessly sets it again.
+/// The state machines ask to be woken at every call's deadline, but few deadlines expire. The timer is
+/// therefore only ever moved earlier, and is never cancelled. A driver that is woken needlessly sets the
+/// timer again.
 #[derive(Default)]
 pub(super) struct Alarm {
     /// The tokio timer, created on first use.

@@ -22,14 +22,14 @@ use crate::outcome::{Outcome, Reason};
 use crate::transfer::TransferError;
 use crate::wire::{CallId, Forward, ForwardCancel, Receipt, TaskId, Verb};
 
-/// The point at which a handle's calls enter the cluster.
+/// The route by which the calls of a worker handle enter the cluster: a local control node or a gateway.
 #[derive(Clone)]
 pub(super) enum EntryPoint {
     /// Calls enter at this control node.
     Control(ControlService),
     /// Calls enter through a gateway, because this process is not a control node.
     Gateway(Gateway),
-    /// Calls enter at the inner entry point and belong to this trace.
+    /// Wraps another entry point. Calls go through that entry point, and become part of the given trace.
     InTrace(Box<(TraceParent, EntryPoint)>),
 }
 
@@ -262,8 +262,9 @@ impl ControlService {
         }
     }
 
-    /// Records whether the `tried` control node is alive, after an attempt did not find the worker. Returns
-    /// whether an operator has declared the worker dead since `last_seen`.
+    /// Handles an attempt of a call that did not find the worker at the control node `tried`. Records in
+    /// `attempts` whether that node is alive. Returns whether an operator has declared the worker dead since
+    /// `last_seen`.
     fn record_absence(
         &self,
         worker: &NodeId,
@@ -277,8 +278,8 @@ impl ControlService {
         self.0.forgotten.has(worker, last_seen)
     }
 
-    /// Waits up to `backoff` for the directory to show a location other than `known`, or for the worker to be
-    /// declared dead. Returns the directory's current location.
+    /// Waits up to `backoff` until the worker directory lists the worker at a control node other than
+    /// `known`, or until the worker is declared dead. Returns the control node that the directory then lists.
     async fn wait_for_worker(
         &self,
         worker: &NodeId,

@@ -32,8 +32,8 @@ use crate::wire::{CallId, TaskId};
 /// The number of changes that a subscriber may lag behind before it misses some and is notified of that.
 const CHANGES_MAX: usize = 4_096;
 
-/// How long a roster counts as recently changed. This is shorter than a call's default retry timeout, so that
-/// a call to an unknown worker eventually fails as not found.
+/// How long after a change the roster of control nodes still counts as recently changed. This is shorter than
+/// a call's default retry timeout, so that a call to an unknown worker eventually fails as not found.
 const ROSTER_SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// The settings and dependencies of a [`ControlService`].
@@ -233,9 +233,9 @@ impl ControlService {
         forgotten
     }
 
-    /// Returns how many times this node has asked another control node whether it hosts a worker. As long as
-    /// placement or the [`Directory`] names the right host, a call needs one lookup, and none if its worker
-    /// was called recently.
+    /// Returns how many times this node has asked another control node whether that node hosts a given
+    /// worker. A call needs one such lookup if placement or the [`Directory`] names the right host. It needs
+    /// none if the same worker was called recently.
     #[must_use]
     pub fn locations_asked(&self) -> u64 {
         self.0.location_lookups.load(Ordering::Relaxed)
@@ -289,8 +289,8 @@ impl ControlService {
         self.0.owners.borrow().clone()
     }
 
-    /// Returns whether this node has just started or its roster has just changed. A worker with no known host
-    /// may then be hosted by a control node that this one has not contacted yet.
+    /// Returns whether this node has just started or its roster has just changed. In that case, a worker with
+    /// no known host might be hosted by a control node that this node has not contacted yet.
     pub(super) fn has_new_roster(&self) -> bool {
         let since = *self.0.roster_since.lock().unwrap_or_else(PoisonError::into_inner);
         now().saturating_duration_since(since) < ROSTER_SETTLE_TIME

@@ -22,7 +22,7 @@ pub(super) struct CallerCounts {
 }
 
 impl CallerCounts {
-    /// Records the decision taken after an attempt.
+    /// Counts the decision taken after an attempt of a call: either a retry or the call's final outcome.
     pub(super) fn record(&self, next: &Next) {
         match next {
             Next::Finish(outcome) => self.record_outcome(outcome),

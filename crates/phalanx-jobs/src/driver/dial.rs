@@ -15,9 +15,10 @@ use crate::worker::WorkerEvent;
 
 /// The interface through which a worker dials control nodes and remembers its last owner.
 pub trait Dial: Send + Sync + 'static {
-    /// Dials `target` and hands the link to the worker. Set `answered` to true while the control node is
-    /// known to be alive, even if it is slow: no other node is dialed during that time. The future must
-    /// eventually complete.
+    /// Dials `target` and hands the link to the worker.
+    ///
+    /// The implementation should set `answered` to true while it knows that the control node is alive, even
+    /// if that node is slow. No other node is dialed during that time. The future must eventually complete.
     fn dial(&self, target: Target, answered: watch::Sender<bool>) -> BoxFuture<'static, Dialled>;
 
     /// Returns the control node that hosted the worker before its last restart, if known. That node is dialed

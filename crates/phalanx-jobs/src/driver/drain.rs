@@ -21,8 +21,8 @@ pub struct DrainOptions {
 }
 
 impl Default for DrainOptions {
-    /// Allows one minute, enough to move 6,000 workers at 100 per second and to wait for a worker that is
-    /// slow to connect to its next owner.
+    /// Sets the deadline to one minute. That is enough to move 6,000 workers at 100 per second, and to wait
+    /// for a worker that is slow to connect to its next owner.
     fn default() -> Self {
         Self { deadline: Duration::from_secs(60) }
     }
@@ -66,8 +66,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 impl ControlService {
-    /// Starts handing over all workers, and releases those that remain at the deadline. Use this on a node
-    /// whose [`Owners`](crate::Owners) report that it is leaving. The progress counts start from that report.
+    /// Starts handing all workers over to other control nodes. Workers that are still here at the deadline
+    /// are released without a handover.
+    ///
+    /// Use this on a node whose [`Owners`](crate::Owners) report that the node is leaving. The drain's
+    /// progress is counted from the time of that report.
     ///
     /// The drain runs until it finishes or the service stops, even if the [`Drain`] is dropped. Concurrent
     /// drains count the same workers, and the earliest deadline applies.

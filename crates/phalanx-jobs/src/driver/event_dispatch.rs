@@ -28,8 +28,8 @@ pub(super) struct HandledBatch {
     pub(super) state: Option<StoredState>,
     /// The batch's sequence number within the shard.
     number: u64,
-    /// The index of the class's duration histogram and the dispatch time, or `None` if the class has no
-    /// handler.
+    /// The index of the histogram that records handler durations for the job class, and the time when the
+    /// batch was dispatched. `None` if the job class has no event handler.
     timer: Option<(usize, Instant)>,
 }
 
@@ -42,8 +42,8 @@ pub(super) struct HandlerStates {
     tracer: Option<Arc<dyn Tracer>>,
 }
 
-/// The latest batch dispatched for each task. A state returned by an earlier batch is stale, because it
-/// belongs to a proxy that has since been dropped.
+/// The latest batch of events that was dispatched to a handler, for each task. If an earlier batch returns a
+/// handler state, that state is stale, because it belongs to a worker proxy that has since been dropped.
 #[derive(Debug, Default)]
 struct LatestBatches {
     batches: BTreeMap<(NodeId, TaskId), (Generation, u64)>,
@@ -57,7 +57,8 @@ impl LatestBatches {
         self.count
     }
 
-    /// Records that a handler has returned. Returns whether its batch was the task's latest.
+    /// Records that an event handler has finished the batch `number`. Returns whether that was the task's
+    /// latest batch.
     fn end(&mut self, worker: &NodeId, task: &TaskId, number: u64) -> bool {
         let key = (worker.clone(), task.clone());
         let is_last = self.batches.get(&key).is_some_and(|(_, last)| *last == number);
@@ -67,14 +68,15 @@ impl LatestBatches {
         is_last
     }
 
-    /// Forgets a worker's batches, except those of tasks that are still tracked, such as tasks from before a
-    /// worker restart whose end has not been handled yet.
+    /// Forgets the latest event batch of each of a worker's tasks, unless `follows` says that the task is
+    /// still tracked. For example, a task from before a worker restart is tracked until its end has been
+    /// handled.
     fn forget(&mut self, worker: &NodeId, follows: impl Fn(Generation, &TaskId) -> bool) {
         self.batches.retain(|(node, task), (generation, _)| node != worker || follows(*generation, task));
     }
 }
 
-/// The event handler state of one task, with the class that it belongs to.
+/// The event handler's state for one task, with the task's job class.
 pub(super) struct StoredState {
     pub(super) class: ClassId,
     pub(super) state: AnyState,
@@ -154,7 +156,9 @@ impl HandlerStates {
         None
     }
 
-    /// Stores the state that a handler returned for the next batch, unless the task is no longer followed.
+    /// Stores the state that an event handler returned, so that it can be passed in with the task's next
+    /// batch of events. The state is dropped if this node no longer handles the task's events (`follows` is
+    /// false).
     pub(super) fn store(&mut self, handled: &mut HandledBatch, follows: bool) {
         let HandledBatch { worker, task, state, number, timer, .. } = handled;
         if let Some((index, since)) = timer.take()
@@ -168,8 +172,8 @@ impl HandlerStates {
         }
     }
 
-    /// Adds the states of `tasks` to a handover offer as far as they fit. If a state does not fit, its
-    /// handler restarts without it at the next owner.
+    /// Adds the event handler state of each of `tasks` to a handover offer, as long as the offer has space.
+    /// If a state does not fit, the worker's next owner starts that handler without it.
     pub(super) fn add(&self, offer: &mut Offer, tasks: &[TaskId]) {
         let mut remaining = remaining_state_bytes(offer);
         for task in tasks {
@@ -188,15 +192,15 @@ impl HandlerStates {
         }
     }
 
-    /// Drops the states of all tasks of a worker.
+    /// Drops the event handlers' stored states for all tasks of a worker.
     pub(super) fn forget(&mut self, worker: &NodeId, follows: impl Fn(Generation, &TaskId) -> bool) {
         self.states.retain(|(node, _), _| node != worker);
         self.latest_batches.forget(worker, follows);
     }
 }
 
-/// Returns how many more bytes of states fit in `offer`, which may already hold states that no handler has
-/// seen.
+/// Returns how many more bytes of event handler state fit in the handover offer. `offer` may already hold
+/// states that no handler has seen.
 fn remaining_state_bytes(offer: &Offer) -> usize {
     let taken = offer.states.iter().map(|state| state.state.len()).sum();
     OFFER_STATES_BYTES_MAX.saturating_sub(taken)

@@ -66,8 +66,8 @@ impl Table {
     }
 }
 
-/// The most recently reported exit statuses. When the cache is full, the worker that uses the most space
-/// loses its oldest entry.
+/// A cache of the most recently reported exit statuses of tasks. When it is full, it evicts the oldest entry
+/// of the worker whose entries use the most space.
 #[derive(Default)]
 pub(super) struct ExitStatuses(Mutex<Table>);
 

@@ -6,8 +6,8 @@ use std::time::Instant;
 use phalanx_base::NodeId;
 use tokio::sync::watch;
 
-/// The number of workers declared dead to remember. An entry is needed only briefly, because a waiting call
-/// checks the list at least every two seconds.
+/// The maximum length of the list of workers that operators have declared dead. An entry is needed only
+/// briefly, because a call that waits for a worker checks the list at least every two seconds.
 const FORGOTTEN_MAX: usize = 1_024;
 
 /// The workers that operators have declared dead, with the times, oldest first.

@@ -28,8 +28,8 @@ use crate::wire::{
     TransferId, Verb,
 };
 
-/// How long after a call's deadline to wait for the control node's own outcome. This is slightly longer than
-/// the control node waits for the worker's owner.
+/// How long after a call's deadline a gateway client waits for the control node to report the outcome. This
+/// is slightly longer than the control node itself waits for the worker's owner.
 const DEADLINE_GRACE: Duration = Duration::from_millis(1_600);
 
 /// A client for making calls from a process that is not a node. Each call enters the cluster at the control
@@ -137,8 +137,8 @@ impl Gateway {
         Ok(Fetch::new(transfer, stream, Some(first)))
     }
 
-    /// Opens a transfer and returns its first frame. The control node does any retrying, so its response is
-    /// final.
+    /// Opens a transfer through the control node, and returns the stream, the first reply frame and the
+    /// transfer's ID. This client does not retry, because the control node already does.
     async fn begin(
         &self,
         worker: &NodeId,

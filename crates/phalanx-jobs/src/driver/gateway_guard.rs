@@ -12,7 +12,8 @@ use super::control::ControlService;
 use crate::outcome::{Outcome, Reason};
 use crate::wire::{TaskId, Verb};
 
-/// The number of task classes cached per client. An evicted class is looked up again.
+/// The number of tasks per gateway client whose job class is cached. After an eviction, the task's job class
+/// is looked up again.
 const TASKS_MAX: usize = 1_024;
 
 /// An operation that a gateway client performs on an existing task.
@@ -69,8 +70,8 @@ pub type Ended = Box<dyn FnOnce(bool) + Send>;
 
 /// An authorization check for the calls of one gateway client.
 pub trait GatewayGuard: Send + Sync + 'static {
-    /// Returns whether [`begin`](Self::begin) needs the class of an existing task. If so, the worker is
-    /// queried for it once per task.
+    /// Returns whether [`begin`](Self::begin) needs the job class of a task to authorize a call to that task.
+    /// If so, the gateway asks the worker for the job class, once per task.
     fn wants_classes(&self) -> bool;
 
     /// Authorizes a call before it starts. Returns a callback for the call's result.
@@ -93,7 +94,8 @@ impl GatewayGuard for AllowAll {
     }
 }
 
-/// A guard with a cache of the classes of its client's tasks.
+/// Authorizes one gateway client's calls through the application's `GatewayGuard`. Caches the job class of
+/// each of the client's tasks.
 pub(super) struct Authorizer {
     guard: Arc<dyn GatewayGuard>,
     classes: Mutex<BTreeMap<TaskId, Arc<OnceCell<String>>>>,
@@ -165,7 +167,8 @@ async fn class_of(service: &ControlService, worker: &NodeId, task: &TaskId) -> R
     }
 }
 
-/// Passes a call's result to the guard's callback, unless the outcome is unknown.
+/// Tells the authorization guard's callback `ended` whether a call succeeded. Does nothing if the call's
+/// outcome is unknown.
 pub(super) fn report_outcome(ended: Ended, outcome: &Outcome) {
     match outcome {
         Outcome::Done(_) => ended(true),

@@ -41,9 +41,9 @@ type FinishedCall = (u64, Option<Frame>);
 type Written = (Box<dyn FrameSink>, Result<(), CarrierLost>);
 
 impl ControlService {
-    /// Serves one stream opened by a client that is not a node, carrying either calls or a transfer. No
-    /// authorization is done, so the caller must have verified that the client has full access. Returns when
-    /// the stream ends. Dropping the future cancels the stream's calls.
+    /// Serves one stream from a client that is not a cluster node. The stream carries either calls or a
+    /// transfer. This method checks no permissions, so first verify that the client has full access. Returns
+    /// when the stream ends. Dropping the future cancels the stream's calls.
     pub async fn serve_gateway(&self, stream: Stream) {
         self.serve_gateway_guarded(stream, Arc::new(AllowAll)).await;
     }
@@ -71,7 +71,7 @@ impl ControlService {
         }
     }
 
-    /// Relays a transfer if the guard authorizes it.
+    /// Relays a gateway client's transfer if `authorizer` allows it, and refuses the transfer otherwise.
     async fn relay_guarded(&self, stream: Stream, route: Route, authorizer: &Authorizer, how: TaskUse) {
         match authorizer.begin_with(self, &route.worker, &route.task, how).await {
             Ok(ended) => ended(self.relay_anywhere(stream, route).await),
@@ -212,9 +212,9 @@ async fn run(
     })
 }
 
-/// Waits for a task's end on behalf of a client. The first wait uses only half of the deadline, which leaves
-/// the other half for waiting on a disconnected worker. Otherwise the client would time out and send a new
-/// query, and the retry state would be lost.
+/// Waits for a task to end on behalf of a gateway client. The first query to the worker is limited to half of
+/// the time until the deadline, which leaves the other half to wait for a disconnected worker. Otherwise the
+/// client would time out and send a new query, and the retry state would be lost.
 async fn query_task_end(
     service: &ControlService,
     worker: &NodeId,

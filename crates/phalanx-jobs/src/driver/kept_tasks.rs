@@ -9,16 +9,16 @@ use tokio::time::timeout;
 
 use crate::registry::{AnyKept, JobHandlers};
 
-/// How long a handler may take to report its kept tasks, which may require reading the disk. The worker has
-/// no owner during this time.
+/// How long a handler is given to report its tasks that outlived the previous worker process. The handler may
+/// have to read the disk for this. The worker has no owner during this time.
 pub const KEPT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The extra time allowed for all handlers together, because one that blocks its thread also stalls the
-/// others' timeouts.
+/// How much longer than each handler's own timeout to wait for all handlers together. An overall limit is
+/// needed because a handler that blocks its thread also stops the other handlers' timeouts from firing.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// Returns the kept tasks of all handlers. The tasks of a handler that times out are lost. If a handler
-/// blocks its thread, the tasks of all handlers are lost.
+/// Collects from all handlers the tasks that survived the worker's restart. The tasks of a handler that times
+/// out are lost. If a handler blocks its thread, the tasks of all handlers are lost.
 pub(super) async fn collect_kept_tasks(jobs: &JobHandlers, spawn: &dyn Spawn) -> Vec<AnyKept> {
     let (sender, receiver) = async_channel::bounded(1);
     let requests: Vec<_> = jobs
@@ -27,7 +27,8 @@ pub(super) async fn collect_kept_tasks(jobs: &JobHandlers, spawn: &dyn Spawn) ->
             let tasks = timeout(KEPT_TIMEOUT, job.kept()).await;
             tasks.unwrap_or_else(|_| {
                 let class = job.name().name;
-                tracing::error!(%class, "a handler did not report its kept tasks in time: they are lost");
+                tracing::error!(%class, "a handler took too long to report its tasks that survived the worker's restart: \
+                     they are lost");
                 Vec::new()
             })
         })

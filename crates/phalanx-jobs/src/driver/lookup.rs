@@ -35,10 +35,11 @@ impl ControlService {
         located.unwrap_or(Err(Reason::DeadlineExceeded))
     }
 
-    /// Returns the control node that hosts a worker, and the worker's generation. Queries the node named in
-    /// the directory first, unless that is the `tried` node, which has already failed. Next queries the
-    /// acting owner. Finally queries all other control nodes, because the worker may be moving or may have
-    /// failed over to a standby.
+    /// Returns the control node that hosts a worker, and the worker's generation.
+    ///
+    /// First queries the node that the location directory names, unless that is `tried`, a node that has
+    /// already failed. Next queries the control node that should currently host the worker. Finally queries
+    /// all other control nodes, because the worker may be moving or may have failed over to a standby.
     pub(super) async fn locate(
         &self,
         worker: &NodeId,
@@ -68,8 +69,8 @@ impl ControlService {
         self.locate_anywhere(worker, &owners.controls(), responses).await
     }
 
-    /// Queries all control nodes that are not in `queried`. The last entry of `queried` must be the acting
-    /// owner.
+    /// Finds the worker's host by querying all control nodes that are not in `queried`. The last entry of
+    /// `queried` must be the control node that is currently supposed to host the worker.
     async fn locate_anywhere(
         &self,
         worker: &NodeId,
@@ -107,8 +108,9 @@ impl ControlService {
         }
     }
 
-    /// Returns the control node that currently hosts a worker, bypassing the cache. Queries all control nodes
-    /// if both the directory and placement are wrong.
+    /// Returns the control node that currently hosts a worker, bypassing the cache. First asks the nodes that
+    /// the location directory and the hash ring point to. If neither hosts the worker, asks all control
+    /// nodes.
     ///
     /// # Errors
     /// Returns [`Reason::NotConnected`] if a control node has lost the worker, or [`Reason::NotFound`] if

@@ -5,8 +5,8 @@ use tokio::sync::{broadcast, watch};
 use super::worker_change::WorkerChange;
 use crate::control::{LossCounts, MassChange, MassFailure};
 
-/// The latest loss counts of each shard. A watch channel keeps only the newest values, so no shard waits for
-/// the reader.
+/// The latest counts of lost workers from each shard of the control node. A watch channel keeps only the
+/// newest values, so no shard waits for the reader.
 pub(super) type ShardLosses = watch::Sender<Vec<LossCounts>>;
 
 /// Watches the loss counts for mass failures until all shards have stopped.

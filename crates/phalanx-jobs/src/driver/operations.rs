@@ -106,8 +106,8 @@ fn is_after(task: &TaskId, after: Option<&TaskId>) -> bool {
     after.is_none_or(|after| task > after)
 }
 
-/// The maximum size in bytes of one worker's task list: one entry per event log, each with the longest
-/// program and texts.
+/// The maximum size in bytes of one worker's task list. It allows for the maximum number of tasks (one per
+/// event log), each with a command line and two texts of maximum length.
 const LISTED_BYTES_MAX: usize = LOGS_MAX * (PROGRAM_BYTES_MAX + 2 * REASON_TEXT_BYTES_MAX);
 
 /// An accumulator for a worker's paginated list, with limits on its size.

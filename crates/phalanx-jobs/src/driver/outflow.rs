@@ -50,7 +50,8 @@ async fn send_and_confirm(
     }
 }
 
-/// Interprets the reader's reply. `sent` is the receipt for the data, or `None` if not all of it was sent.
+/// Converts the reply from the reader of a transfer into the transfer's result. `sent` is the receipt that
+/// the sender computed for the data, or `None` if not all of the data was sent.
 fn interpret_reply(
     reply: Result<Option<Frame>, CarrierLost>,
     sent: Option<&Receipt>,

@@ -7,11 +7,11 @@ use serde::Serialize;
 use crate::control::ShardCore;
 use crate::wire::{HostedWorker, PAGE_BYTES_MAX};
 
-/// One page of a shard's workers, starting after a given name.
+/// One page of the workers that one shard of the control node manages, starting after a given name.
 #[derive(Debug, Default)]
 pub(super) struct ShardPage {
     workers: Vec<HostedWorker>,
-    /// The encoded size of the workers in bytes.
+    /// The total encoded size of the entries in `workers`, in bytes.
     bytes: usize,
     /// Whether the shard has more workers after this page.
     more: bool,
@@ -40,9 +40,9 @@ pub(super) fn encoded_bytes(value: &impl Serialize) -> usize {
     postcard::serialize_with_flavor(value, Size::default()).unwrap_or_default()
 }
 
-/// Merges the shards' pages into one, and returns whether more workers follow. So that no worker is skipped,
-/// the result ends no later than the last name of any shard's page that has more. It is also cut at the page
-/// size limit.
+/// Merges the shards' pages into one, and returns whether more workers follow. If a shard has more workers
+/// than its page holds, the result ends no later than that page's last name, so that no worker is skipped.
+/// The result is also cut at the page size limit.
 pub(super) fn join_pages(pages: Vec<ShardPage>) -> (Vec<HostedWorker>, bool) {
     let known_to =
         |page: &ShardPage| page.workers.last().filter(|_| page.more).map(|last| last.worker.clone());

@@ -24,7 +24,7 @@ pub enum Accepted {
     Taken,
     /// The stream carries membership gossip, which the caller must handle.
     Gossip(GossipStream),
-    /// The stream carries broadcast news, which the caller must handle.
+    /// The stream carries broadcast messages from a control node, which the caller must handle.
     News(NewsStream),
     /// The stream carries control node metadata, which the caller must handle.
     Metadata(MetadataStream),
@@ -141,7 +141,8 @@ async fn relay_to(
     if lane == Lane::Bulk { spawn.spawn_bulk(work) } else { spawn.spawn(work) }
 }
 
-/// Accepts the calls or the transfer of a control node that reaches this one through the relay at the other end of `via`.
+/// Accepts a relayed stream from another control node, which carries either calls or a transfer. `via` is the
+/// link to the node that relays it.
 async fn accept_relayed(
     (peer, wire): (Boot, u16),
     via: &Arc<dyn Carrier>,

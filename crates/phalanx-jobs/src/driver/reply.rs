@@ -13,15 +13,15 @@ use crate::wire::{CallId, ForwardOutcome, Frame, Message, Verb};
 /// A response frame for another control node, with the link to send it on.
 pub(super) type Response = (LinkNumber, Frame);
 
-/// The destination of a call's outcome. It is dropped unanswered only when the node stops. A local caller
-/// then sees a closed channel, and another control node sees its link end.
+/// The destination of a call's outcome. Every call is answered unless this node stops. In that case a local
+/// caller sees a closed channel, and a control node that forwarded the call sees its link close.
 pub(super) enum Reply {
     /// A caller on this node.
     Caller(oneshot::Sender<Outcome>),
-    /// The control node that forwarded the call. A slot in the response queue is reserved up front, so that
-    /// no outcome is lost.
+    /// The outcome goes to the control node that forwarded the call. A slot in the response queue is reserved
+    /// up front, so that no outcome is lost.
     Control(LinkNumber, mpsc::OwnedPermit<Response>),
-    /// Either destination, for a call that belongs to a trace.
+    /// One of the other variants, wrapped with the span of a call that is being traced.
     Traced(Box<TracedReply>),
 }
 
@@ -33,7 +33,7 @@ pub(super) struct TracedReply {
 }
 
 impl Reply {
-    /// Attaches `trace` to this destination, if there is one.
+    /// Attaches the trace context, if one is given, to this destination for a call's outcome.
     pub(super) fn in_trace(self, trace: Option<TraceParent>) -> Self {
         match trace {
             None => self,
@@ -41,7 +41,8 @@ impl Reply {
         }
     }
 
-    /// Starts the relay span as the call is sent to its worker. Returns the trace to send with the call.
+    /// Starts the tracing span for relaying a call, at the moment when the call is sent to its worker.
+    /// Returns the trace context to send with the call.
     pub(super) fn begin_span(
         &mut self,
         tracer: Option<&Arc<dyn Tracer>>,

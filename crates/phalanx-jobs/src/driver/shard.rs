@@ -295,8 +295,8 @@ impl Shard {
         }
     }
 
-    /// Passes the link's acknowledgement count to the core when a heartbeat is sent, so that the core knows
-    /// whether earlier heartbeats arrived.
+    /// Tells the shard's state machine how many acknowledgements the link has received. This is called
+    /// whenever a heartbeat is sent, so that the state machine knows whether earlier heartbeats arrived.
     fn report_acknowledgements(&mut self, link: LinkNumber) {
         if let Some(count) = self.streams.carrier(link).and_then(|carrier| carrier.acknowledged()) {
             self.core.handle_acknowledged(now(), link, count);

@@ -14,7 +14,7 @@ use crate::control::{MissedWorker, ProxyCall};
 use crate::outcome::{Outcome, Reason};
 use crate::wire::{CallId, HostedWorker, Hosting};
 
-/// The inboxes of this node's shards.
+/// The inboxes of the shards among which this node's worker proxies are divided.
 #[derive(Clone)]
 pub(super) struct LocalShards {
     pub(super) shards: Arc<[mpsc::Sender<shard::Input>]>,
@@ -46,8 +46,8 @@ impl LocalShards {
         response.await.ok()
     }
 
-    /// Passes a call to the worker's proxy, which replies shortly after the deadline at the latest. Returns
-    /// the call as an error if the shard's inbox is full.
+    /// Passes a call to the worker's proxy. The proxy always replies, at the latest shortly after the call's
+    /// deadline. If the shard's inbox is full, returns the call in `Err`.
     pub(super) fn begin_call(
         &self,
         worker: &NodeId,
@@ -99,8 +99,9 @@ impl LocalShards {
         self.query(worker, |reply| shard::Input::Serving(worker.clone(), reply)).await.flatten()
     }
 
-    /// Returns one page of workers merged from all shards, and whether more follow. If some shards have more
-    /// workers, the page ends at the earliest last name among their pages.
+    /// Merges one page of workers from each shard, and returns the merged page and whether more workers
+    /// follow. If some shards have more workers, the merged page is cut off where the first of those shards'
+    /// pages ends in name order.
     pub(super) async fn page(&self, after: Option<NodeId>) -> (Vec<HostedWorker>, bool) {
         let requests = join_all(self.shards().map(|shard| {
             let after = after.clone();

@@ -13,10 +13,11 @@ use crate::tasks::END_HEARD_MAX;
 use crate::wire::{CallId, TaskId};
 use crate::worker::WorkerCore;
 
-/// The shutdown waiters, and the task results that are still being sent.
+/// Delays a worker's shutdown until its task results have been sent. Holds the unsent results and the callers
+/// that wait for the shutdown.
 #[derive(Default)]
 pub(super) struct ShutdownBarrier {
-    /// The unsent replies about finished tasks, by the call that requested each.
+    /// The finished tasks whose results have not been sent yet, keyed by the call that requested the result.
     pending_replies: BTreeMap<CallId, TaskId>,
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -27,15 +28,16 @@ impl ShutdownBarrier {
         self.waiting.push(waiter);
     }
 
-    /// Records that `reply` is about to be sent, if it reports a task's end.
+    /// If `reply` reports that a task has ended, records that this reply is about to be sent, so that the
+    /// worker's shutdown can wait for its delivery.
     pub(super) fn handle_reply(&mut self, call: Option<CallId>, reply: &OperationReply) {
         if let OperationReply::Task(Some(TaskDetails { task, end: Some(_), .. })) = reply {
             self.pending_replies.extend(call.map(|call| (call, task.clone())));
         }
     }
 
-    /// Records that a call has been answered or has ended otherwise. Returns the task whose end its reply
-    /// reports, if any.
+    /// Records that a call has been answered or has ended otherwise. If the call's reply reports the end of a
+    /// task, returns that task.
     pub(super) fn handle_end(&mut self, call: &CallId) -> Option<TaskId> {
         self.pending_replies.remove(call)
     }

@@ -26,7 +26,8 @@ pub(super) enum Direction {
 }
 
 impl Direction {
-    /// Creates the direction of a fetch. Fails if the note is too long.
+    /// Creates the direction for a transfer that fetches data from a task. `note` describes the requested
+    /// data. Fails if it is too long.
     pub(super) fn from(note: Bytes) -> Result<Self, TransferError> {
         if note.len() <= FETCH_NOTE_BYTES_MAX {
             return Ok(Self::From(note));
@@ -40,7 +41,8 @@ impl Direction {
 #[derive(Debug, Clone)]
 pub(super) struct Route {
     pub(super) worker: NodeId,
-    /// The worker generation that the transfer's originator addressed.
+    /// The generation of the worker process that the transfer is addressed to. The node that started the
+    /// transfer sets it.
     pub(super) generation: Generation,
     pub(super) task: TaskId,
     pub(super) transfer: TransferId,
@@ -67,7 +69,7 @@ impl Route {
     }
 }
 
-/// The retry state for finding the host of a transfer's worker.
+/// The retry state for finding the control node that hosts the worker at the other end of a transfer.
 struct HostSearch {
     attempts: Attempts,
     /// The control node that was tried last.
@@ -113,9 +115,12 @@ impl ControlService {
         Ok(Fetch::new(route.transfer, stream, Some(first)))
     }
 
-    /// Opens a transfer through the worker's host and waits for the first response frame. A control node that
-    /// does not host the worker refuses before any data is sent, so the transfer is retried elsewhere. A
-    /// moving worker is waited for as it is for a call.
+    /// Opens a transfer through the control node that hosts the worker, and waits for the first response
+    /// frame.
+    ///
+    /// A control node that does not host the worker refuses before any data is sent, and the transfer is then
+    /// retried elsewhere. If the worker is moving between control nodes, the transfer waits for it just as a
+    /// call does.
     async fn begin(&self, route: &Route, options: &CallOptions) -> Result<(Stream, Frame), TransferError> {
         let mut search = HostSearch::new(options);
         loop {
@@ -328,7 +333,8 @@ mod tests {
         fn finish(&mut self) {}
     }
 
-    /// A source that either waits forever or ends immediately, as a dropped stream does.
+    /// A frame source that never yields a frame. It either waits forever, or ends immediately like a dropped
+    /// stream.
     struct Source {
         waits: bool,
     }

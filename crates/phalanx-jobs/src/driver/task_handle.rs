@@ -26,8 +26,8 @@ use crate::wire::{CommandStream, Receipt, TaskId, Verb};
 /// How long one query for a task's end waits at the worker before it is sent again.
 const OUTPUT_ROUND: Duration = Duration::from_secs(60);
 
-/// The delay before repeating a refused query for a task's end, which prevents a busy loop if the refusal is
-/// immediate.
+/// The delay before asking a worker again for a task's result after the query was refused. It prevents a busy
+/// loop when refusals come back immediately.
 pub(super) const ROUND_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The outcome of a call that was not executed because the worker has restarted.
@@ -87,7 +87,8 @@ struct Shared {
     /// The generation of the worker process that runs the task. It increases if the task survives a worker
     /// restart.
     generation: Generation,
-    /// The command stream in which sent commands are numbered.
+    /// The stream of commands that this handle sends to the task. Commands are numbered consecutively within
+    /// a stream.
     stream: CommandStream,
     next: u64,
     /// The number of commands in the stream that have received an outcome.
@@ -154,8 +155,9 @@ impl<C: JobClass> TaskHandle<C> {
         self.merge_retry(result, again).typed()
     }
 
-    /// Sends a command to the worker process with the generation `boot`, or to the current one if `boot` is
-    /// `None`. Also returns whether it was the only command in flight when its outcome arrived.
+    /// Sends a command to the worker process with the generation `boot`, or to the current process if `boot`
+    /// is `None`. Returns the result, and whether this was the only command in flight when the result
+    /// arrived.
     async fn send_command(
         &self,
         boot: Option<Generation>,
@@ -201,8 +203,9 @@ impl<C: JobClass> TaskHandle<C> {
         CommandPosition { stream: shared.stream.clone(), sequence }
     }
 
-    /// Records a command's outcome and returns whether it was the only one in flight. A command that was not
-    /// accepted leaves a gap in the sequence, so later commands start a new stream.
+    /// Records a command's outcome, and returns whether no other command was in flight. If the command was
+    /// not accepted, its sequence number is missing from the command stream, so later commands start a new
+    /// stream.
     fn end_command(&self, position: &CommandPosition, outcome: &Outcome) -> bool {
         let mut shared = self.shared();
         if shared.stream != position.stream {
@@ -359,8 +362,8 @@ impl<C: JobClass> TaskHandle<C> {
         self.entry_point.fetch(&self.worker, generation, &self.task, &self.options, note.into()).await
     }
 
-    /// Makes a call about the task to the worker process that ran it, and retries on the current process if
-    /// the worker has restarted.
+    /// Sends a call about this task to the worker process that ran the task. If the worker has restarted
+    /// since, retries the call on its current process.
     async fn call(&self, verb: Verb) -> Outcome {
         let mut attempts = Attempts::new(now(), &self.options, true);
         let boot = Some(self.generation());

@@ -89,8 +89,8 @@ pub(super) async fn begin(mut stream: Stream, opening: &Opening) -> Result<(Stre
     }
 }
 
-/// Sends `chunks` over a stream whose first reply frame was `first`, and waits for the receipt. An early
-/// reply stops the sending.
+/// Sends `chunks` over `stream` and waits for the receiver's receipt. `first` is the frame with which the
+/// receiver answered the opening of the stream. Sending stops if the receiver replies before the last chunk.
 pub(super) async fn send<E: std::fmt::Display>(
     mut stream: Stream,
     first: &Frame,

@@ -136,8 +136,9 @@ impl WorkerHandle {
         self
     }
 
-    /// Gives a task started through this handle the input that the worker has pinned under the ID `held`.
-    /// Each pinned input can be used by only one task. See [`Shelf`](crate::Shelf).
+    /// Attaches a pinned input, which is data that the worker has reserved under the ID `held`, to a task
+    /// that is started through this handle. Each pinned input can be used by only one task. See
+    /// [`Shelf`](crate::Shelf).
     #[must_use]
     pub fn beside(mut self, held: u128) -> Self {
         self.pin = Some(held);

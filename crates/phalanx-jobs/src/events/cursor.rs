@@ -16,22 +16,24 @@ pub enum Received {
     Next,
     /// The entry is a duplicate and should be dropped. It was already handled or is queued for handling.
     Repeat,
-    /// The worker skipped sequence numbers without reporting a gap.
+    /// The worker skipped sequence numbers without sending a notice of lost events.
     Missing,
 }
 
 impl Cursor {
-    /// Rewinds the cursor after the session is lost, so that the queued entries, now dropped, are accepted
-    /// when the worker resends them. Entries up to `in_hand`, which the handler is currently processing,
-    /// still count as received.
+    /// Rewinds the cursor after the session is lost. The queued entries were dropped with the session, so
+    /// they must be accepted again when the worker resends them. The handler is still processing the entries
+    /// up to `in_hand`, so those still count as received.
     pub fn lose(&mut self, in_hand: Option<u64>) {
         self.received = self.handled.max(in_hand.unwrap_or(0));
     }
 
-    /// Starts a new session in which the worker considers everything up to `acked` handled.
+    /// Starts a new session with the worker. `acked` is the sequence number up to which the worker considers
+    /// the events handled.
     ///
-    /// Returns `true` if other control nodes have handled more than this one, which makes this node's handler
-    /// state stale. If this node is ahead because its last acknowledgement was lost, the cursor is unchanged.
+    /// Returns `true` if other control nodes have handled more events than this one, which makes this node's
+    /// handler state stale. If this node is ahead because its last acknowledgement was lost, the cursor is
+    /// unchanged.
     pub fn resume(&mut self, acked: u64) -> bool {
         let behind = acked > self.received;
         if behind {

@@ -10,12 +10,13 @@ use crate::wire::{ClassId, EventBody, Instance};
 /// The memory charged for each log entry in addition to its payload.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// An entry in a task's event log. It covers one sequence number, or a range of them if it is a gap.
+/// An entry in a task's event log. It covers one sequence number, unless it is a notice of lost events, which
+/// covers a range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// The first sequence number that the entry covers.
     pub from: u64,
-    /// The entry's content: an event, a gap or the task's end.
+    /// The entry's content: an event, a notice of lost events, or the end of the task.
     pub body: EventBody,
 }
 
@@ -43,12 +44,12 @@ pub struct Log {
     pub(super) bytes: usize,
     next: u64,
     sent: u64,
-    /// The highest sequence number sent in any session. An owner cannot have handled more, so this bounds
-    /// acknowledgements.
+    /// The highest sequence number that was sent in any session. The worker's owner cannot have handled later
+    /// events, so a valid acknowledgement never exceeds this.
     highest_sent: u64,
     pub(super) acked: u64,
-    /// The entries sent in this session and not yet acknowledged. An entry stays here even if it has since
-    /// been evicted, because the receiver may still hold it.
+    /// The entries that were sent to the current owner in this session and are not yet acknowledged. An entry
+    /// stays in this list even after it is evicted from the log, because the receiver may still hold it.
     pub(super) in_flight: VecDeque<InFlight>,
     pub(super) checkpoint: Option<Bytes>,
     /// Whether the task has ended, so that no more entries follow.
@@ -62,12 +63,12 @@ pub(super) struct InFlight {
     bytes: usize,
 }
 
-/// The capacity that an acknowledgement frees.
+/// The buffer space and send window that are freed when a task's events are acknowledged.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Freed {
     /// The total size of the entries removed from the log.
     pub(super) bytes: usize,
-    /// The number of entries that are no longer in flight.
+    /// The number of log entries that had been sent and have just stopped counting as in flight.
     pub(super) in_flight: usize,
     /// The total size of the entries that are no longer in flight.
     pub(super) in_flight_bytes: usize,
@@ -112,7 +113,7 @@ impl Log {
         self.traces.get(&number).copied()
     }
 
-    /// Returns the number of entries, including gaps.
+    /// Returns the number of entries, including those that only mark lost events.
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -128,7 +129,8 @@ impl Log {
         self.in_flight.clear();
     }
 
-    /// Returns the send position. Used only by the injected bug that treats sent events as acknowledged.
+    /// Returns the position up to which the log has been sent. This exists only for a deliberately injected
+    /// bug, which treats sent events as acknowledged.
     #[cfg(phalanx_planted)]
     pub(super) fn sent(&self) -> u64 {
         self.sent
@@ -185,8 +187,8 @@ impl Log {
         matches!(self.entries.get(at), Some(Entry { body: EventBody::Emitted(_), .. })).then_some(at)
     }
 
-    /// Evicts the oldest event by merging it into a gap at the head of the log. Returns the bytes freed, or
-    /// `None` if nothing can be evicted.
+    /// Evicts the oldest event, and records it in the notice of lost events at the head of the log. Returns
+    /// the number of bytes freed, or `None` if nothing can be evicted.
     pub(super) fn evict_oldest(&mut self) -> Option<usize> {
         let before = self.bytes;
         let victim = self.victim()?;

@@ -25,8 +25,8 @@ pub const EVENTS_IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 /// acknowledgement.
 pub const LOGS_MAX: usize = 8_192;
 
-/// The maximum number of entries in one log, including gaps. Small events cost more than their payload size
-/// suggests.
+/// The maximum number of entries in one task's event log, including notices of lost events. The count is
+/// limited because small events use more memory than their payload size suggests.
 const LOG_ENTRIES_MAX: usize = 65_536;
 
 /// A worker's buffer of unacknowledged events, with one log per task.
@@ -37,7 +37,8 @@ pub struct Outbox {
     bytes_max: usize,
     in_flight: usize,
     in_flight_bytes: usize,
-    /// The number of logs that were fully acknowledged and removed in this session.
+    /// The number of task event logs that were fully acknowledged and removed during the worker's current
+    /// session.
     closed: u64,
     /// The task whose entry was sent last. Round-robin sending continues after it, so that one busy task
     /// cannot starve the others.
@@ -64,8 +65,8 @@ impl Outbox {
         }
     }
 
-    /// Returns whether another log can be opened. This can be `false` because the outbox is full of task
-    /// ends, which are never evicted.
+    /// Returns whether the outbox has capacity for the event log of another task. It can fill up with the
+    /// entries that record tasks' ends, because those are never evicted.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.logs.len() < LOGS_MAX && self.bytes <= self.bytes_max
@@ -113,7 +114,8 @@ impl Outbox {
         self.logs.get(task)?.trace_of(number)
     }
 
-    /// Rewinds all logs for a new session, so that unacknowledged entries are resent.
+    /// Rewinds the event logs of all tasks for a new session with a control node, so that unacknowledged
+    /// entries are resent.
     pub fn rewind(&mut self) {
         (self.in_flight, self.in_flight_bytes, self.closed) = (0, 0, 0);
         self.logs.values_mut().for_each(Log::rewind);
@@ -166,7 +168,7 @@ impl Outbox {
         })
     }
 
-    /// Returns a digest of the acknowledged positions of all logs.
+    /// Returns a hash of how far each task's event log has been acknowledged.
     #[must_use]
     pub fn cursors(&self) -> CursorsDigest {
         CursorsDigest::of(self.closed, self.logs.iter().map(|(task, log)| (task, log.acked)))
@@ -178,7 +180,7 @@ impl Outbox {
         counts.outbox_bytes = self.bytes as u64;
     }
 
-    /// Returns the number of logs.
+    /// Returns the number of task event logs in the outbox.
     #[must_use]
     pub fn len(&self) -> usize {
         self.logs.len()
@@ -267,8 +269,9 @@ mod tests {
     }
 
     proptest! {
-        /// Despite lost sessions, redelivery and overflow, each task's sequence numbers are handled in order
-        /// and exactly once, as an event or within a gap. The outbox stays within its size limit.
+        /// Each task's sequence numbers must be handled in order and exactly once, either as an event or as
+        /// part of a notice of lost events. This must hold despite lost sessions, redelivery and overflow.
+        /// The outbox must also stay within its size limit.
         #[test]
         fn each_number_is_handled_once(actions in prop::collection::vec(action(), 1..300)) {
             let mut outbox = Outbox::new(1_500);

@@ -12,7 +12,7 @@ use crate::config::OWNER_HELD_MIN;
 use crate::session::LinkNumber;
 use crate::wire::Attach;
 
-/// A worker's current owner: the control node that holds the current fence.
+/// A worker's current owner: the control node that holds the current fencing token.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Present {
     /// The owner's name and generation.
@@ -26,10 +26,11 @@ pub struct Present {
     held_since: Instant,
 }
 
-/// A worker's decision on a control node's claim.
+/// A worker's decision on a control node's claim to become its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// The claimant now holds the current fence. The former owner, if any, must stand down.
+    /// The claim is granted, and the claiming control node now holds the current fencing token. The former
+    /// owner, if any, must stop hosting the worker.
     Granted {
         /// The fencing token issued to the claimant.
         fence: Fence,
@@ -45,7 +46,8 @@ pub enum Verdict {
     },
 }
 
-/// Decides control nodes' claims on a worker. This is what guarantees that a worker has at most one owner.
+/// The worker's state machine that grants or refuses control nodes' claims to own it. It guarantees that a
+/// worker has at most one owner.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Arbiter {
     present: Option<Present>,
@@ -59,14 +61,14 @@ impl Arbiter {
         self.present.as_ref()
     }
 
-    /// Returns whether `link` leads to the current owner and `fence` is the current fence.
+    /// Returns whether `link` leads to the current owner and `fence` is the current fencing token.
     #[must_use]
     pub fn holds(&self, link: LinkNumber, fence: Fence) -> bool {
         self.present.as_ref().is_some_and(|present| present.link == link && present.fence == fence)
     }
 
-    /// Decides a claim, and issues a new fence if it wins. `given` is whether the claim carries a valid
-    /// handover token from the current owner.
+    /// Decides whether a control node's claim to own this worker is granted, and issues a new fencing token
+    /// if so. `given` is whether the claim carries a valid handover token from the current owner.
     pub fn handle_attach(
         &mut self,
         now: Instant,
@@ -104,7 +106,8 @@ impl Arbiter {
     }
 }
 
-/// Returns whether a claim wins against a live owner.
+/// Returns whether a control node's claim on the worker displaces the worker's current owner, which is still
+/// alive.
 fn wins(now: Instant, present: &Present, link: LinkNumber, control: &Boot, attach: &Attach) -> bool {
     if present.control.node == control.node {
         return control.generation > present.control.generation
@@ -213,8 +216,8 @@ mod tests {
     }
 
     proptest! {
-        /// For any sequence of claims and losses, no fence is issued twice, and each is greater than the
-        /// claimant's last known fence.
+        /// For any sequence of ownership claims and lost links, the worker never issues the same fencing
+        /// token twice. Each token is greater than the last one that the claiming node knew.
         #[test]
         fn fences_strictly_increase(steps in prop::collection::vec((0u64..6, 0usize..3, 0u64..4, 0u64..50, 0u64..20, any::<bool>()), 1..60)) {
             let mut now = Instant::now();

@@ -13,9 +13,9 @@ pub trait Directory: Send + Sync + 'static {
     /// calls, so it must not block.
     fn location(&self, worker: &NodeId) -> Option<NodeId>;
 
-    /// Resolves once [`location`](Self::location) differs from the known location. Calls to a worker without
-    /// a host wait on this, and poll other nodes only occasionally. The default implementation never
-    /// resolves.
+    /// Resolves once [`location`](Self::location) differs from `_known`. While no control node hosts a
+    /// worker, calls to that worker wait on this future, and poll other nodes only occasionally. The default
+    /// implementation never resolves.
     fn moved(&self, _worker: &NodeId, _known: Option<&NodeId>) -> BoxFuture<'static, ()> {
         Box::pin(pending())
     }

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
 
-/// The timeout for each step of a handover: waiting for the receiver's request, quiescing, and waiting for
-/// the stand-down message.
+/// The timeout for each step of a handover: waiting for the new owner's request, quiescing, and waiting for
+/// the worker to tell the old owner to stand down.
 pub const GIVING_STEP_MAX: Duration = Duration::from_secs(30);
 
 /// The backoff before a failed handover is retried.
@@ -25,9 +25,11 @@ const SLOW_LINK_AFTER: Duration = Duration::from_secs(5);
 /// The stage of a handover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stage {
-    /// The worker was asked to connect to the receiver, and the receiver has not requested the worker yet.
+    /// The worker was asked to connect to its next owner, and that control node has not requested the
+    /// handover yet.
     Calling,
-    /// The receiver has requested the worker, and the owner is waiting for running event handlers to finish.
+    /// The receiving control node has asked to take over the worker, and the current owner is waiting for
+    /// running event handlers to finish.
     Quieting,
     /// The owner has sent its offer to the receiver.
     Offered,
@@ -39,8 +41,8 @@ pub struct Handover {
     to: NodeId,
     stage: Stage,
     until: Instant,
-    /// When the handover stops counting against the concurrency limit if the receiver has not requested the
-    /// worker.
+    /// The deadline for the receiving control node to request the worker. If it has not done so by then, this
+    /// handover no longer counts against the limit on concurrent handovers.
     late_at: Option<Instant>,
 }
 
@@ -75,8 +77,8 @@ impl Handover {
         self.late_at.filter(|_| self.stage == Stage::Calling)
     }
 
-    /// Stops counting the handover against the concurrency limit if the worker is slow to connect to the
-    /// receiver.
+    /// Stops counting this handover against the limit on concurrent handovers if the worker is slow to
+    /// connect to its new control node.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.late_at.take_if(|at| *at <= now);
     }
@@ -87,15 +89,16 @@ impl Handover {
         self.until
     }
 
-    /// Handles a control node's request for the worker. Requests from any node but the intended receiver are
-    /// ignored.
+    /// Handles a request from the control node `by` to take over the worker. The request is ignored unless
+    /// `by` is the intended receiver of the handover.
     pub fn handle_wanted(&mut self, now: Instant, by: &NodeId) {
         if *by == self.to && self.stage == Stage::Calling {
             (self.stage, self.until) = (Stage::Quieting, now + GIVING_STEP_MAX);
         }
     }
 
-    /// Records that no event handler is running. Returns whether the offer should be sent now.
+    /// Records that none of the worker's event handlers is running. Returns whether the handover offer should
+    /// now be sent to the receiving control node.
     pub fn handle_quiet(&mut self, now: Instant) -> bool {
         let ready = self.stage == Stage::Quieting;
         if ready {

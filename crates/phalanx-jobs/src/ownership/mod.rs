@@ -27,16 +27,17 @@ use crate::wire::Standby;
 /// The control node that should currently host a worker's proxy, according to this node's view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acting {
-    /// The name of the acting owner.
+    /// The name of the control node that should currently host the worker.
     pub node: NodeId,
-    /// The acting owner's addresses.
+    /// The addresses of the control node that should currently host the worker.
     pub addresses: AddressList,
-    /// The control nodes that take over if the acting owner fails, in order of preference.
+    /// The control nodes that take over the worker if `node` fails, in order of preference.
     pub standbys: Vec<Standby>,
 }
 
 impl Acting {
-    /// Returns the acting owner's name and addresses in the form sent to workers.
+    /// Returns this control node's name and addresses as a `Standby`, the form in which they are sent to
+    /// workers.
     #[must_use]
     pub fn as_standby(&self) -> Standby {
         Standby { node: self.node.clone(), addresses: self.addresses.clone() }
@@ -69,8 +70,8 @@ pub trait Owners: Send + Sync + 'static {
     fn may_give(&self) -> bool {
         true
     }
-    /// Returns whether this node is about to leave. If so, it hands over all its workers without waiting for
-    /// the roster to settle.
+    /// Returns whether this control node is about to leave the cluster. If so, it hands over all its workers
+    /// without waiting for the roster of control nodes to become stable.
     fn is_leaving(&self) -> bool {
         false
     }

@@ -25,14 +25,16 @@ pub struct Pacer {
     in_flight_max: usize,
     settled_at: Option<Instant>,
     leaving: bool,
-    /// When the bucket will be empty, that is, when the intervals of all started moves have elapsed.
+    /// The time until which the handovers started so far use up the rate limit. Each handover moves it
+    /// forward by one interval.
     spent_until: Option<Instant>,
 }
 
 impl Pacer {
-    /// Creates the limiter for one of `shards` shards, which split the node's limits evenly. Each shard can
-    /// run at least one move, even with more than [`MOVES_IN_FLIGHT_MAX`] shards. Rebalancing starts only
-    /// after the cluster has been stable for `settle`.
+    /// Creates the handover rate limiter for one of `shards` shards. The node's limits are split evenly among
+    /// the shards. Each shard can still run at least one handover, even if there are more than
+    /// [`MOVES_IN_FLIGHT_MAX`] shards. Rebalancing starts only after the cluster has been stable for the
+    /// duration `settle`.
     #[must_use]
     pub fn new(settle: Duration, shards: usize) -> Self {
         let shards = u32::try_from(shards.max(1)).unwrap_or(u32::MAX);
@@ -47,8 +49,8 @@ impl Pacer {
         }
     }
 
-    /// Restarts the settle time after a cluster change. The settle time does not apply if this node is
-    /// `leaving`.
+    /// Records a change of the cluster, which restarts the wait before handovers may begin (the settle time).
+    /// If this node is `leaving`, handovers begin without that wait.
     pub fn handle_change(&mut self, now: Instant, leaving: bool) {
         self.settled_at = Some(now + self.settle);
         self.leaving = leaving;
@@ -65,8 +67,9 @@ impl Pacer {
         is_allowed
     }
 
-    /// Returns when the next move may start. Returns `None` if the rate limit and settle time impose no wait,
-    /// or if too many moves are in flight.
+    /// Returns when the next handover of a worker can start. Returns `None` if too many handovers are in
+    /// flight. Also returns `None` if there is no need to wait, either for the rate limit or for the roster
+    /// to settle.
     #[must_use]
     pub fn poll_timeout(&self, in_flight: usize) -> Option<Instant> {
         if in_flight < self.in_flight_max { self.ready_at() } else { None }

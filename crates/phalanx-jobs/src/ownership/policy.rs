@@ -11,20 +11,23 @@ use super::Acting;
 pub enum Holding {
     /// The node has no link to the worker.
     NoLink,
-    /// The node has a link to the worker but holds no fence.
+    /// This node has a link to the worker, but holds no fencing token for it.
     Link,
-    /// The node has a link to the worker and has already redirected it to its owner.
+    /// This control node has a link to the worker, and has already told the worker to connect to its owner
+    /// instead.
     Redirected,
-    /// The node has claimed the worker and awaits the reply.
+    /// The control node has asked to become the worker's owner, and is waiting for the reply.
     Claiming,
-    /// The node holds the worker's current fence.
+    /// This node hosts the worker and holds its current fencing token.
     Active,
-    /// The node holds the current fence and is handing the worker over to its acting owner.
+    /// This node holds the worker's current fencing token, and is handing the worker over to the control node
+    /// that should now host it.
     Giving,
-    /// The node holds the current fence and is handing the worker over to a node that is no longer its acting
-    /// owner.
+    /// This node holds the worker's current fencing token and is handing the worker over, but the receiver is
+    /// no longer the node that should host it.
     GivingAstray,
-    /// The node holds the current fence and has sent a handover offer, which cannot be withdrawn.
+    /// The node holds the worker's current fencing token and has offered to hand the worker over. The offer
+    /// cannot be withdrawn.
     Offered,
 }
 
@@ -35,9 +38,9 @@ pub enum Step {
     Wait,
     /// Ask the worker to accept this node as its owner.
     Claim,
-    /// Redirect the worker to its acting owner.
+    /// Redirect the worker to the control node that should now host it.
     Redirect,
-    /// Hand the worker over to its acting owner when the rate limit allows.
+    /// Hand the worker over to the control node that should now host it, as soon as the rate limit allows.
     Give,
     /// Cancel the handover and keep the worker.
     Keep,
@@ -48,9 +51,11 @@ pub enum Step {
 pub struct Steward;
 
 impl Steward {
-    /// Returns the next step for one worker. `acting` is the node that should host the proxy, and `mine` is
-    /// whether that is this node. `by_dialling` is whether the worker must dial its owner. It is `false` for
-    /// a control node's own worker, which is already linked to all control nodes.
+    /// Returns what this control node should do next about one worker.
+    ///
+    /// `acting` is the control node that should host the worker, and `mine` says whether that is this node.
+    /// `by_dialling` says whether the worker must dial its owner. It is `false` for a control node's own
+    /// worker, which is already linked to all control nodes.
     #[must_use]
     pub fn next(holding: Holding, acting: Option<&Acting>, mine: bool, by_dialling: bool) -> Step {
         use Holding::{Active, Claiming, Giving, GivingAstray, Link, NoLink, Offered, Redirected};

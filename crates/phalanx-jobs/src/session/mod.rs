@@ -13,8 +13,8 @@ use phalanx_base::{Boot, Fence, Lane, NodeId, Role};
 use crate::config::{Config, LINGER};
 use crate::wire::{DecodeError, Direction, Frame, Kind, Message, rule};
 
-/// A local identifier for a link, which increases with each new link of this node. The transport assigns it,
-/// and may have a separate link ID of its own.
+/// A node-local number for a link. Each new link of this node gets a higher number. The transport assigns the
+/// number, which need not equal the transport's own link ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkNumber(pub u64);
 
@@ -28,15 +28,16 @@ pub struct SessionLink {
 }
 
 impl SessionLink {
-    /// Describes the link to a worker with the given role. The link of a control node's own worker is shared
-    /// with other traffic.
+    /// Describes the link to a worker. `worker` is the role of the worker's node. If that is a control node,
+    /// the link also carries other traffic.
     #[must_use]
     pub fn new(number: LinkNumber, worker: Role) -> Self {
         Self { number, is_shared: worker == Role::Control }
     }
 }
 
-/// Converts a link's number and whether the link is shared with other traffic.
+/// Creates a `SessionLink` from the link's number and a flag that says whether the link is shared with other
+/// traffic.
 impl From<(LinkNumber, bool)> for SessionLink {
     fn from((number, is_shared): (LinkNumber, bool)) -> Self {
         Self { number, is_shared }
@@ -52,11 +53,12 @@ pub enum Side {
     Worker,
 }
 
-/// How long a worker waits for a heartbeat before it reports unprompted, as a multiple of the heartbeat
-/// interval.
+/// How long a worker waits for a heartbeat before it sends its status report anyway, as a multiple of the
+/// heartbeat interval.
 ///
-/// Reports normally answer heartbeats, so the control node decides which workers report together. This saves
-/// it work: a batch of a dozen datagrams costs little more than three separate ones.
+/// Workers normally report in reply to a heartbeat, so the control node can make many of them report at the
+/// same time. This saves the control node work: a batch of a dozen datagrams costs little more than three
+/// separate ones.
 const UNPROMPTED_REPORT_FACTOR: f64 = 1.1;
 
 /// The first wire version in which a control node treats link-level acknowledgements as signs of life.
@@ -65,11 +67,12 @@ const ACKNOWLEDGED_SINCE: u16 = 7;
 /// The stage of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// No fence has been granted yet.
+    /// The worker has not granted a fencing token yet.
     Opening,
-    /// The session holds the current fence.
+    /// The session holds the worker's current fencing token.
     Granted(Fence),
-    /// The session's fence has been superseded. Replies are still accepted until the given time.
+    /// The session's fencing token has been superseded by a newer one. Replies are still accepted until the
+    /// given time.
     Retired(Fence, Instant),
 }
 
@@ -112,7 +115,8 @@ pub enum SessionTimeout {
     Beat,
     /// The peer has timed out.
     Lost,
-    /// A retired session's time for delivering replies is over.
+    /// The session's fencing token is no longer current, and the grace period for delivering its last replies
+    /// has ended.
     Ended,
 }
 
@@ -124,12 +128,12 @@ pub struct Session {
     peer: Boot,
     link: SessionLink,
     stage: Stage,
-    /// The highest fence that this session has held. A message with this fence or an older one is merely
-    /// late, not a violation.
+    /// The highest fencing token that this session has held. A message with this token or an older one has
+    /// merely arrived late, and is not a protocol violation.
     highest_fence: Option<Fence>,
     last_seen_at: Instant,
     next_heartbeat_at: Instant,
-    /// How long this end waits before it sends a heartbeat or report unprompted.
+    /// How long this end of the session waits before it sends a heartbeat or report on its own initiative.
     heartbeat_interval: Duration,
     silence_max: Duration,
     /// The wire version that both ends agreed on.
@@ -139,11 +143,13 @@ pub struct Session {
 }
 
 impl Session {
-    /// Creates a session over `link` that has no fence yet.
+    /// Creates a session over `link`. The session has no fencing token yet.
     ///
     /// The first heartbeat is offset by a hash of the worker's name, so sessions that open together do not
-    /// send heartbeats together. On a link shared with other traffic, an unclaimed session never times out,
-    /// and a retired one reopens.
+    /// send heartbeats together.
+    ///
+    /// If the link also carries other traffic, the session never times out while the worker is unclaimed, and
+    /// it reopens after losing its fencing token.
     #[must_use]
     pub fn new(
         now: Instant,
@@ -192,15 +198,16 @@ impl Session {
         }
     }
 
-    /// Returns whether link-level acknowledgements count as replies to heartbeats, so that a worker with
-    /// nothing to report can stay quiet. This is never true on a shared link, whose acknowledgements may be
-    /// for other traffic.
+    /// Returns whether the link's transport-level acknowledgements count as replies to heartbeats. If they
+    /// do, a worker with nothing to report need not reply. They never count on a link that also carries other
+    /// traffic, because they could be for that traffic.
     #[must_use]
     pub fn is_acknowledged(&self) -> bool {
         self.wire >= ACKNOWLEDGED_SINCE && self.acknowledged.is_some() && !self.link.is_shared
     }
 
-    /// Returns the session to its opening stage for a new claim, and restarts the peer's timeout.
+    /// Resets the session to the `Opening` stage, so that the control node can claim the worker again. Also
+    /// restarts the timeout for hearing from the peer.
     pub fn reopen(&mut self, now: Instant) {
         self.stage = Stage::Opening;
         self.last_seen_at = now;
@@ -227,19 +234,21 @@ impl Session {
         }
     }
 
-    /// Returns whether the session has lost its fence and only carries replies.
+    /// Returns whether the session's fencing token has been superseded, so that the session now carries only
+    /// replies.
     #[must_use]
     pub fn is_retired(&self) -> bool {
         matches!(self.stage, Stage::Retired(..))
     }
 
-    /// Returns whether the session is on a dedicated link and no control node has claimed the worker over it.
+    /// Returns whether no control node has claimed the worker over this session yet. Always `false` if the
+    /// session's link is shared.
     #[must_use]
     pub fn is_unclaimed(&self) -> bool {
         self.stage == Stage::Opening && !self.link.is_shared
     }
 
-    /// Records that the session now holds `fence`.
+    /// Records that the session now holds the fencing token `fence`.
     pub fn grant(&mut self, now: Instant, fence: Fence) {
         self.stage = Stage::Granted(fence);
         self.highest_fence = self.highest_fence.max(Some(fence));
@@ -250,14 +259,16 @@ impl Session {
         }
     }
 
-    /// Records that the session's fence is no longer current. Replies may still pass for [`LINGER`].
+    /// Records that the session's fencing token is no longer current. Replies are still allowed on the
+    /// session for [`LINGER`].
     pub fn retire(&mut self, now: Instant) {
         if let Stage::Granted(fence) = self.stage {
             self.stage = Stage::Retired(fence, now + LINGER);
         }
     }
 
-    /// Extends a retired session by another [`LINGER`] because something is still in flight on it.
+    /// Keeps a retired session (one whose fencing token was superseded) open for another [`LINGER`], because
+    /// something is still in flight on it.
     pub fn linger(&mut self, now: Instant) {
         if let Stage::Retired(fence, _) = self.stage {
             self.stage = Stage::Retired(fence, now + LINGER);
@@ -305,8 +316,8 @@ impl Session {
         Ok(Admitted::Message(message))
     }
 
-    /// Schedules a report in response to a heartbeat, unless one was just sent or the link's acknowledgement
-    /// suffices.
+    /// Schedules a report in reply to a heartbeat. Skips the report if one was sent recently, or if the
+    /// link's own acknowledgement counts as the reply.
     fn schedule_report(&mut self, now: Instant) {
         if self.is_acknowledged() {
             self.next_heartbeat_at = now + self.heartbeat_interval;

@@ -108,7 +108,8 @@ impl Scope {
     }
 }
 
-/// The span's failure message for a class's own error, which only the caller can decode.
+/// The failure message of a span whose handler returned the job class's own error type. The message is
+/// generic because only the caller can decode such an error.
 const CLASS_ERROR: &str = "its handler returned an error";
 
 impl fmt::Debug for Scope {

@@ -27,8 +27,8 @@ pub trait Span: Send + Sync + 'static {
     /// Returns the trace context that the span's children use as their parent.
     fn trace(&self) -> TraceParent;
 
-    /// Runs `work` exactly once, so that the spans it begins become children of this one. For a task's work,
-    /// this is also called after the span has ended.
+    /// Runs `work` exactly once inside this span, so that the spans that `work` begins become its children.
+    /// If the span belongs to a task, this method is also called after the span has ended.
     fn within(&self, work: &mut dyn FnMut()) {
         work();
     }

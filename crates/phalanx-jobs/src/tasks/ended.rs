@@ -25,7 +25,7 @@ pub(super) struct FinishedTask {
     pub(super) end: TaskEnd,
     /// Whether the task had been asked to stop.
     pub(super) was_stopped: bool,
-    /// Whether the task's end was sent to a caller that requested its details.
+    /// Whether the details of how the task ended have been sent to a caller that requested them.
     pub(super) is_reported: bool,
     pub(super) at: Instant,
 }

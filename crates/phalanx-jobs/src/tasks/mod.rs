@@ -124,7 +124,7 @@ impl TaskTable {
         self.changes += 1;
     }
 
-    /// Marks a task that was waiting for an earlier attempt as running.
+    /// Marks a task as running after it has waited for an earlier attempt to end.
     pub fn begin(&mut self, now: Instant, task: &TaskId) {
         if let Some(running) = self.running.get_mut(task) {
             running.waits = false;
@@ -237,8 +237,8 @@ impl TaskTable {
         }
     }
 
-    /// Returns whether every finished task of a job has had its outcome fetched by the job's supervisor, or
-    /// ended more than [`END_HEARD_MAX`] ago.
+    /// Returns whether no task result is still waiting for its job supervisor. A result stops waiting once
+    /// the supervisor has fetched it, or [`END_HEARD_MAX`] after the task ended.
     #[must_use]
     pub fn are_ends_heard(&self, now: Instant) -> bool {
         self.ended.iter().all(|(_, ended)| !ended.awaits_supervisor(now))
@@ -260,7 +260,7 @@ const COMMAND_STREAMS_MAX: usize = 64;
 /// The maximum number of callers that can wait for one task to end.
 const WATCHERS_MAX: usize = 1_024;
 
-/// The result of asking to wait for a task's end.
+/// The worker's response to a call that waits for a task to end.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Watch {
     /// The task has already ended with this outcome.
@@ -596,7 +596,7 @@ struct RunningTask {
     waits: bool,
     /// Whether the task's work continues after the worker's process ends.
     outlives: bool,
-    /// When the task will be asked to stop unless the worker regains an owner first.
+    /// The time at which the task will be asked to stop, unless the worker has an owner again by then.
     abandoned_at: Option<Instant>,
     /// Whether the task was asked to stop, by its worker or by a command of its class.
     is_stopping: bool,

@@ -150,7 +150,8 @@ fn finished_task_is_retained_with_its_log() {
     assert_eq!(table.details(now, &TaskId(call(9))), None);
 }
 
-/// Whatever a task returns after being asked to stop, its supervisor must not treat it as completed.
+/// A task that was asked to stop must count as killed, whatever it returns, so that its supervisor does not
+/// treat it as completed.
 #[test]
 fn stopped_task_counts_as_killed_and_keeps_its_output() {
     let now = Instant::now();

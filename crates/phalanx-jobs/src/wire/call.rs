@@ -27,8 +27,8 @@ pub enum Verb {
         body: Bytes,
         /// What happens to the task when the worker loses its owner.
         on_disconnect: OnDisconnect,
-        /// The job, instance and attempt that the task belongs to, if any. The worker refuses an attempt that
-        /// is not later than every attempt of the instance that it remembers.
+        /// The job, instance and attempt that the task belongs to, if any. The worker refuses the start if it
+        /// remembers the same or a later attempt of that instance.
         instance: Option<Instance>,
     },
     /// Sends a command to a running task.
@@ -127,8 +127,8 @@ pub struct Forward {
     pub worker: NodeId,
     /// The call's ID.
     pub id: CallId,
-    /// The generation of the worker process that the call is addressed to. It is set by the node where the
-    /// call entered the cluster.
+    /// The generation of the worker process that the call is addressed to. The control node where the call
+    /// entered the cluster sets this field.
     pub generation: Generation,
     /// The time left until the call's deadline, in milliseconds.
     pub remaining_ms: u64,

@@ -49,7 +49,7 @@ pub struct Attached {
 /// The state of one task's event log, which a worker sends to its new owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSnapshot {
-    /// The fencing token of this session.
+    /// The fencing token that the worker issued to its new owner.
     pub fence: Fence,
     /// The task that the log belongs to.
     pub task: TaskId,
@@ -84,20 +84,21 @@ pub struct Redirect {
 /// An owner's message that it gives up a worker without a handover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
-    /// The fencing token of this session.
+    /// The fencing token under which the sender owns the worker.
     pub fence: Fence,
     /// The control node that should host the worker now.
     pub owner: Standby,
 }
 
-/// A worker's message to its former owner that it has accepted another one.
+/// A message from a worker that tells its former owner that the worker has accepted a new owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandDown {
-    /// The fencing token of this session, which is no longer current.
+    /// The fencing token under which the former owner hosted the worker. It is no longer current.
     pub fence: Fence,
 }
 
-/// A worker's report that it has no owner and cannot reach the one that it was redirected to.
+/// A worker's report that it has no owner, because it cannot reach the control node that it was redirected
+/// to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stranded {
     /// The owner that the worker cannot reach.

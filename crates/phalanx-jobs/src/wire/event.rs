@@ -15,9 +15,10 @@ pub struct EventEntry {
     pub fence: Fence,
     /// The task that the entry belongs to.
     pub task: TaskId,
-    /// The entry's sequence number, starting at 1. For a gap, the first missing number.
+    /// The entry's sequence number, starting at 1. For a notice of lost events, this is the number of the
+    /// first lost event.
     pub sequence: u64,
-    /// The entry's content: an event, a gap or the task's end.
+    /// The entry's content: an event, a notice of lost events, or the task's end.
     pub body: EventBody,
 }
 
@@ -76,8 +77,8 @@ pub struct Ack {
     pub checkpoint: Option<Bytes>,
 }
 
-/// A task's exit status for operators. It is sent right before the last entry of the task's event log, each
-/// time that entry is sent. Added in wire version 3.
+/// A message with a task's exit status, for display to operators. Whenever the worker sends or resends the
+/// last entry of the task's event log, it sends this message first. Added in wire version 3.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ending {
     /// The fencing token of this session.

@@ -45,7 +45,7 @@ pub struct GatewayOutcome {
     pub number: u64,
     /// The call's ID in the cluster. For a call that starts a task, this is also the task's ID.
     pub id: CallId,
-    /// The generation of the worker boot that the call was sent to, if it was sent.
+    /// The generation of the worker process that the call was sent to, or `None` if it was not sent.
     pub generation: Option<Generation>,
     /// The call's outcome.
     pub outcome: Outcome,

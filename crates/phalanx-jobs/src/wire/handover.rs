@@ -11,18 +11,19 @@ use serde::{Deserialize, Serialize};
 
 use super::TaskId;
 
-/// A request for a handover offer. The worker's acting owner sends it to the control node that currently
-/// hosts the worker.
+/// A request to hand over a worker. The control node that should now host the worker sends it to the current
+/// host, which responds with an offer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wanted {
     /// The requested worker.
     pub worker: NodeId,
-    /// The generation of the worker boot to which the sender has a link.
+    /// The generation of the worker process to which the sender has a link.
     pub generation: Generation,
 }
 
-/// An owner's offer to hand over a worker. After sending it, the owner handles none of the worker's events
-/// until it must stand down or the offer expires.
+/// An offer from a worker's current owner to hand the worker over to another control node. After sending the
+/// offer, the owner handles none of the worker's events. This pause lasts until the worker reports that it
+/// has a new owner, or the offer expires.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     /// The offered worker.
@@ -35,8 +36,8 @@ pub struct Offer {
     /// The offer's number. It increases with each new offer under this fence, and stays the same when an
     /// offer is resent.
     pub number: u64,
-    /// How long the offer is valid, in milliseconds. It expires well before the sender would resume handling
-    /// the worker's events.
+    /// How long the handover offer is valid, in milliseconds. The offer expires well before its sender gives
+    /// up on the handover and resumes handling the worker's events.
     pub valid_ms: u64,
     /// An encoded [`HandoverToken`] to present to the worker.
     pub token: Bytes,
@@ -74,14 +75,15 @@ pub const OFFER_STATES_BYTES_MAX: usize = 768 << 10;
 pub struct HandoverToken {
     /// The worker being handed over.
     pub worker: NodeId,
-    /// The generation of the worker's boot.
+    /// The generation of the worker's process.
     pub generation: Generation,
-    /// The fencing token of the owner that hands the worker over. It must be the worker's current one.
+    /// The fencing token of the owner that hands the worker over. It must equal the worker's current fencing
+    /// token.
     pub fence: Fence,
     /// The control node that may claim the worker.
     pub receiver: NodeId,
-    /// A digest of the events that the owner has acknowledged. It must match the acknowledgements that the
-    /// worker has received.
+    /// A digest of how far the owner has acknowledged each task's events. The digest must match the
+    /// acknowledgements that the worker has received.
     pub cursors: CursorsDigest,
 }
 
@@ -103,17 +105,17 @@ impl HandoverToken {
     }
 }
 
-/// A 32-byte digest of the acknowledged positions of all event logs of a worker.
+/// A 32-byte digest of how far each event log of a worker has been acknowledged.
 ///
-/// It is the BLAKE3 hash of the number of logs fully acknowledged under the current fence, followed by each
-/// task and its position, in task order. Logs with no acknowledged entry are skipped, because only one end
-/// may know them yet.
+/// The digest is a BLAKE3 hash. Its input starts with the number of logs that were fully acknowledged under
+/// the current fencing token. Each open log's task and acknowledged position follow, in task order. Logs with
+/// no acknowledged entry are skipped, because the worker and its owner might not both know them yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CursorsDigest(pub [u8; 32]);
 
 impl CursorsDigest {
-    /// Computes the digest from the number of `closed` logs and each open log's acknowledged position. The
-    /// logs must be in task order.
+    /// Computes a digest of a worker's event logs. `closed` is the number of closed logs. `acknowledged`
+    /// gives the last acknowledged sequence number of each open log, and must be sorted by task ID.
     #[must_use]
     pub fn of<'a>(closed: u64, acknowledged: impl IntoIterator<Item = (&'a TaskId, u64)>) -> Self {
         let mut hasher = blake3::Hasher::new();

@@ -8,7 +8,7 @@ use super::Standby;
 /// The owner's heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beat {
-    /// The fencing token of this session.
+    /// The fencing token under which the sender owns the worker.
     pub fence: Fence,
     /// The owner's roster version.
     pub roster: RosterVersion,

@@ -31,7 +31,7 @@ pub struct Listed {
 pub struct HostedWorker {
     /// The worker's name.
     pub worker: NodeId,
-    /// The generation of the worker's boot.
+    /// The generation of the worker process, which increases each time the worker starts.
     pub generation: Generation,
     /// The fencing token under which the worker is hosted. If two nodes list the same worker, the one with
     /// the higher token is current.

@@ -23,14 +23,15 @@ pub enum Hosting {
     Unknown,
     /// The node hosted the worker's proxy, but the link was lost.
     NotConnected,
-    /// The worker's proxy is about to move to the node, or has just left it.
+    /// The worker is being handed over: its proxy is about to move to the queried node, or has just left that
+    /// node.
     Between,
     /// The node hosts the worker's proxy.
     Hosted {
         /// The fencing token under which the worker is hosted. If two nodes claim to host it, the one with
         /// the higher token is current.
         fence: Fence,
-        /// The generation of the worker's boot.
+        /// The generation of the worker's process.
         generation: Generation,
     },
 }

@@ -7,26 +7,27 @@ use serde::{Deserialize, Serialize};
 /// The maximum size of a news payload in bytes. News goes to every node, so send larger data as a transfer.
 pub const NEWS_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum length of a news item's name in bytes.
+/// The maximum length of a broadcast message's name in bytes.
 pub const NEWS_NAME_BYTES_MAX: usize = 128;
 
 /// A news item as sent on the wire, with its origin and sequence number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
-    /// The control node that published the item.
+    /// The control node that published the broadcast message.
     pub origin: Boot,
-    /// The item's sequence number, which starts at 1 each time the origin restarts.
+    /// The broadcast message's sequence number. Numbering starts again at 1 each time the publishing node
+    /// restarts.
     pub number: u64,
     /// The item's content.
     pub news: News,
 }
 
-/// The content of a broadcast news item.
+/// The content of a message that a control node broadcasts to every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum News {
     /// A news item defined by the application.
     User {
-        /// The item's name, up to [`NEWS_NAME_BYTES_MAX`] bytes.
+        /// The name of the news item that the application broadcasts, up to [`NEWS_NAME_BYTES_MAX`] bytes.
         name: String,
         /// The item's payload, up to [`NEWS_BYTES_MAX`] bytes.
         payload: Bytes,

@@ -13,7 +13,8 @@ use crate::outcome::Reason;
 /// The first frame of every stream, which states the stream's purpose.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Opening {
-    /// A lane of a session between a control node (the opener) and a worker.
+    /// A stream that carries one lane (traffic class) of the session between a control node and a worker. The
+    /// control node opens it.
     Session,
     /// A stream for calls from one control node to another.
     Peer,
@@ -23,36 +24,38 @@ pub enum Opening {
     Transfer {
         /// The fencing token of the sender's session with the worker.
         fence: Fence,
-        /// The generation of the worker boot that runs the task.
+        /// The generation of the worker process that runs the task.
         generation: Generation,
         /// The task that receives the data.
         task: TaskId,
         /// The transfer's ID.
         transfer: TransferId,
     },
-    /// A transfer into a task on a worker that the receiving control node hosts.
+    /// Opens a transfer of data to a task. The task runs on a worker that is hosted by the control node that
+    /// receives this frame.
     PeerTransfer {
         /// The worker that runs the task.
         worker: NodeId,
-        /// The generation of the worker boot that runs the task, set where the transfer entered the cluster.
+        /// The generation of the worker process that runs the task. It is set by the node at which the
+        /// transfer entered the cluster.
         generation: Generation,
         /// The task that receives the data.
         task: TaskId,
         /// The transfer's ID.
         transfer: TransferId,
     },
-    /// A stream of news from a control node to a connected node.
+    /// A stream on which a control node sends broadcast messages to a connected node.
     News,
     /// A stream for the calls of a client that is not a node. Accepted only from operators.
     Gateway,
     /// A stream for metadata replication between control nodes.
     Metadata,
-    /// A transfer from a task on the receiving worker. After this frame, the opener only reports what it has
-    /// received.
+    /// Opens a transfer of data from a task on the worker that receives this frame. Afterwards, the side that
+    /// opened the stream only reports what it has received.
     Fetch {
-        /// The fencing token of the opener's session with the worker.
+        /// The fencing token of the session between the worker and the node that opens the stream.
         fence: Fence,
-        /// The generation of the worker boot that runs the task.
+        /// The generation of the worker process that runs the task.
         generation: Generation,
         /// The task that sends the data.
         task: TaskId,
@@ -62,11 +65,13 @@ pub enum Opening {
         /// [`FETCH_NOTE_BYTES_MAX`] bytes.
         note: Bytes,
     },
-    /// A transfer from a task on a worker that the receiving control node hosts.
+    /// Opens a transfer of data from a task. The control node that receives this frame hosts the task's
+    /// worker.
     PeerFetch {
         /// The worker that runs the task.
         worker: NodeId,
-        /// The generation of the worker boot that runs the task, set where the transfer was requested.
+        /// The generation of the worker process that runs the task. The node where the transfer was requested
+        /// sets this field.
         generation: Generation,
         /// The task that sends the data.
         task: TaskId,

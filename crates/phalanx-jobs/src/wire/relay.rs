@@ -9,13 +9,15 @@ use super::{Frame, Kind};
 /// The first wire version whose control nodes relay streams and accept relayed ones.
 pub(crate) const RELAYS_SINCE: u16 = 8;
 
-/// The first byte of a header. Headers are frames of [`Kind::Opening`], and no [`Opening`](super::Opening) starts with this byte.
+/// The first byte of a relay header. A relay header is sent as a frame of [`Kind::Opening`], so this byte
+/// tells it apart from an [`Opening`](super::Opening), which never starts with it.
 const TAG: u8 = 0x7f;
 
 /// The header that precedes the [`Opening`](super::Opening) of a relayed stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RelayHeader {
-    /// The opener's request that the relay connect this stream to the given control node.
+    /// Sent by the node that opens the stream. It asks the relay to connect the stream to the given control
+    /// node.
     To(NodeId),
     /// Identifies the node at the far end of the relayed stream. The relay sends this header to the target,
     /// and the target answers with a `From` header that identifies itself.

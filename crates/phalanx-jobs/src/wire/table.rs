@@ -10,15 +10,15 @@ use super::{
 /// The end of a stream or session that may send a kind of frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// From a session's control node to its worker.
+    /// The frame is sent from the control node to the worker in a session.
     ToWorker,
     /// From a session's worker to its control node.
     ToControl,
     /// From one control node to another.
     BetweenControls,
-    /// From the end that opened the stream.
+    /// Only the end that opened the stream may send the frame.
     Opener,
-    /// From either end of the stream, depending on its opening frame.
+    /// The frame can be sent by either end of the stream. The stream's opening frame determines which end.
     EitherEnd,
     /// From the end that accepted the stream.
     Answerer,
@@ -29,11 +29,11 @@ pub enum Direction {
 pub struct FrameRule {
     /// The kind of frame that the rule applies to.
     pub kind: Kind,
-    /// The lane on which the frame must be sent.
+    /// The lane (stream priority class) on which the frame must be sent.
     pub lane: Lane,
     /// The end that may send the frame.
     pub direction: Direction,
-    /// Whether the frame is refused unless it carries its session's current fence.
+    /// Whether the frame is refused unless it carries its session's current fencing token.
     pub fenced: bool,
     /// The maximum size of the frame's body in bytes.
     pub bytes_max: usize,
@@ -57,7 +57,7 @@ macro_rules! kinds {
     };
 }
 
-/// The allowance for the IDs, fences and lengths that surround a payload.
+/// The number of bytes reserved in a frame for the IDs, fencing tokens and lengths that surround its payload.
 const ENVELOPE_BYTES: usize = 1 << 10;
 /// The size limit for a traced message, including its trace context prefix.
 const TRACED_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + ENVELOPE_BYTES + TraceParent::BYTES;
@@ -71,7 +71,7 @@ kinds! {
     Opening = 1, Control, Opener, false, SMALL_BYTES;
     /// A control node's request to host a worker's proxy.
     Attach = 10, Control, ToWorker, false, MEDIUM_BYTES;
-    /// A worker's acceptance of a claim, with the new fence.
+    /// A worker's reply that it accepts a control node as its owner. It carries the new fencing token.
     Attached = 11, Control, ToControl, false, MEDIUM_BYTES;
     /// The state of one task's event log, sent right after `Attached`.
     TaskSnapshot = 12, Control, ToControl, true, CHECKPOINT_BYTES_MAX + ENVELOPE_BYTES;
@@ -79,9 +79,10 @@ kinds! {
     Nack = 13, Control, ToControl, false, SMALL_BYTES;
     /// A message that directs a worker to another control node.
     Redirect = 14, Control, ToWorker, false, MEDIUM_BYTES;
-    /// An owner's message that it gives up a worker without a handover.
+    /// The control node that owns a worker tells the worker that it is giving up ownership without a
+    /// handover.
     Release = 15, Control, ToWorker, true, MEDIUM_BYTES;
-    /// A worker's message to its former owner that it has accepted another one.
+    /// A worker tells its former owner that it has accepted a different control node as its owner.
     StandDown = 16, Control, ToControl, true, SMALL_BYTES;
     /// The owner's heartbeat.
     Beat = 17, Control, ToWorker, true, MEDIUM_BYTES;
@@ -91,10 +92,10 @@ kinds! {
     Ack = 19, Control, ToWorker, true, CHECKPOINT_BYTES_MAX + ENVELOPE_BYTES;
     /// A worker's resource usage, sent when it has changed.
     Gauge = 20, Control, ToControl, true, SMALL_BYTES;
-    /// A worker's report that it cannot reach the owner that it was redirected to.
+    /// A worker reports that it was redirected to a control node but cannot reach that node.
     Stranded = 21, Control, ToControl, false, SMALL_BYTES;
-    /// A call for a worker. The session does not check its fence, so that the worker can still reply to a
-    /// call whose fence is stale.
+    /// A call for a worker. The session layer does not check the call's fencing token, so that the worker can
+    /// still reply to a call whose token is stale.
     Call = 30, Request, ToWorker, false, PAYLOAD_BYTES_MAX + ENVELOPE_BYTES;
     /// The cancellation of a call whose caller went away.
     Cancel = 31, Request, ToWorker, false, SMALL_BYTES;
@@ -120,11 +121,11 @@ kinds! {
     ForwardCancel = 61, Request, BetweenControls, false, SMALL_BYTES;
     /// The outcome of a forwarded call.
     ForwardOutcome = 62, Request, BetweenControls, false, PAYLOAD_BYTES_MAX + ENVELOPE_BYTES;
-    /// A query whether the receiver hosts a worker.
+    /// Asks the receiving control node whether it hosts a given worker.
     Locate = 63, Request, BetweenControls, false, SMALL_BYTES;
     /// The reply to [`Kind::Locate`].
     Located = 64, Request, BetweenControls, false, SMALL_BYTES;
-    /// A request that the receiver of this frame offer a worker for handover.
+    /// Asks the receiving control node to hand a worker over to the sender.
     Wanted = 65, Request, BetweenControls, false, SMALL_BYTES;
     /// An owner's offer to hand over a worker.
     Offer = 66, Request, BetweenControls, false, PAYLOAD_BYTES_MAX;
@@ -138,7 +139,7 @@ kinds! {
     Gossip = 70, Control, BetweenControls, false, 1 << 20;
     /// A [`Kind::Forward`] with a trace context. Added in wire version 5.
     TracedForward = 71, Request, BetweenControls, false, TRACED_BYTES_MAX;
-    /// A news item for every node, which a control node sends to each of its peers.
+    /// A broadcast message for every node, which a control node sends to each of its peers.
     Published = 80, Event, Opener, false, NEWS_BYTES_MAX + ENVELOPE_BYTES;
     /// A metadata replication message between control nodes. It is opaque to this crate.
     Metadata = 81, Event, BetweenControls, false, 256 << 10;

@@ -9,8 +9,8 @@ pub const TOPICS_PIECE_BYTES_MAX: usize = 64 << 10;
 /// The initial flow control credit, in bytes, for MQTT data sent to a client on a new connection.
 pub const TOPICS_ROOM_BYTES: u32 = 1 << 20;
 
-/// A message between one of a worker's MQTT clients and its control node. All clients of a worker share one
-/// stream.
+/// A message between one of a worker's MQTT clients and the worker's control node. All clients of a worker
+/// share one stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicsPiece {
     /// The number that identifies the client on its worker.
@@ -22,11 +22,11 @@ pub struct TopicsPiece {
 /// The content of a [`TopicsPiece`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TopicsSays {
-    /// The next MQTT bytes, at most [`TOPICS_PIECE_BYTES_MAX`]. Bytes from the client may start a new
-    /// connection.
+    /// The next bytes of the tunnelled MQTT connection, at most [`TOPICS_PIECE_BYTES_MAX`]. Bytes from the
+    /// client can also open a new connection.
     Bytes(Bytes),
-    /// The sender has closed the connection. This is the control node's last message for it, after which the
-    /// client may start another.
+    /// The sender has closed the tunnelled MQTT connection. From the control node, this is the last message
+    /// of that connection, and the client can then start a new one.
     End,
     /// The client can accept this many more bytes.
     Room(u32),

@@ -14,8 +14,9 @@ use crate::tasks::Watch;
 use crate::transmit::Transmit;
 use crate::wire::{Call, CallId, ClassId, OutcomeOf, TaskId, Verb};
 
-/// The limit on running calls above which a worker refuses calls that wait for a task's end. It is twice what
-/// one owner can have in flight, because the calls of a lost owner remain until their deadlines.
+/// The number of running calls above which a worker refuses further calls that wait for a task's end. This is
+/// twice the number that one owner can have in flight, because the calls of a lost owner keep running until
+/// their deadlines.
 const CALLS_RUNNING_MAX: usize = 16_384;
 
 impl WorkerCore {

@@ -10,20 +10,20 @@ use phalanx_base::Fence;
 
 use super::WorkerCore;
 
-/// The maximum number of lease renewals per heartbeat timeout (`silence_max`). By default, this is one
-/// renewal per second.
+/// The maximum number of times that the worker's lease is renewed within one heartbeat timeout
+/// (`silence_max`). With the default timeout, that is one renewal per second.
 const RENEWALS_PER_SILENCE: u32 = 15;
 
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     /// The current owner's fencing token, and the time of the owner's last sign of life.
     last_seen: Option<(Fence, Instant)>,
-    /// Signs of life before this time do not renew the lease.
+    /// Messages from the worker's owner that arrive before this time do not renew the lease.
     renews_from: Option<Instant>,
 }
 
 impl Lease {
-    /// Returns the new expiry time, if this sign of life renews the lease.
+    /// Handles a sign of life from the worker's owner. If it renews the lease, returns the new expiry time.
     fn renew(&mut self, fence: Fence, seen_at: Instant, silence_max: Duration) -> Option<Instant> {
         match self.last_seen.replace((fence, seen_at)) {
             Some((same, before)) if same == fence => {

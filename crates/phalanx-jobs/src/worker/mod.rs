@@ -50,7 +50,7 @@ use crate::wire::{
 pub struct WorkerIdentity {
     /// The worker's name and generation.
     pub boot: Boot,
-    /// Whether the worker is also a control node. If so, its links stay open when their sessions end.
+    /// The node's role. If the worker is also a control node, its links stay open when their sessions end.
     pub role: Role,
     /// The worker's labels.
     pub labels: Labels,
@@ -78,8 +78,8 @@ pub enum WorkerEvent {
     RunTask {
         /// The task's ID.
         task: TaskId,
-        /// The worker generation and the fencing token that the call carried. `None` if they were already
-        /// reported in [`WorkerEvent::TaskAccepted`].
+        /// The worker generation and the fencing token that came with the call to start the task. `None` if
+        /// they were already reported in [`WorkerEvent::TaskAccepted`].
         under: Option<(Generation, Fence)>,
         /// The name of the task's job class.
         class: Cow<'static, str>,
@@ -149,8 +149,8 @@ pub struct WorkerCore {
     status: NodeStatus,
     arbiter: Arbiter,
     sessions: BTreeMap<LinkNumber, Session>,
-    /// The latest refused claim of each session. When the current owner is lost, the claim with the newest
-    /// roster version is granted immediately.
+    /// The most recent ownership claim that the worker refused on each session. If the worker loses its
+    /// current owner, it immediately grants the stored claim that has the newest roster version.
     refused_claims: BTreeMap<LinkNumber, Attach>,
     /// The links to control nodes that have redirected the worker to another owner.
     redirected_by: BTreeSet<LinkNumber>,
@@ -166,8 +166,8 @@ pub struct WorkerCore {
     pending_starts: BTreeMap<TaskId, PendingStart>,
     outbox: Outbox,
     traces: Traces,
-    /// Whether events can be sent to the current owner. Set by the owner's first heartbeat, which shows that
-    /// it has received the snapshots of all event logs.
+    /// Whether events can be sent to the worker's current owner. This is set when the owner's first heartbeat
+    /// arrives, because that shows that the owner has received the snapshots of all event logs.
     may_send_events: bool,
     /// Whether the current labels have been sent to the current owner.
     labels_reported: bool,
@@ -273,7 +273,7 @@ impl WorkerCore {
         &self.identity.boot
     }
 
-    /// Returns the generation of the worker's current boot.
+    /// Returns the generation of this worker process.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.identity.boot.generation
@@ -386,13 +386,15 @@ mod tests;
 const EXIT_STATUS_SINCE: u16 = 3;
 
 impl WorkerCore {
-    /// Appends an event that a task emitted. Events that do not fit in the outbox become a gap.
+    /// Appends an event that a task emitted to the outbox. Events that do not fit there are replaced by a
+    /// notice of lost events.
     pub fn handle_emit(&mut self, task: &TaskId, body: Bytes) {
         self.push_event(task, EventBody::Emitted(body));
         self.send_events();
     }
 
-    /// Appends an event that a task emitted within a span other than the span of the task's start.
+    /// Queues an event that a task emitted, together with its trace context. Use this when the event's
+    /// tracing span differs from the span in which the task started.
     pub fn handle_traced_emit(&mut self, task: &TaskId, body: Bytes, trace: TraceParent) {
         self.outbox.push_traced(task, EventBody::Emitted(body), trace);
         self.send_events();
@@ -470,7 +472,7 @@ impl WorkerCore {
         self.tasks.outliving()
     }
 
-    /// Returns what a running task does when the worker has no owner.
+    /// Returns the policy that determines what happens to a running task while the worker has no owner.
     #[must_use]
     pub fn on_disconnect(&self, task: &TaskId) -> Option<OnDisconnect> {
         self.tasks.on_disconnect_of(task)
@@ -485,8 +487,8 @@ impl WorkerCore {
 // until it returns. The worker does not wait for such code, because a hung task could then never be
 // restarted.
 
-/// The time that an attempt gets to stop when a later attempt replaces it. This allows for cleanup but is
-/// short, because the supervisor has already decided to move or restart the instance.
+/// The grace period for stopping an attempt that a later attempt replaces. It leaves time for cleanup, but is
+/// short because the supervisor has already decided to move or restart the instance.
 pub const SUPERSEDED_GRACE: Duration = Duration::from_secs(5);
 
 /// The parameters of a call that starts a task.
@@ -497,8 +499,8 @@ struct Start {
     instance: Option<Instance>,
 }
 
-/// A task that is waiting for an earlier attempt to end. Each instance has at most one, and it counts toward
-/// the task limit.
+/// A task that cannot start until an earlier attempt of the same job instance has ended. Each instance has at
+/// most one such task. It counts toward the worker's task limit while it waits.
 #[derive(Debug)]
 struct PendingStart {
     class: Cow<'static, str>,
@@ -533,7 +535,7 @@ impl WorkerCore {
         }
     }
 
-    /// Starts a task that was waiting for an earlier attempt.
+    /// Starts a task that was waiting for an earlier attempt of the same job instance to end.
     fn begin_pending(&mut self, now: Instant, task: TaskId) {
         let Some(PendingStart { class, body, instance }) = self.pending_starts.remove(&task) else { return };
         self.tasks.begin(now, &task);

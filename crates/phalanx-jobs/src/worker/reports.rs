@@ -12,16 +12,18 @@ use crate::wire::{Gauge, Report};
 /// scheduling.
 const USAGE_CHANGE_PERCENT_MIN: u8 = 5;
 
-/// The number of heartbeats that the worker answers with a report after a change. One is not enough: call
-/// outcomes that affect the task count use another lane, and may reach the owner after the report.
+/// After its status changes, the worker attaches a status report to this many heartbeat replies.
+///
+/// One report is not enough. Call outcomes also affect the owner's count of tasks, and they travel on another
+/// lane of the link, so they may arrive after the report.
 const REPORTS_AFTER_CHANGE: u8 = 2;
 
 /// The number of heartbeats after which the worker reports even without a change, so that errors in the
 /// owner's view do not persist. This is about five minutes by default.
 const REFRESH_HEARTBEATS: u8 = 60;
 
-/// Decides which heartbeats the worker answers with a report. Used on links whose acknowledgements already
-/// show that the worker is alive.
+/// Decides which heartbeats the worker answers with a status report. It is used only on links whose
+/// transport-level acknowledgements already show that the worker is alive.
 #[derive(Debug, Default)]
 pub(super) struct ReportSchedule {
     /// The total number of task starts and ends at the time of the last heartbeat.
@@ -31,7 +33,7 @@ pub(super) struct ReportSchedule {
 }
 
 impl ReportSchedule {
-    /// Counts a heartbeat and returns whether it should get a report.
+    /// Counts a heartbeat, and returns whether the worker should send a status report with it.
     fn is_due(&mut self, changes: u64) -> bool {
         if changes != self.changes {
             *self = Self { changes, heartbeats: 0 };
@@ -43,16 +45,17 @@ impl ReportSchedule {
 }
 
 impl WorkerCore {
-    /// Records the total number of acknowledgements received from the control node's process over `link`. On
-    /// such a link, the worker answers heartbeats only when it has something new to report.
+    /// Records how many acknowledgements have arrived over `link` from the control node's process in total.
+    /// If a link provides this count, the worker answers heartbeats on it only when there is something new to
+    /// report.
     pub fn handle_acknowledged(&mut self, now: Instant, link: LinkNumber, count: u64) {
         if let Some(session) = self.sessions.get_mut(&link) {
             session.handle_acknowledged(now, count);
         }
     }
 
-    /// Responds to a heartbeat by sending only what has changed. Used on links that acknowledge heartbeats
-    /// automatically.
+    /// Responds to a heartbeat with only the parts of the worker's report that have changed. Used on links
+    /// that acknowledge heartbeats automatically.
     pub(super) fn report_changes(&mut self, link: LinkNumber) {
         let session = self.sessions.get(&link).filter(|session| session.is_acknowledged());
         let Some(fence) = session.and_then(Session::fence) else { return };

@@ -129,7 +129,8 @@ impl WorkerCore {
         }
     }
 
-    /// Closes the links to control nodes that only redirected the worker, now that it has an owner.
+    /// Closes the links to the control nodes that did nothing but redirect the worker to another node. Called
+    /// once the worker has an owner.
     fn close_redirect_links(&mut self, now: Instant) {
         for link in std::mem::take(&mut self.redirected_by) {
             if self.sessions.get(&link).is_some_and(Session::is_unclaimed) {
@@ -138,8 +139,9 @@ impl WorkerCore {
         }
     }
 
-    /// Returns whether a claim carries a valid handover token: the current owner named this claimant, and all
-    /// its acknowledgements have arrived. Otherwise the new owner would not resume where the current one
+    /// Returns whether an ownership claim carries a valid handover token. The token must name this claimant
+    /// as the next owner, and the worker must have received all of the current owner's event
+    /// acknowledgements. Without them, the new owner would not resume the events where the current one
     /// stopped.
     fn has_valid_handover_token(&self, control: &Boot, attach: &Attach) -> bool {
         let (Some(bytes), Some(present)) = (&attach.handover_token, self.arbiter.present()) else {
@@ -160,8 +162,9 @@ impl WorkerCore {
 
     /// Sends the worker's state and event log snapshots to a new owner.
     ///
-    /// Unacknowledged events are resent only after the owner's first heartbeat. Lanes are not ordered
-    /// relative to each other, and an event must not arrive before the snapshot of its log.
+    /// Unacknowledged events are resent only after the owner's first heartbeat. The wait is needed because an
+    /// event must not arrive before the snapshot of its log, and the lanes of a link are not ordered relative
+    /// to each other.
     fn send_initial_state(&mut self, link: LinkNumber, fence: Fence) {
         (self.may_send_events, self.labels_reported, self.reported_usage) = (false, true, None);
         self.reports = ReportSchedule::default();
@@ -185,8 +188,8 @@ impl WorkerCore {
         self.report_usage(link, fence);
     }
 
-    /// Reports to the linked control nodes that the worker cannot reach `owner`, so that one of them hosts it
-    /// in the meantime.
+    /// Reports to the other linked control nodes that the worker cannot reach `owner`, so that one of them
+    /// hosts the worker in the meantime.
     pub fn handle_out_of_reach(&mut self, owner: &NodeId) {
         if self.arbiter.present().is_some() {
             return;
@@ -227,8 +230,8 @@ impl WorkerCore {
         }
     }
 
-    /// Records the start of a transfer on `link`. A retired session keeps its link open until its transfers
-    /// have ended.
+    /// Records the start of a transfer on `link`. If the control node on that link stops being the worker's
+    /// owner, the link still stays open until its transfers have ended.
     pub fn handle_transfer_begun(&mut self, link: LinkNumber) {
         *self.transfers.entry(link).or_default() += 1;
     }

@@ -103,13 +103,15 @@ impl WorkerCore {
         self.tasks.ended(now)
     }
 
-    /// Returns the details of a running or retained finished task.
+    /// Returns the details of a task that is running, or that has finished and that the worker still
+    /// remembers.
     #[must_use]
     pub fn task_details(&self, now: Instant, task: &TaskId) -> Option<TaskDetails> {
         self.tasks.details(now, task)
     }
 
-    /// Returns the program exit recorded for a running or retained finished task.
+    /// Returns the recorded exit status of a task's program. The task can be running, or finished and still
+    /// remembered by the worker.
     #[must_use]
     pub fn task_exit(&self, task: &TaskId) -> Option<ProgramExit> {
         self.tasks.exit(task)
@@ -127,8 +129,9 @@ impl WorkerCore {
         self.tasks.note(task)
     }
 
-    /// Returns the notes of the retained finished tasks if `ended` is true, or of the unfinished tasks
-    /// otherwise, ordered by ID. If `after` is given, starts after that task.
+    /// Returns task summaries for operators, ordered by task ID. If `ended` is true, lists the finished tasks
+    /// that are still retained. Otherwise lists the unfinished tasks. If `after` is given, the list starts
+    /// after that task.
     pub fn task_notes(&self, ended: bool, after: Option<&TaskId>) -> impl Iterator<Item = TaskNote> {
         let ids: Vec<TaskId> = match ended {
             true => self.tasks.ended_ids().cloned().collect(),

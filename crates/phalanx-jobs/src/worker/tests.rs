@@ -366,9 +366,9 @@ fn kept_task_disconnect_timer_starts_with_worker() {
 }
 
 proptest::proptest! {
-    /// A task that survived a restart never starts again, however often its start is retried and whichever
-    /// worker generation the retry addresses. Every other task ID starts at most once. The surviving tasks
-    /// come from arbitrary generations of the caller.
+    /// A task that survived a worker restart is never started again, however often its start request is
+    /// retried and whichever worker generation the retry addresses. Every other task ID starts at most once.
+    /// The IDs of the surviving tasks have arbitrary caller generations.
     #[test]
     fn kept_task_never_starts_again(
         kept in proptest::collection::btree_set((1_u64..4, 0_u64..12), 0..10),

@@ -61,8 +61,8 @@ impl WorkerCore {
         self.traces.get(call)
     }
 
-    /// Replaces the trace context of a traced call or task with its own span, which becomes the parent of its
-    /// further work.
+    /// Makes `trace`, the span of a call or task on this worker, the parent of all further spans of that call
+    /// or task. Does nothing if the call or task is not traced.
     pub fn set_trace(&mut self, call: &CallId, trace: TraceParent) {
         if let Some(known) = self.traces.running.get_mut(call) {
             *known = trace;

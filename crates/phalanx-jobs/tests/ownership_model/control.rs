@@ -54,7 +54,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Takes the step that the `Steward` chooses for this control node.
+    /// Takes the next step that the ownership policy (`Steward`) chooses for this control node, such as
+    /// claiming or redirecting the worker.
     pub(crate) fn follow_plan(&mut self, node: Node) {
         let acting = self.world.acting(self.rules, node);
         let holding = self.world.control(node).holding(acting);
@@ -174,7 +175,7 @@ impl Transition<'_> {
         self.follow_plan(node);
     }
 
-    /// Sends a heartbeat under the fence that the control node believes it holds.
+    /// Sends a heartbeat with the fencing token that the control node believes it holds.
     pub(crate) fn send_heartbeat(&mut self, node: Node) {
         let control = self.control(node);
         if let Some(fence) = control.fence() {
@@ -265,7 +266,8 @@ impl Transition<'_> {
 }
 
 impl Control {
-    /// Resets the event progress, for a new boot of the worker or after a handover.
+    /// Resets how far this control node has handled the worker's events. Called for a new worker process and
+    /// after a handover.
     fn reset_progress(&mut self, generation: u8) {
         self.generation = generation;
         self.progress = Default::default();
@@ -299,7 +301,7 @@ impl Control {
     }
 }
 
-/// Returns the [`Acting`] value that names this node as the acting owner.
+/// Returns the [`Acting`] value which says that `node` should currently own the worker.
 fn as_acting(node: Node) -> &'static Acting {
     static ACTING: LazyLock<[Acting; 2]> = LazyLock::new(|| {
         Node::ALL.map(|node| Acting {

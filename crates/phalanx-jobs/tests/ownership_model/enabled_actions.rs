@@ -47,8 +47,8 @@ impl EnabledActions<'_> {
         self.add(is_possible && remaining_budget(self.world, fault) > 0, Action::Fault(fault));
     }
 
-    /// Adds a timer's action if the timer is due. Otherwise, if the timer can fire early, adds that as a
-    /// fault.
+    /// Adds the action `on_time` to the possible actions if the timer is due. If the timer is not due but
+    /// `is_early` is set, adds a fault in which it fires early.
     fn timer(&mut self, is_due: bool, is_early: bool, on_time: Action, timer: Timer) {
         self.add(is_due, on_time);
         self.fault(is_early && !is_due, Fault::Early(timer));
@@ -139,8 +139,8 @@ impl EnabledActions<'_> {
         self.add(link.is_some() && is_answered && !receives_reports, Action::ControlTimesOut(node));
     }
 
-    /// Returns whether the worker would refuse the token of the offer that this node holds, assuming that
-    /// nothing is in flight.
+    /// Returns whether the handover offer that `node` holds is stale, which means that the worker would
+    /// refuse its token. Assumes that no message is in flight.
     fn offer_is_stale(&self, node: Node) -> bool {
         let current = self.world.worker.current_owner().map(|(_, _, _, fence)| fence);
         let is_stale = |offer: Offer| {
@@ -149,8 +149,10 @@ impl EnabledActions<'_> {
         self.world.control(node).offer.is_some_and(is_stale)
     }
 
-    /// Returns whether the offer margin allows a handover to time out. It cannot time out while the offer is
-    /// usable, or while the offer's token or the resulting stand-down is in flight. A dead link is always
+    /// Returns whether `node`'s handover may time out now. This models the safety margin on handover offers.
+    ///
+    /// The handover cannot time out while the offer is usable, or while a claim with the offer's token or the
+    /// worker's resulting stand-down message is in flight. The model also assumes that a dead link is always
     /// detected before the timeout.
     fn may_abort_handover(&self, node: Node) -> bool {
         let control = self.world.control(node);

@@ -28,8 +28,8 @@ pub(crate) struct Reached {
     pub(crate) path: Vec<Action>,
 }
 
-/// Returns whether the acting owner serves the worker, all events are acknowledged, and no other node
-/// believes it is the owner.
+/// Returns whether the model is in its goal state: the control node that should host the worker serves it,
+/// all events are acknowledged, and no other node believes that it is the owner.
 fn is_goal(world: &World, rules: &Rules) -> bool {
     let Some(node) = world.actual_acting(rules) else { return true };
     let control = world.control(node);
@@ -60,7 +60,7 @@ struct Graph {
     /// The predecessor and action by which each state was first reached.
     parents: Vec<Option<(u32, Action)>>,
     goals: Vec<u32>,
-    /// The target and source state of each step that is not a fault.
+    /// The transitions that are not faults, each as a pair of target state and source state.
     steps: Vec<(u32, u32)>,
 }
 
@@ -137,7 +137,8 @@ impl Graph {
     }
 }
 
-/// Explores every state and finds those that cannot reach the goal.
+/// Explores every state of the model, and finds the states from which no goal state is reachable. In a goal
+/// state, the worker is served by the control node that should host it.
 pub(crate) fn reach(model: &Ownership) -> Reached {
     let mut graph = Graph::explore(model);
     let reaches_goal = graph.can_reach_goal();

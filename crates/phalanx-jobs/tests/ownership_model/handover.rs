@@ -9,7 +9,7 @@ use crate::transition::{Transition, start};
 use crate::world::{Claim, Node, Offer, Token, to_u8};
 
 impl Transition<'_> {
-    /// Starts to hand the worker over to its acting owner.
+    /// Makes `node` start to hand the worker over to the control node that it believes should own the worker.
     pub(crate) fn start_handover(&mut self, node: Node, remembers_request: bool) {
         let acting = self.world.acting(self.rules, node);
         let Claim::Active(fence) = self.control(node).claim else { return };

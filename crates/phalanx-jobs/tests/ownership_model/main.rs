@@ -74,13 +74,14 @@ fn none() -> Budget {
     Budget::default()
 }
 
-/// Returns rules with one ring change and no other fault.
+/// Returns model checker rules that allow no fault except one change of the hash ring, which moves the worker
+/// to the other control node.
 fn one_move(events: u8) -> Rules {
     rules_with(events, Budget { ring_changes: 1, ..none() })
 }
 
-/// Checks the model's timing assumptions: an offer stays usable for some time, and an owner detects a dead
-/// link before it resumes after an offer.
+/// Checks the model's timing assumptions about handovers. A handover offer must stay usable for some time. An
+/// owner that has sent an offer must detect a dead link before it resumes hosting the worker.
 #[test]
 fn timeouts_leave_the_offer_margin() {
     assert!(GIVING_STEP_MAX >= 2 * OFFER_MARGIN, "an offer should be usable for some time");

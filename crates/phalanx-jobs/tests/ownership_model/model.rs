@@ -17,7 +17,7 @@ pub(crate) enum Action {
     Dial(Node),
     /// The worker tries to connect to a control node that is down.
     DialFails(Node),
-    /// The first frame on a lane of a link is delivered.
+    /// The network delivers the oldest queued frame on the given lane of the given link.
     Deliver(u8, Lane),
     /// The worker detects that a link is lost.
     WorkerDetectsLoss(u8),
@@ -30,9 +30,10 @@ pub(crate) enum Action {
     Heartbeat(Node),
     Command(Node),
 
-    /// The backoff after a refused claim expires.
+    /// This control node's claim to the worker was refused, and the backoff before it retries now ends.
     Retry(Node),
-    /// The rate limit allows a handover to start. The flag is false if the receiver's request has expired.
+    /// The rate limit allows a control node to start a handover. The flag is false if the next owner's
+    /// request for the worker has expired by then.
     StartHandover(Node, bool),
     /// A step of the handover times out.
     HandoverTimeout(Node),
@@ -44,12 +45,13 @@ pub(crate) enum Action {
     ControlTimesOut(Node),
     /// The worker's heartbeat timeout for its current owner expires.
     WorkerTimesOut,
-    /// The period in which a former owner's link stays open for replies ends.
+    /// A timer expires, ending the period in which the link to a former owner stays open for replies.
     LingerEnds(u8),
-    /// The period in which the current owner is protected from rival claims ends.
+    /// The current owner's protection period ends, so the worker can now accept claims from other control
+    /// nodes.
     Settled,
 
-    /// A control node learns of the ring change from the other one.
+    /// A control node learns from the other control node that the hash ring has changed.
     LearnChange(Node),
     /// A control node detects that the other one is down.
     Detect(Node),

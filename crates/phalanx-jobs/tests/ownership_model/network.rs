@@ -3,11 +3,11 @@
 
 use crate::world::{AttachRequest, Node, Offer};
 
-/// The fence state of one end of a session.
+/// The state of one end of a session: its stage, and the highest fencing token that it has held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Session {
     pub(crate) stage: Stage,
-    /// The highest fence that this session has held.
+    /// The highest fencing token that this session has held.
     pub(crate) held: u8,
 }
 
@@ -20,7 +20,7 @@ pub(crate) enum Stage {
     Retired,
 }
 
-/// The verdict on a frame that requires the current fence.
+/// The result of checking a frame that is valid only with the current fencing token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admitted {
     Yes,
@@ -59,8 +59,8 @@ pub(crate) enum ToWorker {
     Ack { fence: u8, through: u8 },
 }
 
-/// A frame to a control node on the control lane. The snapshot of the worker's only log is part of
-/// `Attached`, because both are sent together on one lane.
+/// A frame that the worker sends to a control node on the control lane. The model's worker has a single event
+/// log. The snapshot of that log is folded into `Attached`, because the two are sent together on one lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum ToControl {
     Attached { fence: u8, acked: u8 },
@@ -73,7 +73,8 @@ pub(crate) enum ToControl {
 pub(crate) struct Command {
     pub(crate) generation: u8,
     pub(crate) fence: u8,
-    /// The sender's boot. The real frame does not carry it, and only the property checks read it.
+    /// The incarnation of the control node that sent the command. The real frame has no such field. It exists
+    /// only for the model's property checks.
     pub(crate) boot: u8,
 }
 
@@ -102,7 +103,7 @@ impl Lane {
 pub(crate) struct Link {
     pub(crate) number: u8,
     pub(crate) control: Node,
-    /// The boot of the control node that the link connects to.
+    /// The incarnation of the control node that the link connects to.
     pub(crate) boot: u8,
     /// Whether the link still delivers frames.
     pub(crate) is_alive: bool,
@@ -152,8 +153,8 @@ impl Link {
     }
 }
 
-/// A handover message between the control nodes. Identical messages in flight are merged, which is equivalent
-/// to losing the second one.
+/// A handover message between the control nodes. The model merges two identical messages in flight into one,
+/// which is equivalent to losing the second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum PeerMessage {
     Wanted { to: Node, generation: u8 },

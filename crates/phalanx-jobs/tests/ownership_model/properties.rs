@@ -28,9 +28,9 @@ pub(crate) enum Violation {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(crate) struct History {
     pub(crate) violations: BTreeSet<Violation>,
-    /// The highest fence that was granted.
+    /// The highest fencing token that the worker has granted.
     granted: u8,
-    /// The fence of the owner that issued the most recently used handover token.
+    /// The fencing token of the control node that issued the most recently used handover token.
     handed_over: u8,
     /// The highest sequence number passed to an event handler on any node.
     dispatched: u8,
@@ -45,20 +45,20 @@ impl History {
         Self { is_graceful: true, ..Self::default() }
     }
 
-    /// Resets the history for a new boot of the worker. Violations are kept.
+    /// Resets the history when the worker restarts. Recorded violations are kept.
     pub(crate) fn reset(&mut self) {
         *self = Self { violations: std::mem::take(&mut self.violations), ..Self::new() };
     }
 
-    /// Records a control node's crash. The events that it handled may be handled again, even by an earlier
-    /// owner.
+    /// Records that a control node crashed. The events that it handled are then allowed to be handled again,
+    /// even by an earlier owner of the worker.
     pub(crate) fn note_crash(&mut self) {
         (self.is_graceful, self.handed_over) = (false, 0);
     }
 }
 
 impl Transition<'_> {
-    /// Records and checks a fence that the worker granted.
+    /// Records that the worker granted a fencing token, and checks the grant against the safety properties.
     pub(crate) fn note_grant(
         &mut self,
         to: Node,
@@ -110,7 +110,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Records and checks the events passed to a handler, under the fence that its node believes it holds.
+    /// Records that the events `first` to `last` were passed to an event handler, and checks the safety
+    /// properties. `fence` is the fencing token that the handler's node believes it holds.
     pub(crate) fn note_dispatch(&mut self, generation: u8, fence: Option<u8>, first: u8, last: u8) {
         if generation != self.world.worker.generation {
             return;
@@ -137,15 +138,16 @@ fn is_absent(world: &World, violation: Violation) -> bool {
     !world.history.violations.contains(&violation)
 }
 
-/// Returns each control node that believes it holds a fence of the worker's current boot, with that fence.
+/// Returns each control node that believes it holds a fencing token from the current worker process, together
+/// with that token.
 fn holders(world: &World) -> impl Iterator<Item = (Node, u8)> + '_ {
     let generation = world.worker.generation;
     let is_current = move |node: &Node| world.control(*node).generation == generation;
     Node::ALL.into_iter().filter(is_current).filter_map(|node| Some((node, world.control(node).fence()?)))
 }
 
-/// Returns whether no two control nodes claim the same fence, and only the actual owner claims the current
-/// one.
+/// Returns whether no two control nodes claim the same fencing token, and only the worker's actual owner
+/// claims the current token.
 fn has_one_holder(world: &World) -> bool {
     let fences: Vec<u8> = holders(world).map(|(_, fence)| fence).collect();
     let is_double = fences.len() == 2 && fences[0] == fences[1];
@@ -158,7 +160,7 @@ fn has_one_holder(world: &World) -> bool {
     !is_double && holders(world).all(is_owner)
 }
 
-/// Returns whether control nodes know only fences that the worker has issued.
+/// Returns whether every fencing token that a control node knows was really issued by the worker.
 fn fences_are_known_after_they_are_issued(world: &World) -> bool {
     let known = world.controls.iter().filter(|control| control.generation == world.worker.generation);
     known.map(|control| control.last_fence).all(|fence| fence <= world.history.granted)

@@ -14,13 +14,14 @@ use crate::world::{Control, Node, World};
 /// matters.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Returns the arbiter's time after `hold_periods` periods of owner protection have passed.
+/// Returns the worker's clock time after `hold_periods` periods of `OWNER_HELD_MIN`, the time for which a
+/// worker protects its owner against rival claims.
 pub(crate) fn after_hold_periods(hold_periods: u8) -> Instant {
     *START + OWNER_HELD_MIN * u32::from(hold_periods)
 }
 
-/// Returns the instant at which every handover starts. The model's timers, not the clock, decide when its
-/// steps time out.
+/// Returns the fixed instant that the model uses as the start time of every handover. The model's timers, not
+/// the clock, decide when a handover step times out.
 pub(crate) fn start() -> Instant {
     *START
 }

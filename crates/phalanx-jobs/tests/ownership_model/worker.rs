@@ -62,7 +62,8 @@ impl Transition<'_> {
         self.close_at_worker(link);
     }
 
-    /// Checks that a frame that takes effect came from the current owner under the current fence.
+    /// Called when a frame takes effect on the worker. Records a violation unless the frame came from the
+    /// current owner with the current fencing token.
     fn note_effect(&mut self, link: u8, fence: u8) {
         let node = self.world.link(link).map(|link| link.control);
         let is_current = self
@@ -132,8 +133,8 @@ impl Transition<'_> {
         self.send_to_control(link, ToControl::Attached { fence, acked });
     }
 
-    /// Returns whether the claim has a valid handover token: the current owner issued it to this receiver,
-    /// and all the owner's acknowledgements have arrived.
+    /// Returns whether an ownership claim has a valid handover token. The current owner must have issued the
+    /// token to `receiver`, and the worker must have received all of that owner's event acknowledgements.
     fn has_valid_token(&self, receiver: Node, claim: &AttachRequest) -> bool {
         let (Some(token), Some((_, _, _, fence))) = (claim.token, self.world.worker.current_owner()) else {
             return false;
@@ -184,8 +185,8 @@ impl Transition<'_> {
         self.forget_links();
     }
 
-    /// Drops the current owner if it was on this link, and grants the best refused claim without waiting for
-    /// a retry.
+    /// Makes the worker drop its owner if the owner was connected over `link`. The worker then grants the
+    /// best of the ownership claims that it refused earlier, without waiting for the claimant to retry.
     fn orphan(&mut self, link: u8) {
         let worker = &mut self.world.worker;
         if !worker.arbiter.handle_lost(LinkNumber(link.into())) {

@@ -54,8 +54,9 @@ pub(crate) struct Token {
     pub(crate) generation: u8,
     pub(crate) fence: u8,
     pub(crate) receiver: Node,
-    /// The highest acknowledged sequence number. The model needs only one log, because the digest of several
-    /// logs' cursors matches exactly if each cursor does.
+    /// The highest acknowledged sequence number in the worker's event log. A real token holds a digest of
+    /// several logs' cursors. The model needs only one log, because two digests are equal exactly if all
+    /// their cursors are.
     pub(crate) cursor: u8,
 }
 
@@ -66,7 +67,7 @@ pub(crate) struct Offer {
     pub(crate) token: Token,
 }
 
-/// The contents of an attach request, which the worker keeps after refusing it.
+/// A control node's request to become the worker's owner. The worker remembers a request that it has refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct AttachRequest {
     pub(crate) roster: u8,
@@ -75,7 +76,7 @@ pub(crate) struct AttachRequest {
     pub(crate) token: Option<Token>,
 }
 
-/// The state of a control node's claim on the worker. Mirrors the proxy's states.
+/// The state of a control node's claim to own the worker. The variants match the states of the real proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Claim {
     None,
@@ -105,19 +106,21 @@ impl Hash for EventProgress {
 pub(crate) struct Control {
     pub(crate) up: bool,
     pub(crate) boot: u8,
-    /// Whether the node has learned of the ring change, which also increases its roster version.
+    /// Whether the node has learned that the hash ring changed. Learning this also increases the node's
+    /// roster version.
     pub(crate) knows_change: bool,
     pub(crate) sees_other_down: bool,
     pub(crate) link: Option<u8>,
     pub(crate) session: Session,
     pub(crate) claim: Claim,
-    /// The generation of the worker whose events this node tracks, or 0 before the first link.
+    /// The generation of the worker process whose events this control node tracks. It is 0 before the node's
+    /// first link to the worker.
     pub(crate) generation: u8,
     pub(crate) last_fence: u8,
     pub(crate) refused_for: Option<Node>,
     pub(crate) offer: Option<Offer>,
-    /// The last declined offer, as (worker generation, fence, offer number). `taken` holds the last accepted
-    /// offer in the same form.
+    /// The last declined handover offer, as (worker generation, fencing token, offer number). `taken` holds
+    /// the last accepted offer in the same form.
     pub(crate) declined: Option<(u8, u8, u8)>,
     pub(crate) taken: Option<(u8, u8, u8)>,
     pub(crate) is_wanted: bool,
@@ -149,7 +152,7 @@ impl Control {
         }
     }
 
-    /// Returns the fence that this node believes it holds.
+    /// Returns the fencing token that this node believes it holds.
     pub(crate) fn fence(&self) -> Option<u8> {
         match self.claim {
             Claim::Active(fence) | Claim::HandingOver(fence, _) => Some(fence),
@@ -167,10 +170,11 @@ impl Control {
 pub(crate) struct Worker {
     pub(crate) generation: u8,
     pub(crate) arbiter: Arbiter,
-    /// The number of owner protection periods that have passed since the start. Serves as the arbiter's
-    /// clock.
+    /// The model's clock, counted in owner protection periods since the start. One period is the time for
+    /// which a new owner is protected from competing claims.
     pub(crate) hold_periods: u8,
-    /// Whether the current owner's protection period has passed.
+    /// Whether the current owner's protection period has passed. During that period, another control node
+    /// cannot take the worker from its live owner without a handover.
     pub(crate) is_settled: bool,
     pub(crate) refused: BTreeMap<u8, AttachRequest>,
     /// The control node that the worker was redirected to and has not connected to yet.
@@ -195,7 +199,8 @@ impl Worker {
         }
     }
 
-    /// Returns the current owner with its boot, link and fence.
+    /// Returns the control node that currently owns the worker, followed by that node's generation, link
+    /// number and fencing token.
     pub(crate) fn current_owner(&self) -> Option<(Node, u8, u8, u8)> {
         self.arbiter.present().map(|current_owner| {
             let boot = to_u8(current_owner.control.generation.as_u64());
@@ -245,14 +250,16 @@ impl World {
         self.links.iter().find(|link| link.number == number)
     }
 
-    /// Returns the acting owner in the view of one control node.
+    /// Returns the control node that should host the worker, in the view of `node`. This is the worker's
+    /// owner, or `node` itself if it considers the owner down.
     pub(crate) fn acting(&self, rules: &Rules, node: Node) -> Node {
         let control = self.control(node);
         let owner = if control.knows_change { rules.owner.other() } else { rules.owner };
         if owner != node && control.sees_other_down { node } else { owner }
     }
 
-    /// Returns the actual acting owner given complete knowledge, or `None` if both control nodes are down.
+    /// Returns the control node that should host the worker according to the true state of the model, rather
+    /// than one node's view. Returns `None` if both control nodes are down.
     pub(crate) fn actual_acting(&self, rules: &Rules) -> Option<Node> {
         let has_changed = self.controls.iter().any(|control| control.knows_change);
         let owner = if has_changed { rules.owner.other() } else { rules.owner };

@@ -10,13 +10,14 @@ use crate::common::{To, World, node, request};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Delivers all frames on the control lane of one link, and nothing else.
+/// Delivers all frames on the control lane of one link. Frames on other lanes and links stay queued.
 fn exchange_frames(world: &mut World, link: LinkNumber) {
     while world.deliver(link, To::Worker, Lane::Control) || world.deliver(link, To::Control, Lane::Control) {}
 }
 
-/// Returns a world in which `b` has the given roster version, considers `a` down, and claims the worker after
-/// `a`'s protection period.
+/// Returns a world in which `a` hosts the worker, and `b` considers `a` down and claims the worker. `b` has
+/// the given roster version. Its claim comes after the initial period in which the worker rejects such
+/// claims.
 fn rival(roster: u64) -> World {
     let mut world = World::attached();
     world.advance(OWNER_HELD_MIN);
@@ -83,8 +84,8 @@ fn standby_hosts_a_stranded_worker_and_hands_it_back() {
     assert_eq!((world.fence("a"), world.fence("b")), (Some(3), None));
 }
 
-/// Returns a world in which the acting owner is `c`, and the worker has links to `a` and `b` and reports that
-/// it cannot reach `c`.
+/// Returns a test world in which control node `c` should host the worker. The worker has links only to `a`
+/// and `b`, and reports that it cannot reach `c`.
 fn stranded_from_c() -> World {
     let mut world = World::attached();
     let link = world.links_of("a")[0];
@@ -98,8 +99,8 @@ fn stranded_from_c() -> World {
     world
 }
 
-/// Both nodes claim the stranded worker and `a` wins. `b` becomes the acting owner before it learns that it
-/// lost, and must still end up hosting the worker.
+/// A worker cannot reach its owner, so `a` and `b` both claim it, and `a` wins. Before `b` learns that it
+/// lost, `b` becomes the node that should host the worker. It must still end up hosting the worker.
 #[test]
 fn standby_that_becomes_the_acting_owner_requests_a_handover() {
     let mut world = stranded_from_c();

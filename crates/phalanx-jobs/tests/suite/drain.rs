@@ -13,7 +13,7 @@ use crate::common::{Fleet, To, World, bytes, class, node, request, start};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Makes `a` drain, and makes both nodes consider `b` the acting owner.
+/// Makes control node `a` drain, and makes both nodes agree that `b` should now host the worker.
 fn leave(world: &mut World) {
     world.set_view("a", |view| (view.acting, view.leaving) = (Some("b"), true));
     world.set_view("b", |view| view.acting = Some("b"));
@@ -23,7 +23,8 @@ fn progress(world: &World) -> DrainProgress {
     world.controls["a"].core.drain_progress(world.now)
 }
 
-/// Returns what blocks the only worker, and for how many seconds it has been blocked.
+/// Returns why the handover of the test's only worker is blocked, and for how many seconds it has been
+/// blocked.
 fn blocked(world: &World) -> (BlockReason, u64) {
     let progress = progress(world);
     let [Blocked { reason, waited, .. }] = &progress.blocked[..] else { panic!("{progress:?}") };
@@ -257,8 +258,9 @@ fn action() -> impl Strategy<Value = Action> {
 }
 
 proptest! {
-    /// In any sequence of events during a drain, each worker is counted once, the remaining workers are
-    /// exactly the hosted ones, and each has a reason, up to the limit of the list.
+    /// Applies random actions while a control node drains. Each worker must be counted exactly once, and the
+    /// workers reported as remaining must be exactly those still hosted. Each remaining worker must be listed
+    /// with a reason, up to the list's size limit.
     #[test]
     fn the_counts_of_a_drain_add_up(turns in prop::collection::vec(action(), 1..120)) {
         let mut fleet = Fleet::new(30);

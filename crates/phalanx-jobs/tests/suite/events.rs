@@ -343,8 +343,8 @@ fn start_that_never_arrived_is_no_longer_tracked() {
     world.advance(SECOND);
 }
 
-/// A task's start is lost with its link and retried before the worker has sent all its snapshots. The task's
-/// events must still be handled.
+/// A request to start a task is lost when its link fails. It is retried on a new link, before the worker has
+/// reported the positions of all its event logs. The task's events must still be handled.
 #[test]
 fn start_retried_while_a_session_opens_is_tracked() {
     let (mut world, _) = with_task(Config::default());

@@ -15,7 +15,7 @@ use crate::common::{Fleet, To, World, bytes, node, start};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The settle time in the default configuration.
+/// How long the roster must stay unchanged before handovers start, in the default configuration.
 const SETTLE: Duration = Duration::from_secs(10);
 
 /// Returns the number of redirects sent to workers since the last call.
@@ -52,8 +52,8 @@ fn handovers_are_limited_per_second_and_in_flight() {
     assert!(redirects(&mut fleet) > 0);
 }
 
-/// No worker can link to its next owner, and there are more workers than the limit on concurrent moves. Even
-/// the last worker must get its redirect.
+/// More workers need a handover than may move at once, and none of them can link to its next owner. They must
+/// not block the queue: even the last worker must be sent a redirect.
 #[test]
 fn workers_that_cannot_move_do_not_block_others() {
     let mut fleet = Fleet::new(3 * MOVES_IN_FLIGHT_MAX as u64);
@@ -77,8 +77,8 @@ fn generation_claimed_by_a_worker_under_a_control_nodes_name_is_forgotten() {
     assert!(!fleet.events().iter().any(closes));
 }
 
-/// The acting owner `b` is alive but has no link to this node, so this node must claim its own worker after a
-/// timeout.
+/// A control node also runs a worker of its own. Here, node `b` should host that worker, and is alive but has
+/// no link to this node. After a timeout, this node must claim the worker itself.
 #[test]
 fn control_node_claims_its_own_worker_if_no_other_node_does() {
     let mut fleet = Fleet::new(0);
@@ -221,8 +221,8 @@ fn messages_of_an_earlier_handover_are_ignored() {
     assert_eq!(world.history.handled(world.worker.boot.generation, &task), [1]);
 }
 
-/// A node must remember a declined offer after the worker disconnects, because a duplicate can arrive when
-/// the node next claims the worker.
+/// A control node that has declined a handover offer must also decline a duplicate of it, even after the
+/// worker has disconnected and reconnected. Such a duplicate can arrive when the node next claims the worker.
 #[test]
 fn duplicate_of_a_declined_offer_is_declined_after_the_worker_reconnects() {
     let mut fleet = Fleet::new(0);

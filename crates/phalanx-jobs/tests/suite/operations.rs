@@ -120,7 +120,8 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Changing any byte requires a new version of the job class.
+/// The operations and their replies must encode to exactly the recorded bytes. Changing any byte requires a
+/// new version of the job class.
 #[test]
 fn operations_match_the_recorded_vectors() {
     let operations = operations().into_iter().map(|operation| postcard::to_stdvec(&operation));

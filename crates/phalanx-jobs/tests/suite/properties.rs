@@ -28,8 +28,8 @@ enum Action {
     RestartWorker,
     /// The worker reports that it cannot reach this control node.
     OutOfReach(usize),
-    /// Sets the acting owner in the view of one control node, or of both if `None`. The flag marks the other
-    /// node as down.
+    /// Sets which control node should host the worker, as seen by one control node, or by both if the first
+    /// field is `None`. The flag makes the viewing node consider the other one down.
     View(Option<usize>, usize, bool),
     /// Makes a task emit events of the given length and count.
     Emit(Index, usize, usize),
@@ -108,7 +108,7 @@ struct CallLog {
     calls: Vec<LoggedCall>,
 }
 
-/// A call with the generation that it was first addressed to. A retry keeps that generation.
+/// A call, with the worker generation that it was first addressed to. Retries address the same generation.
 #[derive(Clone)]
 struct LoggedCall {
     id: CallId,

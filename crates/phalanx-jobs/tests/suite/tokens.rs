@@ -8,8 +8,8 @@ use phalanx_jobs::{CLAIM_RETRY, GIVING_PAUSE, GIVING_STEP_MAX, LinkNumber, OFFER
 
 use crate::common::{To, World, bytes, node, start};
 
-/// Returns a world in which one event has been handled and `a`'s offer of the worker to `b` is still in
-/// flight.
+/// Returns a test world in which one event has been handled and control node `a` has offered to hand the
+/// worker over to `b`. The offer has not been delivered yet.
 fn offered() -> (World, LinkNumber, HandoverToken) {
     let mut world = World::attached();
     let task = TaskId(world.call("a", start()));
@@ -30,8 +30,8 @@ fn offered() -> (World, LinkNumber, HandoverToken) {
     (world, link, token)
 }
 
-/// Sends the worker a claim with this token on this link. Returns the refusal, or `None` if the claim is
-/// granted.
+/// Sends the worker an ownership claim on `link`, with `token` as the handover token. Returns the worker's
+/// refusal, or `None` if it grants the claim.
 fn refusal(world: &mut World, link: LinkNumber, token: Bytes) -> Option<Nack> {
     let attach = Attach {
         roster: RosterVersion(1),

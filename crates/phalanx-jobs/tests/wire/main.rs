@@ -15,13 +15,15 @@ use proptest::prelude::*;
 /// The frozen frames of wire version 1, one per line: the kind byte and the body, in hexadecimal.
 const RECORDED: &str = include_str!("../vectors/wire-1.txt");
 
-/// The frozen frames added up to wire version 3, in the same format.
+/// The recorded encodings of the frames that were added after wire version 1, up to version 3. Each line
+/// holds one frame: the kind byte and the body, in hexadecimal.
 const RECORDED_LATER: &str = include_str!("../vectors/wire-3.txt");
 
-/// The frozen frames for topics between a worker and its control node.
+/// The recorded encodings of the frames that carry topic traffic between a worker and its control node. They
+/// must never change.
 const RECORDED_TOPICS: &str = include_str!("../vectors/wire-4.txt");
 
-/// The frozen frames that carry a trace.
+/// The recorded encodings of the frames that carry a trace context. They must never change.
 const RECORDED_TRACED: &str = include_str!("../vectors/wire-5.txt");
 
 fn hex(bytes: &[u8]) -> String {
@@ -53,7 +55,8 @@ fn recorded() -> Vec<Frame> {
         .collect()
 }
 
-/// Changing any byte requires a new wire version, with a new vector file next to the old ones.
+/// The sample frames must encode to exactly the recorded bytes. Changing any byte requires a new wire
+/// version, with a new vector file next to the old ones.
 #[test]
 fn frames_match_the_recorded_vectors() {
     let mut frames = samples::frames();
@@ -257,7 +260,8 @@ fn largest_labels() -> phalanx_base::Labels {
     labels
 }
 
-/// Builds the largest message of each kind that a correct node can send.
+/// The largest message of each kind that a correct node can send must fit within the frame size limit for
+/// that kind.
 #[test]
 fn largest_messages_fit_their_frame_limits() {
     let id = |sequence| CallId {

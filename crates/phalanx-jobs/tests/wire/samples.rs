@@ -296,7 +296,7 @@ pub(crate) fn traced() -> Vec<Frame> {
     frames
 }
 
-/// Returns the stream openings for sessions, peers, gossip and transfers to a task.
+/// Returns a sample first frame for each kind of stream: session, peer, gossip, and transfer to a task.
 pub(crate) fn openings() -> Vec<Opening> {
     let generation = Generation::from_u64(0x0190_ffff_0000_1111);
     let (task, transfer) = (TaskId(id()), TransferId(9));
@@ -321,7 +321,7 @@ pub(crate) fn transfer_replies() -> Vec<TransferReply> {
     ]
 }
 
-/// Returns the stream openings for transfers from a task.
+/// Returns sample opening frames for streams that fetch data from a task.
 pub(crate) fn fetches() -> Vec<Opening> {
     let generation = Generation::from_u64(0x0190_ffff_0000_1111);
     let (task, transfer, note) = (TaskId(id()), TransferId(10), bytes("all of it"));

@@ -15,9 +15,9 @@ use crate::{ClusterView, EVENTS_MAX, MemberEvent, Membership};
 /// The capacity of the command queue. Commands are rare and quick, and callers wait when the queue is full.
 const COMMANDS_QUEUED_MAX: usize = 16;
 
-/// The maximum number of messages that are handled before a due timer fires. This is enough for some probe
-/// acks and one gossip message from each of 128 peers. The limit keeps a flooding peer from delaying timers
-/// indefinitely.
+/// When a timer is due, at most this many waiting messages are handled before it fires. This is enough for
+/// some probe acks and one gossip message from each of 128 peers. The limit keeps a flooding peer from
+/// delaying timers indefinitely.
 const INCOMING_BEFORE_TIMERS_MAX: usize = 256;
 
 /// Returns a handle to `core`, and the future that runs it. Nothing happens until the future is polled. It

@@ -41,7 +41,8 @@ pub struct Stopped;
 /// The error returned by [`MembershipHandle::remove`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RemoveFailed {
-    /// The driver has stopped. Nothing was changed, unless it stopped just after removing the node.
+    /// The membership driver has stopped. The node was not removed, unless the driver stopped just after
+    /// removing it.
     #[error(transparent)]
     Stopped(#[from] Stopped),
     /// The membership state machine rejected the removal. Nothing was changed.
@@ -57,8 +58,9 @@ impl MembershipHandle {
         self.view.clone()
     }
 
-    /// Returns the node's Lifeguard local health score, from 0 (healthy) to 7. It rises when members refute
-    /// this node's suspicions, for example because the node is overloaded or its network drops packets.
+    /// Returns this node's estimate of its own health (the Lifeguard local health score), from 0 (healthy)
+    /// to 7. The score rises when members that this node suspected prove to be alive. That can happen if this
+    /// node is overloaded or its network drops packets.
     #[must_use]
     pub fn self_doubt(&self) -> u32 {
         self.health_score.load(Ordering::Relaxed)

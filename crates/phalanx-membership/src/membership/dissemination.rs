@@ -16,8 +16,9 @@ use crate::sync::{Exchange, SyncMessage};
 use crate::view::Liveness;
 use crate::wire::Member;
 
-/// How long a down member is still included in exchanges, but at most half of `forget_down_after`. Without
-/// this limit, nodes that forget the member at different times would keep reminding each other of it.
+/// How long a member that is down is still included in state exchanges with peers. The actual time is capped
+/// at half of `forget_down_after`. Without this limit, nodes that forget the member at different times would
+/// keep reintroducing it to each other.
 const SEND_DOWN_MAX: Duration = Duration::from_secs(3_600);
 
 impl Membership {
@@ -55,8 +56,8 @@ impl Membership {
         self.send_to_peers(own);
     }
 
-    /// Sends this node's down declarations directly to each alive peer, so that none has to wait for gossip.
-    /// The smaller side of a partition does not send them.
+    /// Tells each live peer directly which members this node has declared down, so that no peer has to wait
+    /// for gossip. Sends nothing if this node is on the smaller side of a network partition.
     pub(super) fn send_declared_down(&mut self) {
         let declared_down = self.detector.take_declared_down();
         if declared_down.is_empty() || self.is_smaller_side() {
@@ -135,8 +136,9 @@ impl Membership {
         Ok(())
     }
 
-    /// Returns the members to include in an exchange. Removed and long-down members are omitted. The smaller
-    /// side of a partition omits all down members, so that the larger side need not refute them.
+    /// Returns the members whose state is sent to a peer during a sync. Members that were removed or have
+    /// long been down are omitted. A node on the smaller side of a network partition omits all members that
+    /// it considers down, so that the larger side does not have to refute those claims.
     fn members_to_send(&self, now: Instant) -> impl Iterator<Item = &Member> {
         let down_max = SEND_DOWN_MAX.min(self.config.forget_down_after / 2);
         let is_smaller_side = self.is_smaller_side();

@@ -80,7 +80,7 @@ pub struct Membership {
     events: EventQueue,
     random: Random,
     exchange_at: Instant,
-    /// When suspects are next notified of their suspicion, or `None` if there are no suspects.
+    /// When the suspected members are next told that they are suspected, or `None` if no member is suspected.
     remind_at: Option<Instant>,
     /// The next time at which a missing node is due for eviction.
     evict_at: Option<Instant>,
@@ -197,9 +197,9 @@ impl Membership {
         })
     }
 
-    /// Handles a new link to a control node. This node announces itself until the peer replies, and exchanges
-    /// its full state unless the peer is already known to be alive. A suspected peer gets the full suspicion
-    /// timeout again.
+    /// Handles a new link to another control node. This node announces itself until the peer replies. It also
+    /// exchanges its full state with the peer, unless the peer is already known to be alive. If the peer is
+    /// suspected of having failed, its suspicion timeout restarts.
     pub fn handle_peer_reachable(&mut self, now: Instant, peer: Boot, address: Option<Address>) {
         if self.phase != Phase::Present || peer.node == self.boot.node {
             return;
@@ -216,10 +216,11 @@ impl Membership {
         self.after_input(now);
     }
 
-    /// Handles the loss of the link to `node`, and stops announcing to it. If `loss` is evidence that the
-    /// peer's process has exited, the peer becomes suspect at once. It is then declared down after
-    /// [`Config::suspicion_with_evidence`], unless it refutes the suspicion or a new link comes up. After any
-    /// other loss, the failure detector decides whether the node is down.
+    /// Handles the loss of the link to `node`, and stops announcing this node to that peer.
+    ///
+    /// If `loss` shows that the peer's process has exited, the peer becomes suspect at once. It is then
+    /// declared down after [`Config::suspicion_with_evidence`], unless it refutes the suspicion or a new link
+    /// comes up. After any other loss, the failure detector decides whether the peer is down.
     pub fn handle_peer_unreachable(&mut self, now: Instant, node: &NodeId, loss: LinkLoss) {
         let peer = self.peers.remove(node);
         if self.phase != Phase::Present {
@@ -320,13 +321,15 @@ impl Membership {
         }
     }
 
-    /// Returns the node's Lifeguard local health score, from 0 (healthy) to 7.
+    /// Returns this node's rating of its own health, from 0 (healthy) to 7. This is the local health score of
+    /// Lifeguard, an extension of the SWIM failure detector.
     #[must_use]
     pub fn self_doubt(&self) -> u32 {
         self.detector.health_score()
     }
 
-    /// Disables the filter on stale suspicion timers, so that tests can show why it is needed.
+    /// Stops the failure detector from ignoring stale suspicion timers, so that tests can show why it must
+    /// ignore them.
     #[cfg(test)]
     pub(crate) fn open_timer_gate(&mut self) {
         self.detector.gate_open = true;
@@ -417,15 +420,15 @@ pub struct Counters {
     /// The number of times that this node rejoined under a new gossip epoch, after it was declared down or
     /// reset.
     pub renewals: u64,
-    /// The number of roster records about this node that it did not write and had to refute.
+    /// The number of times that this node had to refute a roster record about itself that it had not written.
     pub refutations: u64,
-    /// The number of failure detector resets, after isolation or on meeting the larger side of a partition.
-    /// Each is also counted in `renewals`.
+    /// How many times this node reset its failure detector. It does so after it was isolated, or when it
+    /// meets the larger side of a network partition. Each reset is also counted in `renewals`.
     pub resets: u64,
     /// The number of times that timers fired far too late, because the process or the machine was suspended
     /// or overloaded.
     pub pauses: u64,
-    /// The number of lost links that were evidence that a member's process had exited.
+    /// The number of links that were lost in a way that indicated that the member's process had exited.
     pub links_gone: u64,
     /// The number of outgoing messages dropped because the caller did not poll them.
     pub transmits_dropped: u64,
@@ -558,13 +561,13 @@ impl Membership {
         self.peers.announce_again(now, &mut self.random);
     }
 
-    /// Resets the detector, if needed, before a message from `sender` is handled. `answered` is whether the
-    /// message shows that the sender also receives from this node.
+    /// Resets the failure detector, if needed, before a message from `sender` is handled. `answered` is
+    /// whether the message shows that the sender also receives this node's messages.
     ///
-    /// When a network partition heals, each side has the other marked as down. Without a reset, every member
-    /// would have to rejoin under a new gossip epoch, repeatedly, while old down declarations circulate. The
-    /// smaller side therefore forgets its declarations before it can spread them, and rejoins the larger
-    /// side, which stays unchanged.
+    /// When a network partition heals, each side has the other marked as down. Without a reset, those stale
+    /// claims would circulate, and every member would have to rejoin repeatedly under a new gossip epoch. The
+    /// smaller side therefore forgets which members it declared down before it can spread that. It then
+    /// rejoins the larger side, which stays unchanged.
     fn handle_contact(&mut self, now: Instant, sender: &Identity, answered: bool) {
         let across = self.detector.is_down(sender) && self.is_smaller_side();
         let isolated = answered && self.is_isolated() && self.detector.has_suspect_or_down();
@@ -584,8 +587,8 @@ impl Membership {
         }
     }
 
-    /// Emits an event when the majority is lost or regained. The majority is recomputed only if something has
-    /// `changed`.
+    /// Emits an event when this node loses or regains contact with a majority of the control nodes. The
+    /// majority is recomputed only if `changed` is set or the node's isolation has begun or ended.
     fn watch_majority(&mut self, now: Instant, changed: bool) {
         let isolated = self.is_isolated();
         let changed = changed || isolated != std::mem::replace(&mut self.was_isolated, isolated);
@@ -596,15 +599,16 @@ impl Membership {
         event.into_iter().for_each(|event| self.events.push(event));
     }
 
-    /// Returns whether this node is on the side of a partition that must reset and rejoin. Suspects count as
-    /// being on the other side, because an unnecessary reset is cheap.
+    /// Returns whether this node is on the smaller side of a network partition, which is the side that must
+    /// reset and rejoin. Members that are only suspected of failure count as being on the other side, because
+    /// an unnecessary reset is cheap.
     fn is_smaller_side(&self) -> bool {
         let is_alive = |node: &NodeId| self.observations.liveness(node) == Some(Liveness::Alive);
         self.is_isolated() || self.roster.is_smaller_side(is_alive)
     }
 
-    /// Returns whether no member replies to this node. This is never true in a cluster of two, where neither
-    /// can know which one is at fault.
+    /// Returns whether no other member replies to this node. This is never true in a cluster of two nodes,
+    /// because neither node can know which of them is at fault.
     fn is_isolated(&self) -> bool {
         self.detector.is_isolated() && self.roster.voter_count() > 2
     }
@@ -664,8 +668,9 @@ impl Membership {
         Ok(())
     }
 
-    /// Marks nodes as gone after `gone_after`, and as tombstones after `autoclean_after`, if this node has a
-    /// majority. All nodes write identical records, so the roster changes only once.
+    /// If this node has a majority, marks the nodes that have been down for `gone_after` as gone, and turns
+    /// the records of those down for `autoclean_after` into tombstones. All nodes that do this write
+    /// identical records, so the roster changes only once.
     fn evict_missing(&mut self, now: Instant) {
         let (gone_after, autoclean_after) = (self.config.gone_after, self.config.autoclean_after);
         let mut written = Vec::new();

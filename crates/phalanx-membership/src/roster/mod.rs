@@ -24,10 +24,11 @@ pub(crate) enum Merge {
     Unchanged,
     /// The record is new, and has replaced any older one.
     Changed,
-    /// The record describes the local node, which did not write it. The local record's version was raised
-    /// above it.
+    /// The record describes the local node, but the local node did not write it. To override it, the node has
+    /// raised its own record to a higher version.
     Refuted,
-    /// The record removes the local node, whose own record is now marked as removed.
+    /// The merged record says that the local node was removed from the cluster. The local node's own record
+    /// is now marked as removed.
     Expelled,
     /// The roster is full, and the record was dropped.
     Full,
@@ -42,8 +43,8 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
-    /// Creates a roster from the `stored` records. The version of `own` is raised above any stored record of
-    /// the local node.
+    /// Creates a roster from the `stored` records. `own` is the local node's record. Its version is raised
+    /// above that of any stored record for the same node.
     pub(crate) fn new(own: Record, stored: impl IntoIterator<Item = Record>) -> Self {
         let mut roster = Self { own, others: BTreeMap::new() };
         for record in stored {
@@ -94,7 +95,8 @@ impl Roster {
         Merge::Changed
     }
 
-    /// Sets the local record's standing and raises its version. Returns `false` if the standing is unchanged.
+    /// Sets this node's lifecycle state in its own roster record, and increases the record's version. Returns
+    /// `false` if the state is unchanged.
     pub(crate) fn write_own(&mut self, standing: Standing) -> bool {
         let changes = self.own.standing != standing;
         if changes {
@@ -124,8 +126,8 @@ impl Roster {
         Some(record)
     }
 
-    /// Turns another node's record into a tombstone and returns it, or `None` if nothing changes. All nodes
-    /// that start from the same record write an identical one.
+    /// Turns another node's record into a tombstone and returns it, or `None` if nothing changes. The result
+    /// is deterministic: all nodes that start from the same record write the same tombstone.
     pub(crate) fn write_tombstone(&mut self, node: &NodeId, tombstone: Standing) -> Option<&Record> {
         let record = self.others.get_mut(node).filter(|record| record.standing != tombstone)?;
         record.standing = tombstone;
@@ -143,16 +145,18 @@ impl Roster {
         1 + self.voters().count()
     }
 
-    /// Returns whether this node and the `alive` ones are more than half of the voters. With two voters, one
-    /// is enough, because otherwise neither could ever evict the other.
+    /// Returns whether this node and the voters for which `alive` returns true are more than half of all
+    /// voters. If there are only two voters, one counts as a majority, because otherwise neither could ever
+    /// evict the other.
     pub(crate) fn has_majority(&self, mut alive: impl FnMut(&NodeId) -> bool) -> bool {
         let voter_count = self.voter_count();
         let seen = 1 + self.voters().filter(|node| alive(node)).count();
         2 * seen > voter_count || voter_count == 2
     }
 
-    /// Returns whether this node and the `alive` ones are the side that resets when a partition heals. That
-    /// side has fewer than half of the voters, or it has exactly half and lacks the lowest node ID.
+    /// Returns whether this node and the `alive` nodes form the smaller side of a network partition. The
+    /// smaller side is the one that resets when the partition heals. A side is smaller if it has fewer than
+    /// half of the voters, or if it has exactly half and lacks the voter with the lowest node ID.
     pub(crate) fn is_smaller_side(&self, mut alive: impl FnMut(&NodeId) -> bool) -> bool {
         let voter_count = self.voter_count();
         let seen = 1 + self.voters().filter(|node| alive(node)).count();
@@ -167,8 +171,8 @@ impl Roster {
         RosterView::new(self.records().map(Record::entry).collect())
     }
 
-    /// Returns whether `claim` is an operator's removal of this boot or a later one. Such a removal applies
-    /// regardless of its version.
+    /// Returns whether `claim` records that an operator removed this node, in its current generation or a
+    /// later one. Such a removal applies regardless of the record's version.
     fn expels(&self, claim: &Record) -> bool {
         claim.standing == Standing::Removed && claim.generation() >= self.own.generation()
     }
@@ -193,10 +197,12 @@ impl Roster {
         self.own.version = version.saturating_add(1).min(RECORD_VERSION_MAX);
     }
 
-    /// Makes space in a full roster for a node that is not gone, by dropping the record of a node that is
-    /// gone. Nodes that left are dropped first, then tombstones, then evicted nodes, and within each group
-    /// the oldest generation first. Without this, a cluster whose nodes take a new name at each start would
-    /// eventually admit no more.
+    /// Makes space for `record` in a full roster, by dropping the record of a node that is no longer a
+    /// member. Does nothing if `record` itself describes such a node. Without this, a cluster whose nodes
+    /// take a new name at each start would eventually admit no new nodes.
+    ///
+    /// Nodes that left are dropped first, then tombstones, then evicted nodes. Within each group, the oldest
+    /// generation is dropped first.
     fn free_slot_for(&mut self, record: &Record) -> bool {
         if record.standing.is_gone() {
             return false;

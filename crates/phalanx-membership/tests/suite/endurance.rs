@@ -17,7 +17,8 @@ const NODES_SHORT: usize = 12;
 /// The datagram loss at which running nodes must not be declared down.
 const LOSS_PERCENT: u64 = 5;
 
-/// The maximum number of false down declarations in a day. Each counts once, however many nodes report it.
+/// The maximum number of times per day that a running node may be wrongly declared down. Each incident counts
+/// once, however many nodes report it.
 const FALSE_DOWNS_MAX: usize = 1;
 /// The time within which all survivors must detect a crash by probes alone.
 const DETECTION_MAX: Duration = Duration::from_secs(11);
@@ -48,8 +49,8 @@ fn formed(nodes: usize, loss_percent: u64, seed: u64) -> Cluster {
     cluster
 }
 
-/// Returns the nodes that were declared down since log index `since`, each with the minute. A node that is
-/// declared down again in another minute counts again.
+/// Returns the nodes that were declared down since the log index `since`, each paired with the minute in
+/// which that happened. A node that is declared down in two different minutes appears twice.
 fn declared_down(cluster: &Cluster, since: usize) -> BTreeSet<(NodeId, u64)> {
     let downs = cluster.log[since..].iter().filter_map(|(at, _, event)| match event {
         MemberEvent::Down(boot) => Some((boot.node.clone(), at.as_secs() / 60)),
@@ -172,7 +173,8 @@ fn check_halves(nodes: usize, apart: Duration, loss_percent: u64, seed: u64) {
     );
 }
 
-/// Isolates a single node: the first, the last or one in between.
+/// Cuts one node off from the rest, and checks that the cluster heals and that only this node has to rejoin.
+/// The seed selects the first node, the last, or one in between.
 fn check_single(nodes: usize, apart: Duration, loss_percent: u64, seed: u64) {
     let alone = [0, nodes - 1, nodes / 2, 5][seed as usize % 4];
     let (left, right): (Vec<usize>, Vec<usize>) = (0..nodes).partition(|at| *at == alone);

@@ -36,8 +36,8 @@ fn quiet_traffic(count: usize) -> u64 {
     (cluster.bytes_sent - before) / 120 / count as u64
 }
 
-/// Returns how long the first and the last survivor took to declare each killed node down. With `evidence`,
-/// all of them get link evidence.
+/// Kills several nodes in turn. For each one, returns how long the first and the last survivor took to
+/// declare it down. If `evidence` is set, every survivor's link reports that the killed process is gone.
 fn kills(count: usize, loss_percent: u64, evidence: bool) -> Vec<(Duration, Duration)> {
     let mut cluster = formed(count, 2);
     cluster.faults = lossy(loss_percent);
@@ -61,8 +61,9 @@ fn kills(count: usize, loss_percent: u64, evidence: bool) -> Vec<(Duration, Dura
     seen
 }
 
-/// Returns the false suspicions and false down declarations per node and hour, each counted once per affected
-/// node, and the number of renewals.
+/// Simulates a cluster with packet loss, and returns three figures: false suspicions per node-hour, false
+/// down declarations per node-hour, and how often nodes rejoined under a new gossip epoch. A false alarm
+/// counts once per affected node, however many nodes report it.
 fn false_alarms(count: usize, loss_percent: u64, hours: f64) -> (f64, f64, u64) {
     let mut cluster = formed(count, 3);
     cluster.faults = lossy(loss_percent);

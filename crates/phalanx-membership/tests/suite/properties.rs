@@ -46,7 +46,7 @@ enum Step {
         node: usize,
     },
     Leave(usize),
-    /// Partitions the cluster by the bits of a mask.
+    /// Splits the network in two. Bit `n` of the mask determines which side node `n` is on.
     Partition(u8),
     Heal,
     Wait(u64),

@@ -124,8 +124,9 @@ fn isolated_node_loses_its_majority_before_it_declares_all_peers_down() {
     assert_eq!(renewals(&cluster, &others), 0);
 }
 
-/// Suspends a node, which the others declare down, and checks that it rejoins cleanly. `linked` is whether
-/// its links survive, and `kept` is how many queued messages it receives.
+/// Suspends a node so that the others declare it down, then resumes it and checks that it rejoins cleanly.
+/// `linked` is whether its links survive. `kept` is how many of the messages sent to it in the meantime it
+/// receives.
 fn check_suspension(count: usize, suspended: Duration, linked: bool, kept: usize, seed: u64) {
     let mut cluster = formed(count, seed);
     let others = NAMES[..count].iter().copied().filter(|name| *name != "b").collect::<Vec<_>>();

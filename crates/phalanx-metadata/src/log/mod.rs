@@ -20,16 +20,18 @@ use crate::wire::{Delta, WireRecord};
 pub(crate) struct Log {
     /// The version up to which the log has been received without gaps.
     known: u64,
-    /// During a resync, the lowest `head` version of the deltas received so far. All those deltas reflect the
-    /// deletions up to this version. Outside a resync, this is at most `known`.
+    /// During a resync, the lowest `head` version of the deltas received so far. Every one of those deltas
+    /// therefore accounts for all deletions up to this version. Outside a resync, this value is at most
+    /// `known`.
     base: u64,
     watermark: u64,
     records: BTreeMap<Key, (u64, Record)>,
     by_version: BTreeMap<u64, Key>,
-    /// The versions of the tombstones and vacant records.
+    /// The versions of the records that hold no value: tombstones, and vacant records. A vacant record
+    /// replaces one that lost a conflict long ago.
     dead: BTreeSet<u64>,
-    /// During a resync, the versions of old records that the new deltas did not contain. They are deleted
-    /// when it completes.
+    /// During a resync, the version numbers of the old records that the peer's deltas did not contain. Those
+    /// records are deleted when the resync completes.
     stale: BTreeSet<u64>,
     bytes: usize,
 }
@@ -39,7 +41,7 @@ pub(crate) struct Log {
 pub(crate) enum DeltaError {
     /// The delta contains no new versions.
     Old,
-    /// Versions before the delta are missing.
+    /// The delta cannot be applied, because the log lacks versions that precede it.
     Gap,
     /// The log would exceed its limits.
     TooLarge,
@@ -50,7 +52,7 @@ impl Log {
         self.known
     }
 
-    /// Returns the version up to which this replica reflects all deletions.
+    /// Returns the log version up to which this replica has applied all deletions.
     pub(crate) fn base(&self) -> u64 {
         self.base.max(self.known)
     }
@@ -100,16 +102,18 @@ impl Log {
         self.put(self.known, key, record);
     }
 
-    /// Raises the watermark of the local node's log, and returns the keys whose tombstones were discarded.
-    /// This uses up a version, so that the change replicates.
+    /// Raises the watermark of this node's own log, which is the version up to which tombstones are
+    /// discarded. Returns the keys of the discarded tombstones. The change takes a new version number, so
+    /// that it is replicated.
     pub(crate) fn raise_watermark(&mut self, watermark: u64) -> Vec<Key> {
         self.known += 1;
         self.watermark = watermark;
         self.discard_dead()
     }
 
-    /// Moves the local node's log and its watermark above a version that a peer claims to have, which makes
-    /// all peers resync it.
+    /// Raises the version of this node's own log above `claimed`, a version that a peer claims to have. Also
+    /// raises the log's watermark (the version up to which tombstones are discarded), which makes all peers
+    /// resync the log.
     pub(crate) fn restart_above(&mut self, claimed: u64) {
         self.known = self.known.max(claimed) + 1;
         self.watermark = self.known;
@@ -123,8 +127,9 @@ impl Log {
         })
     }
 
-    /// Builds a delta of the surviving records with versions in `from + 1..=to`, as far as they fit into
-    /// `budget` bytes, and reduces `budget`. Returns `None` if nothing fits or the range is empty.
+    /// Builds a delta with the log's records whose versions are in `from + 1..=to`. Adds records only while
+    /// they fit into `budget` bytes, and subtracts the bytes used from `budget`. Returns `None` if nothing
+    /// fits or the range is empty.
     pub(crate) fn delta(&self, origin: &Boot, from: u64, to: u64, budget: &mut usize) -> Option<Delta> {
         if from >= to || *budget < Delta::bytes_empty() {
             return None;
@@ -212,8 +217,8 @@ impl Log {
         versions.into_iter().filter_map(|version| self.delete(version)).collect()
     }
 
-    /// Returns how many records and bytes the log would grow by. Several records with the same key are each
-    /// counted.
+    /// Returns how many records and bytes the log would gain if `new` were appended. Records in `new` that
+    /// share a key are counted separately.
     fn growth<'a>(&self, new: impl Iterator<Item = (&'a Key, &'a Record)>) -> (usize, usize) {
         new.fold((0, 0), |(records, bytes), (key, record)| {
             let old = self.record(key);
@@ -222,8 +227,9 @@ impl Log {
         })
     }
 
-    /// Inserts a record, replacing any older one with its key. If another key had this version, which only a
-    /// faulty relay can cause, removes that record and returns its key.
+    /// Inserts a record, replacing any older record with the same key. If a record with a different key
+    /// already has this version, removes that record and returns its key. Only a faulty node that relays the
+    /// log can cause such a collision.
     fn put(&mut self, version: u64, key: Key, record: Record) -> Option<Key> {
         if let Some((old_version, _)) = self.records.get(&key) {
             self.delete(*old_version);

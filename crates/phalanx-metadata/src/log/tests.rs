@@ -24,9 +24,10 @@ fn record(value: Option<u8>) -> Record {
 #[derive(Debug, Clone)]
 enum Step {
     Write(u8, Option<u8>),
-    /// Raises the watermark to some version.
+    /// Raises the log's watermark, the version up to which tombstones are discarded, to an arbitrary version.
     Raise(prop::sample::Index),
-    /// One replica builds a small delta for another. It is applied now, later or never.
+    /// One replica builds a small delta of the log for another replica. The delta is applied immediately,
+    /// later or never.
     Send {
         from: usize,
         to: usize,
@@ -49,7 +50,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The replicas of one log, the last of which is the origin's, and the delayed deltas.
+/// The state of the test: several replicas of one log, and the deltas whose delivery is delayed. The last
+/// replica belongs to the node that writes the log.
 struct World {
     logs: Vec<Log>,
     delayed: Vec<(usize, Delta)>,

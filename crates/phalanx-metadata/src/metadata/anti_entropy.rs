@@ -23,9 +23,10 @@ use crate::wire::{Body, Delta, Digest, LOGS_MAX, Message, PAYLOAD_BYTES_MAX};
 enum Applied {
     /// The delta contained new versions.
     Changed,
-    /// The delta was already known, or its log is no longer wanted.
+    /// The delta changed nothing: this node already had its writes, or no longer keeps the log that it
+    /// belongs to.
     Unchanged,
-    /// Versions before the delta are missing.
+    /// The delta cannot be applied, because this node lacks earlier versions of the log.
     Gap,
 }
 
@@ -84,7 +85,8 @@ impl Metadata {
         }
     }
 
-    /// Pulls from the next peer that has not been pulled from since its link came up, one peer at a time.
+    /// Requests missing metadata from the next peer that has not been asked since its link came up. Does
+    /// nothing while another such request is in flight.
     pub(super) fn pull_from_new_peer(&mut self) {
         if self.peers.is_pulling(self.now) {
             return;
@@ -123,8 +125,8 @@ impl Metadata {
         self.sync_status.update(self.now, cluster);
     }
 
-    /// Returns whether the log of a live control node is being rejected. With `for_timestamps`, only
-    /// rejections for future timestamps count.
+    /// Returns whether this node is currently rejecting the log of any live control node. If `for_timestamps`
+    /// is set, only logs rejected for timestamps in the future count.
     pub(super) fn is_rejecting_log(&self, for_timestamps: bool) -> bool {
         self.peers.refused().iter().any(|(origin, is_for_timestamps)| {
             (*is_for_timestamps || !for_timestamps)
@@ -220,7 +222,8 @@ impl Metadata {
         })
     }
 
-    /// Returns whether a peer's digest shows versions that this node wants and does not have.
+    /// Returns whether a peer's digest (its position in each log) shows writes that this node lacks and wants
+    /// to fetch.
     fn lacks(&self, digest: &Digest) -> bool {
         digest.positions.iter().any(|theirs| {
             let known = self.replica.logs().get(&theirs.origin).map_or(0, |log| log.known());

@@ -17,19 +17,22 @@ use crate::random::pick;
 use crate::record::{Content, Order, Record, Stamp};
 use crate::recovery::{Decision, REMOVAL_KEPT_MS};
 
-/// The interval at which the logs of departed nodes are checked.
+/// The interval between checks of the metadata logs of nodes that have restarted or were removed.
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which the local log is compacted. Compaction scans the whole log and is not urgent.
 pub(super) const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a log is orphaned before its records are taken over. This lets the origin's last writes spread
-/// from the peers that received them.
+/// After a log's writer has restarted or been removed, this node waits this long before it copies the log's
+/// records into its own log. The delay lets the writer's last records spread from the peers that received
+/// them.
 const TAKE_OVER_AFTER: Duration = Duration::from_secs(5);
-/// How long a local record must have lost to another log's before it is replaced by a vacant one. By then the
-/// winner has reached every node, so no node is left with neither record.
+/// How long a record in this node's log must have been superseded by a record in another log before a vacant
+/// placeholder replaces it. By then the winning record has reached every node, so no node is left with
+/// neither record.
 const VACATE_AFTER: Duration = Duration::from_secs(600);
 
 impl Metadata {
-    /// Takes over records from orphaned logs, and drops the logs whose retention has expired.
+    /// Copies the records from the logs of restarted or removed nodes into this node's own log. Also drops
+    /// the logs whose retention has expired.
     pub(super) fn sweep(&mut self) {
         for origin in self.replica.logs().keys().cloned().collect::<Vec<_>>() {
             match self.origins.retention(self.now, &origin) {
@@ -46,10 +49,12 @@ impl Metadata {
         self.peers.retain_refused(|origin| self.origins.retention(self.now, origin) == Retention::Present);
     }
 
-    /// Copies records from an orphaned log into the local one, with their original timestamps. Only winning
-    /// last-writer-wins records that no current node's log has are copied, and normally only this node's
-    /// share of them. With `is_expiring`, all of them are copied, because other nodes may never have received
-    /// this log.
+    /// Copies records from the orphaned log of `origin` into the local log, with their original timestamps. A
+    /// last-writer-wins record is copied only if it is the winner for its key and no current node's log has
+    /// it.
+    ///
+    /// Normally this node copies only the keys that are assigned to it. With `is_expiring`, it copies all
+    /// keys, because other nodes may never have received the orphaned log.
     fn take_over(&mut self, origin: &Boot, is_expiring: bool) {
         let Some(log) = self.replica.logs().get(origin) else { return };
         let mut taken = Vec::new();
@@ -90,7 +95,9 @@ impl Metadata {
         pick(key, self.origins.live()) == Some(&self.boot.node)
     }
 
-    /// Discards or rewrites the restored records, once the peers have reported or the wait is over.
+    /// Decides the fate of the records that were loaded from disk after a restart: they are discarded or
+    /// written to this node's log again. Does nothing until the peers have reported or the wait for them has
+    /// timed out.
     pub(super) fn advance_recovery(&mut self) {
         let has_synced_all = self.recovery.is_listening() && self.has_synced_all();
         let alone = self.origins.is_alone();
@@ -109,8 +116,9 @@ impl Metadata {
         self.update_sync_status();
     }
 
-    /// Rewrites restored records that no log has. Unless `all` is set, it rewrites only this node's share,
-    /// and the keys of which a log has an older record.
+    /// Appends to this node's log the records that were loaded from disk and are missing from every log.
+    /// Unless `all` is set, it appends only the keys that are assigned to this node, and the keys for which
+    /// some log has an older record.
     fn rewrite_restored(&mut self, all: bool) {
         // Hold back timestamps far in the future while the time is unconfirmed. Peers would reject this
         // node's log, and an operator may yet set the clock.
@@ -168,9 +176,9 @@ impl Metadata {
         self.clocks.status(self.now, self.wall_unix_ms) != ClockStatus::Unknown
     }
 
-    /// Rewrites the records that were written while this node's clock was far ahead, with corrected
-    /// timestamps. Otherwise peers would reject its log until that time arrives, and no node could overwrite
-    /// them.
+    /// Corrects the timestamps of records that were written while this node's clock was far ahead. Otherwise,
+    /// until real time reached those timestamps, peers would reject this node's log and no node could
+    /// overwrite the records.
     pub(super) fn correct_timestamps(&mut self) {
         if !self.is_ahead(self.latest_unix_ms) || !self.is_time_confirmed() || planted!("own-clock-only") {
             return;
@@ -202,7 +210,8 @@ impl Metadata {
         }
     }
 
-    /// Replaces local records that have long lost to another log's with vacant ones.
+    /// Withdraws the records in this node's log that another node's log has overridden for a long time. Each
+    /// is replaced with a vacant record, a placeholder that never wins a conflict.
     fn vacate(&mut self) {
         let mut losing = BTreeMap::new();
         for (key, record) in self.replica.own_log().records() {
@@ -226,8 +235,9 @@ impl Metadata {
         }
     }
 
-    /// Raises the watermark above expired tombstones. A tombstone that still hides another log's record is
-    /// rewritten above the watermark.
+    /// Discards expired tombstones by raising the watermark of this node's log past them. A tombstone is
+    /// still needed if it hides a record in another node's log, so such a tombstone is written again above
+    /// the watermark.
     fn discard_tombstones(&mut self) {
         let (mut watermark, mut needed) = (0, Vec::new());
         for (version, key, record) in self.replica.own_log().dead() {

@@ -42,7 +42,7 @@ pub struct Transmit {
 /// Size and error statistics of a node's metadata.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Status {
-    /// The number of logs that this node holds, including its own.
+    /// The number of metadata logs that this node holds, including the one that it writes itself.
     pub logs: usize,
     /// The number of records in all logs, including tombstones.
     pub records: usize,
@@ -50,8 +50,8 @@ pub struct Status {
     pub bytes: usize,
     /// The number of log deltas that were rejected.
     pub parts_refused: u64,
-    /// The number of records that this node could not take over or restore because it had reached a size
-    /// limit.
+    /// The number of records that this node could not add to its log because it had reached a size limit.
+    /// These are records from the logs of removed or restarted nodes, or from a restored snapshot.
     pub records_without_room: u64,
 }
 
@@ -121,15 +121,15 @@ pub struct Metadata {
     peers: Peers,
     recovery: Recovery,
     sync_status: SyncStatus,
-    /// Whether the node had restored records that no log has, at the last check. When that ends,
-    /// `is_announce_due` is set so that peers are notified.
+    /// Whether, at the last check, this node held records that it restored from disk and that are not in any
+    /// node's log. When no such record is left, `is_announce_due` is set so that peers are notified.
     had_unconfirmed: bool,
     is_announce_due: bool,
     random: Random,
-    /// The keys for which the local log's record loses to another log's, each with the time at which it began
-    /// to lose.
+    /// The keys whose record in this node's log is overridden by a record in another node's log, each with
+    /// the time since when it has been overridden.
     losing: BTreeMap<Key, Instant>,
-    /// The version up to which the local log is pushed to all peers.
+    /// The version up to which this node's own metadata log should be pushed to all peers.
     push_target: u64,
     flush_at: Option<Instant>,
     exchange_at: Instant,
@@ -137,14 +137,16 @@ pub struct Metadata {
     compact_at: Instant,
     /// The monotonic time of the last input. Outgoing messages are built as of this time.
     now: Instant,
-    /// The effective wall time: that of the local clock, unless most clocks agree on another.
+    /// The wall-clock time that this node uses. It comes from the local clock, unless most nodes' clocks
+    /// agree on a different time.
     unix_ms: u64,
     /// The time of the local wall clock.
     wall_unix_ms: u64,
-    /// An upper bound on the timestamps of the local log's last-writer-wins records, which peers may reject.
+    /// An upper bound on the timestamps of the last-writer-wins records in this node's log. It is tracked
+    /// because peers reject timestamps that are too far in the future.
     latest_unix_ms: u64,
-    /// The effective wall time, extrapolated back to this node's start. `origin_ms_max` is the highest value
-    /// that it has had.
+    /// The wall time at which this node started, computed as the current effective wall time minus the
+    /// uptime. `origin_ms_max` is the highest value that this field has had.
     origin_ms: i64,
     origin_ms_max: i64,
     deltas_refused: u64,
@@ -193,35 +195,45 @@ impl Metadata {
         &self.boot
     }
 
-    /// Returns the winning value of `key`, or `None` if it has none or was removed.
+    /// Returns the value of `key` after conflicts between the nodes' writes are resolved. Returns `None` if
+    /// the key has no value or was removed.
     #[must_use]
     pub fn value(&self, key: &Key) -> Option<Entry<'_>> {
         self.replica.entry(key)
     }
 
-    /// Returns the winning values of a table, ordered by key name.
+    /// Returns the current value of each key in a table, ordered by key name. If several nodes wrote a key,
+    /// this is the value that won the conflict.
     pub fn table<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = Entry<'a>> {
         self.replica.table(table)
     }
 
-    /// Returns the winning values of a table as a map from key to value. See also [`table`](Self::table).
+    /// Returns the current value of each key in a table, after conflicting writes have been resolved. See
+    /// also [`table`](Self::table).
     #[must_use]
     pub fn known<'a>(&'a self, table: &'a Table) -> BTreeMap<&'a Key, &'a Bytes> {
         self.table(table).map(|entry| (entry.key, entry.value)).collect()
     }
 
-    /// Returns whether this node is in sync with its peers. That requires that it has [finished
-    /// syncing](Self::has_asked), and that it has not been rejecting a peer's log for clock skew ever since
-    /// its start. Until the node is in sync, reads return restored records, which may be stale.
+    /// Returns whether this node is in sync with its peers. The node must have [finished
+    /// syncing](Self::has_asked). It also must not have been rejecting a peer's log for clock skew the whole
+    /// time since it started.
+    ///
+    /// Until the node is in sync, reads return the records restored from disk, which may be stale.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.has_asked() && (self.sync_status.has_synced() || !self.is_rejecting_log(true))
     }
 
-    /// Returns whether this node has stopped waiting to sync. The wait ends when the node has synced with all
-    /// live control nodes and they are a majority, when there is no majority, or after
-    /// [`LISTEN`](crate::LISTEN). The node syncs again when it regains a majority, and after a suspension,
-    /// which it detects as four seconds without input.
+    /// Returns whether this node has stopped waiting to sync with its peers. The wait ends in any of these
+    /// cases:
+    ///
+    /// - The node has synced with all live control nodes, and they are a majority.
+    /// - The live control nodes are not a majority.
+    /// - [`LISTEN`](crate::LISTEN) has elapsed.
+    ///
+    /// The node syncs again when it regains a majority, and after it was suspended. It assumes a suspension
+    /// after four seconds without input.
     #[must_use]
     pub fn has_asked(&self) -> bool {
         self.sync_status.is_settled()
@@ -286,12 +298,13 @@ impl Metadata {
         recovery::encode(&self.boot.node, coverage, records.into_iter())
     }
 
-    /// Restores a snapshot, preferably before the first message, and returns its number of records.
+    /// Restores a snapshot and returns its number of records. Preferably call this before handling the first
+    /// message from a peer.
     ///
     /// Local readers see the records at once, until newer ones arrive from peers. The records are not
     /// replicated yet, because they may be stale: the node first syncs with its peers, for at most
-    /// [`LISTEN`](crate::LISTEN). Each record that no log has by then is rewritten with its original
-    /// timestamp by one of the nodes that restored it.
+    /// [`LISTEN`](crate::LISTEN). If a record is then still missing from every node's log, one of the nodes
+    /// that restored it writes it again, with its original timestamp.
     ///
     /// # Errors
     /// Returns [`RestoreError`], and changes nothing, if the snapshot is invalid or too large.
@@ -309,13 +322,13 @@ impl Metadata {
         Ok(count)
     }
 
-    /// Sets the roster. `known` is every control node that has not been evicted, with its generation, and
-    /// `live` is those that are alive. Call it on every change, because it determines which logs are accepted
-    /// and kept, and which node takes over the records of departed nodes.
+    /// Sets the roster. `known` lists every control node that has not been evicted, with its generation.
+    /// `live` lists those that are alive. Call this on every roster change, because the roster determines
+    /// which logs are accepted and kept, and which node takes over the records of departed nodes.
     ///
     /// A node that is no longer in `known` counts as removed. The live nodes take over its
-    /// [`Rule::LastWriter`] records, and the rest are dropped after [`REMOVED_KEPT`](crate::REMOVED_KEPT). At
-    /// most [`NODES_MAX`](crate::NODES_MAX) nodes are accepted.
+    /// [`Rule::LastWriter`] records, and its other records are dropped after
+    /// [`REMOVED_KEPT`](crate::REMOVED_KEPT). At most [`NODES_MAX`](crate::NODES_MAX) nodes are accepted.
     pub fn handle_roster(&mut self, now: Instant, known: &[Boot], live: &[NodeId]) {
         self.advance(now);
         self.origins.set_roster(now, known, live);
@@ -379,8 +392,8 @@ impl Metadata {
         self.replica.changes.pop()
     }
 
-    /// Advances the monotonic time. A long gap means that the node was suspended, and that peers may have
-    /// taken over its work.
+    /// Advances the monotonic time to `now`. A large jump means that this node was suspended, so its peers
+    /// might have taken over its work in the meantime.
     fn advance(&mut self, now: Instant) {
         if now.saturating_duration_since(self.now) >= SUSPENSION_MIN {
             self.sync_status.resume(now);
@@ -399,7 +412,8 @@ impl Metadata {
         (self.origin_ms, self.origin_ms_max) = (origin_ms, self.origin_ms_max.max(origin_ms));
     }
 
-    /// Returns the effective wall time when the local clock shows `unix_ms`.
+    /// Converts `unix_ms`, a reading of the local wall clock, to the time to use. The reading is corrected if
+    /// this node's clock is skewed relative to those of the other control nodes.
     fn time(&self, unix_ms: u64) -> u64 {
         match self.clocks.status(self.now, unix_ms) {
             ClockStatus::Skewed(by_ms) if !planted!("own-clock-only") => unix_ms.saturating_add_signed(by_ms),
@@ -425,7 +439,8 @@ impl Metadata {
         self.write(key, None, Content::Value(value))
     }
 
-    /// Writes a value with an order to a [`Rule::Greatest`] table, and returns its timestamp.
+    /// Writes a value to a [`Rule::Greatest`] table, in which the record with the greatest `order` wins.
+    /// Returns the write's timestamp.
     ///
     /// # Errors
     /// Returns [`WriteError::Outranked`] if a record with a greater order is known, or another [`WriteError`]
@@ -454,8 +469,9 @@ impl Metadata {
         self.write_tombstone(key, None)
     }
 
-    /// Removes a key from a [`Rule::Greatest`] table, unless its record has a greater order. Returns the
-    /// tombstone's timestamp, or `None` if the key had no value.
+    /// Removes a key from a [`Rule::Greatest`] table, in which the write with the greatest `Order` wins. The
+    /// removal fails if the key's record has a greater order than `order`. Returns the tombstone's timestamp,
+    /// or `None` if the key had no value.
     ///
     /// # Errors
     /// Returns [`WriteError`], and changes nothing, if the removal is outranked, is not allowed or does not

@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 use crate::Key;
 use crate::record::{Content, Order, Record, Stamp};
 
-/// The maximum size of a message in bytes. It holds three of the largest values, and crosses a slow link in a
-/// second or two.
+/// The maximum size of a metadata message in bytes. A message of this size fits three values of the maximum
+/// size, and crosses a slow link in a second or two.
 pub const MESSAGE_BYTES_MAX: usize = 256 << 10;
 /// The maximum size of a value in bytes. Larger data belongs on the bulk lane.
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of logs that a node holds: 128 control nodes, each with a few old generations that are
-/// still being taken over.
+/// The maximum number of metadata logs that a node holds. It allows for 128 control nodes, each with its
+/// current log and a few logs from earlier runs whose records are still being taken over.
 pub const LOGS_MAX: usize = 512;
 /// The maximum log version. No log reaches it, and adding to it cannot overflow.
 pub(crate) const VERSION_MAX: u64 = 1 << 60;
@@ -53,15 +53,17 @@ pub struct Message(pub(crate) Body);
 /// The content of a message. Add new variants only at the end, to keep the wire format compatible.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Body {
-    /// The sender's digest, as a request for the versions that it lacks.
+    /// A summary of the log versions that the sender has. The receiver responds with the versions that the
+    /// sender lacks.
     Digest(Digest),
-    /// The response to a digest: the deltas that its sender lacks.
+    /// The response to a peer's digest (its summary of what it has). It holds the log changes that the peer
+    /// lacks.
     Answer {
         deltas: Vec<Delta>,
         /// Whether more deltas remain, which the peer gets by pulling again.
         more: bool,
     },
-    /// A delta with the sender's own recent writes.
+    /// The sender's own recent writes to its metadata log, which it sends without being asked.
     Push(Delta),
 }
 
@@ -81,14 +83,14 @@ pub(crate) struct Digest {
 pub struct Position {
     /// The node that wrote the log, with its generation.
     pub origin: Boot,
-    /// The version up to which the node has all surviving records.
+    /// The log version up to which the node has every record that has not since been overwritten or removed.
     pub known: u64,
-    /// During a resync, the number of versions beyond `known` for which the deltas received so far are
-    /// accurate. Otherwise 0.
+    /// During a resync, the deltas received so far are accurate up to the version `known + ahead`. Outside a
+    /// resync, this is 0.
     pub ahead: u64,
 }
 
-/// The time range in which a node has seen every tombstone.
+/// The period for which a node is known to have received every tombstone (deletion marker).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Coverage {
     pub(crate) since_unix_ms: u64,
@@ -101,7 +103,8 @@ pub(crate) struct Delta {
     pub(crate) origin: Boot,
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// The sender's latest version of the log. Each record is the latest of its key up to this version.
+    /// The latest version of the log that the sender has. Each record in the delta is the newest one for its
+    /// key as of this version.
     pub(crate) head: u64,
     /// The version up to which tombstones may have been discarded.
     pub(crate) watermark: u64,
@@ -116,7 +119,8 @@ pub(crate) struct WireRecord {
     pub(crate) key: Key,
     unix_ms: u64,
     counter: u32,
-    /// The record's writer, or `None` in the usual case that it is the log's origin.
+    /// The node that wrote the record, or `None` in the usual case that it is the node that the log belongs
+    /// to.
     writer: Option<NodeId>,
     order: Option<Order>,
     content: Content,

@@ -88,7 +88,8 @@ fn clock_that_is_briefly_hours_behind_loses_no_write() {
     assert!(all_see(&cluster, &key, "after"));
 }
 
-/// Writes made with a correct clock keep their timestamps while the node re-learns which clocks are right.
+/// One node's clock jumps back 15 hours while its links come up. A write that the node made earlier, with a
+/// correct clock, must keep its timestamp and must not be reverted to an older value.
 #[test]
 fn clock_that_jumps_back_while_links_come_up_reverts_no_write() {
     let (mut cluster, key) = (cluster(3), key("jobs", "1"));
@@ -159,8 +160,8 @@ fn wrong_clock_at_startup_does_not_affect_the_next_boot() {
     }
 }
 
-/// All three clocks differ, and the correct one is the median. A node with a wrong clock must still get in
-/// sync.
+/// The clocks of all three nodes differ, and the correct clock is the median. A node with a wrong clock must
+/// still sync its metadata with its peers.
 #[test]
 fn node_with_a_wrong_clock_gets_in_sync_with_its_peers() {
     for restores in [false, true] {
@@ -187,8 +188,8 @@ fn node_with_a_wrong_clock_gets_in_sync_with_its_peers() {
     }
 }
 
-/// With two clocks, the correct one cannot be determined, so the node stays out of sync until the wrong clock
-/// is set.
+/// In a cluster of two nodes whose clocks disagree, there is no majority to decide which clock is right. The
+/// node with the wrong clock must stay out of sync until that clock is corrected.
 #[test]
 fn node_that_rejects_its_only_peer_for_skew_is_not_in_sync_until_the_clock_is_set() {
     let (mut cluster, key) = (cluster(2), key("jobs", "1"));
@@ -224,7 +225,8 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, max_shrink_time: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// While most clocks are correct, the last writer by true time wins, whichever clocks are wrong.
+    /// As long as most clocks are correct, the write that really happened last must win, regardless of which
+    /// nodes have wrong clocks.
     #[test]
     fn last_writer_wins_while_a_minority_of_clocks_is_wrong(
         nodes in 3..=NAMES.len(),

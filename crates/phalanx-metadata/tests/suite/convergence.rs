@@ -54,17 +54,19 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The model's winning write of a key: its rank, and its value or `None` for a tombstone.
+/// The write that wins for a key in the reference model. It consists of the order and timestamp by which
+/// writes are compared, and the value (`None` for a tombstone).
 type ModelWrite = ((Order, Stamp), Option<Bytes>);
 
 struct World {
     cluster: Cluster,
     generation: u64,
-    /// Whether the cluster converges before any node stops or is partitioned for an hour, so that no write
-    /// can be lost.
+    /// Whether the test lets the cluster converge before it stops a node or partitions one for an hour. If
+    /// so, no write may be lost.
     is_lossless: bool,
     model: BTreeMap<Key, ModelWrite>,
-    /// Whether any node was stopped, which drops its records in the tables that are not last-writer-wins.
+    /// Whether any node was stopped. A stopped node loses its records, except those in last-writer-wins
+    /// tables.
     lost: bool,
     split_ms: u64,
 }

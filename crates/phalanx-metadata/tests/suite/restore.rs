@@ -212,8 +212,9 @@ fn unanswered_node_is_in_sync_after_the_timeout_and_a_single_node_at_once() {
     assert!(alone.core("a").is_whole());
 }
 
-/// Two nodes start one after the other. The second has an older snapshot, and in one run is alone at first.
-/// It must not count as in sync until the first has shared its restored records.
+/// Two nodes restart one after the other, and the second has an older snapshot. The second must not count as
+/// in sync until the first has shared the records that it restored. This must also hold if the second node
+/// sees no peers at first.
 #[test]
 fn later_node_is_in_sync_only_after_it_has_the_restored_records_of_its_peers() {
     for is_alone_at_first in [false, true] {

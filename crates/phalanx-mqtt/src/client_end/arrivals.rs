@@ -5,11 +5,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 #[derive(Debug)]
 pub(super) struct Arrivals {
-    /// The most recent QoS 1 packet IDs, as many as the server may have in flight. The server reuses an ID
-    /// only after all others.
+    /// The most recent QoS 1 packet IDs, for detecting duplicates. Holds as many IDs as the server is allowed
+    /// to have in flight. The server reuses an ID only after it has used all others.
     recent: VecDeque<u16>,
     recent_max: usize,
-    /// The number of IDs in `recent` that arrived on earlier connections.
+    /// How many of the packet IDs in `recent` arrived before the current connection.
     earlier: usize,
     /// The QoS 2 packet IDs for which no PUBREL has arrived yet.
     unreleased: BTreeSet<u16>,
@@ -20,7 +20,8 @@ impl Arrivals {
         Self { recent: VecDeque::new(), recent_max: window.into(), earlier: 0, unreleased: BTreeSet::new() }
     }
 
-    /// Records the start of a new connection, on which the server first resends its unacknowledged messages.
+    /// Records the start of a new connection. The server begins each connection by resending the messages
+    /// that this client has not acknowledged.
     pub(super) fn begin(&mut self) {
         self.earlier = self.recent.len();
     }

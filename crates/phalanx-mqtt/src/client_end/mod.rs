@@ -77,7 +77,7 @@ pub enum GivenUp {
     Unsent,
     /// The message was sent but has not been acknowledged.
     Unconfirmed,
-    /// The message is no longer pending. An event reports its outcome or already has.
+    /// The message is no longer pending. Its outcome has been, or will be, reported in an event.
     Done,
 }
 
@@ -169,9 +169,9 @@ impl ClientEnd {
         }
     }
 
-    /// Prepares for a server that may rebuild the session without its in-flight and queued messages.
-    /// In-flight QoS 2 messages are reported as unconfirmed instead of being resent, and the client
-    /// subscribes again to get the retained messages.
+    /// Prepares for the case that the server has restored this client's session but lost its in-flight and
+    /// queued messages. In-flight QoS 2 messages are then reported as unconfirmed instead of being resent,
+    /// and the client subscribes again to get the retained messages.
     pub fn doubt(&mut self) {
         self.is_subscribed = false;
         self.publishes.abandon_qos_2(&mut self.events);
@@ -197,8 +197,8 @@ impl ClientEnd {
         self.publishes.give_up(number)
     }
 
-    /// Returns whether the server has acknowledged every message sent, so that none would be in doubt in a
-    /// new session.
+    /// Returns whether the server has acknowledged every message sent. If so, starting a new session would
+    /// leave no message with an unknown outcome.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
         self.publishes.is_idle()

@@ -64,8 +64,8 @@ impl Publishes {
         }
     }
 
-    /// Reports the in-flight messages that were published as QoS 2 as unconfirmed, and drops them. Their
-    /// packet IDs are still released with PUBREL.
+    /// Drops the QoS 2 messages that are in flight, and reports each of them as unconfirmed. Their packet IDs
+    /// are still released with PUBREL.
     pub(super) fn abandon_qos_2(&mut self, events: &mut VecDeque<ClientEvent>) {
         for entry in &mut self.in_flight {
             if entry.message.take_if(|message| message.qos == Qos::ExactlyOnce).is_some() {

@@ -188,7 +188,8 @@ fn unauthorized_and_oversized_operations_are_rejected() {
     assert_eq!(world.run(), [ClientEvent::Published(2, Err(Reason::PACKET_TOO_LARGE))]);
 }
 
-/// Drops the connection after each possible number of steps, with both QoS 1 and QoS 2 messages.
+/// No QoS 1 or QoS 2 message must be lost or duplicated, no matter when the connection drops. The test drops
+/// it after each possible number of steps.
 #[test]
 fn connection_loss_at_any_point_loses_and_duplicates_nothing() {
     for steps in 0..60 {

@@ -28,7 +28,8 @@ pub(super) struct Access {
     pub(super) version: u64,
 }
 
-/// A pending SUBACK, and the cursors for the retained messages to send after it.
+/// A SUBACK that has not been sent yet. It also holds the cursors over the retained messages that are sent
+/// after the SUBACK.
 #[derive(Debug)]
 pub(super) struct PendingSubAck {
     pub(super) id: u16,
@@ -39,10 +40,11 @@ pub(super) struct PendingSubAck {
 /// A QoS 2 message from the client whose packet ID has not been released with PUBREL yet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Received {
-    /// Set while the PUBREC waits for the receipt that confirms that other nodes have the message.
+    /// Set while the PUBREC to the client is delayed until other nodes confirm that they have the message.
+    /// The receipt identifies that confirmation.
     pub(super) waiting: Option<Receipt>,
-    /// The connection on which the message last arrived. While `waiting` is set, that connection has one
-    /// PUBREC pending.
+    /// The connection on which the message last arrived. While `waiting` is set, this connection is still
+    /// owed one PUBREC for the message.
     pub(super) connection: ConnectionId,
 }
 
@@ -78,8 +80,8 @@ pub(super) struct Connection {
     /// packets.
     pub(super) acks: Replies<(AckKind, u16, Reason)>,
     pub(super) subacks: Replies<PendingSubAck>,
-    /// The number of SUBSCRIBE packets that the backup node has mirrored. The SUBACKs of later ones wait
-    /// until it has mirrored those too.
+    /// The number of SUBSCRIBE packets that have been replicated to the session's backup node. The SUBACK for
+    /// a later SUBSCRIBE is delayed until that packet has been replicated too.
     pub(super) mirrored_subscribes: u64,
     /// The total number of filters in the pending SUBACKs.
     pub(super) pending_filters: usize,
@@ -102,19 +104,21 @@ pub(super) struct Client {
     pub(super) ends_at: Option<Instant>,
     pub(super) will: Option<Will>,
     pub(super) will_at: Option<Instant>,
-    /// The end of the grace period that follows an expired timer.
+    /// When one of the client's deadlines passes, the timeout is handled only after a further grace period.
+    /// This is the end of that period.
     pub(super) grace_until: Option<Instant>,
-    /// The time under which the client is registered in `Clients::timers`.
+    /// The deadline that serves as this client's key in `Clients::timers`.
     pub(super) timer: Option<Instant>,
     /// Whether the client is in `Clients::ready`.
     pub(super) is_ready: bool,
     /// Whether the client is in `Clients::retained_waiters`.
     pub(super) awaits_retained: bool,
-    /// Set for a short time after a SUBSCRIBE, while retained messages from other nodes may still arrive.
+    /// The retained messages that the client has received since its last SUBSCRIBE. Set only for a short time
+    /// after that, while retained messages from other nodes may still arrive.
     pub(super) seen_retained: Option<Box<SeenRetained>>,
     pub(super) subscriptions: usize,
-    /// One filter for each new shape (set of `+` positions) that this client has introduced, to enforce its
-    /// quota of shapes.
+    /// One topic filter for each new filter shape that this client has introduced. A shape is defined by the
+    /// positions of the `+` wildcards. The list is used to enforce the client's quota of shapes.
     pub(super) shapes: Vec<Filter>,
     pub(super) mailbox: Mailbox,
     pub(super) window: Window,
@@ -122,11 +126,12 @@ pub(super) struct Client {
     pub(super) sharing: Option<Box<ShareState>>,
     /// The cursors of the subscriptions that still have retained messages to send.
     pub(super) retained: BTreeMap<Filter, Cursor>,
-    /// The unreleased QoS 2 messages from the client, by packet ID.
+    /// The QoS 2 messages that the client has published and not yet released with a PUBREL, by packet ID.
     pub(super) received: BTreeMap<u16, Received>,
     /// When the client last connected, in milliseconds since the Unix epoch.
     pub(super) since_unix_ms: u64,
-    /// The recent consecutive takeovers of this client ID.
+    /// The recent consecutive takeovers of this session. In a takeover, a new connection with the same client
+    /// ID replaces the current one.
     pub(super) takeover_streak: Option<TakeoverStreak>,
     /// The backup node that mirrors the session in case this node fails.
     pub(super) backup: Option<NodeId>,
@@ -226,14 +231,17 @@ impl Client {
         self.is_covered == Some(true) || self.permit.may_read(topic)
     }
 
-    /// Records how much of a new subscription's filter the client may read.
+    /// Records whether the client may read every topic that a new subscription matches. If not, messages for
+    /// this client need an access check.
     pub(super) fn record_coverage(&mut self, readable: &Readable) {
         if *readable != Readable::Whole {
             self.is_covered = Some(false);
         }
     }
 
-    /// Invalidates `is_covered` after an unsubscribe, which may have removed the only partly readable filter.
+    /// Clears the cached `is_covered` flag after an unsubscribe. The client might have removed its only
+    /// filter that matches topics that it cannot read, in which case its messages no longer need access
+    /// checks.
     pub(super) fn invalidate_coverage(&mut self) {
         if self.is_covered == Some(false) {
             self.is_covered = None;
@@ -259,7 +267,7 @@ impl Client {
         }
     }
 
-    /// Encodes the pending acknowledgements and SUBACKs that no longer wait for anything.
+    /// Encodes the delayed acknowledgements and SUBACKs that are now ready to be sent.
     pub(super) fn release(&mut self) {
         let Some(connection) = &mut self.connection else { return };
         while let Some((kind, id, reason)) = connection.acks.pop() {

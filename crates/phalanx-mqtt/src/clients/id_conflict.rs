@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Clients;
 
-/// The number of takeovers within `CONFLICT_WINDOW` that is reported as a conflict.
+/// The number of session takeovers within `CONFLICT_WINDOW` at which a client ID conflict is reported.
 const CONFLICT_TAKEOVERS: u32 = 5;
 const CONFLICT_WINDOW: Duration = Duration::from_secs(10);
 
@@ -31,9 +31,9 @@ pub struct Contested {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Takeovers {
     count: u32,
-    /// The time in milliseconds since the first of these takeovers.
+    /// The time in milliseconds since the first session takeover of this series.
     for_ms: u64,
-    /// The address of the last connection that was taken over.
+    /// The address of the last connection that was closed because another connection used the same client ID.
     address: SocketAddr,
 }
 
@@ -45,8 +45,8 @@ pub(super) struct TakeoverStreak {
 }
 
 impl TakeoverStreak {
-    /// Counts one more takeover, of the connection from `address`. Starts a new count if the previous one is
-    /// too old.
+    /// Counts one more takeover of a session. `address` belongs to the connection that was taken over. Starts
+    /// a new count if the previous count, `before`, began too long ago.
     pub(super) fn next(before: Option<Self>, now: Now, address: SocketAddr) -> Takeovers {
         let streak = before.filter(|streak| now.at.saturating_duration_since(streak.since) < CONFLICT_WINDOW);
         let since = streak.map_or(now.at, |streak| streak.since);
@@ -56,8 +56,9 @@ impl TakeoverStreak {
 }
 
 impl Clients {
-    /// Records that a new connection took over a client ID, and reports a conflict at the threshold. Returns
-    /// the streak to store in the session.
+    /// Records that a new connection took over a client ID, and returns the streak of takeovers to store in
+    /// the session. If the streak has reached `CONFLICT_TAKEOVERS`, reports an ID conflict and returns `None`
+    /// instead.
     pub(super) fn record_takeover(
         &mut self,
         now: Now,

@@ -12,8 +12,8 @@ use super::Clients;
 /// How long after a SUBSCRIBE a client is still sent retained messages that arrive late from other nodes.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
-/// The maximum number of topics tracked per client. A message on any further topic might be delivered twice:
-/// live and as retained.
+/// The maximum number of topics per client that are tracked to suppress duplicates. On any further topic, a
+/// message might be delivered twice: once live and once as a retained message.
 const SEEN_MAX: usize = 1_000;
 
 /// Tracks which retained messages a client has received since its recent SUBSCRIBE.

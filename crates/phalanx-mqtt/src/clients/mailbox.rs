@@ -72,7 +72,8 @@ impl Mailbox {
         (first, self.queue.iter().skip((first - self.removed) as usize))
     }
 
-    /// Returns the position after the last queued message.
+    /// Returns the position just after the last queued message. Positions also count the messages that have
+    /// already left the queue.
     pub(super) fn end(&self) -> u64 {
         self.removed + self.queue.len() as u64
     }

@@ -87,15 +87,15 @@ pub struct Clients {
     /// The number of retained topics that may still be examined before yielding to other work.
     scan_budget: usize,
     resume_scan_at: Option<Instant>,
-    /// The latest time until which any recent subscriber accepts retained messages that arrive late from
-    /// other nodes.
+    /// For a short time after it subscribes, a client still accepts retained messages that arrive late from
+    /// other nodes. This is when the last of those periods ends.
     late_retained_until: Option<Instant>,
     closing: VecDeque<Output>,
     timers: BTreeSet<(Instant, SubscriberId)>,
     waiting: Waiters,
     /// The share group members whose capacity may have changed.
     members: Vec<SubscriberId>,
-    /// The share group members that are denied access to at least one of their groups.
+    /// The subscribers that belong to share groups, but are denied access to at least one of those groups.
     denied_members: Vec<SubscriberId>,
     /// Deliveries for subscribers that are not MQTT clients.
     others: VecDeque<Delivery>,
@@ -265,14 +265,14 @@ impl Clients {
         client.wake(&mut self.ready);
     }
 
-    /// Returns the next message from a client for a subscriber that is not an MQTT client. Drain this after
-    /// each call that takes an [`Exchange`].
+    /// Returns the next message that an MQTT client published and that must be delivered to a non-MQTT
+    /// subscriber. After each call that takes an [`Exchange`], call this until it returns `None`.
     pub fn poll_delivery(&mut self) -> Option<Delivery> {
         self.others.pop_front()
     }
 
-    /// Handles a settled receipt, which confirms that other nodes have a message or subscription. Releases
-    /// the acknowledgements that waited for it.
+    /// Handles the confirmation that other nodes have received the message or subscription that `receipt`
+    /// stands for. The acknowledgements to clients that waited for this confirmation can then be sent.
     pub fn settled(&mut self, _now: Now, receipt: Receipt) {
         self.handle_routes_announced(receipt);
         while let Some(waiter) = self.waiting.take(receipt) {

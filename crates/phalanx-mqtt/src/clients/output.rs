@@ -15,8 +15,8 @@ use super::{Clients, ClientsStatus, ConnectionId, Output};
 use crate::codec::{AckKind, Outgoing, Reason, SHARED_BYTES_MIN, Version, ack, encode_publish};
 use crate::{WorkerClient, missed};
 
-/// The queue length at which queued messages take priority over retained ones, so that a long retained
-/// backlog does not overflow the queue.
+/// Once this many live messages are queued for a client, they are sent before any further retained messages.
+/// Otherwise the queue could overflow while a long backlog of retained messages is being sent.
 const QUEUE_FIRST: usize = 500;
 
 /// The cached encoding of a QoS 0 message, reused for other clients with the same protocol version and retain
@@ -237,8 +237,8 @@ impl Client {
         }
     }
 
-    /// Encodes the next retained message of a new subscription. Returns `false` if there is none, it does not
-    /// fit, or the search budget is used up.
+    /// Encodes the next retained message that matches a new subscription. Returns `false` if there is none,
+    /// if it does not fit in `out`, or if the search for it has used up `budget`.
     fn put_retained(
         &mut self,
         now: Now,

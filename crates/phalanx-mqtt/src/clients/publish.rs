@@ -114,8 +114,8 @@ impl Clients {
         published
     }
 
-    /// Acknowledges a client's message once the receipt `waiting` is settled, or immediately if there is
-    /// none.
+    /// Acknowledges a message that a client published. If `waiting` holds a receipt, the acknowledgement is
+    /// delayed until other nodes have confirmed the message. Otherwise, it is sent immediately.
     fn acknowledge(
         &mut self,
         now: Now,

@@ -11,8 +11,8 @@ use phalanx_topics::SubscriberId;
 use super::ConnectionId;
 use super::client::Client;
 
-/// A slot for one client. Its generation is part of the subscriber ID, so that a late delivery cannot reach a
-/// later occupant.
+/// A reusable slot for one client. The slot's generation is part of the client's subscriber ID, so a late
+/// message cannot reach a different client that has since taken the slot.
 #[derive(Debug, Default)]
 struct Slot {
     generation: u32,
@@ -49,7 +49,8 @@ impl Hasher for NumberHasher {
     }
 }
 
-/// Returns the slot index in a subscriber ID. The lowest bit is skipped because clients have even IDs.
+/// Extracts the slot index from a subscriber ID. The lowest bit carries no information, because MQTT clients
+/// always have even IDs.
 fn index_of(subscriber: SubscriberId) -> usize {
     (subscriber.0 >> 1) as u32 as usize
 }

@@ -12,8 +12,8 @@ use super::settings::TIMEOUT_GRACE;
 /// resends the message.
 const PUBLISH_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A client's pending acknowledgements of one kind. They are sent in the order of their requests, each once
-/// its receipts are settled.
+/// The acknowledgements of one kind that are still owed to a client. They are sent in request order. Each one
+/// waits until the other nodes have confirmed the message or subscription that it acknowledges.
 #[derive(Debug)]
 pub(super) struct Replies<T> {
     first: u64,
@@ -40,12 +40,13 @@ impl<T> Replies<T> {
         self.first + self.queue.len() as u64
     }
 
-    /// Appends an acknowledgement that waits for `receipts` receipts.
+    /// Queues an acknowledgement that may be sent only after `receipts` confirmations have arrived.
     pub(super) fn push(&mut self, receipts: usize, reply: T) {
         self.queue.push_back((receipts, reply));
     }
 
-    /// Records that one receipt of the acknowledgement with this sequence number is settled.
+    /// Records that one of the receipts that a pending acknowledgement waits for is settled. `number` is the
+    /// acknowledgement's sequence number.
     pub(super) fn settle(&mut self, number: u64) {
         let index = number.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
         if let Some((receipts, _)) = index.and_then(|index| self.queue.get_mut(index)) {
@@ -53,7 +54,8 @@ impl<T> Replies<T> {
         }
     }
 
-    /// Removes and returns the oldest acknowledgement if all its receipts are settled.
+    /// Removes and returns the oldest delayed acknowledgement, if the other nodes have confirmed everything
+    /// that it waits for.
     pub(super) fn pop(&mut self) -> Option<T> {
         let (_, reply) = self.queue.pop_front_if(|(receipts, _)| *receipts == 0)?;
         self.first += 1;
@@ -61,16 +63,18 @@ impl<T> Replies<T> {
     }
 }
 
-/// The kind of packet whose acknowledgement waits for a receipt.
+/// The kind of MQTT packet whose acknowledgement is delayed until other nodes have the message or
+/// subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplyKind {
-    /// A PUBLISH. For QoS 2 this holds the packet ID, which outlives the connection.
+    /// A PUBLISH. For QoS 2, the variant holds the packet ID, which stays valid after the connection ends.
     Publish(Option<u16>),
     /// A SUBSCRIBE.
     Subscribe,
 }
 
-/// Identifies an acknowledgement that waits for a receipt.
+/// Identifies an acknowledgement to an MQTT client that is delayed until other nodes confirm the message or
+/// subscription.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Waiter {
     pub(super) subscriber: SubscriberId,
@@ -85,8 +89,8 @@ pub(super) struct Waiter {
 pub(super) struct Waiters {
     waiters: BTreeMap<(Receipt, u64), Waiter>,
     deadlines: VecDeque<(Instant, (Receipt, u64))>,
-    /// The waiters that are past their deadline. They get a grace period, because their receipts might have
-    /// arrived without this node having processed them yet.
+    /// The pending acknowledgements that are past their deadline. They get a grace period, because the other
+    /// nodes' confirmations may have arrived but not been processed yet.
     grace_deadlines: VecDeque<(Instant, (Receipt, u64))>,
     count: u64,
 }
@@ -116,8 +120,8 @@ impl Waiters {
         first.into_iter().flatten().map(|(deadline, _)| *deadline).min()
     }
 
-    /// Returns the next publisher whose wait has timed out. The waiter stays registered until its receipt is
-    /// settled, in case the client reconnects.
+    /// Returns the next publisher whose wait for an acknowledgement has timed out. The publisher stays
+    /// registered until the message's outcome is known, in case the client reconnects.
     pub(super) fn overdue(&mut self, now: Instant) -> Option<Waiter> {
         while let Some((_, key)) = self.deadlines.pop_front_if(|(deadline, _)| *deadline <= now) {
             self.grace_deadlines.push_back((now + TIMEOUT_GRACE, key));

@@ -10,23 +10,26 @@ use super::client::{Access, Client};
 use super::{Clients, ClientsStatus};
 use crate::access::Readable;
 
-/// The share group state of one client.
+/// One client's state as a member of MQTT shared subscriptions.
 #[derive(Debug, Default)]
 pub(super) struct ShareState {
     /// The assigned messages that have not been sent yet.
     queue: VecDeque<Shared>,
-    /// The share group of each unacknowledged message, by packet ID.
+    /// The shared subscription through which each unacknowledged message was delivered, by packet ID.
     sent: BTreeMap<u16, Filter>,
-    /// Whether the client is in `Clients::members`, waiting for its capacity to be reported.
+    /// Whether the client is queued in `Clients::members`, because its capacity for share group messages may
+    /// have changed and has yet to be reported.
     is_dirty: bool,
-    /// The version of the access rules that was last applied to the client's groups.
+    /// The version of the access rules against which the client's shared subscriptions were last checked.
     version: Option<u64>,
-    /// The groups whose topics the client may no longer read in full.
+    /// The shared subscriptions for which the access rules no longer let the client read every matching
+    /// topic.
     denied: BTreeSet<Filter>,
 }
 
 impl Clients {
-    /// Reports the members' capacities to the exchange, and queues the messages that it assigns to them.
+    /// Reports to the message router how many more messages each share group member can take, and queues the
+    /// messages that the router assigns to the members.
     pub(super) fn dispatch_shared(&mut self, now: Now, exchange: &mut Exchange) {
         loop {
             let mut returned = Vec::new();
@@ -64,8 +67,9 @@ impl Clients {
         }
     }
 
-    /// Queues an assigned message for its member. Returns the message as an error if the member's window has
-    /// filled up or the rules have changed since the assignment.
+    /// Queues a message of a shared subscription for the client that it was assigned to. Returns the message
+    /// as an error if, since the assignment, the client has run out of capacity or the access rules have
+    /// changed to deny it.
     fn accept_shared(&mut self, now: Now, exchange: &mut Exchange, shared: Shared) -> Result<(), Shared> {
         let subscriber = shared.delivery.to;
         if let Some(client) = self.registry.get_mut(subscriber) {
@@ -104,8 +108,8 @@ impl Client {
         }
     }
 
-    /// Returns how many more shared messages the client can accept, or `None` if it is offline. Messages that
-    /// are already queued count against its window.
+    /// Returns how many more messages from shared subscriptions the client can accept, or `None` if it is
+    /// offline. Messages that are already queued count against its limit of unacknowledged messages.
     fn capacity(&self) -> Option<usize> {
         let waiting = self.sharing.as_ref().map_or(0, |sharing| sharing.queue.len());
         let held = self.window.len() + self.mailbox.len() + waiting;
@@ -148,7 +152,8 @@ impl Client {
         self.mark_capacity_changed(members);
     }
 
-    /// Rechecks group access and capacity after a reconnection, which may have a different identity.
+    /// Rechecks the client's access to its shared subscriptions, and its capacity for their messages, after
+    /// it reconnects. The client might have authenticated as a different user this time.
     pub(super) fn resume_sharing(&mut self, members: &mut Vec<SubscriberId>) {
         if let Some(sharing) = &mut self.sharing {
             sharing.version = None;
@@ -190,7 +195,8 @@ impl Client {
         true
     }
 
-    /// Stops tracking a shared message after its PUBACK or PUBREC, so that it is never reassigned.
+    /// Stops tracking a message of a shared subscription once the client has sent its PUBACK or PUBREC. The
+    /// message is then never reassigned to another member of the group.
     pub(super) fn commit_shared(&mut self, id: u16) {
         if let Some(sharing) = &mut self.sharing {
             sharing.sent.remove(&id);

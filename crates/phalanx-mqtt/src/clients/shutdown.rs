@@ -13,13 +13,16 @@ use crate::codec::Reason;
 /// The delay between two batches of clients.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The minimum number of clients per batch, which makes 200 per second.
+/// The minimum number of clients that are disconnected in each batch during shutdown. This amounts to 200
+/// clients per second.
 const BATCH_SIZE_MIN: usize = 20;
 
-/// The maximum number of batches, which limits disconnecting all clients to 25 seconds.
+/// The maximum number of batches in which clients are disconnected at shutdown. With this limit,
+/// disconnecting all clients takes at most 25 seconds.
 const BATCHES_MAX: usize = 250;
 
-/// How long the shutdown waits for other nodes while no session is handed over.
+/// How long a graceful shutdown keeps waiting for other nodes after the handover of sessions has stopped
+/// making progress.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
 /// The progress of a graceful shutdown.
@@ -96,7 +99,7 @@ impl Clients {
         }
     }
 
-    /// Returns when the next shutdown batch is due.
+    /// Returns when the next batch of client connections is due to be closed during a graceful shutdown.
     pub(super) fn next_shutdown_batch(&self) -> Option<Instant> {
         self.shutdown.as_ref().filter(|shutdown| !shutdown.is_stuck).map(|shutdown| shutdown.next_at)
     }
@@ -107,8 +110,8 @@ impl Clients {
         self.registry.len() == 0 || !self.has_capable_peers()
     }
 
-    /// Returns whether the shutdown is complete: other nodes have all sessions and all published messages, or
-    /// the handover has stalled.
+    /// Returns whether the graceful shutdown may end. It may end once the other nodes have received all
+    /// sessions and all published messages, or once the handover to them has stalled.
     #[must_use]
     pub fn has_parted(&self, exchange: &Exchange) -> bool {
         let Some(shutdown) = &self.shutdown else { return false };

@@ -49,7 +49,7 @@ impl Window {
         self.last_id = block as u16 * ID_BLOCK_SIZE;
     }
 
-    /// Returns the next free packet ID. IDs wrap around within the current block.
+    /// Returns the next free packet ID. A session cycles through a block of `ID_BLOCK_SIZE` consecutive IDs.
     pub(super) fn next_id(&self) -> u16 {
         let begin = self.last_id - self.last_id % ID_BLOCK_SIZE;
         let in_block = (1..=ID_BLOCK_SIZE).map(|step| begin + (self.last_id - begin + step) % ID_BLOCK_SIZE);

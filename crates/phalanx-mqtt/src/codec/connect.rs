@@ -11,8 +11,9 @@ use super::{Connect, Reason, Version, Will};
 /// The maximum length of a client ID in bytes. It is limited because the ID must fit into topic names.
 const CLIENT_ID_BYTES_MAX: usize = 512;
 
-/// Reads the protocol name and level of a CONNECT. The rest of the packet need not have arrived. If the
-/// version is unsupported, the inner error holds the version in which to encode the refusal.
+/// Reads the protocol name and level of a CONNECT packet, even if the rest of the packet has not arrived yet.
+/// If the client's MQTT version is unsupported, the inner `Err` holds the MQTT version to use for the
+/// refusal.
 pub(super) fn version(reader: &mut Reader<'_>) -> Parsed<Result<Version, Version>> {
     let (name, level) = (reader.binary()?, reader.u8()?);
     match (name, level) {

@@ -126,9 +126,9 @@ impl Decoder {
     }
 }
 
-/// Removes a packet of `total` bytes and returns its last `length` bytes, the payload. A payload can stay
-/// queued for a long time. It therefore shares its allocation with no other packet, and fills at least half
-/// of that allocation.
+/// Removes a packet of `total` bytes from the buffer and returns its payload, the last `length` bytes. A
+/// payload can stay queued for a long time, so it must not keep a much larger buffer alive. The result
+/// therefore shares its allocation with no other packet, and fills at least half of it.
 pub(super) fn take_payload(bytes: &mut BytesMut, total: usize, length: usize) -> Bytes {
     let start = total - length;
     if length <= COPIED_BYTES_MAX || length < bytes.capacity() / 2 {

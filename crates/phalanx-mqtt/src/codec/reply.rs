@@ -158,8 +158,8 @@ pub(crate) fn connack(out: &mut BytesMut, version: Version, fields: &ConnAck) {
     out.put_slice(&section);
 }
 
-/// Encodes a CONNACK that refuses a connection. MQTT 3.1.1 has only five return codes, so nothing is written
-/// for other reasons.
+/// Encodes a CONNACK that refuses a connection. MQTT 3.1.1 has only five refusal codes. If none of them
+/// matches `reason`, nothing is written for a client of that version.
 pub(crate) fn refusal(out: &mut BytesMut, version: Version, reason: Reason, text: Option<&str>) {
     if version == Version::V5 {
         let properties = text.map_or(0, |text| 3 + text.len());

@@ -22,8 +22,8 @@ enum Envelope {
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     in_transit: Vec<Envelope>,
-    /// The session requests that a node has received but not responded to, each with its receiver, sender and
-    /// the sender's request number.
+    /// The MQTT session requests that a node has received but not yet responded to. Each value holds the
+    /// receiver's index, the sender's index and the sender's request number.
     pending: BTreeMap<u64, (usize, usize, u64)>,
     last_request: u64,
     down: BTreeSet<usize>,

@@ -13,8 +13,9 @@ use crate::kit::{numbered, persistent, transient};
 use crate::migration::{subscribe, will};
 use crate::packets::{ReceivedMessage, ServerPacket};
 
-/// The number of messages per publisher, which stays within the server's Receive Maximum. The last one is
-/// sent after the client has finished moving, and the others while it moves.
+/// The number of messages that each publisher sends. It does not exceed the server's Receive Maximum. All but
+/// the last message are sent while the client reconnects from node to node, and the last one is sent
+/// afterwards.
 const SENT_MAX: u16 = 31;
 
 /// The time within which the cluster recovers from the loss of a node.
@@ -27,15 +28,16 @@ enum Termination {
     Stopped,
 }
 
-/// The client's moves and the node failure in one test case.
+/// One test case: how the client reconnects from node to node, and which node fails meanwhile.
 #[derive(Debug, Clone)]
 struct Scenario {
     seed: u64,
     loss_percent: u64,
-    /// For each move: the destination node, the number of steps to run there, and whether the previous
-    /// connection is lost first.
+    /// The client's moves between nodes. Each has the destination node, the number of test steps to run
+    /// there, and whether the previous connection is lost before the move.
     hops: Vec<(usize, usize, bool)>,
-    /// The node to terminate, the index of the move during which that happens, and the step within that move.
+    /// Which node is terminated and when: the node's index, the index of the client's move between nodes, and
+    /// the step within that move.
     victim: (usize, usize, usize),
     end: Termination,
     /// The number of steps until the other nodes detect the failure.
@@ -94,11 +96,12 @@ struct Run {
     device: Device,
     publishers: Vec<Publisher>,
     victim: usize,
-    /// Whether the victim has been terminated, so that the client no longer connects to it.
+    /// Whether the node that the test takes down has already been terminated. The client then no longer
+    /// connects to that node.
     is_gone: bool,
     /// The number of steps left until the other nodes detect the failure.
     unnoticed: Option<usize>,
-    /// Whether the killed node may have held the client's session, so that messages may be lost.
+    /// Whether messages are allowed to be lost, because the killed node may have held the client's session.
     may_lose: bool,
 }
 
@@ -150,7 +153,7 @@ impl Run {
         }
     }
 
-    /// Kills the victim once its graceful shutdown is complete.
+    /// Kills the node that the test is shutting down, once its graceful shutdown is complete.
     fn finish_shutdown(&mut self) {
         let node = &self.cluster.nodes[self.victim];
         if !self.cluster.is_down(self.victim) && node.clients.has_parted(&node.exchange) {

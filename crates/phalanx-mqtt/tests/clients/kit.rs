@@ -20,7 +20,7 @@ pub(crate) struct Node {
     seen: BTreeMap<ConnectionId, Vec<ServerPacket>>,
     pub(crate) chunks: Vec<(ConnectionId, Bytes)>,
     pub(crate) closed: BTreeSet<ConnectionId>,
-    /// The connections whose writes do not complete, so that they get only one chunk.
+    /// The connections whose writes never complete. Each therefore receives only one chunk of output.
     pub(crate) stalled: BTreeSet<ConnectionId>,
     pub(crate) others: Vec<Delivery>,
 }
@@ -203,7 +203,7 @@ impl Node {
         self.now.unix_ms += passed.as_millis() as u64;
     }
 
-    /// Acts as the listener, processing output until there is none left.
+    /// Processes the node's output until none is left, as the MQTT listener would in a real node.
     pub(crate) fn pump(&mut self) {
         while let Some(message) = self.exchange.poll_retained() {
             self.clients.hear_retained(self.now, &self.exchange, &message);

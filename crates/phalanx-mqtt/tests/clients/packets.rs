@@ -88,8 +88,8 @@ fn is_complete(mut bytes: &[u8]) -> bool {
     }
 }
 
-/// Removes and decodes the complete packets at the front of `unread`. Assumes that a Remaining Length is
-/// never split.
+/// Removes and decodes the complete packets at the front of `unread`. Assumes that a packet's Remaining
+/// Length field has arrived either completely or not at all.
 pub(crate) fn read(unread: &mut Vec<u8>, is_v5: bool) -> Vec<ServerPacket> {
     let (mut seen, mut bytes) = (Vec::new(), &unread[..]);
     while is_complete(bytes) {

@@ -46,8 +46,8 @@ impl AuditResult {
 pub struct AuditEntry {
     /// The time of the operation, in milliseconds since the Unix epoch by the node's clock.
     pub unix_ms: u64,
-    /// The operator: the name in a certificate, `secret` for one who authenticated with the cluster's secret,
-    /// or `uid:` and the ID of a local user.
+    /// The operator who made the request. This is the name in the operator's certificate, or `secret` if the
+    /// operator authenticated with the cluster's secret, or `uid:` followed by the ID of a local user.
     pub who: String,
     /// The origin of the request: a network address, or `socket` for the local socket.
     pub from: String,
@@ -90,7 +90,7 @@ fn one() -> u32 {
     1
 }
 
-/// Formats the start of a line, which never changes.
+/// Formats the first part of an audit log line. This part stays the same when the line is updated later.
 pub(super) fn head(unix_ms: u64, event: &AuditEvent, is_shared: bool) -> String {
     // Cap the time at the end of the year 9999. The formatter supports no later year, and such a clock is
     // wrong anyway.
@@ -108,7 +108,8 @@ pub(super) fn head(unix_ms: u64, event: &AuditEvent, is_shared: bool) -> String 
     )
 }
 
-/// Formats the end of a line, which is overwritten later. Its length is the same for every count and result.
+/// Formats the count and result at the end of an audit log line. They are later overwritten in place, so the
+/// text has the same length for every count and result.
 pub(super) fn tail(count: u32, result: AuditResult) -> String {
     let result = format!("\"{}\"}}", result.as_str());
     format!(",\"count\":{count:>10},\"result\":{result:<10}\n")

@@ -23,7 +23,7 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 /// The extension of a log file, whose stem is the file's number.
 const EXTENSION: &str = ".jsonl";
 
-/// The position of a written line's tail, which can be overwritten.
+/// The file position of the end of an audit log line. That part of the line can be overwritten later.
 #[derive(Clone)]
 pub(super) struct TailPosition {
     file: Arc<File>,
@@ -31,7 +31,8 @@ pub(super) struct TailPosition {
 }
 
 impl TailPosition {
-    /// Overwrites the line's tail. `tail` must have the same length as the old one.
+    /// Overwrites the end of a line that is already in the audit log. `tail` must have the same length as the
+    /// text that it replaces.
     pub(super) fn overwrite(&self, tail: &str) -> io::Result<()> {
         self.file.write_all_at(tail.as_bytes(), self.offset)
     }
@@ -86,7 +87,8 @@ impl Files {
         Ok(Self { directory: directory.to_owned(), number, file: Arc::new(file), length })
     }
 
-    /// Appends a complete line or nothing, and returns the position of its tail.
+    /// Appends the line made of `head` and `tail`, either completely or not at all. Returns the position of
+    /// `tail` in the file.
     pub(super) fn write(&mut self, head: &str, tail: &str) -> io::Result<TailPosition> {
         if self.file.metadata()?.nlink() == 0 {
             // The file was deleted while it was open.

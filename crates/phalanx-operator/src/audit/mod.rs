@@ -20,8 +20,8 @@ use entry::{head, tail};
 use files::{Files, TailPosition};
 use rate_limit::{LineKind, RateKey, RateLimiter, key};
 
-/// The maximum number of shared lines, which each count several similar events, that are kept open for
-/// updates.
+/// The maximum number of shared audit log lines that can still be updated. A shared line stands for several
+/// similar events and holds their count.
 const SHARED_MAX: usize = 1_024;
 
 /// The log in which a node records operators' changes and calls. Cheap to clone.
@@ -44,7 +44,7 @@ struct State {
     is_broken: bool,
 }
 
-/// A line of the log, with the count and result that are updated in place.
+/// A line of the audit log. Its count and its result are overwritten in the file when they change.
 struct Line {
     written: Option<TailPosition>,
     count: u32,
@@ -191,7 +191,8 @@ impl Line {
         Self { written: None, count: 1, result }
     }
 
-    /// Counts one more event in this shared line, and keeps the worst result.
+    /// Adds one more event to a log line that aggregates several events. The line keeps the worst of their
+    /// results.
     fn add(&mut self, result: AuditResult) -> io::Result<()> {
         self.count = self.count.saturating_add(1);
         self.result = self.result.max(result);

@@ -11,17 +11,21 @@ const OWN_LINES_PER_SECOND: u32 = 20;
 /// The maximum number of keys that are tracked. Beyond it, all counters are reset.
 const KEYS_MAX: usize = 1_024;
 
-/// The operator, origin and action. Only events with the same key share a line.
+/// The key by which audit events are rate limited: the operator, the origin and the action. Only events with
+/// the same key are merged into one log line.
 pub(super) type RateKey = (String, String, &'static str);
 
-/// Whether an audit event gets its own line or shares one.
+/// Whether an audit event is logged on its own line, or is counted in a summary line because of the rate
+/// limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LineKind {
     /// The event gets its own line.
     Own,
-    /// The event is the first over the limit, and starts a shared line.
+    /// The event is the first one over the rate limit. It starts an audit log line that also counts the
+    /// similar events that follow.
     FirstShared,
-    /// The event is counted in the existing shared line.
+    /// The event is over the rate limit, and is only counted in the audit log line that already summarizes
+    /// such events.
     Shared,
 }
 

@@ -63,7 +63,7 @@ impl Calls {
         check_done(&set, response)
     }
 
-    /// Removes a set and all its objects.
+    /// Removes a data set and all its objects.
     ///
     /// # Errors
     /// See [`data_sets`](Self::data_sets).
@@ -91,7 +91,7 @@ impl Calls {
         }
     }
 
-    /// Returns the state of each replica of a set.
+    /// Returns the state of each replica of a data set.
     ///
     /// # Errors
     /// See [`data_sets`](Self::data_sets).
@@ -119,11 +119,12 @@ impl Calls {
         }
     }
 
-    /// Registers an orphaned set with the control nodes, without its retention period. Returns the set as the
-    /// workers described it, or `None` if it was already registered.
+    /// Registers an orphaned data set, which workers hold but the control nodes do not know. Its retention
+    /// period is not restored. Returns the data set as the workers described it, or `None` if it was already
+    /// registered.
     ///
-    /// Unless `force` is true, this fails if a worker or shard is missing, or if a worker holds a removed set
-    /// of the same name.
+    /// Unless `force` is true, this fails if a worker or shard is missing, or if a worker holds a removed
+    /// data set of the same name.
     ///
     /// # Errors
     /// See [`orphaned_data_sets`](Self::orphaned_data_sets).
@@ -145,7 +146,8 @@ impl Calls {
         }
     }
 
-    /// Returns, for each set, the shards that a worker holds or has yet to hand over.
+    /// Returns, for each data set, the shards that a worker stores. This includes shards that are moving away
+    /// from the worker but have not been handed over yet.
     ///
     /// # Errors
     /// See [`data_sets`](Self::data_sets).
@@ -187,8 +189,8 @@ impl Calls {
         reply.map(drop).map_err(|error| Failure::new(FailureKind::Refused, format!("{worker}: {error}")))
     }
 
-    /// Returns why the worker's unindexed files must be kept, if they must. Checks every set, because such a
-    /// file can belong to any of them.
+    /// Returns a reason why the worker must keep the object files that its index no longer lists, or `None`
+    /// if they can be deleted. Checks every data set, because such a file can belong to any of them.
     async fn reason_to_keep_lost_files(&self, worker: &NodeId) -> Result<Option<String>, Failure> {
         for (set, _) in self.data_sets().await? {
             let health = self.data_set_health(&set).await?;

@@ -71,8 +71,8 @@ impl Calls {
         }
     }
 
-    /// Makes the calls of all worker handles that are created from this value part of `trace`. A node too old
-    /// to support tracing runs them untraced.
+    /// Sets the trace for the worker handles that are created from this value, so that all their calls become
+    /// part of `trace`. A node that is too old to support tracing runs the calls untraced.
     #[must_use]
     pub fn in_trace(self, trace: TraceParent) -> Self {
         Self { trace: Some(trace), ..self }
@@ -183,8 +183,8 @@ struct OperatorCarrier {
     target: Target,
     node: Boot,
     wire: u16,
-    /// The initial connection, which verified that the node accepts calls. The first request stream reuses
-    /// it.
+    /// The connection that was opened first, to verify that the node accepts calls. It is reused for the
+    /// first request stream.
     first: Arc<Mutex<Option<Stream>>>,
 }
 
@@ -227,8 +227,8 @@ impl Carrier for OperatorCarrier {
     }
 }
 
-/// A frame source that reports the end of its connection as `CarrierLost`, because the node must not close it
-/// first.
+/// A frame source that treats the end of its connection as the error `CarrierLost`, because the node must
+/// never be the first to close the connection.
 struct EofAsLost(Box<dyn FrameSource>);
 
 impl FrameSource for EofAsLost {

@@ -105,8 +105,9 @@ impl Client {
         }
     }
 
-    /// Returns the last known state of a worker if it is missing. Also returns `None` if the node is too old,
-    /// as [`missing`](Self::missing) does.
+    /// Returns the last known state of a missing worker, or `None` if the worker is not missing. Like
+    /// [`missing`](Self::missing), also returns `None` if the connected node's version is too old for this
+    /// request.
     ///
     /// # Errors
     /// Returns an [`AskError`] if the request fails.

@@ -13,7 +13,7 @@ use crate::{ControlStatus, JobLine, MissingNode, NodeNotice, Part, Status};
 pub struct Facts {
     /// The status of the queried node, including its view of the cluster.
     pub status: Option<Status>,
-    /// The notices of the queried node.
+    /// The conditions that the queried node currently reports to operators.
     pub notices: Vec<NodeNotice>,
     /// The metrics of each node that responded.
     pub metrics: BTreeMap<NodeId, Vec<MetricFamily>>,

@@ -19,8 +19,8 @@ pub struct Finding {
     pub code: String,
     /// The names of the affected nodes, jobs or data sets. Empty if the problem concerns the whole cluster.
     pub about: Vec<String>,
-    /// Whether the problem might already be over, because it is only known to have occurred at some time
-    /// since the affected nodes started.
+    /// Whether the problem might already be over. This is set if all that is known is that the problem
+    /// occurred at some time since the affected nodes started.
     pub is_past: bool,
     /// A human-readable description of the problem.
     pub words: String,

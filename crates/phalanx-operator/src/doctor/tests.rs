@@ -114,7 +114,8 @@ fn single_finding(inject: impl FnOnce(&mut Facts)) -> Finding {
     finding
 }
 
-/// Injects a fault, and returns the code and subjects of its finding, which must be current.
+/// Injects a fault into the facts of a healthy cluster, and returns the code and subjects of the resulting
+/// finding. Asserts that the finding describes a current problem, not a past one.
 fn fault(inject: impl FnOnce(&mut Facts)) -> (String, Vec<String>) {
     let finding = single_finding(inject);
     assert!(!finding.is_past);

@@ -16,8 +16,8 @@ use crate::EventKind;
 /// The maximum number of distinct events that are tracked: about as many as a few nodes retain.
 const TRACKED_MAX: usize = 65_536;
 
-/// A filter for events that several nodes report. It counts how often each node has reported each event, and
-/// how often it was shown.
+/// A filter that drops duplicates when several nodes report the same event. For each event, it counts how
+/// many times each node has reported it and how many times it has been shown.
 #[derive(Default)]
 pub struct Repeats {
     events: BTreeMap<String, Occurrences>,
@@ -31,8 +31,8 @@ struct Occurrences {
 }
 
 impl Repeats {
-    /// Records that the node `by` reported an event, and returns whether another node has already reported
-    /// that occurrence.
+    /// Records that the node `by` reported an event. Returns `true` if the report is a duplicate, because
+    /// another node has already reported the same event.
     pub fn is_repeat(&mut self, by: &Boot, kind: &EventKind) -> bool {
         let Some(event_key) = dedup_key(kind) else { return false };
         if !self.events.contains_key(&event_key) {

@@ -112,9 +112,10 @@ pub fn event_name(kind: &EventKind) -> &'static str {
     }
 }
 
-/// Returns the JSON view of an event, with the reporting node `by` under `told_by`. Set `is_merged` for
-/// events from several nodes. A view that has no `node` key then gets one, which names the sender of a user
-/// event and otherwise the reporting node.
+/// Returns the JSON view of an event. The key `told_by` names `by`, the node that reported the event.
+///
+/// Set `is_merged` when events from several nodes are shown together. A `node` key is then added if the view
+/// has none. It names the sender for a user event, and the reporting node for any other.
 pub fn told_event(by: &Boot, event: &ToldEvent, is_merged: bool) -> Value {
     let mut view = self::event(event);
     if is_merged && view.get("node").is_none() {

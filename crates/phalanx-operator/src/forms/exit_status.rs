@@ -27,10 +27,11 @@ impl From<TaskEnding> for Ending {
 }
 
 impl Ending {
-    /// Builds an exit status from the state and description that events and older nodes report.
+    /// Builds an exit status from a task state and its description, as reported by events and by nodes of
+    /// older versions.
     ///
-    /// Older nodes report success even if the task's program failed. When the description does not settle
-    /// this, the state is [`UNJUDGED`].
+    /// Older nodes report success even if the task's program failed. If the description does not show whether
+    /// the program succeeded, the state is [`UNJUDGED`].
     pub fn told(class: &str, state: TaskState, description: &str) -> Self {
         let exit = ProgramExit::told_in(description);
         let runs_program = PROGRAM_CLASSES.contains(&class.split('/').next().unwrap_or_default());
@@ -53,7 +54,8 @@ impl Ending {
     }
 }
 
-/// Parses the exit code or signal from an exit status description, and returns it as JSON keys.
+/// Parses the exit code or signal from the text that describes how a task ended, and returns a JSON object
+/// with that information.
 pub fn exit_told_in(description: &str) -> Value {
     exit_json(ProgramExit::told_in(description))
 }

@@ -17,7 +17,8 @@ use super::task_name::shown;
 use super::wait_reason::Waits;
 use crate::{Calls, JobDetails, JobLine};
 
-/// The maximum number of tasks whose running time is queried: about as many as a person reads.
+/// The maximum number of a job's tasks whose running time is queried for display. A person is unlikely to
+/// read more rows than this.
 const QUERIES_MAX: usize = 64;
 
 /// The timeout for querying one worker, so that an unreachable one does not delay the result.

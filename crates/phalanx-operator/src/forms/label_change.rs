@@ -10,7 +10,8 @@ use phalanx_base::{Item, ItemError, LabelsError};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LabelChange {
     item: Option<String>,
-    /// The key to change. If `item` and `value` are both `None`, this is the name of a label instead.
+    /// The key to change. If `item` and `value` are both `None`, this field holds the name of a label instead
+    /// of a key.
     target: String,
     value: Option<String>,
     is_removal: bool,
@@ -113,8 +114,9 @@ impl LabelChange {
         Ok(labels)
     }
 
-    /// Removes the key from the named item. If no item is named, removes the label of that name, and the key
-    /// of that name from every item.
+    /// Removes the target of this change from `labels`. If the change names an item (one label), the target
+    /// key is removed from that item only. Otherwise, the target is removed both as a label name and as a key
+    /// of every label.
     fn remove_from(&self, mut labels: Labels) -> Result<Labels, LabelsError> {
         let is_selected = |item: &Item| self.item.as_ref().is_none_or(|name| name == item.name());
         let matching: Vec<Item> = labels

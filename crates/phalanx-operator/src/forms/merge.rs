@@ -10,8 +10,8 @@ pub struct Merge(Vec<Source>);
 
 struct Source {
     waiting: VecDeque<ToldEvent>,
-    /// The time of the last event taken from this source. If the node's clock jumps back, later events are
-    /// sorted at this time.
+    /// The timestamp of the last event taken from this source. If the source node's clock jumps back, its
+    /// later events are sorted as if they had this timestamp.
     unix_ms: u64,
     is_ended: bool,
 }
@@ -23,7 +23,7 @@ impl Merge {
         self.0.len() - 1
     }
 
-    /// Appends events to a source.
+    /// Appends events from one node to that node's queue. `source` is the queue's index.
     pub fn add(&mut self, source: usize, events: impl IntoIterator<Item = ToldEvent>) {
         self.0[source].waiting.extend(events);
     }
@@ -38,8 +38,8 @@ impl Merge {
         self.0[source].waiting.is_empty() && !self.0[source].is_ended
     }
 
-    /// Removes and returns the earliest event, with its source's index. Returns `None` if a source needs more
-    /// events, or if all are exhausted.
+    /// Removes and returns the earliest event, with the index of its source. Returns `None` if more events
+    /// must first be fetched from some source, or if all sources are exhausted.
     pub fn take_next(&mut self) -> Option<(usize, ToldEvent)> {
         if (0..self.0.len()).any(|source| self.lacks(source)) {
             return None;
@@ -57,12 +57,12 @@ impl Source {
     }
 }
 
-/// A filter that passes one node's events from a start time onwards.
+/// A filter that drops one node's events from before a start time, and lets the later ones through.
 pub struct Window {
     from_unix_ms: u64,
     is_open: bool,
-    /// A pending `Missed` or `Gap` marker. It is passed on only if the event that follows it is inside the
-    /// window.
+    /// A `Missed` or `Gap` notice of lost events that is being held back. It is passed on only if the next
+    /// event is inside the time window.
     missed: Option<ToldEvent>,
 }
 
@@ -72,8 +72,8 @@ impl Window {
         Self { from_unix_ms, is_open: false, missed: None }
     }
 
-    /// Processes the next event, and returns the events to show: none, this one, or this one after a pending
-    /// gap marker.
+    /// Processes the next event, and returns the events to show. The result is empty, or holds just this
+    /// event, or holds a held-back notice of lost events followed by this event.
     pub fn take(&mut self, event: ToldEvent) -> impl Iterator<Item = ToldEvent> + use<> {
         let mut missed = None;
         let mut shown = None;
@@ -94,7 +94,8 @@ impl Window {
         missed.into_iter().chain(shown)
     }
 
-    /// Ends the stream. Returns a trailing gap marker if the window covers all time.
+    /// Ends the stream. Returns the pending notice of lost events, if there is one and the window has no
+    /// start time.
     pub fn end(&mut self) -> Option<ToldEvent> {
         self.missed.take().filter(|_| self.from_unix_ms == 0)
     }

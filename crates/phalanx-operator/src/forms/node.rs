@@ -50,8 +50,8 @@ impl<'a> Known<'a> {
         (!is_supported).then_some(&worker.node)
     }
 
-    /// Returns the node's state as a keyword. This is the first that applies of its worker status, its
-    /// liveness as a control node, and `not-connected` for a missing worker.
+    /// Returns the node's state as a keyword. For a worker, this is its status. Otherwise it is the node's
+    /// liveness as a control node, or else `not-connected` if the node is a missing worker.
     pub fn state(&self) -> Option<String> {
         let hosted = self.worker.map(|worker| word(worker.status));
         let member = || self.member.map(|member| member.liveness.as_str().to_owned());

@@ -8,7 +8,7 @@ use phalanx_placement::Class;
 
 use super::Trouble;
 
-/// The options that select a worker for a task.
+/// The user's options that determine on which worker a task runs.
 #[derive(Debug, Clone)]
 pub struct Choice {
     /// The selector that the worker's labels must match.

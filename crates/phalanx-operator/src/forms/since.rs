@@ -8,7 +8,7 @@ use super::{TimeSpan, TimeSpanError};
 /// The point from which events are requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Since {
-    /// After the event with this number.
+    /// Request the events that follow the event with this number.
     Number(u64),
     /// This long before now.
     Span(Duration),

@@ -28,7 +28,8 @@ pub async fn more(worker: &WorkerHandle, details: &TaskDetails) -> (Vec<String>,
     (program, status)
 }
 
-/// Returns a task's state as a keyword, preferring the state of its exit status.
+/// Returns a task's state as a keyword. The state comes from the exit status if there is one, and otherwise
+/// from `details`.
 pub fn state(details: &TaskDetails, status: Option<&Ending>) -> &'static str {
     status.map_or(details.state.as_str(), |status| status.state)
 }

@@ -17,8 +17,8 @@ pub const ASKED_AT_ONCE_MAX: usize = 32;
 /// The timeout for querying one worker. A worker that misses it is reported as unreachable.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The maximum number of tasks for which an old worker is asked for the program's exit status, one request
-/// each. This is about one screen of tasks.
+/// The maximum number of exit statuses to fetch from a worker of an old version, which needs one request per
+/// task. This is about one screen of tasks.
 const EXIT_QUERIES_MAX: usize = 32;
 
 /// The maximum number of matches that the error for an ambiguous task name lists.

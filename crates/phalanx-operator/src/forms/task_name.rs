@@ -14,8 +14,8 @@ pub fn shown(worker: &NodeId, task: &TaskId) -> String {
     format!("{worker}/{task}")
 }
 
-/// A task name as a user writes it: the full name from [`shown`], a prefix of that name or of the task's ID,
-/// or the number at its end.
+/// A task name as a user writes it. This can be the full name from [`shown`], a prefix of the full name, a
+/// prefix of the task's ID, or just the number at the end of the name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskName {
     /// The worker, if the name specifies one.
@@ -69,7 +69,7 @@ pub enum Fit {
     Not,
     /// The name is an abbreviation that matches the task, and possibly others.
     InPart,
-    /// The name has the task's full ID.
+    /// The name matches, and contains the task's full ID.
     Wholly,
 }
 
@@ -79,7 +79,8 @@ impl TaskName {
         Some((self.worker.clone()?, self.rest.parse().ok()?))
     }
 
-    /// Returns how well the name matches this task on this worker.
+    /// Returns whether this task name, which can be abbreviated, matches `task` on `worker` exactly, partly
+    /// or not at all.
     pub fn fits(&self, worker: &NodeId, task: &TaskId) -> Fit {
         if self.worker.as_ref().is_some_and(|own| own != worker) {
             return Fit::Not;

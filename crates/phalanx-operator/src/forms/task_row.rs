@@ -26,7 +26,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// Returns whether the task has ended without its worker reporting whether its program succeeded.
+    /// Returns whether the task has ended, but its worker did not report whether the program succeeded.
     pub fn is_unjudged(&self) -> bool {
         self.ended.as_ref().is_some_and(|(status, _)| status.state == UNJUDGED)
     }
@@ -36,7 +36,7 @@ impl Row {
         self.ended.as_ref().map(|(_, ago)| *ago)
     }
 
-    /// Updates the exit status of a finished task from its program's exit.
+    /// Sets the status of a finished task according to how its program exited.
     pub fn judge(&mut self, exit: ProgramExit) {
         if let Some((status, _)) = &mut self.ended {
             *status = TaskEnding::new(&EndSummary::Done, Some(exit), None).into();
@@ -44,7 +44,7 @@ impl Row {
         }
     }
 
-    /// Updates the row with the command line and exit status from the worker's note.
+    /// Updates the row with the command line and exit status that the worker reported in `note`.
     pub fn note(&mut self, note: TaskNote) {
         self.program = note.program;
         if let (Some(reported), Some((status, _))) = (note.ending, &mut self.ended) {

@@ -13,8 +13,8 @@ use crate::{AskError, Client, FailureKind, JobDetails, JobLine};
 /// The reason why each job is not running as specified, by job name.
 pub type Waits = BTreeMap<JobName, String>;
 
-/// The maximum number of jobs in a list that are explained. It is limited to one screen, because each
-/// explanation takes a request.
+/// The maximum number of jobs in a list for which the reason for their state is looked up. Each lookup takes
+/// a request, so the limit is about one screen of jobs.
 const REASONS_MAX: usize = 50;
 
 /// Explains what a job is waiting for, or why it has failed. Returns `None` if nothing is wrong.
@@ -22,7 +22,8 @@ pub async fn reason(client: &mut Client, details: &JobDetails) -> Result<Option<
     explain(client, details, &mut None).await
 }
 
-/// Explains the first 50 jobs of a list that are not running as specified.
+/// Returns the reason why each of `jobs` is not running as specified. Skips jobs that are placed, complete or
+/// stopped, and examines at most 50 of the others.
 pub async fn reasons(
     client: &mut Client,
     jobs: impl IntoIterator<Item = &JobLine>,
@@ -115,8 +116,8 @@ fn pending(details: &JobDetails) -> Option<&InstanceRecord> {
     details.instances.iter().find(is_waiting)
 }
 
-/// Returns whether any instance is pending. A node older than 0.1.13 does not list instances that have never
-/// had a worker.
+/// Returns whether any instance of the job is waiting for a worker. An instance that is missing from the list
+/// counts too, because a node older than 0.1.13 does not list instances that have never had a worker.
 fn needs_worker(details: &JobDetails) -> bool {
     let spec = &details.spec;
     let listed =

@@ -37,7 +37,7 @@ impl Workers {
         self
     }
 
-    /// Chooses a worker, and returns the verdict on every worker.
+    /// Chooses a worker for a task, and reports for every worker whether it is eligible and why.
     pub fn explain<'r>(
         &self,
         requirements: &'r Requirements,

@@ -41,8 +41,8 @@ struct Page {
     events: VecDeque<ToldEvent>,
     bytes: usize,
     through: u64,
-    /// A pending `Missed` or `Gap` marker. It is added to the page only together with the event that follows
-    /// it.
+    /// A pending notice of lost events, of the kind `Missed` or `Gap`. The notice is added to the page only
+    /// together with the event that follows it.
     missed: Option<ToldEvent>,
 }
 

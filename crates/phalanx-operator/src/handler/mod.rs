@@ -39,7 +39,7 @@ pub(crate) enum Response {
     },
     /// Make the node leave the cluster.
     Leave,
-    /// Switch the connection to gateway frames.
+    /// Switch the connection to the gateway protocol, which carries the operator's calls to workers.
     Calls(Box<Control>),
 }
 

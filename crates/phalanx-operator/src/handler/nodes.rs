@@ -44,8 +44,8 @@ pub(super) async fn list(control: &Control) -> Vec<Reply> {
     }
 }
 
-/// A cache of the previous worker's formatted job classes. Most workers have the same classes as the previous
-/// one.
+/// A cache of the job class names that were formatted for the previous worker in a list. Most workers have
+/// the same classes as the one before them.
 #[derive(Default)]
 struct ClassNameCache {
     last: Vec<ClassId>,

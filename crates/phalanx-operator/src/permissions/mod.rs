@@ -22,8 +22,8 @@ use crate::tokens::TokenRequest;
 use crate::topics::TopicRequest;
 use crate::wire::WireError;
 
-/// The name prefix of the built-in job classes. Those not listed below are internal to nodes, and require
-/// `admin`.
+/// The name prefix of the built-in job classes. A built-in class that this module does not list is internal
+/// to nodes, and requires the `admin` role.
 const BUILT_IN_PREFIX: &str = "phalanx.";
 
 /// The job class that runs programs. Viewing command lines requires permission to run this class, because
@@ -37,11 +37,12 @@ pub(crate) enum Requirement {
     Role(OperatorRole),
     /// Permission to run this job class.
     Class(String),
-    /// Permission to run the current class of the named job.
+    /// Permission to run the job class that the named job currently uses.
     Job(JobName),
-    /// Permission to run both the current class of the named job and the given new class.
+    /// Permission to run two job classes: the one that the named job has now, and the new one that is given.
     JobAndClass(JobName, String),
-    /// Authentication with an invitation. No role can substitute for it.
+    /// The caller must have authenticated with an invitation. No role, not even admin, satisfies this
+    /// requirement.
     Invitation,
 }
 
@@ -172,8 +173,8 @@ fn class_requirement(class: &str) -> Requirement {
     if class.starts_with(BUILT_IN_PREFIX) { ADMIN } else { Requirement::Class(class.to_owned()) }
 }
 
-/// Returns the permission for a request call. For built-in classes it depends on the operation in `body`, and
-/// an undecodable body requires `admin`.
+/// Returns the permission needed to send a request to the job class `class`. For built-in classes, it depends
+/// on the operation encoded in `body`. If that body cannot be decoded, `admin` is required.
 fn call_requirement(class: &str, body: &Bytes) -> Requirement {
     let message = || postcard::from_bytes::<Bytes>(body).ok();
     let required = match class {

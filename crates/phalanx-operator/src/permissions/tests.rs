@@ -21,7 +21,8 @@ fn job() -> JobSpec {
     JobSpec::new("web".parse().unwrap(), class, Bytes::new(), Count::Exactly(1))
 }
 
-/// Returns the request that follows `last` in the enumeration, or the first one for `None`.
+/// Returns a sample of the `Request` variant that follows that of `last`, or of the first variant if `last`
+/// is `None`.
 fn after(last: Option<&Request>) -> Option<Request> {
     Some(match last {
         None => Request::Status,
@@ -192,8 +193,8 @@ async fn read_only_operator_is_denied_every_other_request() {
     cluster.control.shutdown().await;
 }
 
-/// Gateway calls reach the workers' job classes and other control nodes' request handlers, so they need the
-/// same checks.
+/// An operator's calls through the gateway reach the workers' job classes and other control nodes' request
+/// handlers. They must therefore pass the same permission checks as the operator's other requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_require_the_permission_for_their_class() {
     let cluster = Cluster::start().await;

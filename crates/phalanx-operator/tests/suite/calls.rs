@@ -13,8 +13,9 @@ use tokio::time::timeout;
 /// The timeout for any step, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A job class that adds numbers. Its task sums its commands and the lengths of incoming transfers. A fetch
-/// returns the note, repeated as many times as the sum.
+/// A job class that adds numbers. Its task adds up the numbers that it gets as commands and the lengths of
+/// incoming transfers. A fetch returns the note that was sent with it, repeated as many times as the current
+/// sum.
 struct Sum;
 
 impl JobClass for Sum {
@@ -172,7 +173,8 @@ async fn typed_calls_work_through_any_control_node_over_socket_and_network() {
     }
 }
 
-/// A worker tracks at most 1,024 callers, so gateway clients must not count as callers.
+/// A worker tracks at most 1,024 callers, so clients that call through a gateway must not count as separate
+/// callers. Calls from 1,100 clients must all succeed.
 #[tokio::test]
 async fn worker_accepts_calls_from_any_number_of_clients() {
     let cluster = Cluster::start().await;

@@ -205,7 +205,8 @@ async fn forwarded_event_query_waits_for_a_new_event() {
     assert!(page.events.iter().all(|event| event.number > cursor.through));
 }
 
-/// An event has the program's exit status only if both the worker and its control node support it.
+/// A `TaskStopped` event must come with the program's exit status only if both the worker and its control
+/// node have a wire version that supports it.
 #[tokio::test]
 async fn exit_status_is_reported_only_over_links_that_support_it() {
     let mixed = Mixed::start().await;
@@ -233,7 +234,8 @@ async fn exit_status_is_reported_only_over_links_that_support_it() {
     }
 }
 
-/// A version 1 operator requests gateway frames without negotiating a wire version.
+/// An operator of version 1 requests a gateway for calls without negotiating a wire version. The node must
+/// reply in version 1.
 #[tokio::test]
 async fn version_1_operator_gets_a_version_1_reply() {
     let secret = Secret::generate(&SystemEntropy::new());

@@ -23,7 +23,7 @@ impl<T: Ord> Best<T> {
         }
     }
 
-    /// Returns the kept items, the best first.
+    /// Returns the best items that were collected, in order from best to worst.
     pub(super) fn into_ranked(self) -> impl Iterator<Item = T> {
         self.heap.into_sorted_vec().into_iter().map(|Reverse(item)| item)
     }

@@ -13,11 +13,11 @@ use crate::hash::draw;
 /// The number of the job's tasks at each value of one label. Workers without a value count under `None`.
 type TaskCounts<'w> = BTreeMap<Option<&'w str>, u32>;
 
-/// Evaluates workers against the requirements and preferences of one choice.
+/// Evaluates workers against the requirements and preferences of one scheduling decision.
 pub(super) struct Evaluator<'r, 'w> {
     requirements: &'r Requirements,
     preferences: &'r Preferences,
-    /// The job's task counts, one map per spread.
+    /// For each label that the job is spread over, the number of the job's tasks per value of that label.
     spread_counts: Vec<TaskCounts<'w>>,
     seed: u64,
 }
@@ -104,7 +104,8 @@ pub(crate) fn static_refusals<'r>(
     once_with(class).chain(clauses).chain(once_with(excluded)).chain(once_with(status))
 }
 
-/// Returns a worker's value of a spread's label, or the first one if it has several.
+/// Returns the worker's value for the label across which `spread` distributes tasks. If the label has several
+/// values, returns the first.
 fn spread_value<'w>(spread: &Spread, worker: &WorkerView<'w>) -> Option<&'w str> {
     spread.label.values(worker.labels).next()
 }

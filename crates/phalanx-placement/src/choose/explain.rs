@@ -17,7 +17,8 @@ pub enum Verdict<'r> {
     Fits(Score<'r>),
 }
 
-/// A choice together with the verdict on each worker. It displays as one line per worker.
+/// The result of choosing workers, together with the verdict on each worker that was considered. It displays
+/// as one line per worker.
 #[derive(Debug, Clone)]
 pub struct Explanation<'r> {
     /// The chosen workers, or the reason why none is eligible.
@@ -29,13 +30,14 @@ pub struct Explanation<'r> {
 }
 
 impl Explanation<'_> {
-    /// The maximum number of recorded verdicts. It matches the largest supported cluster, and takes about 10
-    /// MB.
+    /// The maximum number of workers whose verdict is recorded. This is the size of the largest supported
+    /// cluster, and that many verdicts take about 10 MB.
     pub const WORKERS_MAX: usize = 100_000;
 }
 
-/// Chooses like [`choose`](super::choose), and records the verdict on each worker: every reason why it is
-/// ineligible, or its score with the components.
+/// Chooses a worker like [`choose`](super::choose), and also records a verdict on each worker. For an
+/// ineligible worker, the verdict lists every reason. For an eligible one, it gives the score and its
+/// components.
 pub fn explain<'r, 'w>(
     requirements: &'r Requirements,
     preferences: &'r Preferences,

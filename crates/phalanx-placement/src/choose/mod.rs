@@ -33,7 +33,7 @@ use unplaceable::Tally;
 pub use unplaceable::{Cause, NeverPlaceable};
 pub use worker::{Class, WorkerView};
 
-/// The best workers for one piece of work, in ranked order. Never empty.
+/// The workers that the scheduler chose for one piece of work, best first. The list is never empty.
 #[derive(Debug, Clone)]
 pub struct Choice<'r> {
     /// The chosen workers, the best first. Never empty.
@@ -56,9 +56,9 @@ impl<'r> Choice<'r> {
         &self.ranked[0].node
     }
 
-    /// Returns the best worker followed by the fallbacks in case it declines, at most
-    /// [`Preferences::ranked_max`] in total. These are alternatives for one task. For a second task, choose
-    /// again with the first one counted.
+    /// Returns the best worker, followed by fallbacks in case it declines, at most
+    /// [`Preferences::ranked_max`] in total. These workers are alternatives for one task. To place a second
+    /// task, add the first task to its worker's load and choose again.
     #[must_use]
     pub fn ranked(&self) -> &[Ranked<'r>] {
         &self.ranked
@@ -122,7 +122,8 @@ pub fn choose<'r, 'w>(
     decide(requirements, preferences, workers.into_iter(), seed, &mut NoObserver)
 }
 
-/// Receives the verdict on each worker during a choice.
+/// An observer that is told, for each worker that the scheduler considers, either its score or why it is
+/// ineligible.
 trait Observer<'r> {
     fn refused(&mut self, node: &NodeId, refusals: impl Iterator<Item = Refusal<'r>>);
     fn fits(&mut self, node: &NodeId, score: Score<'r>);

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LabelPath, Metric, Selector};
 
-/// The base ranking of workers, before affinities and spreads. Each variant gives a score from 0 to 1, and
-/// the highest is best.
+/// The base ranking of workers, before affinities and spreads are applied. Each variant gives a score from 0
+/// to 1, and the highest is best.
 ///
-/// A worker that does not report the metric counts as half full. Load reports lag task starts by seconds, so
-/// each running task also reduces a worker's free share (its unused fraction of the resource) slightly. With
-/// 64 tasks the reduction is a third, and it never reaches half.
+/// A worker that does not report the metric counts as half full. A worker's *free share* is its unused
+/// fraction of the resource. Load reports take seconds to reflect a new task, so each running task also
+/// reduces the free share slightly. With 64 tasks the reduction is a third, and it never reaches half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ranking {
     /// Prefers the least loaded worker by this metric, which evens out the load.
@@ -19,8 +19,8 @@ pub enum Ranking {
     /// Prefers the most loaded eligible worker, which keeps others empty. Combine it with a usage limit on
     /// the same metric.
     Pack(Metric),
-    /// Chooses at random, weighted by each worker's free share. Unlike with `LeastLoaded`, concurrent callers
-    /// with the same stale reports do not all choose the same worker.
+    /// Chooses at random, weighted by the fraction of the resource that each worker has free. Unlike with
+    /// `LeastLoaded`, concurrent callers with the same stale reports do not all choose the same worker.
     ///
     /// This is weighted sampling without replacement (Efraimidis and Spirakis, 2006): each worker draws `u`
     /// from (0, 1), and the smallest `-ln(u) ÷ free` wins. A full worker ranks last.
@@ -56,8 +56,9 @@ pub struct Affinity {
     pub weight_percent: i16,
 }
 
-/// Spreads a job's tasks over the values of a label: the value with the fewest of the job's tasks wins,
-/// regardless of the score. All workers that have no value for the label form one additional group.
+/// Spreads a job's tasks over the values of a label. Workers whose label value has the fewest of the job's
+/// tasks are preferred, regardless of their score. All workers that have no value for the label form one
+/// additional group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spread {
     /// The label to spread over, such as `zone`.
@@ -89,16 +90,19 @@ pub struct Preferences {
 }
 
 impl Preferences {
-    /// The maximum number of affinities. Each one is evaluated for every worker.
+    /// The maximum number of affinities, which are weighted preferences for workers with certain labels. The
+    /// number is limited because each one is evaluated for every worker.
     pub const AFFINITIES_MAX: usize = 16;
-    /// The maximum number of spreads: enough for region, zone, rack and host.
+    /// The maximum number of labels over which tasks can be spread. Four is enough for region, zone, rack and
+    /// host.
     pub const SPREADS_MAX: usize = 4;
-    /// The maximum absolute weight of an affinity: ten times the range of a ranking.
+    /// The maximum absolute weight of an affinity, in percent. It is ten times the full range of the score
+    /// that ranks workers.
     pub const WEIGHT_PERCENT_MAX: i16 = 1000;
-    /// The maximum number of workers that one choice ranks. If all of them decline the work, the caller
-    /// should choose again.
+    /// The maximum length of the ranked list of workers that one scheduling decision returns. If all of these
+    /// workers decline the work, the caller should choose again.
     pub const RANKED_MAX: usize = 64;
-    /// The default number of workers that a choice ranks.
+    /// The default number of workers in a scheduling result: the best worker and its fallbacks.
     pub const RANKED: usize = 3;
 
     /// Creates preferences with this ranking, and no affinities or spreads.
@@ -120,7 +124,8 @@ impl Preferences {
         Ok(self)
     }
 
-    /// Adds a spread, which breaks the ties that earlier spreads leave.
+    /// Adds a preference for spreading tasks over the values of `label`. If several are added, each later one
+    /// only breaks ties between workers that the earlier ones rank equally.
     ///
     /// # Errors
     /// [`PreferencesError::TooManySpreads`].
@@ -132,13 +137,14 @@ impl Preferences {
         Ok(self)
     }
 
-    /// Sets how many workers a choice ranks, clamped to between 1 and [`RANKED_MAX`](Self::RANKED_MAX).
+    /// Sets the maximum number of workers in the resulting ranking. The value is clamped to between 1 and
+    /// [`RANKED_MAX`](Self::RANKED_MAX).
     #[must_use]
     pub fn ranked(self, count: usize) -> Self {
         Self { ranked_max: count.clamp(1, Self::RANKED_MAX), ..self }
     }
 
-    /// Returns the base ranking.
+    /// Returns the basic rule by which eligible workers are ranked.
     #[must_use]
     pub fn ranking(&self) -> Ranking {
         self.ranking
@@ -150,13 +156,13 @@ impl Preferences {
         &self.affinities
     }
 
-    /// Returns the spreads, the most important first.
+    /// Returns the rules for spreading tasks across workers, the most important first.
     #[must_use]
     pub fn spreads(&self) -> &[Spread] {
         &self.spreads
     }
 
-    /// Returns the maximum number of workers that a choice ranks.
+    /// Returns the maximum length of the ranked list of workers that one scheduling decision returns.
     #[must_use]
     pub fn ranked_max(&self) -> usize {
         self.ranked_max

@@ -17,14 +17,14 @@ pub enum Refusal<'r> {
     Class {
         /// The required class and version.
         needed: &'r Class,
-        /// The version of that class that the worker has, if any.
+        /// The version of the required job class that the worker has, or `None` if it lacks that class.
         found: Option<u32>,
     },
     /// The worker fails this clause of the selector.
     Clause(&'r Clause),
     /// The caller has excluded the worker.
     Excluded,
-    /// The worker's status does not allow this kind of work.
+    /// The worker's status does not allow the kind of work that was requested.
     Status {
         /// The kind of work that the worker is needed for.
         purpose: Purpose,
@@ -42,16 +42,18 @@ pub enum Refusal<'r> {
     Used {
         /// The metric whose limit is exceeded.
         metric: Metric,
-        /// The worker's used share, from 0 to 1.
+        /// The fraction of the resource that is in use on the worker, from 0 to 1.
         used: f64,
         /// The usage limit, in percent.
         max_percent: u8,
     },
-    /// The job has reached a spread's task limit at the worker's label value.
+    /// The job limits its tasks per value of a label, such as per zone, and has reached that limit for this
+    /// worker's value.
     Spread {
-        /// The label that the job is spread over.
+        /// The worker label, such as `zone`, across whose values the job's tasks are spread.
         label: &'r LabelPath,
-        /// The number of the job's tasks at the worker's label value.
+        /// The number of the job's tasks on all workers that have the same value for the label as this
+        /// worker.
         running: u32,
         /// The maximum number of the job's tasks per label value.
         max: u32,
@@ -95,8 +97,8 @@ impl fmt::Display for Refusal<'_> {
     }
 }
 
-/// A condition that a worker must meet. It displays as a phrase about several workers that fail it, such as
-/// "lack gpu".
+/// A condition that a worker must meet. Its `Display` text describes workers that fail the condition, in the
+/// plural, such as "lack gpu".
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
     /// The worker has this job class.
@@ -107,7 +109,7 @@ pub enum Condition {
     NotExcluded,
     /// The worker's status allows this kind of work.
     Status(Purpose),
-    /// The worker runs at most this many tasks, including the new one.
+    /// With the new task added, the worker would run at most this many tasks.
     TasksMax(u32),
     /// The worker's usage does not exceed a limit.
     UsedMax {
@@ -116,7 +118,8 @@ pub enum Condition {
         /// The usage limit, in percent.
         max_percent: u8,
     },
-    /// The job has at most `max` tasks at the worker's label value, including the new one.
+    /// At most `max` of the job's tasks, including the new one, run on workers that have the same value of
+    /// `label` as this worker.
     SpreadMax {
         /// The label that the job is spread over.
         label: LabelPath,
@@ -126,9 +129,9 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// Whether the condition is permanent: its outcome changes only if a worker's job classes or labels do.
-    /// The outcome of any other condition changes over time, for example when a worker becomes ready or a
-    /// task ends.
+    /// Whether the condition is permanent, meaning that whether a worker meets it changes only with the
+    /// worker's job classes or labels. A worker can meet any other condition just by waiting, for example
+    /// when it becomes ready or a task ends.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         matches!(self, Self::Class(_) | Self::Clause(_) | Self::NotExcluded)

@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Class, Metric, Selector};
 
-/// The kind of work that a worker is chosen for, which determines the statuses that it may have.
+/// The kind of work that a worker is chosen for. It determines which worker statuses are acceptable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub enum Purpose {
     /// A new task, which only a ready worker accepts.
     #[default]
     Task,
-    /// A request, which a draining worker also answers.
+    /// The worker is needed to answer a request. A draining worker also qualifies, because it still answers
+    /// requests.
     Request,
 }
 
@@ -59,7 +60,7 @@ pub struct Requirements {
     pub excluded: BTreeSet<NodeId>,
     /// The maximum number of tasks that a worker may run, including the new one.
     pub tasks_max: Option<u32>,
-    /// The maximum usage per metric before the work starts, in percent. A value of 100 or more means no
-    /// limit.
+    /// The highest usage of each metric, in percent, that a worker may have before it is given the work. A
+    /// value of 100 or more means no limit.
     pub used_max_percent: BTreeMap<Metric, u8>,
 }

@@ -8,17 +8,18 @@ use super::refusal::Tasks;
 use super::worker::WorkerView;
 use crate::Metric;
 
-/// The free share assumed for a worker that does not report the metric, which neither favours nor penalizes
-/// it.
+/// The fraction of a resource that is assumed to be free on a worker that does not report its usage. This
+/// value neither favours nor penalizes the worker.
 const HALF: f64 = 0.5;
 
-/// The number of the job's tasks at a worker's label value, for each spread.
+/// One count for each of a job's spreads, which distribute its tasks over the values of a label. Each is the
+/// number of the job's tasks on workers that have the same label value as the worker being scored.
 pub(super) type SpreadCounts = [u32; Preferences::SPREADS_MAX];
 
-/// The score of an eligible worker. It displays with its components.
+/// The score of an eligible worker. Its `Display` output includes the score's components.
 ///
-/// Workers are ordered by the spreads first (fewer tasks of the job are better), then by the total, then by
-/// their number of tasks.
+/// Workers are ordered first by the spread preferences, for which fewer tasks of the same job are better.
+/// Ties are broken by the total score, and then by the worker's number of tasks.
 #[derive(Debug, Clone, Copy)]
 pub struct Score<'r> {
     preferences: &'r Preferences,
@@ -32,7 +33,8 @@ pub struct Score<'r> {
 }
 
 impl<'r> Score<'r> {
-    /// Scores a worker. `random` is the worker's pseudo-random number for this choice.
+    /// Scores a worker. `random` is the pseudo-random number that was drawn for this worker in the current
+    /// scheduling decision.
     pub(super) fn new(
         preferences: &'r Preferences,
         worker: &WorkerView<'_>,
@@ -77,7 +79,8 @@ impl<'r> Score<'r> {
         numbered.filter(move |(index, _)| matched >> index & 1 == 1).map(|(_, affinity)| affinity)
     }
 
-    /// Returns each spread with the number of the job's tasks at the worker's label value.
+    /// Returns each of the job's spreads, which distribute its tasks over the values of a label. Each comes
+    /// with the number of the job's tasks on workers that have the same label value as this worker.
     pub fn crowds(&self) -> impl Iterator<Item = (&'r Spread, u32)> {
         self.preferences.spreads().iter().zip(self.spread_counts)
     }
@@ -89,14 +92,16 @@ impl<'r> Score<'r> {
     }
 }
 
-/// The number of tasks that reduces a worker's free share by a third.
+/// The scale of the penalty for running tasks. With this many tasks, a worker's share of free resources
+/// counts a third less in its score.
 const TASK_PENALTY_SCALE: f64 = 64.0;
 
-/// Returns the factor by which running tasks reduce a worker's free share: 1 without tasks, falling towards
-/// one half.
+/// Returns the factor by which a worker's free capacity is discounted for its running tasks. The factor is 1
+/// without tasks, and falls towards one half.
 ///
-/// Load reports lag task starts by seconds. Among workers with similar load, the one with fewer tasks wins.
-/// If the loads differ widely, the less loaded one wins, however many small tasks it has.
+/// The discount is needed because a task shows in the load reports only seconds after it starts. Among
+/// workers with similar load, the one with fewer tasks wins. If the loads differ widely, the less loaded one
+/// wins, however many small tasks it has.
 fn task_factor(tasks: u32) -> f64 {
     let tasks = f64::from(tasks);
     (TASK_PENALTY_SCALE + tasks) / (TASK_PENALTY_SCALE + 2.0 * tasks)

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{Metric, Metrics, Selector};
 
-/// An owned worker that a [`WorkerView`] can borrow from.
+/// A test worker that holds the data that a [`WorkerView`] borrows.
 #[derive(Debug, Clone)]
 struct Worker {
     node: NodeId,

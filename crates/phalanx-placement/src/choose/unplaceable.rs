@@ -15,10 +15,11 @@ pub struct NeverPlaceable {
     causes: Vec<Cause>,
 }
 
-/// A condition that some workers fail.
+/// One reason why work cannot be placed: a condition, and the number of workers that fail it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause {
-    /// The number of workers for which this is the first failed condition.
+    /// The number of workers that were ruled out by this condition. A worker that fails several conditions is
+    /// counted only for the first.
     pub workers: usize,
     /// The condition that these workers fail.
     pub condition: Condition,
@@ -37,8 +38,8 @@ impl NeverPlaceable {
         &self.causes
     }
 
-    /// Whether some worker fails only temporary conditions, so that a retry may succeed without a new worker,
-    /// label or job class.
+    /// Returns whether a retry could succeed without a new worker, label or job class. This is the case if
+    /// some worker is ineligible only for temporary reasons.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         // Permanent conditions are checked first, so a worker that is counted under a temporary one meets all
@@ -46,7 +47,8 @@ impl NeverPlaceable {
         self.causes.iter().any(|cause| !cause.condition.is_lasting())
     }
 
-    /// Returns the required data object, if some workers lack it and waiting cannot help.
+    /// Returns the name of the data object that the work requires, if some workers were ineligible because
+    /// they lack it. Returns `None` if waiting could make a worker eligible.
     fn missing_object(&self) -> Option<&str> {
         let missing = self.causes.iter().find_map(|cause| match &cause.condition {
             Condition::Clause(clause) => clause.object(),
@@ -83,14 +85,14 @@ impl fmt::Display for NeverPlaceable {
 
 impl std::error::Error for NeverPlaceable {}
 
-/// Counts refused workers by the condition that they fail first.
+/// Counts the ineligible workers, grouped by the first condition that each one fails.
 #[derive(Default)]
 pub(super) struct Tally<'r> {
     counts: BTreeMap<usize, (usize, Refusal<'r>)>,
 }
 
 impl<'r> Tally<'r> {
-    /// Counts a worker that fails the condition with this index.
+    /// Counts one more worker as failing the placement condition with the index `number`.
     pub(super) fn count(&mut self, number: usize, refusal: Refusal<'r>) {
         self.counts.entry(number).or_insert((0, refusal)).0 += 1;
     }

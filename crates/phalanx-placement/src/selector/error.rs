@@ -56,7 +56,7 @@ pub enum SelectorError {
     Label {
         /// The byte offset of the name, key or value.
         at: usize,
-        /// The rule for labels that is violated.
+        /// The label syntax rule that the name, key or value violates.
         reason: ItemError,
     },
     /// An opening parenthesis is never closed.

@@ -10,12 +10,12 @@ use super::expression::{Expression, Term};
 use super::{Clause, LabelPath, Selector, SelectorError};
 use crate::{Class, Requirements, WorkerView};
 
-/// The job class that every worker with health check support has.
+/// The name of a job class that a worker offers if it supports health checks.
 const HEALTH_CLASS: &str = "phalanx.health";
 
 impl Requirements {
-    /// Requires a worker that supports health checks. The task reports its health with
-    /// `TaskContext::note_health`, and the job supervisor considers an instance healthy only after that.
+    /// Requires a worker that supports health checks. The job supervisor then considers an instance healthy
+    /// only after its task has reported so with `TaskContext::note_health`.
     ///
     /// # Errors
     /// [`SelectorError`] if the selector becomes too long.
@@ -63,7 +63,8 @@ impl Selector {
 }
 
 impl Clause {
-    /// Returns whether this is the clause that requires health checks.
+    /// Returns whether this is the selector clause `!phalanx.unchecked`, which requires a worker that
+    /// supports health checks.
     #[must_use]
     pub fn is_check(&self) -> bool {
         match &self.0 {
@@ -74,8 +75,8 @@ impl Clause {
         }
     }
 
-    /// Whether a worker matches the clause: by its labels, and for the health check clause also by its job
-    /// classes.
+    /// Returns whether the worker's labels match this clause. If the clause requires health checks, the
+    /// worker's job classes must also show that it supports them.
     pub(crate) fn is_met_by(&self, worker: &WorkerView<'_>) -> bool {
         self.matches(worker.labels) && (!self.is_check() || supports_health_checks(worker.classes))
     }

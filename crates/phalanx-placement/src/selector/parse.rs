@@ -20,7 +20,8 @@ use super::error::Expected;
 use super::expression::{Expression, Term};
 use super::{LabelPath, Selector, SelectorError, token};
 
-/// Operators of other languages, each with its spelling in selectors.
+/// Operators that users may know from other query languages, each paired with the equivalent in selector
+/// syntax.
 const FOREIGN_OPERATORS: &[(&str, &str)] =
     &[("and", "&&"), ("AND", "&&"), ("or", "||"), ("OR", "||"), ("is", "="), ("IN", "in"), ("NOT", "not in")];
 

@@ -10,9 +10,9 @@ use super::SelectorError;
 use super::parse::Parser;
 use super::token::print_into;
 
-/// The name of a label. `gpu` means the item `gpu` or the key `gpu` of any item; `core;group` means the key
-/// `group` of the item `core`. The syntax is that of [`Labels`], with the escapes of a
-/// [`Selector`](crate::Selector).
+/// The name by which a selector refers to a label. A worker's labels are a list of items, and each item can
+/// have keys. `gpu` means the item `gpu`, or the key `gpu` of any item. `core;group` means the key `group` of
+/// the item `core`. The syntax is that of [`Labels`], with the escapes of a [`Selector`](crate::Selector).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct LabelPath {

@@ -10,8 +10,8 @@ use phalanx_placement::{
 
 const WORKERS: usize = 100_000;
 
-/// The time limit for one choice: a control node makes several per second besides its other work. It is five
-/// times the slowest time measured in a test build, since machines differ.
+/// The time limit for choosing one worker. A control node must make several such choices per second alongside
+/// its other work. The limit is five times the slowest time measured in a test build, since machines differ.
 const CHOICE_MAX: Duration = Duration::from_millis(500);
 
 struct Worker {

@@ -35,7 +35,7 @@ pub enum Class {
     SilentCrash,
     /// A node crashes and restarts with an empty disk.
     LostDisk,
-    /// A process is suspended, as by SIGSTOP, and gets no notice of it.
+    /// A process is suspended without warning, as by SIGSTOP.
     Pause,
     /// Every async task of a node is delayed each time it is polled.
     Slow,

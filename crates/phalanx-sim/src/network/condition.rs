@@ -28,7 +28,7 @@ pub enum Effect {
     },
     /// Delays every datagram by `by` plus a random jitter.
     Delay {
-        /// The minimum extra delay.
+        /// The minimum delay that is added to each datagram.
         by: Duration,
         /// The maximum random delay on top of `by`.
         jitter: Duration,

@@ -15,11 +15,12 @@ use crate::cluster::Cluster;
 use crate::properties::name;
 use crate::world::random::stream;
 
-/// Number of confirmed changes kept per control node. Covers about half a minute.
+/// The number of confirmed changes that are remembered per control node. That is about half a minute's worth
+/// of changes.
 const CONFIRMED_MAX: usize = 16;
 
-/// The time limit for each of two steps after the faults: every control node must accept a change, and all
-/// others must then learn of it.
+/// The time limit for each of two checks that run after the injected faults have ended. First, every control
+/// node must accept a write. Then all other control nodes must learn of that write.
 const CHANGES_WITHIN: Duration = Duration::from_secs(10);
 
 /// A change that a control node has confirmed.
@@ -27,7 +28,7 @@ const CHANGES_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) struct Change {
     /// The time of the confirmation, measured from the start of the run.
     at: Duration,
-    /// The number written to the job and the labels. Increases with each change.
+    /// The number that this change wrote to the job and to the labels. Each change writes a higher number.
     number: u64,
     /// The job's version after the change.
     version: u64,
@@ -60,12 +61,14 @@ impl Changes {
     }
 }
 
-/// Returns the name of the job to which a control node writes its numbers.
+/// Returns the name of the job in which the control node `writer` stores an increasing number, to test that
+/// changes are persisted.
 fn job_of(writer: &NodeId) -> JobName {
     format!("{JOB_PREFIX}note/{writer}").parse().expect("the job name should be valid")
 }
 
-/// Returns the name of the nonexistent worker to whose labels a control node writes its numbers.
+/// Returns the name of a made-up worker. The control node `writer` stores increasing numbers in that worker's
+/// labels, to test that changes persist.
 fn worker_of(writer: &NodeId) -> NodeId {
     format!("noted-by-{writer}").parse().expect("the node ID should be valid")
 }
@@ -128,7 +131,8 @@ pub(crate) async fn make_changes(cluster: Cluster, boot: Boot, control: Control)
     }
 }
 
-/// Checks after the faults that every control node accepts a change, and that all others learn of it in time.
+/// Runs after the injected faults have ended. Checks that every control node accepts a write, and that all
+/// other control nodes learn of that write in time.
 pub(crate) async fn check_changes(cluster: &Cluster) {
     let controls = cluster.running_controls();
     for control in &controls {

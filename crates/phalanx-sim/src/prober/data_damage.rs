@@ -49,7 +49,8 @@ fn content(name: &ObjectName) -> Vec<u8> {
     name.as_str().repeat(8).into_bytes()
 }
 
-/// Injects each kind of damage in turn, until the faults end or a round is not repaired.
+/// Injects each kind of disk damage in turn, and waits for the repair after each. Stops when the simulation's
+/// fault period ends, or when the cluster fails to repair some damage.
 pub(crate) async fn damage_disks(cluster: Cluster) {
     let (set, random) =
         (SetName::new(SET).expect("the set name is valid"), stream(cluster.world.seed, "disk damage"));

@@ -12,8 +12,8 @@ use super::supervised_jobs::{POLL_INTERVAL, REQUEST_TIMEOUT};
 use crate::cluster::Cluster;
 use crate::world::random::stream;
 
-/// Maximum number of workers excluded from the set at one time. Enough workers remain for all replicas of a
-/// shard.
+/// The maximum number of workers that are excluded from storing the data set at one time. It leaves enough
+/// workers for all replicas of a shard.
 const AVOIDED_MAX: usize = 3;
 
 /// Repeatedly excludes random workers from the set and allows them again, until the faults end.

@@ -26,7 +26,7 @@ const WORK: Duration = Duration::from_secs(3);
 /// How long a link stays cut: long enough for the worker to count as lost.
 const CUT: Duration = Duration::from_secs(25);
 
-/// How long a job may take to finish, or an update to complete, after the cut has healed.
+/// How long a job may take to finish, or an update to complete, after the worker's link has been restored.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(180);
 
 /// A job class whose tasks follow the [`Script`] given as their input.
@@ -34,9 +34,9 @@ pub(crate) struct Scripted;
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Script {
-    /// Succeeds after [`WORK`].
+    /// The task succeeds after running for [`WORK`].
     Finish,
-    /// Runs until it is stopped. A good version becomes healthy after [`WORK`].
+    /// The task runs until it is stopped. If `is_good` is set, it becomes healthy after [`WORK`].
     Serve { version: u64, is_good: bool },
 }
 
@@ -165,7 +165,8 @@ pub(crate) async fn run_finite_jobs(cluster: Cluster) {
     }
 }
 
-/// Applies a version that never becomes healthy, cuts off the worker that runs it, and then applies a good version.
+/// Repeatedly updates a job to a version that never becomes healthy, cuts the network link of the worker that
+/// runs that version, and then updates the job to a working version.
 pub(crate) async fn run_updates(cluster: Cluster) {
     for version in (1_u64..).step_by(2) {
         sleep(Duration::from_secs(10)).await;

@@ -148,8 +148,8 @@ async fn retained(control: &Control) -> Vec<(TopicName, Bytes)> {
     all
 }
 
-/// Checks after the faults that the control nodes agree on topics in the time `within`, and that a message
-/// published on any of them reaches all subscribers.
+/// Runs once the faults have ended. Checks that the control nodes agree on their topic state before `within`
+/// has elapsed, and that a message published on any of them reaches all subscribers.
 pub(crate) async fn check_topics(cluster: &Cluster, subscribers: &Arc<Subscribers>, within: Duration) {
     let (history, limit) = (cluster.history(), cluster.elapsed() + within);
     let controls = loop {

@@ -128,8 +128,8 @@ async fn stop_tasks(cluster: &Cluster) {
     }
 }
 
-/// Runs on every control node for the whole simulation: records the attempt outcomes that the node reports,
-/// and makes a change from time to time.
+/// Watches every control node for the whole simulation. On each node, records the outcomes of job attempts
+/// that the node reports, and changes a job from time to time.
 pub(crate) async fn watch_controls(cluster: Cluster) {
     on_each_control(&cluster, |process, control| {
         let ends = record_outcomes(cluster.clone(), process.boot.clone(), control.subscribe_since(0));

@@ -50,8 +50,8 @@ const SUBSCRIBERS: usize = 3;
 /// Maximum number of messages that a publisher sends at once.
 const BURST_MAX: usize = 5;
 
-/// Longest time that subscribing waits for the other control nodes to learn of the subscription. If the wait
-/// takes this long, some nodes may not know of the subscription.
+/// Longest time that a subscribe call waits for the other control nodes to learn of the new subscription. If
+/// a call takes this long, it may have timed out before all nodes knew of the subscription.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Runs publishers and subscribers on every control node until the faults end.
@@ -159,7 +159,8 @@ impl TopicClient {
         }
     }
 
-    /// Records each control node that this one declares dead, which discards the messages queued for it.
+    /// Records in the history each control node that this node declares dead. Declaring a node dead discards
+    /// the messages that are queued for it.
     async fn record_evictions(self) {
         let (mut view, mut gone) = (self.control.cluster(), BTreeSet::new());
         loop {
@@ -200,8 +201,8 @@ impl LivenessWatch {
         Self { view, alive }
     }
 
-    /// Returns the control nodes that were alive for the whole period. Returns none if the view changed at
-    /// all, because any node may have been unreachable in between.
+    /// Returns the control nodes that have been alive since this watch was created. Returns an empty list if
+    /// the cluster view has changed at all, because any node might then have been unreachable for a while.
     fn alive_throughout(self) -> Vec<Boot> {
         if self.view.has_changed().is_ok_and(|has_changed| !has_changed) { self.alive } else { Vec::new() }
     }

@@ -12,7 +12,8 @@ use crate::history::{End, Entry};
 /// How long after its deadline a call's outcome may still arrive.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// How long a started task may take until its handler runs. The worker may be paused in that time.
+/// The maximum time from a task's start until its handler runs. The limit allows for the worker being paused
+/// in between.
 const START_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]

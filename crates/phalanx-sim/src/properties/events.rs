@@ -15,8 +15,8 @@ const ARRIVES_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 struct Log {
-    /// The highest sequence number that has been handled. `handled_in` is the worker's ownership epoch at
-    /// that time.
+    /// The highest event sequence number that has been handled. The next field, `handled_in`, is the worker's
+    /// ownership epoch when that event was handled.
     handled: u64,
     handled_in: u64,
     ended: bool,
@@ -29,7 +29,8 @@ struct Log {
 #[derive(Debug, Default)]
 struct Epochs {
     current: u64,
-    /// The epoch in which each control node last became the worker's owner.
+    /// For each control node, the epoch in which it last became the worker's owner. A new epoch starts
+    /// whenever the worker changes its owner without a handover.
     granted_in: BTreeMap<Boot, u64>,
 }
 
@@ -37,7 +38,7 @@ struct Epochs {
 pub(super) struct Events {
     logs: BTreeMap<(Boot, TaskId), Log>,
     epochs: BTreeMap<Boot, Epochs>,
-    /// The current boot of each running worker.
+    /// The current incarnation of each running worker.
     running: BTreeMap<NodeId, Boot>,
     quiet_since: Option<Duration>,
     handled: u64,

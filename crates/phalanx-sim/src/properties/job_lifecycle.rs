@@ -18,11 +18,12 @@ pub(super) struct Lifecycle {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Success {
-    /// Only this worker process knows the outcome.
+    /// The task has succeeded, but so far only this worker process knows that.
     AtWorker(Boot),
-    /// A control node has reported the success.
+    /// A control node has reported that the task succeeded.
     Reported,
-    /// The worker stopped before the success was reported, so the cluster may never learn of it.
+    /// The worker stopped before the task's success was reported, so the cluster may never learn that the
+    /// task succeeded.
     Unknowable,
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Jobs {
 #[derive(Debug)]
 struct Wanted {
     job: WantedJob,
-    /// Whether all of the job's tasks have run at the same time at least once.
+    /// Whether there has been a moment at which all of the job's tasks were running.
     was_placed: bool,
 }
 

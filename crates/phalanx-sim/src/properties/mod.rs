@@ -45,7 +45,8 @@ pub mod name {
     pub const TASK_ONCE: &str = "always: a task starts at most once, and its outcome never changes";
     /// A task receives its commands in the order in which they were sent.
     pub const COMMANDS_IN_ORDER: &str = "always: commands arrive in order";
-    /// A task's events are handled in order, and each lost event is reported to the handler as part of a gap.
+    /// A task's events are handled in order. Each event that is lost is covered by a notice of lost events (a
+    /// gap), which the handler receives instead.
     pub const EVENTS_IN_ORDER: &str =
         "always: events arrive in order, and each lost event is in exactly one gap";
     /// An event is handled a second time only after a failure.
@@ -70,7 +71,7 @@ pub mod name {
     pub const ONE_PROXY: &str = "eventually: every worker has one serving proxy within 60 s";
     /// Every worker is hosted by the owner that the ring assigns.
     pub const AT_OWNER: &str = "eventually: every worker is hosted by the owner that the ring assigns";
-    /// Every emitted event reaches its handler, or is reported to it as lost.
+    /// Every emitted event reaches its handler, or the handler is told that the event was lost.
     pub const EVENTS_ARRIVE: &str = "eventually: every event or its gap arrives within 60 s";
     /// No worker changes its owner once the cluster has settled after the last fault.
     pub const QUIET: &str = "eventually: no worker moves in a settled cluster";
@@ -98,8 +99,8 @@ pub mod name {
     /// Every control node accepts changes and replicates them to all others.
     pub const CHANGES_REACH_ALL: &str =
         "eventually: every control node accepts changes and replicates them within 10 s";
-    /// After a restart of the whole cluster, a ready control node knows all changes that were confirmed
-    /// before.
+    /// After a restart of the whole cluster, a control node that reports ready knows every change that was
+    /// confirmed before the cluster stopped.
     pub const READY_KNOWS: &str =
         "always: a control node that is ready knows what was confirmed before the cluster stopped";
 
@@ -111,16 +112,17 @@ pub mod name {
     pub const MESSAGE_ONCE: &str = "always: no subscriber gets a message twice";
     /// A subscriber receives each publisher's messages in the order in which they were published.
     pub const MESSAGES_IN_ORDER: &str = "always: the messages of a publisher arrive in order";
-    /// Messages acknowledged while a control node was unreachable reach its subscribers later.
+    /// If a message is acknowledged while a control node is unreachable, the message reaches that node's
+    /// subscribers later.
     pub const MISSED_COMES: &str =
         "eventually: a control node that was unreachable receives the messages that it missed";
     /// All control nodes agree on the subscriptions and retained messages, and can publish.
     pub const TOPICS_AGREE: &str =
         "eventually: control nodes agree on filters and retained messages within 10 s, and can publish";
 
-    /// Every shard of a set has all its replicas again after the faults.
+    /// After the faults have ended, every shard of a data set regains all its replicas.
     pub const DATA_WHOLE: &str = "eventually: every shard of a set has all its replicas in sync within 60 s";
-    /// Replicas with equal checksums have equal entries.
+    /// The property that two replicas with the same checksum hold the same entries.
     pub const EQUAL_SUMS: &str = "eventually: replicas with equal checksums have equal entries";
     /// A read returns the last acknowledged write of an object, or a later one.
     pub const DATA_KEPT: &str =
@@ -202,7 +204,7 @@ pub struct Counts {
     pub events: u64,
     /// The number of events that were handled again after a failure.
     pub events_again: u64,
-    /// The number of gaps reported for lost events.
+    /// The number of notices of lost events.
     pub gaps: u64,
     /// The number of times that a worker accepted an owner.
     pub grants: u64,

@@ -104,8 +104,8 @@ pub(super) fn stopped(node: &str) -> Entry {
     Entry::Stopped { boot: boot(node), killed: true }
 }
 
-/// Returns an entry in which `w` accepts an owner without a handover, because it has none or lost the
-/// previous one.
+/// Returns a history entry in which the worker `w` accepts `control` as its owner without a handover. That
+/// happens when the worker has never had an owner or has lost it.
 pub(super) fn granted(control: &str, fence: u64) -> Entry {
     Entry::Granted { worker: boot("w"), control: boot(control), fence: Fence(fence), given: false }
 }
@@ -155,24 +155,28 @@ pub(super) fn acknowledged(through: u64) -> Entry {
     Entry::Acknowledged { worker: boot("w"), task: task(), through }
 }
 
-/// Returns an entry in which a handler with an up-to-date checkpoint processes one event.
+/// Returns a history entry in which an event handler processes the event `sequence`, starting from a
+/// checkpoint that covers all earlier events.
 pub(super) fn handled(control: &str, sequence: u64) -> Entry {
     handled_after(control, (sequence, sequence), sequence - 1)
 }
 
-/// Returns an entry in which a handler whose checkpoint is at `after` processes these events.
+/// Returns a history entry in which an event handler processes the events in the range `sequences`, starting
+/// from a checkpoint that covers the events up to `after`.
 pub(super) fn handled_after(control: &str, sequences: (u64, u64), after: u64) -> Entry {
     let (at, worker) = (boot(control), boot("w"));
     Entry::Handled { at, worker, task: task(), sequences, after, ends: false, gap: false }
 }
 
-/// Returns an entry in which a handler with an up-to-date checkpoint processes a gap from `first` to `last`.
+/// Returns a history entry in which an event handler is notified that the events `first` to `last` were lost.
+/// The handler's checkpoint is up to date.
 pub(super) fn missing(control: &str, first: u64, last: u64) -> Entry {
     let (at, worker, sequences) = (boot(control), boot("w"), (first, last));
     Entry::Handled { at, worker, task: task(), sequences, after: first - 1, ends: false, gap: true }
 }
 
-/// Returns an entry in which a handler whose checkpoint is at `after` processes the end of the task.
+/// Returns a history entry in which an event handler processes the end of the task. `after` is the sequence
+/// number in the handler's checkpoint.
 pub(super) fn ended(control: &str, sequence: u64, after: u64) -> Entry {
     let (at, worker, sequences) = (boot(control), boot("w"), (sequence, sequence));
     Entry::Handled { at, worker, task: task(), sequences, after, ends: true, gap: false }

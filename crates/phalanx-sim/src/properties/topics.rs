@@ -17,7 +17,7 @@ pub struct TopicCounts {
     pub published: u64,
     /// The number of messages that were acknowledged to their publishers.
     pub confirmed: u64,
-    /// The number of deliveries of a message to a subscriber.
+    /// The total number of deliveries, counted once per message and subscriber.
     pub got: u64,
 }
 
@@ -26,8 +26,8 @@ pub(crate) struct Topics {
     subscribers: BTreeMap<u64, Subscriber>,
     /// The messages whose publishers are waiting for an acknowledgement, by message number.
     in_flight: BTreeMap<u64, Message>,
-    /// Acknowledged messages that have not reached some subscribers yet, because their control node was
-    /// unreachable.
+    /// Acknowledged messages that have not reached some subscribers yet, because the control node of those
+    /// subscribers was unreachable.
     late: Vec<Message>,
     /// Pairs of control nodes in which the first has declared the second dead.
     evictions: BTreeSet<(Boot, Boot)>,
@@ -56,7 +56,7 @@ struct Message {
 }
 
 impl Topics {
-    /// Updates the state for a control node that starts or a node that stops.
+    /// Updates the checker's state if `entry` reports that a control node started or that any node stopped.
     pub(super) fn check(&mut self, entry: &Entry) {
         match entry {
             // A new control node sends every message to its peers until it has learned their subscriptions.
@@ -123,7 +123,8 @@ impl Topics {
         }
     }
 
-    /// Returns each subscriber that must receive the message but has not, with its control node.
+    /// Returns the subscribers that should have received the message but have not. Each is paired with the
+    /// control node that it is connected to.
     fn missing(&self, message: &Message) -> Vec<(u64, Boot)> {
         let missing = message.to.iter().filter_map(|number| {
             let subscriber = self.subscribers.get(number)?;
@@ -133,8 +134,9 @@ impl Topics {
         missing.collect()
     }
 
-    /// Checks an acknowledged message. A publisher waits only for the control nodes that its own control node
-    /// considers alive. The others must receive the message when they are reachable again.
+    /// Checks that a message has reached its subscribers by the time its publisher gets the acknowledgement.
+    /// This applies only to subscribers on control nodes that the publisher's control node considers alive.
+    /// The other subscribers must receive the message once their nodes are reachable again.
     fn confirm(&mut self, number: u64, alive: &[Boot], violated: &mut Vec<Violated>) {
         self.counts.confirmed += 1;
         let Some(mut message) = self.in_flight.remove(&number) else { return };
@@ -199,7 +201,8 @@ mod tests {
     const PUBLISHER: u64 = 1;
     const SUBSCRIBER: u64 = 2;
 
-    /// Returns a history in which a client on `b` has subscribed, and `a` knows of it.
+    /// Returns a history in which a client on node `b` has subscribed, and node `a` knows of the
+    /// subscription.
     fn subscribed() -> TestHistory {
         let (filter, known_by) =
             (TopicFilter::new("plant/+").expect("the filter should be valid"), vec![boot("a")]);

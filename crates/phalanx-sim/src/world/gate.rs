@@ -30,9 +30,10 @@ struct State {
     run_state: RunState,
     /// The delay before each poll of a task.
     lag: Duration,
-    /// The number of times that the process was paused, resumed or changed speed.
+    /// How many times the process was paused or resumed, or had its speed changed.
     disruptions: u64,
-    /// The wakers of the process's tasks, in spawn order. All are woken when the state changes.
+    /// The wakers of the simulated process's async tasks, in spawn order. All are woken when the process is
+    /// killed, paused, resumed or slowed down.
     tasks: BTreeMap<u64, Waker>,
     next_task: u64,
 }
@@ -121,7 +122,8 @@ impl Gate {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Wraps `work` in a future that runs as a task of this process.
+    /// Wraps `work` in a future that belongs to this simulated process, so that it is paused and killed with
+    /// the process.
     pub(crate) fn run(self: &Arc<Self>, work: Work) -> Gated {
         let id = {
             let mut state = self.lock();

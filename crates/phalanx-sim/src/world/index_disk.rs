@@ -55,7 +55,8 @@ impl IndexDisks {
         lock(&self.disks).get(machine).map(|disk| lock(disk).bytes.clone()).unwrap_or_default()
     }
 
-    /// Changes the index of a machine whose process is dead.
+    /// Applies `change` to the raw bytes of the data store's index on a simulated machine. The machine's
+    /// process must not be running.
     pub(crate) fn tamper(&self, machine: &str, change: impl FnOnce(&mut Vec<u8>)) {
         if let Some(disk) = lock(&self.disks).get(machine) {
             let mut synced = lock(disk);

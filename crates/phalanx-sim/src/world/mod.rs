@@ -292,7 +292,8 @@ impl World {
         StaticPeers::new(controls.map(address))
     }
 
-    /// Kills a machine's process immediately, if one is running.
+    /// Kills a machine's process immediately, if one is running. `killed` only determines how the history
+    /// records the stop.
     pub(crate) fn end(&self, name: &str, killed: bool) {
         let Some(process) = self.processes().remove(name) else { return };
         self.network.unbind(self.machine(name).ip);

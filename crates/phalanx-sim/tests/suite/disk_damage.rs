@@ -5,7 +5,7 @@ use std::time::Duration;
 use phalanx_sim as sim;
 use phalanx_sim::Faults;
 
-/// Long enough for one round of each kind of damage.
+/// How long faults are injected. This is long enough for each kind of disk damage to occur once.
 const FAULT_TIME: Duration = Duration::from_secs(170);
 
 #[test]

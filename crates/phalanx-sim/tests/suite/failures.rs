@@ -13,7 +13,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The environment variable that makes the `failing` test fail. Its value selects how.
 const FAIL: &str = "PHALANX_TEST_FAIL";
 
-/// The name of a property that the scenario defines.
+/// The name of a custom property that the test scenario checks.
 const SAME_BOOT: &str = "mine: the worker never restarts";
 
 /// The position in the fault schedule of the only fault that causes the failure.
@@ -56,7 +56,8 @@ async fn violates_a_property(cluster: Cluster) {
     }
 }
 
-/// Fails like a user's test if [`FAIL`] is set. Does nothing otherwise.
+/// A helper test that fails as a user's simulation test would, if the environment variable [`FAIL`] is set.
+/// Does nothing otherwise.
 #[test]
 fn failing() {
     match std::env::var(FAIL).as_deref() {

@@ -17,25 +17,27 @@ use tokio::time::{Instant, sleep};
 /// The number of control nodes.
 const CONTROLS: usize = 5;
 
-/// The number of the last control node in the first group.
+/// The size of the first of two groups of control nodes. The nodes numbered up to this value belong to it.
 const FIRST_GROUP: usize = 3;
 
-/// Time for which the second group is not started, or is hidden from the first.
+/// How long the two groups of nodes stay apart: the second group either starts this much later, or is hidden
+/// from the first for this long.
 const APART: Duration = Duration::from_secs(30);
 
-/// Time after the groups meet within which they must form one cluster.
+/// The time within which the two groups of nodes must form one cluster, counted from when they can first
+/// discover each other.
 const ONE_CLUSTER_WITHIN: Duration = Duration::from_secs(30);
 
-/// Time within which every worker must have an owner. Only one lookup in three returns a candidate, and a
-/// worker backs off after failures.
+/// The time within which every worker must have an owner. It is long because in these tests only one
+/// discovery lookup in three finds a control node, and a worker backs off after failures.
 const WORKERS_WITHIN: Duration = Duration::from_secs(300);
 
-/// The start-up pattern of a run, chosen by its seed.
+/// The order in which nodes start and discover each other in one simulation run. The run's seed chooses it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Race {
     /// All nodes start at once.
     AtOnce,
-    /// The second group starts later.
+    /// The second group of control nodes starts later than the first.
     OneGroupLater,
     /// All nodes start at once, but for a while discovery returns only nodes of the same group.
     TwoGroups,
@@ -53,7 +55,7 @@ impl Race {
     }
 }
 
-/// Whether discovery has given any control node a member of the other group.
+/// Whether discovery has returned a node of one test group to a control node of the other group yet.
 #[derive(Clone, Default)]
 struct Meeting(Arc<Mutex<bool>>);
 

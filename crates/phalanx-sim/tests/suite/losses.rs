@@ -25,7 +25,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Time that the worker takes for every request, command and task.
 const WORK: Duration = Duration::from_secs(40);
 
-/// How long after the owner's detection of the loss, or after the retry timeout, a result may still arrive.
+/// The extra time allowed for a caller's result to arrive. It counts from when the worker's owner detects
+/// that the worker is lost, or from the end of the retry timeout.
 const MARGIN: Duration = Duration::from_secs(2);
 
 /// The retry timeout of callers that wait longer than the default.
@@ -170,8 +171,8 @@ struct Outcome {
 }
 
 impl Outcome {
-    /// Asserts that the caller's result is the expected one, and that it arrived between `after` and `by`
-    /// plus [`MARGIN`].
+    /// Asserts that the caller got the expected result, no earlier than `after` and no later than [`MARGIN`]
+    /// past `by`.
     fn check(&self, expected: &str, after: Duration, by: Duration) {
         let Self { kind, route, at, .. } = self;
         assert_eq!(self.result, expected, "{kind:?} via {route} at {at:?}");
@@ -182,8 +183,9 @@ impl Outcome {
     }
 }
 
-/// Starts every kind of call to a worker on every route, injects a fault, and passes each caller's outcome to
-/// `check`. `check` also receives the time that `inject` returned, such as when the owner detected the loss.
+/// Starts every kind of call to a worker on every route: through its owner, another control node and a
+/// gateway. Then injects a fault, and passes each caller's outcome to `check`. `check` also receives the time
+/// value returned by `inject`, such as the time at which the owner detected the loss.
 fn run_callers(inject: &impl AsyncFn(&Cluster, &Control) -> Duration, check: impl Fn(&Outcome, Duration)) {
     let sim = sim::cluster().controls(2).workers(1).worker(|builder, _| builder.job::<Slow>(Slow));
     sim.run(async |cluster| {

@@ -12,8 +12,8 @@ const RUN_THIS: &str = "PHALANX_TEST_RUN_SEED";
 /// The period in which faults are injected.
 const FAULT_TIME: Duration = Duration::from_secs(15);
 
-/// Runs a seed with all kinds of calls and as many faults of all classes as fit, and returns the hash of the
-/// run.
+/// Runs the simulation for `seed` with every kind of call and a very high rate of faults of every class.
+/// Returns the hash of the run.
 fn hash_of(seed: u64) -> String {
     let faults = sim::Faults::all().episodes_per_minute(40.0);
     let cluster = sim::cluster().controls(2).workers(1).probed().faults(faults).fault_time(FAULT_TIME);
@@ -21,7 +21,8 @@ fn hash_of(seed: u64) -> String {
     cluster.run_seed(seed, async |cluster| cluster.sleep(FAULT_TIME).await).hash
 }
 
-/// Prints the hash of a run if [`RUN_THIS`] is set. Does nothing otherwise.
+/// The child process of the determinism test. If [`RUN_THIS`] is set, simulates that seed and prints the hash
+/// of the run. Does nothing otherwise.
 #[test]
 fn other_process() {
     let Ok(seed) = std::env::var(RUN_THIS) else { return };

@@ -97,8 +97,8 @@ fn waiting_for_a_task_on_a_lost_worker_ends() {
     });
 }
 
-/// An event handler that is processing an event when the worker restarts must keep its state for the end of
-/// the task.
+/// The worker restarts while an event handler is processing an event. The handler must still have its state
+/// when it is told that the task has ended.
 #[test]
 fn busy_event_handler_keeps_its_state_when_the_worker_restarts() {
     let ended_after = std::sync::Arc::<std::sync::Mutex<Vec<u64>>>::default();

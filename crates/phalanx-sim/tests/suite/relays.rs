@@ -158,8 +158,8 @@ fn call_does_not_wait_for_its_deadline_when_the_relay_loses_the_target() {
     });
 }
 
-/// A control node of an earlier version closes a link on which it receives a relay header, so no stream may
-/// be relayed to or through it.
+/// No stream must be relayed to or through a control node of an earlier version, because such a node closes
+/// any link on which it receives a relay header.
 #[test]
 fn earlier_version_is_sent_no_relayed_stream() {
     for old in ["control-2", "control-3"] {

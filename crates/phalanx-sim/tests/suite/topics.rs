@@ -24,8 +24,8 @@ fn messages_arrive_once_and_in_order_under_every_fault_class() {
     assert_topics_work(Faults::all().episodes_per_minute(26.0));
 }
 
-/// The other control nodes declare the isolated one dead. Messages exchanged before the partition must not be
-/// delivered again.
+/// One control node is cut off until the others declare it dead. After the partition heals, messages that
+/// were exchanged before it must not be delivered again.
 #[test]
 fn evicted_control_node_receives_no_message_twice() {
     let cut = Fault::Network {

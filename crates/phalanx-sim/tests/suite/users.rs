@@ -17,7 +17,8 @@ use phalanx_sim::{Cluster, Fault, Faults, Sim};
 /// The period in which faults are injected.
 const FAULT_TIME: Duration = Duration::from_secs(30);
 
-/// The number of banknotes that a task counts, at one per second.
+/// The number of banknotes that a task of the test's banking job class counts. The task counts one per
+/// second.
 const NOTES: u64 = 20;
 
 /// The bank's job class.
@@ -43,7 +44,8 @@ impl JobClass for Banking {
 #[derive(Default)]
 struct Vault {
     credits: BTreeMap<u64, u64>,
-    /// The sum of the events and the output of each task that the event handler followed to its end.
+    /// One pair for each task whose events were all handled: the sum of its event values, and the output that
+    /// the task returned.
     counted: Vec<(u64, u64)>,
 }
 

@@ -47,7 +47,7 @@ pub(crate) struct Job {
     pub(crate) placement: PlacementRules,
     task: TaskIdentity,
     stable: Option<Stable>,
-    /// Identifies the job record that was last handed to the driver.
+    /// Identifies the job record that was last given to the I/O driver to be stored.
     recorded: Option<RecordKey>,
     pub(crate) is_removed: bool,
     pub(crate) instances: BTreeMap<InstanceName, Instance>,
@@ -58,9 +58,11 @@ pub(crate) struct Job {
     pub(crate) status: JobStatus,
     /// The instance count, reason and time of the last `JobEvent::Waiting`.
     pub(crate) last_waiting_event: Option<(usize, String, Instant)>,
-    /// Whether an instance's backoff ends as soon as a full worker has capacity.
+    /// Whether an instance of this job is waiting for capacity. If so, its backoff ends as soon as a full
+    /// worker can take a task again.
     pub(crate) awaits_capacity: bool,
-    /// The number of placement decisions so far. It gives each decision a different random seed.
+    /// The number of placement decisions so far. The count is used to give each decision a different random
+    /// seed.
     pub(crate) placements: u64,
     pub(crate) wake_at: Option<Instant>,
 }
@@ -97,8 +99,8 @@ impl Job {
             .filter(|instance| self.desired(&instance.record.instance, nodes) == Desired::Run)
     }
 
-    /// Merges another supervisor's record of an instance. The newer record wins. If the local record loses
-    /// and names another attempt or worker, its task is stopped.
+    /// Merges another supervisor's record of an instance. The newer record wins. If the local record is
+    /// replaced by one for a different attempt or worker, the task of the local record is stopped.
     pub(crate) fn adopt(&mut self, record: InstanceRecord, nodes: &Nodes, context: &mut Context<'_>) {
         let name = record.instance.clone();
         if let Some(own) = self.instances.get_mut(&name) {
@@ -130,7 +132,8 @@ impl Job {
         self.instances.insert(name, Instance::adopt(record, &self.spec, context));
     }
 
-    /// Turns the instance's live task into an orphan, because it is no longer the current attempt.
+    /// Records the instance's live task as an orphan: a task that runs but should not, because it is no
+    /// longer the instance's current attempt.
     fn abandon(&mut self, name: &InstanceName, nodes: &Nodes, now: Instant) {
         let Some(own) = self.instances.get(name).filter(|own| own.state().is_live()) else { return };
         let Some(place) = &own.record.place else { return };
@@ -153,7 +156,8 @@ impl Job {
         if desired == Desired::Run && self.spec.stopped { Desired::Idle } else { desired }
     }
 
-    /// Returns the desired state of the per-node instance on worker `name`.
+    /// For a job that runs one instance per worker, returns the desired state of the instance on worker
+    /// `name`.
     fn desired_on(&self, name: &NodeId, instance: Option<&Instance>, nodes: &Nodes) -> Desired {
         let is_live = instance.is_some_and(|one| one.state().is_live());
         // A final result is kept while its worker is away, or the task would run again when the worker returns.
@@ -190,7 +194,7 @@ impl Job {
                 && self.spec.restart.when != RestartWhen::Never
     }
 
-    /// Begins the instance's next attempt, and keeps the current one running until the next one is healthy.
+    /// Starts the instance's next attempt. The current attempt keeps running until the new one is healthy.
     pub(crate) fn set_aside(
         &mut self,
         name: &InstanceName,
@@ -211,8 +215,8 @@ impl Job {
         }
     }
 
-    /// Returns the old attempts that must keep running while their instances move. Each maps to the time when
-    /// its successor will count as healthy, if that is known.
+    /// Returns the old attempts that must keep running while their instances move to other workers. The value
+    /// for each is the time when the attempt that replaces it will count as healthy, if that is known.
     pub(crate) fn set_asides(&self, nodes: &Nodes, now: Instant) -> BTreeMap<OrphanKey, Option<Instant>> {
         if self.orphans.is_empty() || !self.may_overlap() {
             return BTreeMap::new();
@@ -230,8 +234,9 @@ impl Job {
         self.instances.iter().filter_map(still_needed).collect()
     }
 
-    /// Handles the end of an old attempt that was kept running during a move. If it succeeded on its own, the
-    /// instance succeeds and the work is not repeated. A success after a stop request does not count.
+    /// Handles the end of an old attempt that was left running while its instance moved to another worker. If
+    /// the attempt succeeded, the instance succeeds too and the work is not repeated. A success does not
+    /// count if the attempt had been asked to stop.
     pub(crate) fn handle_aside_ended(
         &mut self,
         tag: &Tag,
@@ -263,8 +268,8 @@ impl Job {
 
 // Handles workers' reports about a job's tasks.
 
-/// How long to wait before stopping a task whose attempt number is higher than that of the running attempt,
-/// in case its record is still in flight.
+/// How long to wait before stopping an unexpected task whose attempt number is higher than the running
+/// attempt's. The wait is needed because the record of that later attempt may not have arrived yet.
 const LATER_ATTEMPT_GRACE: Duration = Duration::from_secs(10);
 
 impl Job {
@@ -317,8 +322,8 @@ impl Job {
         }
     }
 
-    /// Handles the start response of an attempt that has since been abandoned, or that another supervisor has
-    /// started elsewhere.
+    /// Handles a late response to a start request. In the meantime, the attempt was abandoned, or another
+    /// supervisor started it on a different worker.
     fn handle_started_late(
         &mut self,
         tag: &Tag,
@@ -450,7 +455,8 @@ impl Job {
         }
     }
 
-    /// Adopts an attempt that another control node started and that no local record contains.
+    /// Adopts an attempt of an instance that another control node started, and that this node has no record
+    /// of.
     fn handle_newer(&mut self, tag: &Tag, place: Place, nodes: &Nodes, context: &mut Context<'_>) {
         self.abandon(&tag.instance, nodes, context.now);
         let Some(instance) = self.instances.get_mut(&tag.instance) else { return };
@@ -469,8 +475,9 @@ impl Job {
         instance.transition(InstanceState::Running, "the task was found on its worker", context);
     }
 
-    /// Handles the end of a complete task listing. An attempt that was unresolved before the listing and is
-    /// not in it is not running. Returns whether anything changed.
+    /// Handles the end of a worker's complete task list. If an attempt's state was unknown before the list
+    /// was requested, and the list does not include it, then the attempt is not running. Returns whether
+    /// anything changed.
     pub(crate) fn handle_listed(
         &mut self,
         node: &NodeId,
@@ -552,8 +559,8 @@ impl Job {
         }
     }
 
-    /// Calls `end` for each live attempt on `node`, where nothing is running any more, and drops the orphans
-    /// there.
+    /// Updates the job once it is known that nothing runs on `node` any more. Calls `end` for each instance
+    /// whose attempt was still considered live there, and forgets the orphaned tasks on that node.
     fn clear(&mut self, node: &NodeId, mut end: impl FnMut(&mut Instance, &JobSpec)) {
         self.orphans.remove_on_node(node);
         self.workers_to_list.remove(node);

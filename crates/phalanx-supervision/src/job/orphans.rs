@@ -15,12 +15,12 @@ pub(crate) const ORPHANS_MAX: usize = 10_000;
 #[derive(Debug)]
 pub(crate) struct Orphan {
     pub(crate) task: TaskName,
-    /// When the next stop request is due.
+    /// When to send the next request to stop this orphan task.
     pub(crate) stop_at: Instant,
     /// Whether the task may have received a stop request, possibly from another supervisor or an operator.
     pub(crate) is_stop_sent: bool,
-    /// The latest listing number when the task was last seen. If a later listing lacks the task, it has
-    /// ended.
+    /// The number of the latest request for a worker's task list at the time when this task was last seen. If
+    /// a list with a higher number lacks the task, the task has ended.
     seen: u64,
 }
 
@@ -31,7 +31,8 @@ pub(crate) type OrphanKey = (InstanceName, Attempt, NodeId);
 pub(crate) struct Orphans(BTreeMap<OrphanKey, Orphan>);
 
 impl Orphans {
-    /// Adds an orphan that is sent stop requests from `stop_at` on, or refreshes a known one.
+    /// Adds an orphaned task, which will be sent stop requests starting at `stop_at`. If the orphan is
+    /// already known, only updates its `task` and `seen`.
     pub(crate) fn add(&mut self, stop_at: Instant, name: OrphanKey, task: TaskName, seen: u64) {
         if let Some(orphan) = self.0.get_mut(&name) {
             (orphan.task, orphan.seen) = (task, seen);
@@ -40,7 +41,8 @@ impl Orphans {
         }
     }
 
-    /// Adds an old attempt that keeps running during a move. No supervisor has sent it a stop request.
+    /// Tracks an old attempt that keeps running while its instance moves to another worker. No job supervisor
+    /// has asked the attempt to stop yet.
     pub(crate) fn add_set_aside(&mut self, now: Instant, name: &OrphanKey, task: TaskName, seen: u64) {
         self.add(now, name.clone(), task, seen);
         if let Some(orphan) = self.0.get_mut(name) {
@@ -56,8 +58,8 @@ impl Orphans {
         self.0.retain(|(.., at), _| at != node);
     }
 
-    /// Drops the orphans on `node` that a complete task listing did not contain. Returns whether there were
-    /// any.
+    /// Forgets the orphan tasks on `node` that were absent from a complete listing of that worker's tasks.
+    /// Returns whether there were any.
     pub(crate) fn handle_listed(&mut self, node: &NodeId, listing: u64) -> bool {
         let before = self.0.len();
         self.0.retain(|(.., at), orphan| at != node || orphan.seen >= listing);

@@ -11,7 +11,7 @@ use crate::rollout::Rollout;
 use crate::spec::JobSpec;
 use crate::state::InstanceState;
 
-/// The last spec that was rolled out completely.
+/// The last job spec whose rolling update completed.
 #[derive(Debug)]
 pub(crate) struct Stable {
     pub(crate) spec: JobSpec,
@@ -29,8 +29,9 @@ impl Stable {
 pub(crate) type RecordKey = (u64, Option<u64>, Option<UpdateState>);
 
 impl Instance {
-    /// Sets the instance's task version and resets its health and failure counts. Version 0 means none or
-    /// unknown: the next start uses the current version.
+    /// Sets the version of the job's task that the instance runs, and resets the instance's health and
+    /// failure counts. With version 0, which means none or unknown, the next start uses the job's current
+    /// version.
     pub(crate) fn set_task_version(&mut self, version: u64) {
         (self.record.task_version, self.is_verified) = (version, false);
         self.reset_failures();
@@ -79,8 +80,8 @@ impl Job {
         }
     }
 
-    /// Marks the running tasks as outdated if the job's `stop-after` differs from `previous`, because they
-    /// still enforce the old value.
+    /// Marks the running tasks as outdated if the job's `stop-after` setting has changed from `previous`.
+    /// Those tasks still enforce the old value.
     fn follow_stop_after(&mut self, previous: Option<Duration>) {
         if previous != self.spec.on_lost.stop_after() {
             self.instances
@@ -91,8 +92,9 @@ impl Job {
         }
     }
 
-    /// Corrects the instances' task versions to match what they run, after the job's task has changed from
-    /// `previous_task`.
+    /// Corrects each instance's recorded task version, so that it matches the task that the instance really
+    /// runs. Called after the job's task definition has changed. `previous_task` identifies the old
+    /// definition.
     fn correct_versions(&mut self, previous_task: TaskIdentity) {
         let current = self.task;
         if previous_task.version >= current.version {
@@ -128,7 +130,8 @@ impl Job {
         }
     }
 
-    /// Returns the stable spec, if the instance runs that version and the update has yet to replace it.
+    /// Returns the job's stable spec, which is the version that a rolling update is replacing. Returns `None`
+    /// unless the instance runs that version and the update has not reached it yet.
     pub(crate) fn stable_for(&self, instance: &Instance) -> Option<&Stable> {
         let version = instance.record.task_version;
         self.stable.as_ref().filter(|Stable { spec, .. }| {
@@ -150,8 +153,8 @@ impl Job {
         self.stable_for(instance).map_or(&self.placement, |stable| &stable.placement)
     }
 
-    /// Returns whether an instance that has ended restarts in the stable version. A crashed instance tries
-    /// the new version, unless the update is paused.
+    /// Returns whether an instance that ended during a rolling update restarts in the old, stable version
+    /// instead of the new one. An instance that crashed tries the new version, unless the update is paused.
     pub(crate) fn restarts_in_stable(&self, instance: &Instance) -> bool {
         self.stable_for(instance).is_some()
             && instance.record.restarts(&self.spec)

@@ -31,7 +31,7 @@ pub const ACTIONS_MAX: usize = 256;
 /// is chosen. The limit lets later instances be placed with fresher load reports.
 pub const STARTS_IN_FLIGHT_MAX: usize = 64;
 
-/// How long after the end of the grace period a stop request is repeated.
+/// The delay before a task is asked to stop again, counted from the end of its grace period.
 pub const STOP_REPEAT: Duration = Duration::from_secs(15);
 
 /// The extra time that the supervisor waits beyond [`LostPolicy::StopAfter`](crate::LostPolicy::StopAfter)
@@ -53,7 +53,7 @@ pub(crate) struct Pass<'a> {
     pub(crate) may_replace: bool,
     /// The number of instances that may still be created.
     pub(crate) instance_budget: usize,
-    /// The highest revision of any deleted instance.
+    /// The highest revision number that any instance had when it was deleted.
     pub(crate) last_revision: &'a mut u64,
     pub(crate) nodes: &'a mut Nodes,
     pub(crate) actions: &'a mut VecDeque<Action>,
@@ -106,8 +106,8 @@ pub(crate) fn reconcile(job: &mut Job, pass: &mut Pass<'_>) {
     job.wake_at = pass.wake_at;
 }
 
-/// Hands changed records to the driver. A numbered instance that has never had a worker needs no record,
-/// because the job's count implies that it exists.
+/// Queues the job's changed instance records for the I/O driver to persist. An instance of a fixed-count job
+/// needs no record until it first gets a worker, because the count implies that it exists.
 fn record(job: &mut Job, pass: &mut Pass<'_>) {
     for instance in job.instances.values_mut() {
         let record = &instance.record;

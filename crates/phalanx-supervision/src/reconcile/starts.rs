@@ -20,7 +20,7 @@ const WAITING_EVENT_INTERVAL: std::time::Duration = std::time::Duration::from_se
 struct Reason {
     text: String,
     is_transient: bool,
-    /// The instance that waits for capacity, if that is the reason.
+    /// The instance that cannot be placed, if the reason is that it is waiting for capacity on a worker.
     awaiting_capacity: Option<InstanceName>,
 }
 
@@ -187,7 +187,7 @@ fn report_waiting(job: &mut Job, waiting: Waiting, pass: &mut Pass<'_>) {
     });
 }
 
-/// Sends the start requests of the attempts whose records are durable.
+/// Sends a start request for each instance whose new attempt has been durably recorded.
 pub(crate) fn send(job: &mut Job, pass: &mut Pass<'_>) {
     let stop_after = job.spec.on_lost.stop_after();
     let is_ready = |one: &&Instance| {

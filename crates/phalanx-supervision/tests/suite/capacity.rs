@@ -170,7 +170,7 @@ impl World {
         self.tasks().iter().sum()
     }
 
-    /// Returns the waiting reasons in the jobs' records.
+    /// Returns the recorded reason why each waiting instance is waiting, across all jobs.
     fn waits(&self) -> Vec<String> {
         self.records().iter().filter_map(|record| record.waits_for().map(str::to_owned)).collect()
     }
@@ -194,8 +194,8 @@ fn a_hundred_jobs_share_two_empty_workers() {
     }
 }
 
-/// A refusal arrives late, after another control node has started the same attempt on a different worker.
-/// That worker must not be marked as full.
+/// A worker's refusal to start a task arrives late, after another control node has started the same attempt
+/// on a second worker. The second worker must not be marked as full.
 #[test]
 fn late_refusal_does_not_affect_the_current_worker() {
     let mut world = World::new(1, [(64, 0.1), (64, 0.1)]);

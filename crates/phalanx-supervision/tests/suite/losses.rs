@@ -97,8 +97,8 @@ fn new_supervisor_finds_running_tasks_and_starts_no_duplicates() {
     assert!(world.records.values().all(|record| record.state == InstanceState::Running));
 }
 
-/// The tasks that are found have an unknown version, so they must be updated one at a time, without counting
-/// as failures.
+/// The supervisor loses its records, and then finds the job's tasks still running on the workers. Their
+/// version is unknown, so they must be replaced one at a time, and this must not count as failures.
 #[test]
 fn running_tasks_are_found_after_their_records_are_lost() {
     for answers_listings in [true, false] {
@@ -144,8 +144,8 @@ fn brief_second_supervisor_stops_and_starts_nothing() {
     }));
 }
 
-/// A task can be reported as lost before the worker's report shows that the worker restarted. The loss must
-/// not count as a failure.
+/// A task can be reported as lost before the supervisor learns that the task's worker has restarted. The loss
+/// must not count as a failure.
 #[test]
 fn task_lost_in_a_worker_restart_does_not_count_as_a_failure() {
     for when in [RestartWhen::OnFailure, RestartWhen::Always] {
@@ -219,8 +219,8 @@ fn duplicate_of_the_same_attempt_is_stopped() {
     assert_eq!((world.running(false).len(), world.node_of(0)), (1, own.place.map(|place| place.node)));
 }
 
-/// Another supervisor started an extra task during a network partition, and the task's record did not
-/// survive. The task must be found and stopped.
+/// During a network partition, another supervisor started an extra task, and the record of that task was
+/// lost. The task must still be found and stopped.
 #[test]
 fn task_without_a_record_is_found_and_stopped() {
     for (own, unrecorded) in [(2, 1), (2, 2), (2, 3)] {
@@ -261,8 +261,8 @@ fn late_response_from_another_worker_does_not_affect_the_current_task() {
     assert_eq!(world.running(false), [(own.tag(), here)]);
 }
 
-/// Applications written for earlier versions do not pass the responding worker, so the worker in the record
-/// is assumed.
+/// Applications written for earlier versions do not tell the supervisor which worker responded. The
+/// supervisor must then attribute the response to the worker in the instance's record.
 #[test]
 #[allow(deprecated, reason = "tests the deprecated method")]
 fn response_without_a_worker_is_attributed_to_the_recorded_worker() {
@@ -278,9 +278,12 @@ fn response_without_a_worker_is_attributed_to_the_recorded_worker() {
     assert_eq!((world.record(0).state, &world.record(0).place), (InstanceState::Running, &place));
 }
 
-/// The supervisor lost the worker long ago and was then suspended. Meanwhile the worker returned and ran
-/// tasks for another supervisor, and it is now about to reconnect. The `stop-after` time must count from the
-/// takeover of the job, so the task is not replaced.
+/// A supervisor lost contact with a worker long ago and was then suspended. Meanwhile the worker ran tasks
+/// for another supervisor. The first supervisor now takes the job over, just before the worker reconnects to
+/// it.
+///
+/// The `stop-after` time must count from the takeover, not from the old loss, so the task must not be
+/// replaced.
 #[test]
 fn new_supervisor_waits_for_stop_after_from_the_takeover() {
     let mut job = spec(Count::Exactly(1));

@@ -206,7 +206,8 @@ fn check_convergence(count: Count, policies: (LostPolicy, UpdatePolicy, RestartP
     assert!(new_listings <= 31 * world.workers.len(), "{new_listings} listings in 30 rounds");
 }
 
-/// An external event that the job did not request.
+/// An event that disturbs a running job from outside, such as a worker being drained or an operator stopping
+/// a task.
 #[derive(Debug, Clone, Copy)]
 enum Disruption {
     /// A worker is drained until it is empty. It then optionally stops, and becomes ready again.
@@ -215,7 +216,7 @@ enum Disruption {
         stops: bool,
         reports_ends: bool,
     },
-    /// A worker is drained, and the supervisor fails over after `after` seconds.
+    /// A worker is drained. The supervisor fails over `after` seconds later.
     DrainWithFailover {
         worker: usize,
         after: u64,
@@ -325,8 +326,8 @@ proptest! {
         check_convergence(Count::Exactly(count), policies, steps);
     }
 
-    /// An external stop never permanently reduces the job's instance count, and a drain never takes down more
-    /// instances than the update policy allows.
+    /// Stopping a task from outside the supervisor must never reduce the job's instance count permanently. A
+    /// drain must never take down more instances than the update policy allows.
     #[test]
     fn job_keeps_its_count_despite_external_stops(
         count in 1..6_usize,

@@ -126,8 +126,8 @@ fn failures_back_off_until_the_restart_limit_is_reached() {
     assert_eq!(world.record(0).failures, 0);
 }
 
-/// The worker remembers the attempts of a deleted instance, and refuses their numbers. The recreated instance
-/// must get past those numbers quickly.
+/// If an instance is deleted and recreated, it must soon run again. Its worker still remembers the old
+/// attempt numbers and refuses them, so the new instance has to skip past those numbers quickly.
 #[test]
 fn recreated_instance_skips_old_attempt_numbers_quickly() {
     let mut world = World::new(&["a"], spec(Count::Exactly(1)));
@@ -143,8 +143,8 @@ fn recreated_instance_skips_old_attempt_numbers_quickly() {
     assert_eq!(world.node_of(0), Some(id("a")), "{:?}", world.record(0));
 }
 
-/// A worker reports a later attempt of an instance that runs elsewhere. The running attempt must be kept,
-/// because the report may be false or stale.
+/// An instance is running on one worker when another worker reports a later attempt of it. The running
+/// attempt must be kept, because the report may be false or stale.
 #[test]
 fn running_attempt_is_not_abandoned_on_another_workers_report() {
     let mut world = World::new(&["a"], spec(Count::Exactly(1)));

@@ -140,8 +140,8 @@ fn an_update_waits_for_an_old_instance_on_a_lost_worker_without_pausing() {
     assert_eq!(world.records[&(world.spec.name.clone(), InstanceName::Node(id("a")))].task_version, 2);
 }
 
-/// The other side of a network partition has numbered its own changes, and its spec has won. Its task must be
-/// rolled out whatever its version number.
+/// During a network partition, the other side changes the job and assigns its own version numbers, and its
+/// spec later wins. The task in that spec must be rolled out regardless of its version number.
 #[test]
 fn a_different_task_is_rolled_out_whatever_its_version_number() {
     for (version, task_version, fails_over) in [(3, 3, true), (2, 2, true), (4, 3, false), (4, 2, false)] {

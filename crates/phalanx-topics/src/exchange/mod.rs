@@ -112,10 +112,10 @@ pub struct Exchange {
     settled: VecDeque<Receipt>,
     not_retained: Option<(TopicName, RetainedError)>,
     receipts: u64,
-    /// The last epoch assigned to a peer. Incremented whenever a peer is added.
+    /// The epoch number that was most recently assigned to a peer. Each added peer gets the next number.
     last_epoch: u64,
-    /// The sequence numbers received from removed peers, kept to detect duplicates if a peer returns without
-    /// having restarted.
+    /// The sequence numbers already received from peers that have since been removed. They are kept to detect
+    /// duplicates if such a peer returns without having restarted.
     removed_peers: VecDeque<(Boot, Received)>,
     last_sender: Option<NodeId>,
     counters: status::Counters,
@@ -198,9 +198,9 @@ impl Exchange {
         self.subscriptions.get(subscriber, filter).or_else(|| self.shares.get(subscriber, filter))
     }
 
-    /// Returns whether subscribing to `filter` would add a lookup for every message on this node. That is the
-    /// case if no other filter has the same number of levels with `+` at the same positions. Filters without
-    /// `+` are cheap and never count as new.
+    /// Returns whether subscribing to `filter` would cost one more index lookup for every message on this
+    /// node. Filters share a lookup if they have the same number of levels and `+` at the same positions, so
+    /// only the first such filter adds one. Filters without `+` are cheap, and always return `false`.
     #[must_use]
     pub fn is_new_shape(&self, filter: &Filter) -> bool {
         match filter.shared() {
@@ -290,8 +290,9 @@ impl Exchange {
 
     /// Returns the next retained message that has been replicated from another node since the last call.
     ///
-    /// Replication lags the publisher's acknowledgement by a few milliseconds. A client that subscribes in
-    /// between gets the message neither live nor from [`next_retained`](Self::next_retained).
+    /// A message is replicated a few milliseconds after its publisher gets the acknowledgement. A client that
+    /// subscribes in that interval gets the message neither live nor from
+    /// [`next_retained`](Self::next_retained), so it must be delivered from here.
     pub fn poll_retained(&mut self) -> Option<Arc<Message>> {
         self.retained.poll_update()
     }
@@ -301,8 +302,8 @@ impl Exchange {
         self.subscriptions.deliver(None, message, deliveries);
     }
 
-    /// Returns the topic and error of the latest message that could not be retained since the last call.
-    /// Current subscribers received that message, but future ones will not.
+    /// If any message has failed to be retained since the last call, returns the topic and error of the
+    /// latest one. Current subscribers received that message, but future ones will not.
     pub fn poll_not_retained(&mut self) -> Option<(TopicName, RetainedError)> {
         self.not_retained.take()
     }
@@ -314,7 +315,8 @@ impl Exchange {
         takers.all(|peer| peer.outbox.is_empty()) && self.shares.has_delivered()
     }
 
-    /// Returns the next receipt that has been settled.
+    /// Returns the next receipt whose message or subscription no longer waits for confirmation from other
+    /// nodes.
     pub fn poll_settled(&mut self) -> Option<Receipt> {
         self.settle_shares();
         self.settled.pop_front()
@@ -362,8 +364,8 @@ impl Exchange {
         self.log.push(self.subscriptions.take_changes());
     }
 
-    /// Queues a message for the nodes in `wanted`. An unreachable node gets QoS 1 and 2 messages when it
-    /// returns, but the publisher does not wait for it.
+    /// Queues a message for the nodes in `wanted`. QoS 1 and 2 messages are also queued for an unreachable
+    /// node, to be delivered when it returns, but the publisher does not wait for that delivery.
     fn send(&mut self, message: &Arc<Message>, wanted: crate::routes::NodeSet) -> Option<Receipt> {
         let is_acknowledged = message.qos > Qos::AtMostOnce;
         let (mut receipt, mut nodes) = (None, 0);
@@ -394,13 +396,14 @@ impl Exchange {
 // Two nodes that receive the same mark can split the sender's messages at that point without gaps or
 // duplicates.
 
-/// The topic that identifies marks. Marks are not matched against subscribers' filters.
+/// The topic of ordering marks, the special messages that mark a cut-over point in the message stream between
+/// nodes. Marks are not matched against subscribers' filters.
 const TOPIC: &str = "$phalanx/mark";
 
 impl Exchange {
-    /// Queues an ordering mark for `nodes`, behind every message published here so far. If this node is among
-    /// them, its mark is appended to `deliveries`. Returns `false` and queues nothing if any of the nodes is
-    /// unreachable.
+    /// Queues a marker message for each of `nodes`. It arrives after every message that was published on this
+    /// node so far. If this node is in `nodes`, its own marker is appended to `deliveries`. Returns `false`
+    /// and queues nothing if any of the nodes is unreachable.
     pub fn mark(&mut self, mark: Bytes, nodes: &[NodeId], deliveries: &mut Vec<Delivery>) -> bool {
         let Ok(topic) = TopicName::new(TOPIC) else { return false };
         let message = Arc::new(Message::new(topic, mark));
@@ -437,9 +440,11 @@ fn delivery(message: Arc<Message>) -> Delivery {
 
 // Peer membership, and the requests and responses between control nodes.
 
-/// The number of deliveries after which this node stops processing a request, and lets the sender resend the
-/// remaining messages. The limit is needed because one request can hold thousands of messages, each for
-/// thousands of subscribers. The deliveries of the last message processed can exceed it.
+/// The number of deliveries to subscribers after which this node stops processing a peer's request. The peer
+/// then resends the remaining messages.
+///
+/// The limit is needed because one request can hold thousands of messages, each for thousands of subscribers.
+/// A message is always processed completely, so the last one can exceed the limit.
 const DELIVERIES_MAX: usize = 64 << 10;
 
 /// The number of removed peers whose received sequence numbers are remembered.
@@ -549,8 +554,8 @@ impl Exchange {
         Some(wire::encode(&response))
     }
 
-    /// Settles the receipts of the subscriptions that all peers have learned of or that have timed out. Also
-    /// drops the route changes that all peers have received.
+    /// Ends the wait for each new subscription that all peers have learned of, or whose wait has timed out.
+    /// Also removes from the log the route changes that all peers have received.
     fn settle_subscribers(&mut self, now: Now) {
         let available = self.peers.values().filter(|peer| peer.is_available());
         let known = available.map(|peer| peer.synced_until().unwrap_or(0)).min();
@@ -586,7 +591,7 @@ impl Exchange {
         update.is_partial || is_in_sync
     }
 
-    /// Adds a peer for `boot`, unless it is this node or is already a peer.
+    /// Adds the control node process `boot` as a peer, unless it is this node or is already a peer.
     fn add_peer(&mut self, boot: &Boot) {
         if boot.node == self.me.node || self.peers.contains_key(&boot.node) {
             return;
@@ -640,16 +645,16 @@ fn settle(publishers: &mut BTreeMap<Receipt, usize>, settled: &mut VecDeque<Rece
 
 // Shared subscriptions, such as `$share/workers/plant/#`.
 impl Exchange {
-    /// Returns whether the cluster's limits allow a subscription to `filter`. Only a new share group can
-    /// exceed them.
+    /// Returns whether the cluster's limits allow a subscription to `filter`. Only a shared subscription that
+    /// creates a new group can exceed the limits.
     #[must_use]
     pub fn has_room_for(&self, filter: &Filter) -> bool {
         filter.shared().is_none_or(|topics| self.shares.allows_group(filter, &topics))
     }
 
-    /// Sets how many messages from its share groups a subscriber can accept now. `None`, the initial value,
-    /// means that it is disconnected. Call this after every change: [`poll_shared`](Self::poll_shared) never
-    /// exceeds the last value.
+    /// Sets how many more messages a subscriber can accept now from its shared subscriptions. `None`, the
+    /// initial value, means that the subscriber is disconnected. Call this whenever that capacity changes.
+    /// [`poll_shared`](Self::poll_shared) never hands out more messages than the last value allows.
     pub fn set_room(&mut self, now: Now, subscriber: SubscriberId, capacity: Option<usize>) {
         let capacity = capacity.map(|capacity| u32::try_from(capacity).unwrap_or(u32::MAX));
         self.shares.set_capacity(now, subscriber, capacity);
@@ -702,8 +707,8 @@ impl Exchange {
         Subscribed { is_new, waiting: waits.then_some(receipt) }
     }
 
-    /// Passes a message to the matching share groups. Returns the publisher's receipt, which also waits for
-    /// any node that the message was assigned to.
+    /// Passes a message to the matching share groups. Returns the receipt that the publisher waits on. That
+    /// wait now also covers every node that the message was assigned to.
     fn share(
         &mut self,
         now: Now,
@@ -721,7 +726,8 @@ impl Exchange {
         Some(receipt)
     }
 
-    /// Collects the receipts that share groups have settled.
+    /// Collects the receipts of publishes and subscribes that have finished waiting for confirmation from
+    /// shared subscription groups.
     fn settle_shares(&mut self) {
         while let Some(receipt) = self.shares.poll_settled_publish() {
             settle(&mut self.publishers, &mut self.settled, receipt);

@@ -12,7 +12,7 @@ pub(super) struct Counters {
     pub(super) lost: u64,
 }
 
-/// The counters and gauges of a control node's exchange.
+/// The counters and gauges of a control node's exchange, the component that routes topic messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ExchangeStatus {
@@ -29,8 +29,9 @@ pub struct ExchangeStatus {
     /// The number of retained-message updates from other control nodes that this node rejected. Indicates a
     /// wrong clock or a faulty node.
     pub retained_refused: u64,
-    /// The number of control nodes that are sent every message, because the peers' filters together use too
-    /// many wildcard patterns (shapes).
+    /// The number of control nodes to which this node sends every message, whether or not they have a
+    /// matching subscriber. This happens when the peers' filters together use too many different wildcard
+    /// patterns.
     pub nodes_sent_all: u64,
     /// The total size in bytes of the messages queued for other control nodes.
     pub outbox_bytes: u64,
@@ -53,8 +54,8 @@ impl Exchange {
         self.retained.changes()
     }
 
-    /// Returns whether this node has synced the retained messages of the other nodes. Just after startup it
-    /// has not, and subscribers wait for up to ten seconds.
+    /// Returns whether this node has received the retained messages of the other nodes. This is false just
+    /// after startup, and subscribers then wait up to ten seconds for those messages.
     #[must_use]
     pub fn knows_retained(&self) -> bool {
         self.retained.is_synced()

@@ -20,7 +20,7 @@ const AFTER_SUBTREE: char = '\u{1}';
 pub struct RetainedPlace {
     /// The index key at which the search resumes.
     key: String,
-    /// Whether the message at `key` has already been consumed.
+    /// Whether the retained message at `key` has already been returned, so that the search resumes after it.
     is_passed: bool,
 }
 
@@ -65,8 +65,9 @@ impl Index {
         self.0.remove(&key(topic));
     }
 
-    /// Returns the next visible message that matches `filter`, and moves the cursor `place` to it. Each topic
-    /// examined decrements `budget`. If `budget` reaches zero, there may be more matches.
+    /// Returns the next retained message that matches `filter` and passes `is_visible`, and moves the cursor
+    /// `place` to it. Each topic examined decrements `budget`. The search stops when `budget` reaches zero,
+    /// even if more matches remain.
     pub(super) fn next(
         &self,
         filter: &Filter,
@@ -133,7 +134,8 @@ fn step(filter: &Filter, key: &str) -> Step {
     if levels.next().is_none() { Step::Match } else { skip_subtree(key, wildcard_end) }
 }
 
-/// Skips to the next value of the last level that a `+` matched. Without such a level the search is done.
+/// Skips the index keys that cannot match, by seeking to the next value at the last topic level that a `+`
+/// wildcard matched. If no `+` has matched, the search is done.
 fn skip_subtree(key: &str, wildcard_end: Option<usize>) -> Step {
     wildcard_end.map_or(Step::Done, |end| Step::Seek(format!("{}{AFTER_SUBTREE}", &key[..end])))
 }

@@ -34,9 +34,11 @@ struct Caps {
 
 const CAPS: Caps = Caps { messages: 262_144, bytes: 256 << 20 };
 
-/// The limits of the metadata table, which must be the same on all nodes. Tombstones last an hour, so one
-/// node's log has capacity for all messages and as many tombstones. The limits also allow for writes to the
-/// same topic by several nodes, which coexist for a few minutes.
+/// The limits of the metadata table of retained messages. They must be the same on all nodes.
+///
+/// Tombstones last an hour, so each node's log has capacity for the maximum number of messages plus as many
+/// tombstones. The limits also allow for several nodes writing to the same topic, because those records
+/// coexist for a few minutes.
 const LIMITS: Limits =
     Limits { log_records_max: 2 * CAPS.messages, log_bytes_max: 512 << 20, total_bytes_max: 1 << 30 };
 
@@ -49,8 +51,9 @@ const WRITTEN_BYTES_MAX: usize = LIMITS.total_bytes_max / 4 * 3;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRED_MAX: usize = 4_096;
 
-/// The maximum number of replicated messages that wait for `poll_update`. Only the initial sync with another
-/// node brings more at once, and subscribers wait for that sync anyway.
+/// The maximum number of replicated messages that are queued for `poll_update`. Only the initial sync with
+/// another node delivers more than this at once. Exceeding the limit then is harmless, because subscribers
+/// wait for that sync anyway.
 const UPDATES_MAX: usize = 4_096;
 
 /// The delay before rechecking an expired message that its origin node has not removed yet.
@@ -107,7 +110,8 @@ pub(crate) struct Retained {
     caps: Caps,
     refused: u64,
     changes: u64,
-    /// Recently replicated messages, for subscribers that subscribed just before they arrived.
+    /// The retained messages that recently arrived from other nodes. They are kept for subscribers that
+    /// subscribed just before these messages arrived.
     updates: VecDeque<Arc<Message>>,
 }
 
@@ -271,8 +275,9 @@ impl Retained {
         Ok(())
     }
 
-    /// Returns the table key of a topic. Topics can be longer than keys, so the key is a 160-bit hash. At
-    /// that length, a client cannot find a collision and use it to overwrite a topic without permission.
+    /// Returns the key under which a topic is stored in the metadata table. Topics can be longer than keys,
+    /// so the key is a 160-bit hash of the topic. The hash is long enough that a client cannot find a
+    /// collision and use it to overwrite a topic without permission.
     fn key(&self, topic: &TopicName) -> Key {
         let hash = blake3::hash(topic.as_str().as_bytes()).to_hex();
         Key::new(self.table.clone(), &hash[..40]).expect("40 hex digits are a valid key name")
@@ -340,8 +345,8 @@ impl Retained {
         }
     }
 
-    /// Removes the expired messages that are in this node's own log. Other messages are left to their origin
-    /// node, so that only one node writes a tombstone for each.
+    /// Removes the expired retained messages that this node wrote itself. Every other message is left to the
+    /// node that wrote it, so that only one node writes a tombstone for each message.
     fn expire(&mut self, now: Now) {
         let unix_ms = self.cluster_time(now).unix_ms;
         for _ in 0..EXPIRED_MAX {

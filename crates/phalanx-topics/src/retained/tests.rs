@@ -161,8 +161,8 @@ fn retained_messages_survive_a_full_cluster_restart() {
     assert_eq!(later.visible("#"), ["a=x"]);
 }
 
-/// Restoring this snapshot makes more changes than the metadata store reports individually. Every message
-/// must still be indexed.
+/// The test restores a snapshot that causes so many changes that the metadata store cannot report them one by
+/// one. Every retained message must still be indexed.
 #[test]
 fn large_snapshot_is_indexed_completely() {
     let mut cluster = Cluster::new(1);

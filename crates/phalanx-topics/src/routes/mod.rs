@@ -16,8 +16,9 @@ pub(crate) use nodes::{NodeSet, PeerIndex};
 use crate::fingerprint::{Fingerprint, FingerprintMap, Hasher, Levels, Probe, Shape};
 use crate::subscriptions::RouteChecksum;
 
-/// The maximum number of filter shapes looked up per topic. A node whose shapes would exceed the limit is
-/// sent every message.
+/// The maximum number of filter shapes that are looked up per topic. A shape is a filter's number of levels
+/// and the positions of its wildcards. If another node's filters would exceed this limit, that node is sent
+/// every message.
 const SHAPES_MAX: usize = 256;
 
 /// The routes of all other nodes.
@@ -28,11 +29,13 @@ pub(crate) struct Routes {
     table: FingerprintMap<Halves, u32>,
     sets: NodeSets,
     peers: BTreeMap<PeerIndex, Peer>,
-    /// The shapes of all nodes that are not in `over_shape_limit`.
+    /// The filter shapes (wildcard patterns) with which a topic is looked up in the routing table. These are
+    /// the shapes of all nodes except those in `over_shape_limit`.
     probes: Vec<Probe>,
     /// The nodes that are sent every message because their routes are not in sync.
     unsynced: NodeSet,
-    /// The nodes that are sent every message because their shapes exceed `SHAPES_MAX`.
+    /// The nodes that are sent every message, because their filters have more shapes than `SHAPES_MAX`
+    /// allows. A shape is a filter's level count and wildcard positions.
     over_shape_limit: NodeSet,
 }
 
@@ -42,7 +45,8 @@ struct Peer {
     checksum: RouteChecksum,
 }
 
-/// A fingerprint with four-byte alignment, which shrinks a table entry from 16 bytes to 12.
+/// A 64-bit filter fingerprint stored as two `u32` halves. The four-byte alignment shrinks a routing table
+/// entry from 16 bytes to 12.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Halves([u32; 2]);
 
@@ -125,7 +129,8 @@ impl Routes {
         }
     }
 
-    /// Removes a peer's routes and shapes, and stops sending it every message.
+    /// Removes a peer's routes and its filter shapes (wildcard patterns). If all messages were being
+    /// forwarded to the peer regardless of its routes, that stops too.
     pub(crate) fn remove(&mut self, peer: PeerIndex) {
         self.unsynced = self.unsynced.without(peer);
         let Some(known) = self.peers.remove(&peer) else { return };
@@ -179,12 +184,14 @@ impl Routes {
         self.unsynced.contains(peer)
     }
 
-    /// Returns the nodes that are sent every message because their clients use too many filter shapes.
+    /// Returns the nodes that are sent every message because their clients' topic filters have too many
+    /// different shapes. A shape is a filter's number of levels and the positions of its wildcards.
     pub(crate) fn over_shape_limit(&self) -> NodeSet {
         self.over_shape_limit
     }
 
-    /// Rebuilds the list of shapes to look up, after a peer's shapes have changed.
+    /// Rebuilds the list of filter shapes that each topic is looked up with, after a peer's shapes have
+    /// changed. A shape is a filter's number of levels and the positions of its wildcards.
     fn rebuild_probes(&mut self) {
         let mut shapes = BTreeSet::new();
         self.over_shape_limit = NodeSet::default();

@@ -77,7 +77,7 @@ impl Iterator for Nodes {
 /// 32-byte set.
 #[derive(Debug, Default)]
 pub(super) struct NodeSets {
-    /// Each set with the number of routes that refer to it.
+    /// Each distinct set of nodes, with the number of routes that refer to it.
     sets: Slab<(NodeSet, u32)>,
     ids: BTreeMap<NodeSet, u32>,
 }

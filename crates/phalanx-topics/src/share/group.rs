@@ -38,14 +38,16 @@ pub(super) struct Group {
     /// This node's credit in the weighted round robin: how far it is behind its share of messages.
     credit: i64,
     pub(super) queue: Queue,
-    /// The nodes that were last told that no local member is ready. They are notified when one becomes ready.
+    /// The nodes whose latest report from this node said that no local member of the share group is ready.
+    /// They are notified when a member becomes ready.
     pub(super) reported_full: BTreeSet<NodeId>,
     /// The nodes that have acknowledged a status report for this group.
     pub(super) known_at: BTreeSet<NodeId>,
-    /// The receipts of new members that wait until all nodes know the group.
+    /// The pending subscribe acknowledgements of new members. They are held back until all nodes know about
+    /// the share group.
     pub(super) subscribers: Vec<Receipt>,
-    /// The replay buffer position at which this node learned of the group. Messages before this position were
-    /// not offered to the group.
+    /// The position that the replay buffer had reached when this node learned of the share group. Messages
+    /// before this position were not offered to the group.
     pub(super) known_since: u64,
 }
 
@@ -144,7 +146,8 @@ impl Group {
         member.is_ready = is_ready;
     }
 
-    /// Returns a delivery of `message` to the least recently served ready member.
+    /// Picks the ready group member that has gone longest without a message, and returns a delivery of
+    /// `message` to it.
     pub(super) fn take_turn(&mut self, message: Arc<Message>) -> Option<Delivery> {
         let (_, subscriber) = self.ready.pop_first()?;
         let member = self.members.get_mut(&subscriber)?;
@@ -161,12 +164,14 @@ impl Group {
         self.members.len()
     }
 
-    /// Returns the local members that can accept a message, least recently served first.
+    /// Returns this node's subscribers in the shared subscription that can accept a message, starting with
+    /// the one that was served least recently.
     pub(super) fn ready(&self) -> impl ExactSizeIterator<Item = SubscriberId> {
         self.ready.iter().map(|(_, subscriber)| *subscriber)
     }
 
-    /// Returns the status of the local members. The caller fills in `capacity`.
+    /// Returns the status of the group's members on this node. `capacity` is left at 0 for the caller to fill
+    /// in.
     pub(super) fn status(&self) -> GroupStatus {
         let connected = (!self.members.is_empty()).then_some(self.connected);
         GroupStatus { connected, ready: u32::try_from(self.ready.len()).unwrap_or(u32::MAX), capacity: 0 }
@@ -196,15 +201,16 @@ impl Group {
         (remote.version, remote.status, remote.is_stale) = (version, status, false);
     }
 
-    /// Marks a node's entry as stale when the node starts to resend its full group list.
+    /// Marks this share group's information about `node` as stale. Called when that node starts to resend its
+    /// full list of groups.
     pub(super) fn mark_stale(&mut self, node: &NodeId) {
         if let Some(remote) = self.remotes.get_mut(node) {
             remote.is_stale = true;
         }
     }
 
-    /// Removes a node's entry if its completed group list did not include this group. Returns whether the
-    /// entry was removed.
+    /// Removes `node` from this shared subscription if the node's latest complete list of shared
+    /// subscriptions did not include it. Returns whether the node was removed.
     pub(super) fn remove_stale(&mut self, node: &NodeId) -> bool {
         let is_stale = self.remotes.get(node).is_some_and(|remote| remote.is_stale);
         if is_stale {

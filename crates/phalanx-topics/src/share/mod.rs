@@ -33,12 +33,12 @@ use crate::subscriptions::Subscriptions;
 /// The maximum number of share groups in a cluster.
 const GROUPS_MAX: usize = 64 << 10;
 
-/// The maximum number of filter shapes (level count and wildcard positions). At the limit, a group whose
-/// filter has a new shape with `+` is rejected, because each shape adds a lookup for every message on every
-/// node.
+/// The maximum number of filter shapes in shared subscriptions. A shape is a filter's number of levels and
+/// the positions of its wildcards. Each shape adds a lookup for every message on every node. At the limit, a
+/// shared subscription is rejected if its filter has a new shape that contains `+`.
 const SHAPES_MAX: usize = 64;
 
-/// The longest that a new member waits for other nodes to learn of its group.
+/// The longest time that a new member of a share group waits for the other nodes to learn of the group.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum number of ready members whose capacities are added up for a status report.
@@ -50,36 +50,39 @@ const CAPACITY_SAMPLE_MAX: usize = 64;
 pub struct Shared {
     /// The shared subscription's full filter, such as `$share/workers/plant/#`.
     pub group: Filter,
-    /// The delivery to the member. If the member disconnects without acknowledging it, pass the message to
-    /// [`Exchange::give_back`](crate::Exchange::give_back).
+    /// The delivery to the group member that was chosen. If that member disconnects without acknowledging the
+    /// message, pass the message to [`Exchange::give_back`](crate::Exchange::give_back).
     pub delivery: Delivery,
 }
 
-/// This node's view of all share groups in the cluster.
+/// This node's view of all shared subscriptions in the cluster.
 #[derive(Debug)]
 pub(crate) struct Shares {
     me: Boot,
     groups: Slab<Group>,
     by_name: BTreeMap<Filter, usize>,
-    /// An index from topics to groups. Each subscriber ID in it is a key of `groups`.
+    /// An index that finds the shared subscriptions that match a topic. It uses the keys of `groups` as its
+    /// subscriber IDs.
     index: Subscriptions,
     members: BTreeMap<SubscriberId, Member>,
     peers: BTreeMap<NodeId, Peer>,
-    /// The last epoch assigned to a peer. Incremented whenever a peer is added.
+    /// The epoch number that was given to the most recently added peer. Each added peer gets the next number.
     last_epoch: u64,
-    /// The sequence numbers received from removed peers, kept to detect duplicates if a peer returns without
-    /// having restarted.
+    /// The sequence numbers already received from peers that have since been removed. They are kept to detect
+    /// duplicates if such a peer returns without having restarted.
     removed_peers: VecDeque<(Boot, Received)>,
     /// The version of the last group status report that this node sent.
     version: u64,
-    /// Whether some live peer has not reported all its groups yet.
+    /// Whether some live peer has not reported all its share groups yet.
     awaits_groups: bool,
     replay: ReplayBuffer,
     /// Messages assigned to local members, waiting to be polled.
     out: VecDeque<Shared>,
-    /// Settled publish receipts: the message has reached a member's node or the group's queue.
+    /// The receipts of published messages that can now be acknowledged, because the message has reached a
+    /// group member's node or the share group's queue.
     settled_publishes: VecDeque<Receipt>,
-    /// Settled subscribe receipts: all nodes know the group, or the wait timed out.
+    /// The receipts of subscriptions that can now be acknowledged, because all nodes know about the share
+    /// group or the wait for that timed out.
     settled_subscribes: VecDeque<Receipt>,
     deadlines: VecDeque<(Instant, Receipt, Filter)>,
     lost: u64,
@@ -107,7 +110,8 @@ impl Shares {
         }
     }
 
-    /// Returns whether `topics` has `+` wildcards in a pattern that no existing group uses.
+    /// Returns whether the filter `topics` has `+` wildcards at a combination of positions that no existing
+    /// share group uses.
     pub(crate) fn is_new_shape(&self, topics: &Filter) -> bool {
         self.index.is_new_shape(topics)
     }
@@ -118,8 +122,8 @@ impl Shares {
         self.by_name.contains_key(name) || self.groups.len() < GROUPS_MAX && !exceeds_shapes()
     }
 
-    /// Assigns a message to one member of each matching group. Returns the number of remote acknowledgements
-    /// that `receipt` must wait for.
+    /// Assigns a message to one member of each matching share group. Returns the number of acknowledgements
+    /// from other nodes that are needed to complete `receipt`.
     pub(crate) fn publish(
         &mut self,
         now: Now,
@@ -143,7 +147,8 @@ impl Shares {
         nodes
     }
 
-    /// Makes `receipt` wait until all live peers know the group `name`. Returns `false` if they already do.
+    /// Delays the confirmation of the subscription `receipt` until all live peers know the share group
+    /// `name`. Returns `false` if they already do.
     pub(crate) fn wait_until_known(&mut self, now: Now, name: &Filter, receipt: Receipt) -> bool {
         let Some(&at) = self.by_name.get(name) else { return false };
         self.groups[at].subscribers.push(receipt);
@@ -156,12 +161,14 @@ impl Shares {
         !is_known
     }
 
-    /// Returns the next publish receipt whose message has reached another node or its group's queue.
+    /// Returns the receipt of the next published message that can be acknowledged, because it has reached
+    /// another node or its share group's queue.
     pub(crate) fn poll_settled_publish(&mut self) -> Option<Receipt> {
         self.settled_publishes.pop_front()
     }
 
-    /// Returns the next subscribe receipt that no longer waits for peers to learn of its group.
+    /// Returns the receipt of the next shared subscription that has finished waiting for the other nodes to
+    /// learn of its share group.
     pub(crate) fn poll_settled_subscribe(&mut self) -> Option<Receipt> {
         self.settled_subscribes.pop_front()
     }
@@ -221,8 +228,8 @@ impl Shares {
             && !self.groups.iter().any(|(_, group)| waits(group))
     }
 
-    /// Assigns a message to a member of the group `at`, or queues it. Returns whether the publisher must wait
-    /// for another node's acknowledgement.
+    /// Assigns a message to a member of the share group at index `at`, or queues the message. Returns whether
+    /// the publisher must wait for another node's acknowledgement.
     fn offer(&mut self, now: Now, at: usize, message: &Arc<Message>, receipt: Option<Receipt>) -> bool {
         if self.groups[at].queue.is_empty(now)
             && let Some(target) = self.pick_target(at)
@@ -239,7 +246,8 @@ impl Shares {
         false
     }
 
-    /// Assigns the queued messages of the group `at` for as long as a member is ready.
+    /// Assigns the queued messages of the share group at index `at` to its members, for as long as some
+    /// member can accept one.
     fn drain_queue(&mut self, now: Now, at: usize) {
         while self.dispatch_one(now, at) {}
     }
@@ -273,8 +281,8 @@ impl Shares {
         }
     }
 
-    /// Delivers a message to the least recently served local member that is ready. The caller ensures that
-    /// there is one.
+    /// Delivers a message to one of the share group's members on this node. Among the ready members, picks
+    /// the one that has gone longest without a message. The caller must ensure that a member is ready.
     fn deliver_locally(&mut self, at: usize, message: Arc<Message>) {
         let group = &mut self.groups[at];
         let Some(delivery) = group.take_turn(message) else { return };
@@ -338,8 +346,8 @@ struct Member {
     /// The number of messages that the subscriber can accept now, or `None` while it is disconnected.
     capacity: Option<u32>,
     groups: BTreeSet<usize>,
-    /// The group that last delivered to this member. When several groups have a backlog, the one after it
-    /// goes first.
+    /// The index of the share group that last delivered a message to this member. When several groups have a
+    /// backlog, they take turns, starting with the next group.
     last_served: usize,
 }
 
@@ -455,8 +463,8 @@ impl Shares {
         self.drain_queue(now, at);
     }
 
-    /// Applies `change` to a group's local members. If a member is then ready, notifies the nodes that last
-    /// saw the group as full.
+    /// Applies `change` to this node's members of the share group at index `at`. If a member can then accept
+    /// a message, notifies the nodes that were last told that the group is full.
     fn change(&mut self, at: usize, change: impl FnOnce(&mut Group)) {
         let group = &mut self.groups[at];
         change(group);
@@ -478,7 +486,8 @@ impl Shares {
 
 // Peer membership for share groups, and the reassignment of messages when a peer fails.
 
-/// The number of removed peers whose received sequence numbers are remembered.
+/// The maximum number of removed peers for which this node remembers the sequence numbers that it has
+/// received from them.
 const REMOVED_PEERS_MAX: usize = 256;
 
 impl Shares {
@@ -555,7 +564,8 @@ impl Shares {
         self.sizes().map(|(name, _)| name).collect()
     }
 
-    /// Returns messages that were assigned to `node` to their groups' queues, and settles their receipts.
+    /// Puts the messages that were assigned to `node` back into the queues of their shared subscriptions.
+    /// Their publish receipts are marked as settled.
     fn reassign(&mut self, now: Now, node: &NodeId, messages: Vec<Assignment>) {
         let mut groups = BTreeMap::<Filter, Vec<_>>::new();
         for Assignment { group, message, receipt, .. } in messages {
@@ -571,8 +581,8 @@ impl Shares {
         }
     }
 
-    /// Updates `awaits_groups`, and clears the replay buffer once all available peers have reported their
-    /// groups.
+    /// Updates `awaits_groups`, which is true while a reachable peer has not reported all its share groups.
+    /// Clears the replay buffer once every such peer has reported them.
     fn update_awaits_groups(&mut self) {
         self.awaits_groups = self.peers.values().any(|peer| peer.can_receive() && !peer.has_reported_all);
         if !self.awaits_groups {
@@ -580,7 +590,8 @@ impl Shares {
         }
     }
 
-    /// Settles a group's subscribe receipts if all available peers know the group.
+    /// Confirms the pending subscriptions to a share group, provided that all available peers know about the
+    /// group.
     fn settle_subscribers(&mut self, at: usize) {
         let group = &mut self.groups[at];
         let mut available = self.peers.values().filter(|peer| peer.can_receive());

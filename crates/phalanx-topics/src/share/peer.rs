@@ -18,8 +18,8 @@ const ASSIGNED_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of group reports in one request. With the longest names, they take half a megabyte.
 const REPORTS_MAX: usize = 512;
 
-/// The maximum number of messages in one request, so that the response has space to report on each message's
-/// group.
+/// The maximum number of messages in one request. The limit ensures that the response has space for a status
+/// report on the share group of each message.
 const BATCH_MAX: usize = 512;
 
 /// The maximum total size of the messages in one request, unless a single message is larger.
@@ -28,7 +28,8 @@ const BATCH_BYTES_MAX: usize = 400 << 10;
 /// The delay before retrying after a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
-/// A message that is assigned to a group's members on another node.
+/// A message that this node has assigned to another node, for delivery to one of that node's members of a
+/// shared subscription.
 #[derive(Debug)]
 pub(super) struct Assignment {
     /// The message's index in its batch, set when it is added to one.
@@ -42,20 +43,21 @@ pub(super) struct Assignment {
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) boot: Boot,
-    /// The epoch of this node's requests to the peer. A peer that is added again gets a higher one.
+    /// The epoch number in this node's requests to the peer. If the peer is removed and added again, it gets
+    /// a higher epoch.
     pub(super) epoch: u64,
     pub(super) is_live: bool,
     /// Whether the peer supports share groups. Versions before 0.1.5 do not.
     pub(super) is_supported: bool,
-    /// Whether the peer has started to report its groups since it was added. `has_reported_all` is set once
-    /// it has finished.
+    /// Whether the peer has started to report its share groups since it was added. `has_reported_all` is set
+    /// once it has finished.
     pub(super) has_reported_some: bool,
     pub(super) has_reported_all: bool,
-    /// Whether the peer has acknowledged the start of this node's group list. `has_all` is set once it has
-    /// the full list.
+    /// Whether the peer has acknowledged the first part of this node's list of shared subscription groups.
+    /// `has_all` is set once the peer has the full list.
     has_begun: bool,
     has_all: bool,
-    /// The groups whose status must be reported to the peer.
+    /// The shared subscription groups whose status has yet to be reported to the peer.
     unreported: BTreeSet<Filter>,
     queued: VecDeque<Assignment>,
     /// The messages of the current batch, kept until the peer responds.
@@ -65,8 +67,8 @@ pub(super) struct Peer {
     batch: u64,
     requests_sent: u64,
     in_flight: Option<InFlight>,
-    /// Whether a large message did not fit beside the last request's reports. If so, the next request carries
-    /// no reports.
+    /// Whether a large message was left out of the last request because the share group reports took up too
+    /// much space. If so, the next request carries no reports.
     messages_deferred: bool,
     pub(super) retry_at: Option<Instant>,
     pub(super) received: Received,
@@ -78,13 +80,13 @@ pub(super) struct Received {
     /// The peer's latest epoch. Its sequence numbers restart with each epoch.
     pub(super) epoch: u64,
     pub(super) request: u64,
-    /// The number of the peer's last batch. `refused` lists the messages of that batch that no local member
-    /// could accept.
+    /// The sequence number of the last batch of messages received from the peer. `refused` lists the messages
+    /// of that batch that no group member on this node could accept.
     pub(super) batch: u64,
     pub(super) refused: Vec<u32>,
 }
 
-/// The group reports in a request that is awaiting its response.
+/// The share groups whose status was sent to the peer in a request that has not been answered yet.
 #[derive(Debug)]
 struct InFlight {
     groups: Vec<Filter>,
@@ -101,12 +103,13 @@ pub(super) struct RequestPlan {
     pub(super) batch: u64,
 }
 
-/// The effects of a peer's response.
+/// The changes that result from a peer's response: which share groups it now knows, and which messages it
+/// accepted or returned.
 #[derive(Debug, Default)]
 pub(super) struct ResponseOutcome {
-    /// The groups whose reports the peer has acknowledged.
+    /// The share groups that the peer has confirmed it knows of.
     pub(super) known: Vec<Filter>,
-    /// The messages that the peer's members accepted.
+    /// The messages that were accepted by the peer's subscribers in the shared subscriptions.
     pub(super) accepted: Vec<Assignment>,
     /// The messages that must be reassigned, in their original order.
     pub(super) returned: Vec<Assignment>,
@@ -156,12 +159,14 @@ impl Peer {
         self.unreported.insert(group.clone());
     }
 
-    /// Returns whether the peer has acknowledged the start of this node's group list.
+    /// Returns whether the peer has acknowledged the first part of this node's list of shared subscription
+    /// groups.
     pub(super) fn has_begun(&self) -> bool {
         self.has_begun
     }
 
-    /// Restarts the group list with `groups`, because the peer has lost its state for this node.
+    /// Starts over with reporting this node's share groups, `groups`, to the peer. This is needed when the
+    /// peer has lost its state about this node.
     pub(super) fn restart_sync(&mut self, groups: BTreeSet<Filter>) {
         (self.has_begun, self.has_all, self.unreported) = (false, false, groups);
     }
@@ -208,8 +213,8 @@ impl Peer {
         }
     }
 
-    /// Moves queued messages into a new batch. If the request has no reports (`is_alone`), the first message
-    /// is included whatever its size.
+    /// Moves queued messages into a new batch for the next request. `is_alone` means that the request carries
+    /// no group status reports. In that case, the first message is included however large it is.
     fn fill_batch(&mut self, is_alone: bool) {
         let mut remaining = BATCH_BYTES_MAX;
         while self.unacked.len() < BATCH_MAX
@@ -228,7 +233,8 @@ impl Peer {
         &self.unacked
     }
 
-    /// Handles a failed request: schedules its reports again and starts the retry backoff.
+    /// Handles a failed request to the peer. Queues the share group reports that it carried to be sent again,
+    /// and starts the retry backoff.
     pub(super) fn fail(&mut self, now: Now) {
         if let Some(in_flight) = self.in_flight.take() {
             self.unreported.extend(in_flight.groups);
@@ -274,8 +280,8 @@ impl Peer {
         returned
     }
 
-    /// Takes the receipts of the messages that stay assigned to an unreachable peer, so that their publishers
-    /// stop waiting.
+    /// Removes and returns the delivery receipts of the messages that remain assigned to this peer while it
+    /// is unreachable. The publishers wait on these receipts, and can then stop waiting.
     pub(super) fn take_receipts(&mut self) -> Vec<Receipt> {
         self.unacked.iter_mut().filter_map(|assignment| assignment.receipt.take()).collect()
     }

@@ -218,8 +218,8 @@ impl Shares {
         refused
     }
 
-    /// Returns a group's local status for a report to the node `to`, and records whether the group was
-    /// reported as full.
+    /// Returns the status of a share group's members on this node, to be reported to the node `to`. Remembers
+    /// whether the report says that no member can accept a message.
     fn report_status(&mut self, to: &NodeId, name: &Filter) -> GroupStatus {
         let status = self.local_status(name);
         if let Some(&at) = self.by_name.get(name) {
@@ -233,8 +233,8 @@ impl Shares {
         status
     }
 
-    /// Sends this node's group list again if a peer that had acknowledged the list now reports that it has
-    /// none of it.
+    /// Resends this node's list of share groups if the peer has lost it. This is the case if the peer had
+    /// acknowledged the list, but now reports (`knows` is `false`) that it has none of it.
     fn resync_if_needed(&mut self, node: &NodeId, knows: bool) {
         if !knows && self.peers.get(node).is_some_and(Peer::has_begun) {
             let groups = self.own_groups();

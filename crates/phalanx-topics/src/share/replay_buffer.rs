@@ -10,7 +10,8 @@ use crate::filter::Filter;
 use crate::message::{Message, Qos};
 use crate::now::Now;
 
-/// How long a message is buffered while peers report their groups.
+/// How long a published message stays buffered while this node waits to learn the shared subscription groups
+/// of its peers.
 const RETENTION: Duration = Duration::from_secs(5);
 
 /// The most recent QoS 1 and 2 messages, within the same limits as a group's queue.
@@ -44,8 +45,8 @@ impl ReplayBuffer {
         self.dropped + self.messages.len() as u64
     }
 
-    /// Returns the buffered messages before position `end` that match `topics`, to replay them to a group
-    /// discovered at that position.
+    /// Returns the buffered messages before position `end` that match `topics`. They are replayed to a share
+    /// group that this node only learned of when the buffer was at that position.
     pub(super) fn before(&self, now: Now, end: u64, topics: &Filter) -> Vec<Arc<Message>> {
         let count = usize::try_from(end.saturating_sub(self.dropped)).unwrap_or(usize::MAX);
         let recent = self.messages.iter().take(count).filter(|(until, _)| *until > now.at);
@@ -56,7 +57,7 @@ impl ReplayBuffer {
         self.messages.is_empty()
     }
 
-    /// Empties the buffer, once all peers have reported their groups.
+    /// Empties the buffer. Call this once all peers have reported their share groups.
     pub(super) fn clear(&mut self) {
         *self = Self { dropped: self.end(), ..Self::default() };
     }

@@ -14,19 +14,20 @@ pub(super) struct ShareRequest<'a> {
     pub(super) from: Boot,
     /// The generation of the receiving node that the request is meant for.
     pub(super) to: Generation,
-    /// The epoch that the sender assigned when it added the receiver as a peer. Sequence numbers restart with
-    /// each epoch.
+    /// The epoch number that the sender assigned to the receiver when it added the receiver as a peer.
+    /// Sequence numbers restart with each epoch.
     pub(super) epoch: u64,
     /// The request's sequence number within the epoch. The receiver ignores a request that arrives after a
     /// newer one.
     pub(super) request: u64,
-    /// Whether the sender has received any of the receiver's group list in this epoch.
+    /// Whether the sender has received at least part of the receiver's list of share groups in this epoch.
     pub(super) knows: bool,
     /// Whether this request starts a new group list that replaces all earlier reports.
     pub(super) is_reset: bool,
-    /// Whether this request completes the sender's group list.
+    /// Whether this request carries the last part of the sender's list of share groups.
     pub(super) is_all: bool,
-    /// The version of the reports in `groups`. Requests and responses share one counter.
+    /// The version number of the status reports in `groups`. The sender takes it from one counter for both
+    /// its requests and its responses.
     pub(super) version: u64,
     #[serde(borrow)]
     pub(super) groups: Vec<GroupReport<'a>>,
@@ -59,15 +60,19 @@ pub(super) struct BatchEntry<'a> {
 /// The response to a [`ShareRequest`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ShareResponse<'a> {
-    /// The generation of the responding node. It ignores requests meant for another generation.
+    /// The generation of the responding node. That node ignores requests that are meant for another of its
+    /// generations.
     pub(super) boot: Generation,
     /// Whether the responder recognized the sender and accepted the request. If not, it processed nothing.
     pub(super) is_known: bool,
-    /// Whether the responder has received any of the requester's group list in this epoch.
+    /// Whether the responding node has received at least part of the requesting node's list of share groups
+    /// in the current epoch.
     pub(super) knows: bool,
-    /// The batch indexes of the messages for which no member was ready. All other messages were accepted.
+    /// The positions in the request's batch of the messages that were refused because no group member was
+    /// ready. All other messages were accepted.
     pub(super) refused: Vec<u32>,
-    /// The version of the reports in `groups`. Requests and responses share one counter.
+    /// The version number of the status reports in `groups`. The sender takes it from one counter for both
+    /// its requests and its responses.
     pub(super) version: u64,
     /// The current status of the groups that the batch addressed.
     #[serde(borrow)]

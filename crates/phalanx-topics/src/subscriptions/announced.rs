@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 use crate::filter::Filter;
 use crate::fingerprint::{Fingerprint, FingerprintMap, Hasher, Shape};
 
-/// The maximum number of filter shapes that a node announces, not counting the widened ones (one per number
-/// of levels). A real fleet of devices needs few shapes, so exceeding the limit suggests abusive clients.
+/// The maximum number of filter shapes that a node announces exactly. A shape is a filter's number of levels
+/// and the positions of its wildcards. Further filters are announced in a broader form, whose shapes (one per
+/// number of levels) do not count. A real fleet of devices needs few shapes, so exceeding the limit suggests
+/// abusive clients.
 pub(crate) const EXACT_SHAPES_MAX: usize = 64;
 
 /// The routes that were added and removed since an earlier point.
@@ -41,7 +43,8 @@ impl RouteChecksum {
     }
 }
 
-/// The shape and fingerprint by which other nodes know a filter.
+/// The compact form in which a topic filter is announced to other nodes: its shape (the number of levels and
+/// the positions of wildcards) and its hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Route {
     pub(super) shape: Shape,
@@ -53,13 +56,15 @@ impl Route {
         Self { shape: Shape::of(filter), fingerprint: hasher.filter(filter) }
     }
 
-    /// Returns the widened route for `filter`, which matches every topic under the filter's literal prefix.
+    /// Returns a route that is broader than `filter`. It matches every topic under the levels that precede
+    /// the filter's first wildcard.
     pub(super) fn wide(hasher: &Hasher, filter: &Filter) -> Self {
         Self { shape: Shape::wide(filter), fingerprint: hasher.wide(filter) }
     }
 }
 
-/// The announced routes, each with the number of filters that use it.
+/// The routes that this node announces to its peers, each with the number of subscribed topic filters that
+/// use it.
 #[derive(Debug, Default)]
 pub(super) struct Announced {
     routes: FingerprintMap<Fingerprint, u32>,
@@ -70,7 +75,9 @@ pub(super) struct Announced {
 }
 
 impl Announced {
-    /// Returns whether a route of this shape can be announced without widening.
+    /// Returns whether a filter of this shape (level count and wildcard positions) can be announced exactly.
+    /// Otherwise the limit on shapes is reached, and the filter must be widened to its literal prefix
+    /// followed by `#`.
     pub(super) fn allows_shape(&self, shape: Shape) -> bool {
         shape.is_wide() || self.shapes.contains_key(&shape) || self.exact_shapes() < EXACT_SHAPES_MAX
     }
@@ -105,7 +112,8 @@ impl Announced {
         }
     }
 
-    /// Records a route change. Additions and removals of a route alternate, so two changes cancel out.
+    /// Records that a route was added or removed. The same route is always added and removed alternately, so
+    /// a second change cancels the pending one.
     fn change(&mut self, fingerprint: Fingerprint, is_added: bool) {
         if self.changed.remove(&fingerprint).is_none() {
             self.changed.insert(fingerprint, is_added);

@@ -24,15 +24,18 @@ use crate::topic::TopicName;
 pub(crate) struct Subscriptions {
     hasher: Hasher,
     groups: Slab<Group>,
-    /// The head of the chain of groups for each fingerprint.
+    /// Maps each filter fingerprint to the index of the first subscriber group that has it. Groups whose
+    /// fingerprints collide form a linked list.
     by_fingerprint: FingerprintMap<Fingerprint, usize>,
-    /// The shapes in use, sorted, each with the number of groups that have it.
+    /// The filter shapes (number of levels and wildcard positions) in use, sorted. Each is paired with the
+    /// number of subscribed filters that have that shape.
     shapes: Vec<(Probe, usize)>,
-    /// Maps a subscriber and a group to the subscriber's position in the group's `members`.
+    /// For each subscriber and each group (the subscribers of one filter) that it is in, the subscriber's
+    /// index in that group's `members`.
     positions: BTreeMap<(SubscriberId, usize), usize>,
     announced: Announced,
-    /// The number of groups whose route is widened, that is, announced as the filter's literal prefix
-    /// followed by `#`.
+    /// The number of filters whose route is widened. A widened route is announced to other nodes as the
+    /// filter's literal prefix followed by `#`.
     widened: usize,
 }
 
@@ -42,9 +45,11 @@ struct Group {
     filter: Filter,
     /// The route that matches exactly this filter.
     exact: Route,
-    /// The route announced to other nodes: either `exact` or a widened one.
+    /// The route that this node announces to other nodes for the filter. It is either `exact` or a wider
+    /// route that matches more topics.
     announced: Route,
-    /// The next group whose fingerprint collides with this one.
+    /// The index of the next group of subscribers whose filter has the same fingerprint (hash) as this
+    /// group's filter.
     next: Option<usize>,
     /// The subscribers, unordered so that removal takes constant time.
     members: Vec<Member>,
@@ -113,8 +118,8 @@ impl Subscriptions {
         Some(&self.groups[at].members[*position].options)
     }
 
-    /// Returns whether `filter` has `+` wildcards in a pattern that no existing filter uses, which would add
-    /// a lookup for every topic.
+    /// Returns whether `filter` has `+` wildcards in an arrangement that no existing filter uses. Each such
+    /// arrangement costs one more lookup whenever a topic is matched.
     pub(crate) fn is_new_shape(&self, filter: &Filter) -> bool {
         let shape = Shape::of(filter);
         shape.has_plus() && self.shapes.binary_search_by_key(&shape, |(probe, _)| probe.shape).is_err()
@@ -192,7 +197,8 @@ impl Subscriptions {
         self.announced.routes()
     }
 
-    /// Returns the shapes of the announced routes.
+    /// Returns the shapes of the routes that this node announces. A shape is a topic filter's number of
+    /// levels and the positions of its wildcards.
     pub(crate) fn shapes(&self) -> Vec<Shape> {
         self.announced.shapes()
     }
@@ -202,7 +208,8 @@ impl Subscriptions {
         self.announced.checksum()
     }
 
-    /// Returns the groups whose filters match `topic`.
+    /// Returns the indexes of the groups whose filters match `topic`. A group holds the subscribers of one
+    /// filter.
     fn matching(&self, levels: &Levels, topic: &TopicName) -> impl Iterator<Item = usize> {
         self.shapes.iter().filter_map(|(probe, _)| {
             let first = self.by_fingerprint.get(&levels.at(probe)?)?;
@@ -224,8 +231,9 @@ impl Subscriptions {
         members.filter(move |member| member.wants(from)).map(|member| member.delivery(message))
     }
 
-    /// Merges the deliveries of the other matching groups into those of the largest group, which are at
-    /// `out[start..]`.
+    /// Merges `others` into `out[start..]`, so that each subscriber gets one delivery. A group is the
+    /// subscribers of one filter: `out[start..]` holds the deliveries of the largest group that matches the
+    /// topic, and `others` those of the remaining groups.
     fn merge(
         &self,
         from: Option<SubscriberId>,
@@ -335,8 +343,11 @@ impl Subscriptions {
         }
     }
 
-    /// Replaces widened routes with exact ones, as far as the shape limit allows. This scans all groups, but
-    /// runs rarely: each run either narrows every route or fills half of the allowed shapes.
+    /// Replaces routes that match more topics than their filter with exact routes, as far as the limit on
+    /// filter shapes (wildcard layouts) allows.
+    ///
+    /// This scans all subscriber groups, but runs rarely: each run either makes every route exact or uses up
+    /// half of the allowed shapes.
     fn narrow(&mut self) {
         for (_, group) in &mut self.groups {
             if group.announced != group.exact && self.announced.allows_shape(group.exact.shape) {

@@ -69,7 +69,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// The property must hold with both a deliberately colliding hasher and a real one.
+    /// A subscriber must get a message once, however many of its filters match. This must hold both with a
+    /// real hasher and with one that deliberately produces collisions.
     #[test]
     fn subscriber_gets_one_delivery_for_all_its_matching_filters(
         steps in prop::collection::vec(step(), 1..60),
@@ -182,7 +183,7 @@ fn route_changes_that_cancel_out_are_not_announced() {
     assert_eq!((subscriptions.checksum(), subscriptions.routes().count()), (RouteChecksum::default(), 0));
 }
 
-/// Returns `count` filters with distinct shapes, all under `a`.
+/// Returns `count` filters under the topic `a`, each with its `+` wildcards at different positions.
 fn distinct_shapes(count: u32) -> Vec<Filter> {
     let level = |bit: bool| if bit { "+" } else { "x" };
     let text = |n: u32| {
@@ -229,7 +230,8 @@ fn filters_over_the_shape_limit_are_widened_until_shapes_are_freed() {
     assert_eq!(routes, expected, "every filter has an exact route again");
 }
 
-/// The number of widened shapes: one for each number of levels before the `#`.
+/// The number of different shapes that widened filters can have. A widened filter is a literal prefix
+/// followed by `#`, so there is one shape for each number of levels in the prefix.
 const LEVELS: usize = crate::topic::LEVELS_MAX + 1;
 
 #[test]

@@ -36,8 +36,9 @@ fn steps(has_faults: bool) -> impl Strategy<Value = Vec<Step>> {
 }
 
 impl Cluster {
-    /// Runs the steps, then heals all partitions and lets the members consume everything. Returns the
-    /// payloads published since the last restart, because a restart may lose earlier ones.
+    /// Runs the steps, then heals all network partitions and lets the share group's members consume all
+    /// messages. Returns only the payloads published since the last node restart, because a restart can lose
+    /// earlier ones.
     fn run(&mut self, steps: Vec<Step>) -> BTreeSet<String> {
         let mut published = BTreeSet::new();
         for at in 0..3 {
@@ -91,8 +92,8 @@ impl Cluster {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 
-    /// Loses requests and responses while members connect, disconnect and read slowly. Each message must be
-    /// processed exactly once.
+    /// A share group must process each message exactly once, even if requests and responses are lost while
+    /// its members connect, disconnect and read slowly.
     #[test]
     fn group_processes_each_message_once(steps in steps(false)) {
         let mut cluster = Cluster::new(3);
@@ -102,8 +103,9 @@ proptest! {
         prop_assert_eq!(done, published.into_iter().collect::<Vec<_>>());
     }
 
-    /// Loses requests and responses, partitions the network and restarts nodes. A message can then be
-    /// processed twice, and a restart loses the messages on that node. No other message may be lost.
+    /// A share group must lose no message when requests and responses are lost, the network is partitioned
+    /// and nodes restart. The only exception is that a restarting node loses the messages that it holds.
+    /// Processing a message twice is allowed.
     #[test]
     fn group_loses_no_message_unless_a_node_restarts(steps in steps(true)) {
         let mut cluster = Cluster::new(3);

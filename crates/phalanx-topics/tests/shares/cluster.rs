@@ -95,7 +95,8 @@ impl Cluster {
         }
     }
 
-    /// Passes the assigned messages to the members on all nodes, and collects the settled receipts.
+    /// Delivers the messages that were assigned to the shared subscriptions' members on all nodes, and
+    /// collects the receipts of the publishes that have completed.
     pub(crate) fn pump(&mut self) {
         for node in &mut self.nodes {
             while let Some(shared) = node.exchange.poll_shared() {
@@ -137,8 +138,9 @@ impl Cluster {
         has_sent
     }
 
-    /// Delivers the requests that are not about share groups. They produce no deliveries because there are no
-    /// other subscribers.
+    /// Passes all pending requests between the nodes, except those about share groups, and returns whether
+    /// there were any. No subscriber receives a message as a result, because all subscribers in this test are
+    /// in share groups.
     pub(crate) fn sync_routes(&mut self) -> bool {
         let mut has_sent = false;
         for at in 0..self.nodes.len() {
@@ -203,7 +205,8 @@ impl Cluster {
         self.publish_as(at, payload, Qos::AtLeastOnce)
     }
 
-    /// Returns the payloads that a member has acknowledged or still holds.
+    /// Returns the payloads that a member of a share group has received, whether or not it has acknowledged
+    /// them yet.
     pub(crate) fn received(&self, at: usize, subscriber: u64) -> Vec<String> {
         let Some(member) = self.nodes[at].members.get(&SubscriberId(subscriber)) else { return Vec::new() };
         member.done.iter().cloned().chain(member.held.iter().map(|(_, message)| text(message))).collect()

@@ -130,7 +130,8 @@ fn qos_2_message_with_a_lost_response_is_not_reassigned() {
     assert_eq!((cluster.received(1, 2), cluster.received(2, 2)), (vec!["once".to_owned()], Vec::new()));
 }
 
-/// An acknowledged message must not be lost because two nodes have only just connected.
+/// A node restarts and publishes a message before it has learned of a peer's share group. The group's member
+/// must still receive the message.
 #[test]
 fn restarted_node_replays_messages_to_groups_that_it_discovers() {
     let mut cluster = Cluster::new(2);

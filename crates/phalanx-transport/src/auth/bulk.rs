@@ -8,14 +8,16 @@ use super::channel::{BytesChannel, Channel as _, ChannelError};
 use crate::handshake::{EXPORTER_BYTES, End};
 use crate::network::ByteStream;
 
-/// The length of a bulk connection's name, long enough to be unguessable.
+/// The length in bytes of the name that identifies a bulk connection. The name is long enough to be
+/// unguessable.
 const NAME_BYTES: usize = 16;
 /// The length of the HMAC key that authenticates a bulk connection.
 pub(crate) const KEY_BYTES: usize = 32;
-/// The TLS exporter label with which the QUIC connection derives the HMAC key for a bulk connection's name.
+/// The TLS exporter label for deriving, from a link's QUIC connection, the HMAC key that authenticates one of
+/// the link's bulk connections.
 pub(crate) const KEY_LABEL: &[u8] = b"EXPORTER-phalanx/1-annex";
 
-/// The random, single-use name that matches a bulk connection to its link.
+/// A random, single-use identifier that tells the peer which link a new bulk connection belongs to.
 pub(crate) type Name = [u8; NAME_BYTES];
 
 /// The reason why a bulk connection failed to authenticate.
@@ -40,7 +42,8 @@ impl From<ChannelError> for BulkAuthError {
     }
 }
 
-/// Returns the bytes that `end` authenticates with its tag: the direction and the TLS exporter.
+/// Returns the bytes over which `end` computes its authentication tag: a byte that says which end it is,
+/// followed by the keying material exported from the TLS session.
 fn signed(end: End, exporter: &[u8; EXPORTER_BYTES]) -> Vec<u8> {
     let end = match end {
         End::Dialler => b'd',
@@ -53,8 +56,8 @@ fn key(key: &[u8; KEY_BYTES]) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, key)
 }
 
-/// Authenticates the dialling end of a bulk connection: sends the name and its tag, then verifies the
-/// acceptor's tag.
+/// Authenticates a bulk connection from the dialling end. Sends `name`, which identifies the link that the
+/// connection belongs to, and this end's HMAC tag. Then verifies the acceptor's tag.
 pub(crate) async fn authenticate_outgoing(
     io: &mut dyn ByteStream,
     name: &Name,
@@ -69,8 +72,9 @@ pub(crate) async fn authenticate_outgoing(
     hmac::verify(&key, &signed(End::Acceptor, exporter), &answer).map_err(|_| BulkAuthError::WrongTag)
 }
 
-/// Authenticates the accepting end of a bulk connection and returns its link. `find` looks up the key and the
-/// link for a name.
+/// Performs the accepting side's authentication of an incoming bulk connection, and returns the link that the
+/// connection belongs to. The peer sends a name for the connection, and `find` looks up the key and the link
+/// for that name.
 pub(crate) async fn authenticate_incoming<Link>(
     io: &mut dyn ByteStream,
     find: impl FnOnce(&Name) -> Option<([u8; KEY_BYTES], Link)>,

@@ -6,7 +6,7 @@ use crate::close::CloseReason;
 use crate::link::{Link, WeakLink};
 use crate::trust::Credential;
 
-/// The minimum number of entries at which the list is swept for dropped links.
+/// The list is not scanned for dropped links until it has at least this many entries.
 const SWEEP_MIN: usize = 64;
 
 /// Weak references to all authenticated links of an endpoint.
@@ -16,7 +16,7 @@ pub(crate) struct LinkRegistry(Mutex<Links>);
 #[derive(Default)]
 struct Links {
     all: Vec<WeakLink>,
-    /// The number of entries at which dropped links are next removed.
+    /// The length of `all` at which the entries of dropped links are next removed from it.
     sweep_at: usize,
 }
 
@@ -25,7 +25,8 @@ impl LinkRegistry {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a new link. Closes it immediately if its secret was retired during the handshake.
+    /// Registers a new link. Closes the link immediately if the secret that authenticated it was retired
+    /// during the handshake.
     pub(crate) fn add(&self, credential: &Credential, link: &Link) {
         {
             let mut links = self.links();

@@ -17,11 +17,13 @@ use crate::handshake::End;
 use crate::mux::carrier::{Halves, MuxCarrier};
 use crate::quic::carrier::QuicCarrier;
 
-/// How long opening a bulk stream waits for a bulk connection, in addition to the round trips. This allows
-/// for a busy peer. After that it is better to start the transfer over QUIC.
+/// How long a new bulk stream waits for the separate TCP connection that carries bulk data, in addition to
+/// the round trips of the setup. This allows for a busy peer. After that, it is better to start the transfer
+/// over QUIC.
 const SETUP_GRACE: Duration = Duration::from_millis(300);
-/// The number of round trips allowed for setting up a bulk connection. It covers sending the connection's
-/// name, the TCP and TLS handshakes, the authentication tags, and one lost packet.
+/// The number of round trips allowed for setting up a bulk connection. They cover sending the name that
+/// identifies the new connection, the TCP and TLS handshakes, exchanging the authentication tags, and
+/// resending one lost packet.
 const ROUND_TRIPS: u32 = 6;
 /// How long bulk streams stay on QUIC after a bulk connection could not be established. Firewalls rarely
 /// change, and each attempt delays one transfer.
@@ -30,13 +32,14 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(300);
 /// Further ones are rejected.
 const CONNECTIONS_MAX: usize = 4;
 /// The idle time after which no new stream is opened on a bulk connection. The connection itself is closed a
-/// little later. The two ends see the idle period start at slightly different times, and the extra delay
-/// keeps a new stream from racing with the close.
+/// little later, so that a new stream does not race with the close. The delay is needed because the two ends
+/// see the idle period start at slightly different times.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// The slot for a link's bulk connection, which may be empty.
 pub(crate) struct BulkSlot {
-    /// The endpoint's connector, or `None` if the network has no TCP.
+    /// The connector with which the endpoint establishes bulk connections, or `None` if the network does not
+    /// support TCP.
     pub(super) connector: Option<Arc<BulkConnector>>,
     /// Whether this node dials or accepts the bulk connection. This can differ from which end dialled the
     /// link.
@@ -57,7 +60,7 @@ pub(super) struct State {
     arrivals: VecDeque<Halves>,
     /// The number of bulk connections being served, including those about to close.
     connection_count: usize,
-    /// The name that the next bulk connection must present.
+    /// The identifier that the next bulk connection must present to be accepted for this link.
     pub(super) name: Option<Name>,
 }
 
@@ -74,7 +77,8 @@ enum Attempt {
 enum StreamPath {
     Bulk(Arc<MuxCarrier>),
     Quic,
-    /// The stream must wait for a bulk connection. If `begin` is set, the caller starts the attempt.
+    /// The stream must wait until a bulk connection (the link's separate connection for large transfers) is
+    /// established. If `begin` is set, the caller must start connecting.
     Wait {
         begin: bool,
     },
@@ -102,8 +106,8 @@ fn may_open(mux: &MuxCarrier, now: Instant) -> bool {
 }
 
 impl BulkSlot {
-    /// Creates an empty slot for a link to a peer with the role `theirs`. `end` says whether this node
-    /// dialled or accepted the link.
+    /// Creates a slot that holds no bulk connection yet. `theirs` is the role of the link's peer, and `end`
+    /// says whether this node dialled or accepted the link.
     pub(crate) fn new(connector: Option<Arc<BulkConnector>>, end: End, theirs: Role) -> Self {
         let ours = connector.as_ref().map_or(Role::Worker, |connector| connector.role);
         let end = match (ours, theirs) {
@@ -164,7 +168,8 @@ impl BulkSlot {
         self.state().connection_count
     }
 
-    /// Removes a bulk connection that has ended. All its streams have been queued by now.
+    /// Removes a bulk connection that has ended. Every stream that arrived on the connection has already been
+    /// queued.
     pub(super) fn detach(&self, mux: &Arc<MuxCarrier>) {
         let mut state = self.state();
         state.current.take_if(|current| Arc::ptr_eq(current, mux));
@@ -190,8 +195,8 @@ impl BulkSlot {
         self.arrived.notified().await;
     }
 
-    /// Returns whether streams can still be accepted after the link has closed, because the peer sent them
-    /// before the close.
+    /// Returns whether there may be more streams to accept although the link has closed. Such streams were
+    /// sent by the peer before the close.
     pub(crate) fn may_arrive(&self) -> bool {
         let state = self.state();
         state.connection_count > 0 || !state.arrivals.is_empty()

@@ -49,7 +49,7 @@ use crate::tcp::{Secured, TcpSide};
 /// without bulk connections refuse such a stream.
 pub(crate) const SIGNAL: u8 = 0x40;
 
-/// The maximum number of streams for negotiating a bulk connection that a peer may have open. One is enough.
+/// The maximum number of open streams on which a peer negotiates a bulk connection. A peer needs only one.
 pub(crate) const SIGNALS_MAX: u16 = 1;
 
 /// Dials and accepts the bulk connections of all links of an endpoint.
@@ -62,8 +62,8 @@ pub(crate) struct BulkConnector {
     entropy: Arc<dyn Entropy>,
     spawn: Arc<dyn Spawn>,
     handshake_timeout: Duration,
-    /// The links that are waiting for a bulk connection, by the name it will present. Each link has at most
-    /// one name.
+    /// The links that are waiting for a bulk connection. The key is the name with which that connection will
+    /// identify itself. Each link has at most one such name.
     expected: Mutex<BTreeMap<Name, Weak<QuicCarrier>>>,
 }
 
@@ -85,13 +85,14 @@ impl BulkConnector {
         }
     }
 
-    /// Locks the map of waiting links. Poisoning is ignored because no code that holds the lock can panic.
+    /// Locks the map of links that are waiting for a bulk connection. Poisoning is ignored because no code
+    /// that holds the lock can panic.
     fn expected(&self) -> MutexGuard<'_, BTreeMap<Name, Weak<QuicCarrier>>> {
         self.expected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Generates and registers the name that the next bulk connection of `link` must present. Any earlier
-    /// name of the link becomes invalid.
+    /// Generates and registers a random identifier, which the next bulk connection must present to show that
+    /// it belongs to `link`. Any earlier identifier for the link becomes invalid.
     pub(crate) fn expect(&self, link: &Arc<QuicCarrier>) -> Name {
         let name = random_bytes(&*self.entropy);
         let previous = link.bulk().state().name.replace(name);

@@ -75,8 +75,8 @@ async fn open_signal_stream(connection: &Connection) -> Option<(SendStream, Recv
     Some((send, recv))
 }
 
-/// Reads the name from the signal stream and dials the bulk connection. The stream is closed when the dial
-/// succeeds or fails.
+/// Reads the name for a bulk connection, which the peer sends on the negotiation stream, and dials that
+/// connection. The stream is closed when the dial succeeds or fails.
 async fn dial(
     connector: &BulkConnector,
     link: &Weak<QuicCarrier>,
@@ -87,7 +87,8 @@ async fn dial(
     connector.dial(link, name).await
 }
 
-/// Sends a new name on the signal stream, and waits until the peer has dialled or abandoned the attempt.
+/// Sends the peer a new random identifier for the bulk connection over the negotiation stream. Then waits
+/// until the peer has dialled that connection or abandoned the attempt.
 async fn await_dial(
     connector: &BulkConnector,
     link: &Weak<QuicCarrier>,

@@ -13,8 +13,8 @@ use crate::close::CloseReason;
 use crate::mux::carrier::MuxCarrier;
 use crate::quic::carrier::QuicCarrier;
 
-/// How long after [`IDLE_MAX`] an idle bulk connection is closed. This exceeds the transit time of any stream
-/// opened earlier.
+/// The extra time for which an idle bulk connection stays open after [`IDLE_MAX`] has passed. It is long
+/// enough for any stream that was opened earlier to reach the peer.
 const CLOSE_GRACE: Duration = Duration::from_secs(5);
 
 /// A guard that closes a bulk connection and detaches it from its link when dropped, even if the runtime

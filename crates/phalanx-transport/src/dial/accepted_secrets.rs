@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use crate::trust::{Credential, SecretId};
 
-/// How long an older secret is preferred. After that the current secret is tried first again, since the peer
-/// may have received it.
+/// After a peer has accepted an older secret, dials to that peer try this secret first for this long. After
+/// that they try the current secret first again, since the peer may have received it by then.
 const PREFERENCE_TTL: Duration = Duration::from_secs(600);
 /// The maximum number of peers remembered. When the map is full, the entry closest to expiry is evicted.
 const PEERS_MAX: usize = 4096;

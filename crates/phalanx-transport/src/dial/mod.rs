@@ -28,7 +28,8 @@ use crate::trust::Credential;
 use accepted_secrets::AcceptedSecrets;
 use paths::Paths;
 
-/// How long QUIC is tried alone. This covers its first packet and two retransmissions.
+/// How long a dial tries only QUIC before it also tries other transports. This is enough for QUIC's first
+/// packet and two retransmissions.
 const HEAD_START: Duration = Duration::from_secs(2);
 
 /// How long TLS over TCP is tried before WebSocket starts in parallel. Shorter than QUIC's head start, so

@@ -78,15 +78,17 @@ impl Admission {
         }
     }
 
-    /// Returns when to abort a handshake, and the host whose handshake to abort. Returns `None` unless one
-    /// host holds more than half of all slots while another waits for its first.
+    /// Returns the time at which a handshake is to be aborted to free a slot, and the host that loses the
+    /// handshake. Returns `None` unless one host holds more than half of all handshake slots while another
+    /// host has none and is waiting.
     pub(super) fn next_eviction(&self, half_open_max: usize) -> Option<(Instant, Source)> {
         let dominant = self.running.source_exceeding(half_open_max / 2)?;
         let first = self.next_turns().into_iter().flatten().min().filter(|turn| turn.running == 0)?;
         Some((first.since + EVICTION_DELAY, dominant))
     }
 
-    /// Returns the next candidates of the QUIC queue and the TCP queue, in that order.
+    /// Returns the waiting connection that is next in line for a handshake slot in each queue: first QUIC,
+    /// then TCP.
     fn next_turns(&self) -> [Option<Turn>; 2] {
         let running = |source| self.running.count_from(source);
         [self.over_quic.next(running), self.over_tcp.next(running)]

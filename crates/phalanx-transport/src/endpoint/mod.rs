@@ -226,9 +226,11 @@ impl Endpoint {
         self.dial_answered(address, Some(transport), &SetOnce::new()).await
     }
 
-    /// Dials over the transport `over`, or like [`dial`](Self::dial) if `over` is `None`. Sets `answered` as
-    /// soon as any packet arrives from the peer, after which a busy peer may still queue the handshake. Use
-    /// `answered` only as a sign of progress, because any host can forge an answer.
+    /// Dials over the transport `over`, or like [`dial`](Self::dial) if `over` is `None`.
+    ///
+    /// Sets `answered` as soon as any packet arrives from the peer. The handshake may still take a while
+    /// after that, because a busy peer queues it. Use `answered` only as a sign of progress, because any host
+    /// can forge an answer.
     ///
     /// # Errors
     /// Returns a [`DialError`] if the peer is unreachable or the handshake fails.

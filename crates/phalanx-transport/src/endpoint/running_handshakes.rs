@@ -73,7 +73,7 @@ impl RunningHandshakes {
         link
     }
 
-    /// Returns a source that has more than `count` running handshakes.
+    /// Returns a remote host that has more than `count` handshakes in progress, if there is one.
     pub(super) fn source_exceeding(&self, count: usize) -> Option<Source> {
         self.sources.iter().find(|(_, handles)| handles.len() > count).map(|(source, _)| *source)
     }

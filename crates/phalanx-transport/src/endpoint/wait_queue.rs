@@ -22,9 +22,10 @@ pub(super) struct WaitQueue<T> {
     len: usize,
     /// The number of diallers ever queued, used as a sequence number.
     count: u64,
-    /// The queued diallers of each source, in arrival order.
+    /// The connections that wait for a handshake slot, grouped by the host that they come from, in arrival
+    /// order.
     sources: BTreeMap<Source, VecDeque<Waiter<T>>>,
-    /// The sources, keyed by the sequence number of their first queued dialler.
+    /// The sources that diallers connect from, each keyed by the sequence number of its first queued dialler.
     heads: BTreeMap<u64, Source>,
     /// The sources, ordered by their number of queued diallers.
     sizes: BTreeSet<(usize, Source)>,
@@ -52,8 +53,8 @@ impl<T> WaitQueue<T> {
         Self { capacity, len: 0, count: 0, sources, heads, sizes }
     }
 
-    /// Queues a dialler. If the queue overflows, evicts and returns the newest dialler of the source that has
-    /// the most.
+    /// Queues a dialler (a connecting peer). If the queue overflows, finds the source with the most queued
+    /// diallers, and evicts and returns its newest one.
     pub(super) fn push(&mut self, source: Source, dialler: T) -> Option<T> {
         self.count += 1;
         let waiter = Waiter { number: self.count, since: Instant::now(), dialler };
@@ -92,8 +93,9 @@ impl<T> WaitQueue<T> {
         *self = Self::new(self.capacity);
     }
 
-    /// Returns the source that gets the next handshake slot, with its priority. `running` gives a source's
-    /// number of handshakes in flight. The scan stops at the first source that has none.
+    /// Returns the connection source that gets the next handshake slot, with its priority. `running` returns
+    /// the number of handshakes that a source has in flight. The search stops at the first source that has no
+    /// handshake in flight.
     pub(super) fn next(&self, running: impl Fn(Source) -> usize) -> Option<Turn> {
         let mut next: Option<Turn> = None;
         for source in self.heads.values() {
@@ -160,8 +162,8 @@ mod tests {
     }
 
     proptest! {
-        /// The queue never exceeds its capacity, and a source with no more than an equal share of it is never
-        /// evicted.
+        /// The queue never exceeds its capacity. A waiting dialler is evicted only if its source holds more
+        /// than an equal share of the queue.
         #[test]
         fn flooding_source_evicts_only_its_own_diallers(arrivals in prop::collection::vec(prop_oneof![4 => Just(0_u8), 1 => 1..5_u8], 1..200)) {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

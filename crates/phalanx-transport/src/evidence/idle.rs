@@ -17,16 +17,17 @@ use super::Evidence;
 /// The minimum idle time after which a peer is pinged.
 const THRESHOLD_MIN: Duration = Duration::from_secs(1);
 
-/// The factor (5/4) by which the last idle period is multiplied to get the adaptive idle threshold.
+/// A peer is pinged once it has been idle for longer than an adaptive threshold. The threshold is the length
+/// of the peer's last idle period times this factor (5/4).
 const MARGIN: (u32, u32) = (5, 4);
 
-/// The smallest fraction (7/8) of the adaptive idle threshold that remains after a short idle period. The
-/// threshold decays slowly so that a short burst of calls does not cause pings to a peer that is usually
-/// idle.
+/// The smallest fraction (7/8) of the idle threshold that remains after a short idle period. The idle
+/// threshold is the adaptive time after which an idle peer is pinged. It shrinks slowly, so that a short
+/// burst of calls does not cause pings to a peer that is usually idle.
 const DECAY: (u32, u32) = (7, 8);
 
-/// The number of times a link is checked per idle threshold. Idle time counts from the first check after the
-/// last packet.
+/// The number of times that a link is checked for idleness within the time after which it counts as idle.
+/// Idle time counts from the first check after the last packet.
 const CHECKS_PER_THRESHOLD: u32 = 4;
 
 /// The maximum number of idle pings that a control node sends per second.
@@ -38,15 +39,16 @@ pub(crate) struct IdleTracker {
     received: u64,
     /// The time of the last check that saw new packets, or `None` before the first check.
     since: Option<Instant>,
-    /// The adaptive idle threshold. `None` stands for the maximum.
+    /// The idle time after which the peer is pinged. It adapts to the traffic on the link. `None` stands for
+    /// the maximum.
     threshold: Option<Duration>,
     is_pinged: bool,
 }
 
 impl IdleTracker {
-    /// Returns whether to ping the peer now. `received` is a counter that grows when packets arrive. A
-    /// control node passes a fixed `threshold`. If it is `None`, the adaptive threshold is used, capped at
-    /// `max`.
+    /// Returns whether to ping the peer now. `received` is a counter that grows when packets arrive.
+    /// `threshold` is how long the peer can be idle before it is pinged, and a control node passes a fixed
+    /// value. With `None`, an adaptive threshold of at most `max` is used.
     fn should_ping(
         &mut self,
         now: Instant,
@@ -70,7 +72,8 @@ impl IdleTracker {
         self.threshold.unwrap_or(max)
     }
 
-    /// Adapts the threshold after an idle period has ended.
+    /// Adjusts how long the link may be idle before it is pinged, based on an idle period that has just
+    /// ended.
     fn adapt(&mut self, idle_time: Duration, max: Duration) {
         let before = self.threshold(max);
         let threshold = if self.is_pinged {
@@ -82,13 +85,13 @@ impl IdleTracker {
     }
 }
 
-/// Returns the idle threshold for a control node that has `links` links.
+/// Returns how long a link may be idle before its peer is pinged, on a control node that has `links` links.
 fn threshold(links: usize) -> Duration {
     THRESHOLD_MIN.max(Duration::from_secs_f64(links as f64 / PINGS_PER_SECOND_MAX as f64))
 }
 
-/// Pings the idle links of an endpoint for as long as the endpoint exists. After an idle time of `max`, the
-/// links' own keep-alives take over.
+/// Pings the idle links of an endpoint for as long as the endpoint exists. Idle times of `max` or more are
+/// left to the links' own keep-alives.
 pub(crate) async fn ping_idle_peers(evidence: Weak<Evidence>, role: Role, max: Duration) {
     let mut shortest = THRESHOLD_MIN;
     loop {

@@ -26,9 +26,9 @@ use crate::quic::carrier::QuicCarrier;
 use probe::{Probe, Step};
 use table::{Key, Table};
 
-/// The minimum time between the two ICMP port-unreachable messages that fail a dial. Real ones answer an
-/// initial packet and its retransmission, which are 300 ms apart. A forged burst or a duplicate reply arrives
-/// faster.
+/// The minimum time between two ICMP port-unreachable messages for them to fail a connection attempt. Genuine
+/// messages answer the initial packet and its retransmission, which are 300 ms apart. Forged bursts and
+/// duplicate replies are closer together.
 const HINT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Tracks an endpoint's links and dials, and reacts to ICMP messages that report a peer's port as closed.
@@ -80,7 +80,7 @@ impl Evidence {
         DialWatch { evidence: self.clone(), key, status }
     }
 
-    /// Notifies the dials to `address` that a packet has arrived from there.
+    /// Notifies every dial in progress to `address` that a packet has arrived from that address.
     pub(crate) fn packet_received(&self, address: SocketAddr) {
         if self.dials.load(Ordering::Relaxed) > 0 {
             for dial in self.table().dials(canonical(address)) {
@@ -110,8 +110,9 @@ impl Evidence {
     }
 }
 
-/// Probes one link until the peer answers or is declared dead. Stops early if the link is closed or dropped,
-/// or if the peer has moved to an address that the hint does not concern.
+/// Pings the peer of one link, after an ICMP message has suggested that its port is closed, until the peer
+/// answers or is declared dead. Stops early if the link is closed or dropped, or if the peer has moved to
+/// another address.
 async fn run_probe(evidence: Arc<Evidence>, key: Key, link: Weak<QuicCarrier>) {
     let mut probe = None;
     let is_affected =
@@ -137,7 +138,8 @@ async fn run_probe(evidence: Arc<Evidence>, key: Key, link: Weak<QuicCarrier>) {
     evidence.table().handle_verdict(Instant::now(), key);
 }
 
-/// Receives the ICMP hints and answers that concern one dial.
+/// A watch on the network's feedback about one dialled address: ICMP port-unreachable messages, and packets
+/// that arrive from the address.
 pub(crate) struct DialWatch {
     evidence: Arc<Evidence>,
     key: Key,
@@ -146,7 +148,8 @@ pub(crate) struct DialWatch {
 
 impl DialWatch {
     /// Completes when two ICMP port-unreachable messages have arrived at least [`HINT_INTERVAL_MIN`] apart.
-    /// Until then, calls `on_answer` when the peer answers. Must be awaited to completion.
+    /// While it waits, it calls `on_answer` whenever the peer responds. The caller must not cancel this
+    /// future.
     pub(crate) async fn unreachable(&mut self, on_answer: impl Fn()) {
         let mut first = None;
         // Fails only if the sender is dropped, and the table holds it for as long as this watch exists.

@@ -40,14 +40,15 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// Starts a probe at `now`. `acknowledged` is the number of acknowledgements received so far, which only
-    /// the peer can have produced.
+    /// Starts a probe at `now`. `acknowledged` is the number of acknowledgements received so far. Only the
+    /// peer can produce acknowledgements, so an increase shows that it is alive.
     pub(super) fn new(now: Instant, round_trip: Duration, acknowledged: u64) -> Self {
         let interval = (round_trip * 2).clamp(PING_INTERVAL_MIN, PING_INTERVAL_MAX);
         Self { interval, acknowledged_before: acknowledged, pings: 0, due_at: now }
     }
 
-    /// Returns the next action, given the current number of acknowledgements from the peer.
+    /// Returns what the liveness probe should do next. `acknowledged` is the number of acknowledgements
+    /// received from the peer so far.
     pub(super) fn poll(&mut self, now: Instant, acknowledged: u64) -> Step {
         if acknowledged > self.acknowledged_before {
             return Step::Answered;
@@ -69,8 +70,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Runs a probe against a peer that acknowledges ping number `answers`. Returns the result, the number of
-    /// pings and the elapsed time.
+    /// Runs a liveness probe against a peer that acknowledges only the nth ping, where n is `answers`.
+    /// Returns the result, the number of pings and the elapsed time.
     async fn run(round_trip: Duration, answers: Option<u8>) -> (Step, u8, Duration) {
         let start = Instant::now();
         let (mut now, mut pings, mut acknowledged) = (start, 0, 7);

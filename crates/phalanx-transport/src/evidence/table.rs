@@ -11,12 +11,14 @@ use tokio::time::Instant;
 /// The maximum number of links probed at once. Further ICMP hints are dropped, and those links rely on the
 /// idle timeout.
 const PROBES_MAX: usize = 256;
-/// How long ICMP hints about a link are ignored after its peer has answered, so that forged hints cannot
-/// cause endless pings.
+/// How long ICMP errors about a link are ignored after the link's peer has answered a ping. This keeps forged
+/// ICMP errors from causing endless pings.
 pub(super) const COOLDOWN: Duration = Duration::from_secs(1);
-/// How long dials to a peer fail immediately after it was found dead. This covers the time a node needs to
-/// find another peer. A restarted peer is not locked out, because it either takes longer than this to come up
-/// or dials this node itself.
+/// After a peer is found dead, dials to it fail immediately for this long. This covers the time that a node
+/// needs to find another peer.
+///
+/// A restarted peer is not locked out, because it either takes longer than this to come up or dials this node
+/// itself.
 pub(super) const GONE_TTL: Duration = Duration::from_secs(2);
 /// The maximum number of dead peers remembered. Forgetting a dead peer only costs a failed dial.
 const GONE_MAX: usize = 1_024;
@@ -138,7 +140,8 @@ impl<L: Clone, D> Table<L, D> {
         self.gone.get(&address).is_some_and(|until| now < *until)
     }
 
-    /// Records that the probe of a link has ended, and starts the link's cooldown.
+    /// Records that the liveness probe of a link has ended, and starts a cooldown during which the link is
+    /// not probed again.
     pub(super) fn handle_verdict(&mut self, now: Instant, key: Key) {
         self.probes = self.probes.saturating_sub(1);
         if let Some(suspect) = self.links.get_mut(&key) {
@@ -183,8 +186,9 @@ mod tests {
     }
 
     proptest! {
-        /// A hint probes only links to its address, never one that is already being probed, and never one in
-        /// its cooldown.
+        /// An ICMP port-unreachable message triggers probes only on links to the address that it names. It
+        /// never probes a link that is already being probed, or one whose cooldown since the last probe has
+        /// not ended.
         #[test]
         fn hints_probe_only_matching_links_outside_cooldown(steps in proptest::collection::vec(step(), 0..200)) {
             let mut now = Instant::now();

@@ -66,7 +66,7 @@ impl fmt::Display for Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     /// The acceptor knows a higher generation of the dialling node.
-    #[error("a later boot of this node is known (generation {known}); use a higher generation")]
+    #[error("a later run of this node is known (generation {known}); use a higher generation")]
     Stale {
         /// The latest generation of the dialling node that the acceptor knows.
         known: Generation,

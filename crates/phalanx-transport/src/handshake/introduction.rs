@@ -11,8 +11,8 @@ use phalanx_base::Generation;
 use crate::canonical::canonical;
 use crate::trust::SignedCertificate;
 
-/// The tag that announces certificate support. The entry is empty, or holds the node's certificate (about 200
-/// bytes).
+/// The tag of the hello entry that announces support for certificates. The entry is empty, or holds the
+/// node's certificate (about 200 bytes).
 const CERTIFICATE: u8 = 1;
 const PREVIOUS: u8 = 2;
 const SEEN_AT: u8 = 3;

@@ -30,10 +30,12 @@ pub(crate) struct Hello {
     pub(crate) generation: Generation,
     pub(crate) role: Role,
     pub(crate) nonce: [u8; NONCE_BYTES],
-    /// The extension entries that follow the fixed fields.
+    /// Additional information about the sender. It is encoded as extension entries after the message's fixed
+    /// fields.
     #[serde(skip)]
     pub(crate) introduction: Introduction,
-    /// The sender's certificate, unverified until its proof arrives.
+    /// The sender's certificate. It is not verified until the sender's authentication message arrives later
+    /// in the handshake.
     #[serde(skip)]
     pub(crate) certificate: Option<SignedCertificate>,
 }

@@ -98,7 +98,7 @@ enum State {
     Finished,
 }
 
-/// The two encoded hellos, which both ends sign.
+/// The encoded hello messages of the dialler and the acceptor. Both ends sign them during the handshake.
 #[derive(Debug)]
 struct Transcript {
     dialler: Vec<u8>,
@@ -121,7 +121,7 @@ pub struct Handshake {
     exporter: [u8; EXPORTER_BYTES],
     /// The identity that the peer claims in its hello.
     claimed: Option<Boot>,
-    /// The introduction from the peer's hello.
+    /// The additional information that the peer reported about itself in its hello message.
     introduction: Introduction,
     /// The unverified certificate from the peer's hello. It is checked when the peer's proof arrives.
     presented: Option<SignedCertificate>,
@@ -234,8 +234,8 @@ impl Handshake {
         self.claimed.as_ref()
     }
 
-    /// Returns the peer's introduction, which may not be authenticated yet. It is empty before the peer's
-    /// hello.
+    /// Returns the peer's introduction: the additional, self-reported information in its hello message. It is
+    /// empty until that message arrives, and may not be authenticated yet.
     #[must_use]
     pub fn introduction(&self) -> &Introduction {
         &self.introduction
@@ -248,9 +248,11 @@ impl Handshake {
         self.certificate.as_ref()
     }
 
-    /// Returns the next expected message, or `None` once the handshake has finished. While the acceptor's
-    /// admission decision is pending, returns the verdict. A dialler must never send a verdict, so any
-    /// message in that state fails the handshake.
+    /// Returns the type of the next expected message, or `None` once the handshake has finished.
+    ///
+    /// While the acceptor is deciding whether to admit the dialler, it expects no message, and this returns
+    /// `Step::Verdict`. A dialler must never send a verdict, so any message in that state fails the
+    /// handshake.
     pub(crate) fn expected(&self) -> Option<Step> {
         match self.state {
             State::AwaitHello => Some(Step::Hello),
@@ -396,8 +398,8 @@ impl Handshake {
     }
 }
 
-/// Returns the bytes that `end` signs. The hellos are length-prefixed so that different pairs never produce
-/// the same bytes.
+/// Returns the bytes that one side of the handshake (`end`) signs. They include both hello messages, each
+/// prefixed with its length, so that two different pairs of messages never produce the same bytes.
 fn signed_bytes(end: End, exporter: &[u8; EXPORTER_BYTES], transcript: &Transcript) -> Vec<u8> {
     let mut bytes = PROOF_LABEL.to_vec();
     bytes.push(match end {

@@ -36,8 +36,8 @@ pub struct Peer {
     /// The peer's address when the link was established, or `None` for an in-memory link. A QUIC peer's
     /// address can change (see [`Link::remote`]).
     pub remote: Option<SocketAddr>,
-    /// Whether this node dialled the link. If two nodes dial each other at once, both can use this to tell
-    /// the two links apart consistently.
+    /// Whether this node dialled the link. If two nodes dial each other at once, they get two links, and this
+    /// flag lets both nodes agree on which link is which.
     pub dialled: bool,
     /// The negotiated wire version.
     pub wire: u16,
@@ -394,8 +394,8 @@ impl Link {
         self.0.handshake_info.certificate.as_ref()
     }
 
-    /// Returns the [public key](crate::Credential::present_public) of the secret with which both ends
-    /// authenticated, or `None` for an in-memory link.
+    /// Returns the [public key](crate::Credential::present_public) that identifies the cluster secret with
+    /// which both ends authenticated. Returns `None` for an in-memory link.
     #[must_use]
     pub fn proved_by(&self) -> Option<&[u8; 32]> {
         self.0.handshake_info.secret_id.as_ref()
@@ -423,7 +423,8 @@ impl Link {
 
 // An on-demand check of whether a link's peer is alive.
 
-/// The initial interval for polling for the peer's answer. It is short because most peers are nearby.
+/// The initial interval at which a liveness check polls for the peer's answer to a ping. It is short because
+/// most peers are nearby.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// The maximum polling interval. At this interval the ping is also repeated, in case one was lost.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);

@@ -92,9 +92,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         let _ = timeout(CLOSE_TIMEOUT, until_closed).await;
     }
 
-    /// Drives the link. Completes once the link is closed and the close frame has been sent or cannot be
-    /// sent. Performs one read and one write before yielding, which bounds the delay for small messages:
-    /// together they move at most 128 KiB, which takes a quarter of a millisecond on a slow core.
+    /// Drives the link's I/O. Completes once the link is closed and the close frame has been sent or cannot
+    /// be sent.
+    ///
+    /// Each poll does one read and one write and then yields, which bounds the delay for small messages. The
+    /// read and the write together move at most 128 KiB, which takes a quarter of a millisecond on a slow
+    /// core.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.shared.waker.register(cx.waker());
         self.handle_mailbox();

@@ -42,10 +42,10 @@ struct Outbound {
     end: Option<OutboundEnd>,
     is_end_new: bool,
     is_stopped: bool,
-    /// Whether the peer opened the stream and the application has not accepted it yet. The reset that answers
-    /// a stop frame is deferred until then.
+    /// Whether the peer has opened the stream and the application has not accepted it yet. If the peer sends
+    /// a stop frame during this time, the answering reset frame is deferred until the stream is accepted.
     is_unaccepted: bool,
-    /// The code of the deferred reset, until the driver sends it.
+    /// The error code of a stream reset that was deferred. It is kept until the I/O driver sends the reset.
     deferred_reset: Option<u32>,
     writer: Option<Waker>,
 }
@@ -59,14 +59,15 @@ enum OutboundEnd {
 #[derive(Debug, Default)]
 struct Inbound {
     chunks: VecDeque<Bytes>,
-    /// The coalesced short chunks that arrived after those in `chunks`.
+    /// The short chunks that arrived after those in `chunks`, merged into one buffer.
     tail: BytesMut,
     end: Option<InboundEnd>,
-    /// Whether the application has stopped reading. `stop` holds the code for the peer until the driver takes
-    /// it.
+    /// Whether the application has stopped reading the stream. `stop` holds the stop code that the I/O driver
+    /// has yet to send to the peer.
     is_stopped: bool,
     stop: Option<u32>,
-    /// The number of bytes read that the driver does not know about yet.
+    /// The number of bytes that the application has read, and that have not been reported to the I/O driver
+    /// yet.
     read_new: u32,
     reader: Option<Waker>,
 }
@@ -105,8 +106,8 @@ impl Pipe {
         Self { lane, id: OnceLock::new(), state: Mutex::default() }
     }
 
-    /// Creates the pipe for a stream that the peer has opened. The stream counts against the peer's limit at
-    /// least until the application accepts it.
+    /// Creates the buffers for a stream that the peer has opened. The stream counts against the peer's limit
+    /// on open streams at least until the application accepts it.
     pub(super) fn arrived(id: u64, lane: Lane) -> Self {
         let outbound = Outbound { is_unaccepted: true, ..Outbound::default() };
         Self { lane, id: id.into(), state: Mutex::new(State { outbound, ..State::default() }) }
@@ -181,7 +182,7 @@ impl Pipe {
     }
 
     /// Passes received chunks to `sink` in order, or returns `Pending` if there are none. On success, returns
-    /// the number of bytes read, which must be credited to the lane.
+    /// the number of bytes read. The caller must return that much flow-control credit to the lane.
     pub(super) fn poll_read(
         &self,
         cx: &mut Context<'_>,
@@ -269,8 +270,8 @@ impl Pipe {
         }
     }
 
-    /// Buffers received data. Returns the number of bytes discarded because the application has stopped
-    /// reading, which must be credited to the lane.
+    /// Buffers received data. If the application has stopped reading, the data is discarded instead. Returns
+    /// the number of discarded bytes, for which the caller must return flow-control credit to the lane.
     pub(super) fn push(&self, bytes: Bytes) -> usize {
         let mut state = self.state();
         let inbound = &mut state.inbound;
@@ -290,8 +291,9 @@ impl Pipe {
         wake(&mut inbound.reader);
     }
 
-    /// Records that the peer has stopped reading, and discards unsent data. Returns whether to answer with a
-    /// reset now rather than when the stream is accepted.
+    /// Records that the peer has stopped reading, and discards unsent data. Returns `true` if the caller
+    /// should reset the stream now. Returns `false` if the reset is deferred until the stream has been
+    /// accepted.
     pub(super) fn stopped(&self, code: u32) -> bool {
         let mut state = self.state();
         let outbound = &mut state.outbound;

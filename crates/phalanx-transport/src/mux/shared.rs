@@ -33,7 +33,8 @@ pub(crate) struct Shared {
     mailbox: Mutex<Mailbox>,
     /// The waker of the driver task.
     pub(super) waker: AtomicWaker,
-    /// The number of bytes read on each lane that the driver does not know about yet.
+    /// The number of bytes that the application has read on each lane, and that have not been reported to the
+    /// I/O driver yet.
     lane_read: [AtomicU32; Lane::ALL.len()],
     /// One permit for each additional stream that this end may open.
     pub(super) stream_permits: Semaphore,

@@ -182,7 +182,7 @@ fn parse(Header { kind, stream, bytes }: Header, mut body: &[u8]) -> Result<Inpu
 pub(crate) struct Transmit {
     head: [u8; HEADER_BYTES + 8],
     head_bytes: usize,
-    /// The payload that follows the head.
+    /// The payload that follows the frame's header bytes in `head`.
     pub(crate) content: Content,
 }
 

@@ -9,8 +9,9 @@ use nix::errno::Errno;
 use nix::libc::{SO_EE_ORIGIN_ICMP, SO_EE_ORIGIN_ICMP6, sock_extended_err};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt};
 
-/// The buffer size for an error's control messages: the error, its sender, and the data that quinn requests
-/// with each datagram (addresses, ECN marks). These total about 160 bytes on a dual-stack socket.
+/// The size of the buffer for the ancillary data (control messages) that comes with a socket error. It holds
+/// the error, its sender, and the data that quinn requests with each datagram (addresses, ECN marks). These
+/// total about 160 bytes on a dual-stack socket.
 const CONTROL_BYTES: usize = 512;
 
 /// Enables the error queue of `socket`, so that ICMP errors for its datagrams are kept.
@@ -46,8 +47,9 @@ pub(super) fn read(socket: &impl AsFd) -> io::Result<Option<SocketAddr>> {
     Ok(message.address.filter(|_| is_refusal).and_then(|address| destination(&address)))
 }
 
-/// Returns whether `error` can result from an ICMP message, which any host can forge. With the error queue
-/// enabled, each such error also fails the next socket call, and the socket must survive all of them.
+/// Returns whether `error` can be caused by an ICMP message. With the socket's error queue enabled, such an
+/// error also fails the next call on the socket. Any host can forge ICMP messages, so none of these errors
+/// may be treated as fatal.
 pub(super) fn is_from_network(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error().map(Errno::from_raw),

@@ -30,12 +30,13 @@ use tcp::TokioTcp;
 #[cfg(test)]
 pub(crate) use tcp::find as find_proxy;
 
-/// The maximum number of tries for a send that fails with an error left by an earlier datagram. Each failed
-/// try clears one such error. More errors than this indicate a flood, so the datagram is then dropped.
+/// The maximum number of tries to send one datagram. A send can fail with an error that an earlier datagram
+/// left on the socket, and each failed try clears one such error. More errors than this indicate a flood, so
+/// the datagram is then dropped.
 const TRIES_MAX: usize = 4;
 
-/// How long to wait on a full send buffer once tokio's write readiness is unreliable. This is one sixteenth
-/// of the time needed to drain the buffer at 1 Gbit/s.
+/// How long to wait before retrying when the send buffer is full and tokio's write readiness can no longer be
+/// trusted. This is one sixteenth of the time needed to drain the buffer at 1 Gbit/s.
 const FULL_BUFFER_BACKOFF: Duration = Duration::from_millis(1);
 
 /// Whether one receive call fills as many buffers as it can (`recvmmsg`). If so, a short batch means that the

@@ -54,8 +54,8 @@ async fn closed_port_is_reported_for_ipv4_and_ipv6() {
     assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(mapped));
 }
 
-/// The ICMP error for one datagram fails the next system call, which may be for another peer. That peer's
-/// datagram must still be delivered.
+/// Sending to a closed port causes an ICMP error that fails the socket's next system call. If that call is
+/// for a different peer, its datagram must still be delivered.
 #[tokio::test]
 async fn icmp_errors_do_not_affect_other_peers() {
     let (socket, peer, gone) = (bind("127.0.0.1:0"), bind("127.0.0.1:0"), closed_port("127.0.0.1"));
@@ -136,8 +136,9 @@ async fn writable_waits_on_full_buffer_after_an_error() {
     assert!(!socket.is_full.load(Ordering::Relaxed));
 }
 
-/// A short batch is taken to mean that the socket is drained. A datagram that arrives just then, or behind an
-/// error, must not be delayed until the next one.
+/// When a receive call fills fewer buffers than it could, the socket is assumed to be empty. A datagram that
+/// arrives at that moment, or is queued behind an error, must still be received without waiting for the next
+/// datagram.
 #[tokio::test]
 async fn short_batch_does_not_delay_later_datagrams() {
     const ROUNDS: u32 = 2_000;

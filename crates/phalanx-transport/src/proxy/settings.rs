@@ -28,7 +28,7 @@ pub(crate) struct ProxyUrl {
 #[derive(Debug, PartialEq, Eq)]
 struct Exception {
     hosts: HostPattern,
-    /// The port that the entry is limited to, or `None` for all ports.
+    /// The port to which this proxy exception applies, or `None` for all ports.
     port: Option<u16>,
 }
 

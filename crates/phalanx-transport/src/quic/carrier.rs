@@ -64,7 +64,7 @@ pub(crate) enum Arrival {
 #[derive(Debug)]
 enum Purpose {
     Lane(Lane),
-    /// The stream negotiates a bulk connection.
+    /// The stream is used to set up a bulk connection, which is a separate connection for large transfers.
     Signal,
 }
 
@@ -189,12 +189,14 @@ impl QuicCarrier {
         let _ = self.connection.send_datagram(Bytes::new());
     }
 
-    /// Returns the number of acknowledgements received, which only the peer can have produced.
+    /// Returns the number of QUIC acknowledgements received. Only the peer can produce them, so an increase
+    /// shows that it is alive.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.connection.stats().frame_rx.acks
     }
 
-    /// Counts an ICMP hint that the peer's port is closed.
+    /// Counts an ICMP port-unreachable message from the peer's address. Such a message suggests that the
+    /// peer's port is closed.
     pub(crate) fn record_hint(&self) {
         self.hints.fetch_add(1, Ordering::Relaxed);
     }

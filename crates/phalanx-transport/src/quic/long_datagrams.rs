@@ -8,15 +8,16 @@ use quinn::{ClientConfig, ServerConfig};
 
 use super::socket::Adapter;
 
-/// The maximum size of a large datagram. quinn sends ten in one call, which must stay within the system's
-/// limit of 65,507 bytes.
+/// The maximum size of a large datagram. quinn sends ten datagrams in one system call, and their total must
+/// stay within the system's limit of 65,507 bytes.
 pub(crate) const LONG_DATAGRAM_BYTES: u16 = 6_400;
 
 /// The maximum UDP payload over IPv4. No physical network carries it unfragmented, so a path that does is
 /// local to this machine.
 const UDP_PAYLOAD_BYTES_MAX: usize = 65_507;
 
-/// The number of large datagrams needed to cover one coalesced receive, which is at most 64 KiB.
+/// The number of large datagrams needed to fill one receive in which the kernel has merged several datagrams.
+/// Such a receive is at most 64 KiB.
 pub(crate) const SEGMENTS_MAX: usize = 1 + (1 << 16) / LONG_DATAGRAM_BYTES as usize;
 
 /// The quinn client and server configurations for one initial MTU.
@@ -28,11 +29,11 @@ pub(crate) struct ConfigPair {
 /// The QUIC settings for connections whose path supports large datagrams.
 pub(crate) struct LongDatagrams {
     pub(crate) socket: Arc<Adapter>,
-    /// The settings for loopback, which start at the large size without probing. The loopback MTU is already
-    /// known, and a probe would cost as much as a handshake.
+    /// The QUIC settings for loopback connections, which use large datagrams from the start. They skip MTU
+    /// probing, because the loopback MTU is already known and a probe would cost as much as a handshake.
     pub(crate) loopback: ConfigPair,
-    /// The settings for a network, which probe for the size because the path MTU may be smaller than the
-    /// first hop's.
+    /// The QUIC settings for paths other than loopback. They probe for the largest datagram size, because the
+    /// path's MTU can be smaller than that of the first hop.
     pub(crate) probing: ConfigPair,
 }
 

@@ -5,7 +5,8 @@ use quinn::{ConnectionError, TransportErrorCode, VarInt};
 use crate::close::{CloseReason, LinkLost, sanitize};
 use crate::dial_error::DialError;
 
-/// Converts quinn's error for a connection that this end did not close deliberately.
+/// Converts quinn's connection error to the reason why the link was lost. Use it only for a connection that
+/// this end did not close deliberately.
 pub(crate) fn link_lost(error: &ConnectionError) -> LinkLost {
     match error {
         ConnectionError::LocallyClosed => LinkLost::ClosedHere(CloseReason::Shutdown),

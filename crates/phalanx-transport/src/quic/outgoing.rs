@@ -19,7 +19,8 @@ const SWEEP_MIN: usize = 32;
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     stream: Mutex<SendStream>,
-    /// Set when the stream is reset. quinn does not wake tasks that wait for the end of a reset stream.
+    /// Set when the stream is reset. This is needed because the quinn library does not wake tasks that are
+    /// waiting for a stream to finish when it is reset.
     is_reset: SetOnce<()>,
 }
 
@@ -65,8 +66,8 @@ impl Outgoing {
     }
 }
 
-/// The sending halves of all streams of a link. Bounded by the peer's stream limit, because delivered streams
-/// are swept regularly.
+/// The sending halves of all streams of a link. Fully delivered streams are removed regularly, so the peer's
+/// limit on open streams bounds the size of this table.
 #[derive(Debug, Default)]
 pub(crate) struct OutgoingStreams(Mutex<Table>);
 

@@ -34,14 +34,15 @@ const SEND_WINDOW_BYTES: u64 = 8 * 1024 * 1024;
 /// The maximum number of connection attempts waiting for [`Endpoint::accept`](crate::Endpoint::accept) or for
 /// a handshake slot.
 pub(crate) const WAITING_MAX: usize = 1024;
-/// The maximum number of bytes buffered for one waiting connection attempt, and for all of them together.
+/// Two limits on the bytes buffered for connection attempts that wait to be accepted: the limit per attempt,
+/// and the limit for all attempts together.
 const WAITING_BYTES_MAX: (u64, u64) = (16 * 1024, 4 * 1024 * 1024);
 /// The datagram size that every QUIC path must support (RFC 9000, section 14).
 const INITIAL_DATAGRAM_BYTES: u16 = 1_200;
 /// The length of this node's random connection IDs, long enough to make collisions negligible.
 const CONNECTION_ID_BYTES: usize = 8;
-/// The length of the initial connection ID that a dialler picks for the acceptor. RFC 9000, section 7.2,
-/// requires at least 8 bytes.
+/// The length of the Destination Connection ID that a dialling node picks for its first QUIC packet. RFC
+/// 9000, section 7.2, requires at least 8 bytes.
 const FIRST_CONNECTION_ID_BYTES: usize = 16;
 
 /// The quinn configurations of an endpoint.
@@ -134,25 +135,28 @@ fn client(config: &EndpointConfig, role: Role, tls: &Tls, entropy: &Arc<dyn Entr
     client
 }
 
-/// The round-trip time assumed before the first measurement. It is below the 333 ms that RFC 9002 suggests,
-/// so that a lost first packet (for example because the peer has not started yet) is resent sooner. With 333
-/// ms, the first loss costs one second and the next costs three. The price is one or two needless
-/// retransmissions on slower paths.
+/// The round-trip time that QUIC assumes before its first measurement. It is below the 333 ms that RFC 9002
+/// suggests, so that a lost first packet is resent sooner, for example when the peer has not started yet.
+/// With 333 ms, one lost packet would delay the connection by one second, and two by three seconds. The
+/// drawback is one or two needless retransmissions on slower paths.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
 /// The number of packets that the peer may receive before it must send an acknowledgement at once. Below this
-/// number, the acknowledgement goes with the peer's next packet, or after at most 25 ms. This exceeds the two
-/// packets that RFC 9000 recommends, because a packet with only an acknowledgement costs both ends as much as
-/// a dozen small calls.
+/// number, the acknowledgement goes with the peer's next packet, or after at most 25 ms.
+///
+/// RFC 9000 recommends two packets. This value is higher because a packet that carries only an
+/// acknowledgement costs both ends as much as a dozen small calls.
 const PACKETS_UNACKNOWLEDGED_MAX: u32 = 8;
 
-/// The minimum step size of MTU discovery between 1,200 bytes and the common 1,452. The step is large enough
-/// that 1,452 is probed first. With its default step, quinn would send four probes, each a packet of padding.
+/// The minimum step size of MTU discovery, which searches between 1,200 bytes and the common MTU of 1,452.
+/// The step is large enough that 1,452 is probed first. With its default step, quinn would send four probes,
+/// each a full packet of padding.
 const MTU_CHANGE_MIN_BYTES: u16 = 127;
 
-/// The minimum step size of MTU discovery on paths that may allow [`LONG_DATAGRAM_BYTES`]. With this step,
-/// reaching that size takes six probes, and reaching the 1,472 bytes that older peers accept takes two. If
-/// the path MTU is smaller than the first hop's, discovery settles on 1,361 bytes.
+/// The minimum step between the sizes that MTU discovery probes, on paths that may allow
+/// [`LONG_DATAGRAM_BYTES`]. With this step, discovery reaches that size in six probes. Older peers accept
+/// only 1,472 bytes, which it reaches in two. If the path's MTU is smaller than that of the first hop,
+/// discovery settles on 1,361 bytes.
 const LONG_MTU_CHANGE_MIN_BYTES: u16 = 136;
 
 fn default_discovery() -> MtuDiscoveryConfig {
@@ -198,9 +202,11 @@ fn idle_timeout(wanted: Duration) -> IdleTimeout {
     IdleTimeout::try_from(wanted).unwrap_or_else(|_| IdleTimeout::from(VarInt::MAX))
 }
 
-/// Raises the receive window and stream limit for an authenticated peer. `signals_max` is the number of extra
-/// streams for negotiating a bulk connection. The acceptor also allows one extra stream to make up for the
-/// closing handshake stream, because QUIC returns stream credit only once an eighth of the limit is free.
+/// Raises the receive window and stream limit after the peer has authenticated. `signals_max` is the number
+/// of extra streams for negotiating a bulk connection.
+///
+/// The acceptor also allows one extra stream, to replace the handshake stream that is closing. QUIC would not
+/// return that stream's credit right away, because it does so only once an eighth of the limit is free.
 pub(crate) fn raise_limits(
     connection: &quinn::Connection,
     end: End,
@@ -234,9 +240,9 @@ impl ConnectionIdGenerator for RandomIds {
     }
 }
 
-/// A time source for quinn that follows tokio's clock, which a simulation controls. Real wall-clock time is
-/// not needed: quinn uses this only for the age of retry tokens, which only the process that issued them
-/// reads.
+/// A time source for quinn that follows tokio's clock, so that a simulation can control it. Real wall-clock
+/// time is not needed. quinn uses this source only to compute the age of retry tokens, and a token is read
+/// only by the process that issued it.
 struct SinceStart(Instant);
 
 impl TimeSource for SinceStart {

@@ -27,8 +27,8 @@ const HINTS_MAX: usize = 16;
 
 /// A [`UdpSocket`] wrapped for use by quinn, until it is released.
 pub(crate) struct Adapter {
-    /// The socket, or `None` once released. quinn and its connections hold the adapter for longer than the
-    /// port should stay bound.
+    /// The socket, or `None` once it has been released. It can be released early because quinn and its
+    /// connections keep the adapter alive for longer than the port should stay bound.
     socket: RwLock<Option<Arc<dyn UdpSocket>>>,
     hint: Mutex<Option<Unreachable>>,
     evidence: Arc<Evidence>,
@@ -45,8 +45,8 @@ impl Adapter {
         drop(self.hint.lock().unwrap_or_else(PoisonError::into_inner).take());
     }
 
-    /// Locks the socket for reading. Callers hold the guard while they use the socket, so that no task uses
-    /// it after the release.
+    /// Takes a read lock on the socket. Callers hold the guard for as long as they use the socket, so that no
+    /// task can use the socket after it has been released.
     fn socket(&self) -> RwLockReadGuard<'_, Option<Arc<dyn UdpSocket>>> {
         self.socket.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -55,7 +55,7 @@ impl Adapter {
         self.socket().as_ref()?.datagram_bytes_max(towards)
     }
 
-    /// Passes the socket's ICMP hints on to [`Evidence`].
+    /// Passes the ICMP port-unreachable reports that the socket has received on to [`Evidence`].
     fn poll_hints(&self, socket: &Arc<dyn UdpSocket>, cx: &mut Context<'_>) {
         let mut hint = self.hint.lock().unwrap_or_else(PoisonError::into_inner);
         for _ in 0..HINTS_MAX {

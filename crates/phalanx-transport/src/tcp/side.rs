@@ -33,11 +33,12 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The default HTTPS port, which is omitted from the `Host` header.
 const HTTPS_PORT: u16 = 443;
 
-/// The timeout for a direct connection after the proxy has failed. It allows for one lost packet.
+/// The timeout for the direct connection that is tried after connecting through the proxy has failed. It is
+/// long enough to resend one lost packet.
 const DIRECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// The combined timeout for the proxy and the direct fallback. This is below the dial timeout, so that the
-/// dial reports the proxy's error.
+/// The total timeout for connecting through the proxy and then, if that fails, directly. It is shorter than
+/// the dial timeout, so that a failed dial reports the proxy's error.
 const PROXY_AND_DIRECT_TIMEOUT: Duration = Duration::from_millis(4_500);
 
 /// The purpose of an incoming TCP connection, which the dialler selects through ALPN.

@@ -53,7 +53,8 @@ pub struct Certificate {
     pub role: Role,
     /// The holder's public key.
     pub key: [u8; KEY_BYTES],
-    /// The operator's permissions. `None` for a worker, whose own configuration determines what it does.
+    /// The permissions of an operator. `None` in a worker's certificate, because a worker's own configuration
+    /// determines what it may do.
     pub rights: Option<Permissions>,
     /// The time of issue in milliseconds since the Unix epoch, by the control node's clock. A later
     /// certificate takes precedence.
@@ -121,8 +122,8 @@ impl Certificate {
         UnparsedPublicKey::new(&ED25519, &self.key).verify(message, signature).is_ok()
     }
 
-    /// Returns whether `signature` shows that the holder requested `next` as the key of its next certificate.
-    /// See [`Login::choose_key`](super::Login::choose_key).
+    /// Returns whether `signature` proves that this certificate's holder asked for `next` to be the public
+    /// key of its next certificate. See [`Login::choose_key`](super::Login::choose_key).
     #[must_use]
     pub fn has_chosen(&self, next: &[u8; KEY_BYTES], signature: &[u8]) -> bool {
         self.verify(&next_key_bytes(next), signature)
@@ -137,8 +138,8 @@ impl Certificate {
         }
     }
 
-    /// Validates the certificate and returns its encoded fields, which the control key signs together with a
-    /// label.
+    /// Validates the certificate and returns its encoded fields. The certificate's signature, made with the
+    /// control nodes' key, covers these bytes together with a label.
     pub(super) fn fields(&self) -> Result<Vec<u8>, CertificateError> {
         self.check()?;
         postcard::to_extend(self, vec![FORMAT_VERSION]).map_err(|_| CertificateError::Malformed)
@@ -196,7 +197,8 @@ impl fmt::Debug for SignedCertificate {
     }
 }
 
-/// Returns the bytes that a holder signs to request `next` as the key of its next certificate.
+/// Returns the bytes that a certificate's holder signs to request the public key `next` for its next
+/// certificate.
 pub(super) fn next_key_bytes(next: &[u8; KEY_BYTES]) -> Vec<u8> {
     [NEXT_KEY_LABEL, next].concat()
 }

@@ -44,7 +44,8 @@ pub(super) struct Keys {
     pub(super) worker: Option<Ed25519KeyPair>,
     pub(super) holder: Option<CertificateHolder>,
     pub(super) control_reset: Option<Zeroizing<[u8; KEY_BYTES]>>,
-    /// The seed of the stateless reset key for all roles but control, including certificate holders.
+    /// The seed of the QUIC stateless reset key for every node that is not a control node. This includes
+    /// nodes that authenticate with a certificate.
     pub(super) worker_reset: Zeroizing<[u8; KEY_BYTES]>,
     pub(super) control_public: [u8; KEY_BYTES],
     /// The workers' public key. `None` for a certificate holder, which connects only to control nodes.
@@ -309,7 +310,8 @@ impl fmt::Debug for Credential {
 /// The domain separator for an old secret's signature over the new secret's public key.
 const NEXT_SECRET_LABEL: &[u8] = b"phalanx/1 next secret\0";
 
-/// Returns the bytes that a secret signs to vouch for the next secret, whose control public key is `next`.
+/// Returns the message that the old cluster secret signs to vouch for its successor. `next` is the control
+/// public key of the new secret.
 pub(super) fn next_secret_bytes(next: &[u8; KEY_BYTES]) -> Vec<u8> {
     [NEXT_SECRET_LABEL, next].concat()
 }
@@ -371,9 +373,9 @@ impl Credential {
         self.keys().control_public
     }
 
-    /// Signs the current secret's public key with the secret whose public key is `by`. The signature lets a
-    /// certificate holder that knows only `by` trust the current secret. Returns `None` if the secret of `by`
-    /// is no longer valid.
+    /// Signs the current secret's public key with an older secret, which is identified by its public key
+    /// `by`. A certificate holder that knows only the older key can then trust the current secret. Returns
+    /// `None` if the older secret is no longer valid.
     #[must_use]
     pub fn vouch(&self, by: &[u8; KEY_BYTES]) -> Option<Vec<u8>> {
         let (all, current) = (self.all(), self.present_public());
@@ -381,7 +383,8 @@ impl Credential {
         Some(older.sign(Role::Control, &next_secret_bytes(&current))?.to_vec())
     }
 
-    /// Returns a credential with this one's current keys followed by those of `other`. A dialler tries both.
+    /// Returns a credential that holds this credential's current keys, followed by those of `other`. A node
+    /// that dials with it tries both.
     #[must_use]
     pub fn or(&self, other: &Self) -> Self {
         Self::from_keys(self.0.first.clone(), Arc::new([self.keys(), other.keys()]))
@@ -397,8 +400,8 @@ impl Credential {
         Self::from_keys(self.0.first.clone(), Arc::new([keys.clone()]))
     }
 
-    /// Returns a credential with only the secret that the peer authenticated with, so that this node responds
-    /// with the same secret. Keeps all secrets if none matches.
+    /// Returns a copy of this credential that holds only the secret that the peer authenticated with, so that
+    /// this node responds with the same secret. If no secret matches, the copy holds all of them.
     pub(crate) fn used_by(
         &self,
         cluster: &str,
@@ -423,9 +426,10 @@ impl Credential {
         self.0.keys.borrow().iter().any(|keys| keys.control_public == *secret_id)
     }
 
-    /// Returns the credential for the secret with the [public key](Self::present_public) `public`, or `None`
-    /// if that secret is no longer valid. An invitation's holder knows only one secret's key, and needs a
-    /// certificate signed by that secret.
+    /// Returns the credential of one cluster secret, identified by its [public key](Self::present_public)
+    /// `public`. Returns `None` if that secret is no longer valid. This is needed because the holder of an
+    /// invitation knows the public key of only one secret, so its certificate must be signed with that
+    /// secret.
     #[must_use]
     pub fn of_secret(&self, public: &[u8; KEY_BYTES]) -> Option<Self> {
         self.split_by_secret().into_iter().find(|candidate| candidate.present_public() == *public)
@@ -435,7 +439,8 @@ impl Credential {
 // Seals: signatures by the control key for use outside the handshake, bound to a separate label and the
 // cluster ID.
 
-/// A domain separator that distinguishes seals from handshake signatures, which use the same keys.
+/// A domain separator for seals, which are signatures used outside the handshake. It distinguishes them from
+/// handshake signatures, which use the same keys.
 const SEAL_LABEL: &[u8] = b"phalanx/1 seal\0";
 
 struct Seal {
@@ -444,7 +449,8 @@ struct Seal {
 }
 
 impl Credential {
-    /// Returns a signer and verifier of seals for the cluster `cluster`, as used for discovery beacons.
+    /// Returns an object that signs and verifies messages for the cluster named `cluster`, such as discovery
+    /// beacons.
     ///
     /// # Errors
     /// Returns a [`ClusterNameError`] if the name is invalid.

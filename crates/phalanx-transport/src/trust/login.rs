@@ -110,9 +110,11 @@ impl Login {
         self.with_passport(signed, self.key.clone())
     }
 
-    /// Returns a copy of this login for the cluster's new secret. `signature` must show that the secret this
-    /// login knows has [vouched](crate::Credential::vouch) for the new `control_public`. The certificate is
-    /// for `key`, or for the current key if that is `None`.
+    /// Returns a copy of this login that works with the cluster's new secret.
+    ///
+    /// `signature` must show that the old secret, which this login trusts, has
+    /// [vouched](crate::Credential::vouch) for the new public key `control_public`. `signed` must be a
+    /// certificate for `key`, or for the login's current key if `key` is `None`.
     ///
     /// # Errors
     /// Returns a [`CertificateError`] if the signature or the certificate is invalid.
@@ -130,8 +132,8 @@ impl Login {
         Self::new(&self.cluster, *control_public, signed, key, self.addresses.clone())
     }
 
-    /// Signs `next` to request it as the public key of the holder's next certificate. The holder keeps the
-    /// matching private key. See [`Certificate::has_chosen`].
+    /// Signs the public key `next`, to request that the holder's next certificate be issued for it. The
+    /// matching private key stays with the holder. See [`Certificate::has_chosen`].
     #[must_use]
     pub fn choose_key(&self, next: &[u8; KEY_BYTES]) -> Vec<u8> {
         pair(&self.key.0).sign(&next_key_bytes(next)).as_ref().to_vec()

@@ -107,9 +107,10 @@ mod tests {
     use super::*;
     use crate::{ClusterId, Credential};
 
-    /// The derivation is part of the wire format, since all versions must derive the same keys from a
-    /// password. The expected secret was cross-checked with the argon2 reference implementation. The expected
-    /// cluster ID also pins the control public key, from which it is derived.
+    /// A known password must yield a known secret and cluster ID, because all versions must derive the same
+    /// keys from a password. The derivation is thus part of the wire format. The expected secret was
+    /// cross-checked with the argon2 reference implementation. The cluster ID is derived from the control
+    /// public key, so the test checks that key too.
     #[test]
     fn keys_are_pinned() {
         let secret = Secret::from_password("media", "correct horse battery staple").unwrap();

@@ -193,8 +193,9 @@ impl fmt::Debug for WorkerCredential {
     }
 }
 
-/// Derives the seed of a node's stateless reset key from the seed of its role. A restarted node thus gets the
-/// same key whether it has the secret or only a worker credential.
+/// Derives the seed of a node's QUIC stateless reset key from the key seed of the node's role. Because the
+/// role's seed is used, a restarted node gets the same key whether it has the cluster secret or only a worker
+/// credential.
 pub(super) fn reset_seed(role_seed: &[u8; KEY_BYTES]) -> Zeroizing<[u8; KEY_BYTES]> {
     expand(SALT, role_seed, b"stateless reset key")
 }

@@ -9,12 +9,12 @@ use crate::victim::{Victim, local};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
     Nothing,
-    /// The hellos have been exchanged.
+    /// Both ends have exchanged their hello messages.
     Hello,
 }
 
-/// Runs a valid handshake with the correct secret up to `progress`. Returns the handshake, the victim's hello
-/// and the valid proof to send next.
+/// Runs a valid handshake with the correct secret, and stops at the stage `progress`. Returns the handshake,
+/// the hello message of the node under test, and the valid authentication message to send next.
 async fn begin(
     stream: &mut HandshakeStream,
     victim: &Victim,
@@ -109,8 +109,8 @@ async fn close_reason_is_reported_even_if_the_stream_ends_first() {
     assert_eq!(victim.errors(), [HandshakeError::WrongSecret]);
 }
 
-/// A proof replayed from the same node's earlier connection to the victim must be refused, even with the same
-/// hello.
+/// A dialler replays the authentication message from its earlier connection to the node under test. The node
+/// must refuse it, even though the hello message is the same.
 #[tokio::test]
 async fn replayed_proof_is_refused() {
     let (victim, raw) = (Victim::new(), RawEndpoint::new());
@@ -156,7 +156,8 @@ async fn other_alpn_protocol_is_refused() {
     assert_eq!(victim.error_count(), 0, "a scanner is not reported to the admission hook");
 }
 
-/// Data on the handshake stream after the verdict is never read and does no harm.
+/// Data that arrives on the handshake stream after the peer has been admitted is never read, and the link
+/// stays usable.
 #[tokio::test]
 async fn messages_after_the_verdict_are_ignored() {
     let (victim, raw) = (Victim::new(), RawEndpoint::new());

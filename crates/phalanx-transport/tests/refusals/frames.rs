@@ -23,8 +23,8 @@ async fn authenticated() -> (Victim, RawEndpoint, HandshakeStream, Link) {
     (victim, raw, stream, link.unwrap())
 }
 
-/// Sends `bytes` on a new stream and returns the error with which the victim rejects them. Finishes the
-/// stream if `ends` is set.
+/// Sends `bytes` on a new stream and returns the error with which the receiving end rejects them. Finishes
+/// the stream if `ends` is set.
 async fn read(stream: &HandshakeStream, link: &Link, bytes: &[u8], ends: bool) -> StreamError {
     let (mut send, _recv) = stream.connection.open_bi().await.unwrap();
     send.write_all(&[&[Lane::Request.code()], bytes].concat()).await.unwrap();

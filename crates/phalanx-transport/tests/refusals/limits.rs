@@ -52,8 +52,8 @@ async fn dialler_that_stalls_at_any_step_times_out() {
     }
 }
 
-/// A dial must time out wherever the listener stalls: with no message, a hello without a proof, or a proof
-/// without a verdict.
+/// A dial must time out at whichever handshake step the listener stalls: before its hello, before its
+/// authentication message, or before it accepts or refuses the dialler.
 #[tokio::test]
 async fn listener_that_stalls_at_any_step_times_out() {
     for honest_messages in 0..3 {

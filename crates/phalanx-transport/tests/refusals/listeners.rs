@@ -5,7 +5,7 @@ use phalanx_transport::{DialError, End, Handshake, HandshakeError, Step};
 use crate::raw::{ADMITTED, HELLO, HandshakeStream, PROOF, RawEndpoint, WRONG_SECRET};
 use crate::victim::{Victim, local};
 
-/// The state of a listening attacker at the point where it deviates from the handshake.
+/// The state of a malicious listener in a test, at the point where it stops following the handshake protocol.
 struct Attacker {
     stream: HandshakeStream,
     honest: Handshake,
@@ -14,8 +14,9 @@ struct Attacker {
     proof: Vec<u8>,
 }
 
-/// Acts as a valid listener for `honest_messages` messages, then sends the result of `message` and keeps the
-/// connection open. Returns the victim's dial error.
+/// Acts as a valid listener for the first `honest_messages` handshake messages. Then sends the bytes that
+/// `message` returns, and keeps the connection open. Returns the error that the dialling node under test
+/// gets.
 async fn attack(honest_messages: usize, message: impl Fn(&mut Attacker) -> Vec<u8>) -> DialError {
     let (victim, raw) = (Victim::new(), RawEndpoint::new());
     let listen = async {
@@ -94,8 +95,8 @@ async fn every_invalid_third_message_is_refused() {
     }
 }
 
-/// The end of the stream and the close are sent in separate packets, so a refused peer may see either first.
-/// The close reason must be reported in both cases.
+/// A listener that refuses a dialler ends the handshake stream and closes the connection in separate packets,
+/// which can arrive in either order. The dialler must report the close reason even if the stream ends first.
 #[tokio::test]
 async fn close_reason_is_reported_even_if_the_stream_ends_first() {
     let (victim, raw) = (Victim::new(), RawEndpoint::new());

@@ -20,7 +20,8 @@ const SHORT: Duration = Duration::from_millis(300);
 
 /// The frame kind that carries a handshake message.
 const MESSAGE: u8 = 12;
-/// The frame kind of a close. `CALLED_INVALID` is the close code for a malformed handshake message.
+/// The frame kind that closes a connection. The next constant, `CALLED_INVALID`, is the close code for a
+/// malformed handshake message.
 const CLOSE: u8 = 11;
 const CALLED_INVALID: u8 = 0x10;
 

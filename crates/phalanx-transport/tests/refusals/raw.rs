@@ -90,8 +90,8 @@ impl HandshakeStream {
         Some(message)
     }
 
-    /// Finishes the stream, waits until the victim has acknowledged that, and only then closes the connection
-    /// with `code`.
+    /// Finishes the stream, waits until the node under attack has acknowledged that, and only then closes the
+    /// connection with `code`.
     pub(crate) async fn finish_then_close(&mut self, code: u32) {
         self.send.finish().unwrap();
         let _ = self.send.stopped().await;

@@ -46,7 +46,7 @@ fn choice(query: &Query) -> Result<Choice, Trouble> {
     })
 }
 
-/// Returns the workers to choose from, with those marked that hold a replica of `object`.
+/// Returns the candidate workers for scheduling, and marks those that hold a replica of `object`.
 async fn workers(calls: &Calls, nodes: Nodes, object: Option<String>) -> Result<Workers, Trouble> {
     let workers = Workers::new(nodes);
     let Some(object) = object else { return Ok(workers) };

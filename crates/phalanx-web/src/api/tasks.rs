@@ -102,8 +102,8 @@ impl TaskFilter {
             && self.after.as_ref().is_none_or(|(node, task)| (worker, &row.task) > (node, task))
     }
 
-    /// Returns whether the number of matching tasks can be computed by summing the task counts that workers
-    /// report.
+    /// Returns whether the tasks that match this filter can be counted without listing them, by adding up the
+    /// task counts that the workers report.
     fn is_counted(&self) -> bool {
         self.class.is_none() && self.status.is_none() && self.which == Which::Running
     }

@@ -26,7 +26,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum age of the cached node list, which all viewers share.
 const AGE_MAX: Duration = Duration::from_millis(2_500);
 
-/// The delay between a change through this server and the refresh. Most changes take effect within it.
+/// The delay before a watched list is refreshed after a change was made through this server. Most changes
+/// take effect within this delay.
 const CHANGE_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) const LIMIT: Parameter =
@@ -149,7 +150,8 @@ async fn watch_list(request: ApiRequest) -> Result<Response, Trouble> {
     request.stream(iter(first).chain(later.flatten()).boxed())
 }
 
-/// Waits for the refresh interval, or until shortly after a change through this server.
+/// Waits until the refresh interval has passed. Returns earlier, after a short delay, if someone makes a
+/// change through this web server.
 async fn wait(changes: &mut watch::Receiver<u64>) {
     if let Ok(Ok(())) = timeout(REFRESH_INTERVAL, changes.changed()).await {
         sleep(CHANGE_DELAY).await;

@@ -16,17 +16,20 @@ use crate::auth::{AuthSession, Authenticator};
 use crate::routes;
 use crate::shared::Shared;
 
-/// The time limit for making a recording. Responses that take longer are omitted.
+/// The time limit for recording the dashboard's API responses into a file. Responses that take longer are
+/// left out of the file.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of one saved response, in bytes.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
-/// The number of rows that are saved from each list. Details are saved for the first `TASKS_MAX` tasks.
+/// The number of rows of each list that are saved in a dashboard recording. Task details are saved only for
+/// the first `TASKS_MAX` tasks.
 const ROWS: &str = "1000";
 const TASKS_MAX: usize = 100;
 
-/// A recorder of the cluster that a [`Web`](crate::Web) serves.
+/// Records the cluster that a [`Web`](crate::Web) serves, by saving the API's responses for a single-file
+/// dashboard.
 pub struct Recorder(Arc<Shared>);
 
 /// The API's responses for a cluster at one point in time.

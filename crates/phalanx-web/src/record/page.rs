@@ -6,8 +6,8 @@ use serde_json::{Map, Value};
 
 use crate::assets::files;
 
-/// The prefix of module names in the import map. Inlined modules have no URL that a relative import could
-/// use.
+/// The prefix of the JavaScript module names in the page's import map. The map is needed because inlined
+/// modules have no URL that a relative import could use.
 const PREFIX: &str = "phalanx/";
 
 const STYLE: &str = r#"<link rel="stylesheet" href="style.css">"#;

@@ -83,8 +83,8 @@ impl BackgroundTasks {
         }
     }
 
-    /// Starts publishing which workers this node hosts, and applying their stored labels. Must be called
-    /// before the node accepts links.
+    /// Starts the background tasks that publish which workers this node hosts and that apply those workers'
+    /// stored labels. Must be called before the node accepts links.
     pub(super) fn follow_hosted(&self, stored_labels: Arc<LabelChanges>) -> LabelTable {
         let (service, metadata, links) = (&self.service, &self.metadata, &self.node.links);
         let label_store = LabelTable::new(metadata.clone());
@@ -120,8 +120,8 @@ impl BackgroundTasks {
         addresses
     }
 
-    /// Starts the tasks that take this node's share of the workers once the cluster has formed, and that
-    /// persist the roster and formation state.
+    /// Starts the background tasks for worker ownership. They take over this node's share of the workers once
+    /// the cluster has formed. They also persist the roster, and whether the cluster has formed.
     pub(super) fn start_ownership(
         &self,
         forming: FormationTracker,
@@ -152,8 +152,8 @@ impl BackgroundTasks {
         (ownership, formation)
     }
 
-    /// Starts recording missing workers until `closing` is cancelled, so that workers which this node
-    /// disconnects during shutdown are not recorded.
+    /// Starts the background task that records missing workers. The task stops when `closing` is cancelled,
+    /// so it does not record the workers that this node disconnects during shutdown.
     pub(super) fn follow_missing(
         &self,
         context: &SupervisorContext,
@@ -208,8 +208,9 @@ impl BackgroundTasks {
     }
 }
 
-/// Passes the offset between this node's clock and the majority's to the link table, which uses it to reject
-/// worker generations that are far in the future.
+/// Keeps the link table informed of the offset between this node's clock and that of most control nodes. The
+/// table uses the offset to reject a worker whose generation, which is derived from its clock, lies far in
+/// the future.
 async fn follow_time(links: SharedLinks, mut sync_state: watch::Receiver<SyncState>) {
     loop {
         let minutes = sync_state.borrow_and_update().time_ahead_minutes;
@@ -220,7 +221,8 @@ async fn follow_time(links: SharedLinks, mut sync_state: watch::Receiver<SyncSta
     }
 }
 
-/// Drops the state of each worker that an operator has forgotten at any control node.
+/// Drops this node's state for each worker that an operator has told the cluster to forget, whichever control
+/// node received the request.
 async fn forget_workers(
     mut workers: mpsc::Receiver<NodeId>,
     service: ControlService,

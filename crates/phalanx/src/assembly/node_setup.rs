@@ -43,7 +43,8 @@ pub(super) struct NodeOutputs {
     pub(super) operators: OperatorListener,
     pub(super) topics: Topics,
     pub(super) data: DataSets,
-    /// The workers that operators have forgotten at any control node.
+    /// Receives each worker that an operator tells the cluster to forget, whichever control node got the
+    /// request.
     pub(super) forgotten: mpsc::Receiver<NodeId>,
     pub(super) lost_workers: mpsc::Receiver<LostWorker>,
 }

@@ -369,9 +369,11 @@ impl Control {
         self.handles.service.nodes().await
     }
 
-    /// Returns this node's list of the workers that disconnected without leaving gracefully and have not
-    /// returned, sorted by name. Each is listed for a day or until an operator [forgets](Self::forget) it,
-    /// and only the latest 10,000 are kept. A worker that a later call to [`nodes`](Self::nodes) lists has
+    /// Returns this node's list of missing workers, sorted by name. A worker is missing if it disconnected
+    /// without leaving gracefully and has not returned.
+    ///
+    /// Each worker is listed for a day, or until an operator [forgets](Self::forget) it. Only the latest
+    /// 10,000 are kept. If a later call to [`nodes`](Self::nodes) lists one of these workers, that worker has
     /// returned.
     #[must_use]
     pub fn missing(&self) -> Vec<Arc<MissingWorker>> {
@@ -482,8 +484,9 @@ impl Control {
 
 // Hooks for the agent's provisioner, which starts and stops the machines of workers.
 impl Control {
-    /// Subscribes to the workers that operators [`forget`](Self::forget) from now on, at any control node. A
-    /// name may repeat, and may belong to a worker that is connected to another control node.
+    /// Returns a receiver for the name of each worker that an operator [`forget`](Self::forget)s from now on,
+    /// at any control node. A name can arrive more than once, and can belong to a worker that is connected to
+    /// another control node.
     #[doc(hidden)]
     #[must_use]
     pub fn subscribe_forgotten(&self) -> broadcast::Receiver<NodeId> {

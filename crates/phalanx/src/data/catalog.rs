@@ -14,16 +14,16 @@ use crate::shared::tables::{Mirror, TableSpec};
 
 /// The metadata table of each set's policy. The last writer wins.
 pub(crate) const POLICIES: TableSpec = ("data-sets", Rule::LastWriter);
-/// The metadata table of each set's replica sets. The last writer wins. If an entry is outdated, the workers
-/// report the newer replica sets.
+/// The metadata table that stores the replica sets of each data set's shards. The last writer wins. If an
+/// entry is outdated, the workers report the newer replica sets.
 pub(crate) const REPLICA_SETS: TableSpec = ("data-places", Rule::LastWriter);
 
 /// The stored encoding of the replica sets of all shards of a set. Each worker's name appears only once.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct ReplicaSetsRecord {
     workers: Vec<NodeId>,
-    /// For each shard, the number of its replica set, and the indexes in `workers` of its current and former
-    /// members.
+    /// The replica set of each shard: its version number, its current members and its former members. The
+    /// members are stored as indexes into `workers`.
     shards: Vec<(PlacesNumber, Vec<u16>, Vec<u16>)>,
 }
 
@@ -66,7 +66,8 @@ pub(super) fn encode_replica_sets(shards: &[Places]) -> Vec<u8> {
 struct Tables {
     policies: BTreeMap<SetName, Policy>,
     replica_sets: BTreeMap<SetName, Vec<Places>>,
-    /// A cache of each set's policy combined with its replica sets, filled on demand.
+    /// A cache that combines each data set's policy with the replica sets of its shards. It is filled on
+    /// demand.
     joined: BTreeMap<SetName, Arc<KnownSet>>,
 }
 
@@ -81,12 +82,12 @@ impl SetCatalog {
         Arc::new(Self { tables: Mutex::default(), changes: watch::Sender::new(0) })
     }
 
-    /// Returns the mirror that applies changes of the policy table to this catalog.
+    /// Returns a `Mirror` that keeps this catalog up to date with the metadata table of data set policies.
     pub(crate) fn policies_mirror(self: &Arc<Self>) -> Arc<dyn Mirror> {
         Arc::new(PoliciesMirror(self.clone()))
     }
 
-    /// Returns the mirror that applies changes of the replica set table to this catalog.
+    /// Returns an observer that copies each change of the metadata's replica set table into this catalog.
     pub(crate) fn replica_sets_mirror(self: &Arc<Self>) -> Arc<dyn Mirror> {
         Arc::new(ReplicaSetsMirror(self.clone()))
     }

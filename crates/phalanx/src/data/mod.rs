@@ -37,7 +37,7 @@ pub(crate) use stats::{RepairStats, SharedRepairStats};
 /// The maximum number of sets in a cluster, including removed ones.
 const SETS_MAX: usize = 1_000;
 
-/// An error from changing a set. Nothing has changed, except with [`NotDurable`](Self::NotDurable).
+/// An error from changing a data set. Nothing has changed, except with [`NotDurable`](Self::NotDurable).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SetChangeError {
@@ -68,7 +68,8 @@ pub enum SetChangeError {
         /// The unreachable workers.
         workers: Vec<NodeId>,
     },
-    /// The set cannot be adopted safely, because no reachable worker has a replica of some shards.
+    /// The control nodes cannot safely adopt a data set that only the workers know of, because some of its
+    /// shards have no replica on a reachable worker.
     #[error(
         "cannot adopt the set {set}: no reachable worker has a replica of {shards} of its shards. Start the \
          missing workers, or adopt it with --force, which treats these shards as empty"
@@ -92,7 +93,8 @@ pub enum SetChangeError {
         /// The workers that missed the removal.
         workers: Vec<NodeId>,
     },
-    /// The set cannot be adopted, because the control nodes remember its removal.
+    /// The data set cannot be adopted from the workers' replicas, because the control nodes have a record
+    /// that it was removed.
     #[error(
         "cannot adopt the set {0}: it was removed, and this cluster erases it from every worker that connects. \
          Stop any restored worker, and see \"Undo the removal of a set\" in docs/guides/data.md"
@@ -198,7 +200,8 @@ impl DataSets {
         self.0.metadata.store().await.then_some(()).ok_or_else(|| SetChangeError::NotDurable(set.clone()))
     }
 
-    /// Resets the replica sets when a removed set is created again, because its former workers may be gone.
+    /// Resets each shard's replica set when a data set that was removed is created again. The workers that
+    /// held the old data set may be gone.
     async fn clear_replica_sets(&self, set: &SetName) -> Result<(), SetError> {
         let Some(known) = self.0.catalog.set(set) else { return Ok(()) };
         let clear = |orders: &Orders| orders.places.next(self.0.lot(), BTreeSet::new(), &BTreeSet::new());
@@ -240,7 +243,7 @@ impl DataSets {
         self.persist(set).await
     }
 
-    /// Queries the workers of a set, and returns the replication status of each shard.
+    /// Queries the workers that hold a data set, and returns the replication status of each shard.
     ///
     /// # Errors
     /// Returns [`SetChangeError::NotFound`] if the set does not exist.

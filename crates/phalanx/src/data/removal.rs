@@ -12,12 +12,13 @@ const MINUTE_MS: u64 = 60_000;
 /// The number of minutes in a day.
 const DAY: u64 = 24 * 60;
 
-/// The maximum number of pages of entries to read for the latest minute that has writes. If that minute has
-/// more pages, its end is used as the newest timestamp.
+/// The maximum number of pages to read when searching for a data set's newest write. The search reads the
+/// entries of the latest minute that has writes. If those fill more pages, the end of that minute is used as
+/// the newest timestamp.
 const PAGES_MAX: usize = 8;
 
-/// Returns the newest write timestamp on any reachable replica, or 0 if none is in the current minute or
-/// later. The timestamp can be in the future if a writer's clock was ahead.
+/// Returns the newest write timestamp on any reachable replica of the data set. Returns 0 if all timestamps
+/// are earlier than the current minute. The timestamp can be in the future if a writer's clock was ahead.
 pub(super) async fn newest_ms(cluster: &dyn Cluster, set: &SetName, known: &KnownSet) -> u64 {
     let mut by_worker: BTreeMap<&NodeId, Vec<(Part, &Orders)>> = BTreeMap::new();
     for (shard, orders) in Part::all().zip(&known.parts) {
@@ -74,8 +75,8 @@ impl Replica<'_> {
         Ok(minutes.1.saturating_mul(MINUTE_MS))
     }
 
-    /// Divides `minutes` into intervals of `step` minutes, and returns the start of the last one that has
-    /// entries.
+    /// Divides the time range `minutes` into intervals of `step` minutes. Returns the start of the last
+    /// interval in which the replica has entries.
     async fn last(&self, minutes: (u64, u64), step: u64) -> Result<Option<u64>, NoAnswer> {
         let request = CopyQuestion::Sums { of: self.id.clone(), orders: self.orders.clone(), minutes, step };
         match ask(self.cluster, self.worker, request).await? {

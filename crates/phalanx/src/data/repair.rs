@@ -54,7 +54,8 @@ pub(crate) struct RepairDriver {
     assigned: BTreeSet<SetName>,
     /// Sets whose new replica sets are being published.
     placing: BTreeSet<SetName>,
-    /// Sets that were logged as merged with a removed set of the same name.
+    /// The data sets for which a warning was already logged that they may mix objects from before and after a
+    /// removal of the data set.
     merged: BTreeSet<SetName>,
     waiting: VecDeque<RepairStep>,
     in_flight: Vec<RepairStep>,
@@ -135,7 +136,8 @@ impl RepairDriver {
         self.context.catalog.list().into_iter().map(|(name, _)| name).filter(is_mine).collect()
     }
 
-    /// Starts listing the cluster's workers, and querying those that store data for their replicas.
+    /// Starts fetching the list of the cluster's workers, and asking each worker that stores data which
+    /// replicas it holds.
     fn poll_workers(&mut self) {
         let assigned = self.assigned_sets();
         for released in self.assigned.difference(&assigned) {
@@ -300,8 +302,8 @@ impl RepairDriver {
         }
     }
 
-    /// Starts queued steps, within the concurrency limits. Once all have finished, schedules a poll if they
-    /// changed any replica.
+    /// Starts queued repair steps, within the concurrency limits. If all steps have finished and any of them
+    /// changed a replica, schedules a new poll of the workers.
     fn start_queued_steps(&mut self) {
         let mut deferred = VecDeque::new();
         while let Some(work) = self.waiting.pop_front() {
@@ -330,8 +332,9 @@ impl RepairDriver {
     }
 }
 
-/// Hashes a set's name to a node ID on the ring, so that the set gets a repair coordinator and standbys just
-/// as a worker gets an owner.
+/// Hashes a data set's name to a node ID, so that the data set can be placed on the ring like a worker. The
+/// control nodes that would be that worker's owner and standbys become the data set's repair coordinator and
+/// standbys.
 fn ring_key(set: &SetName) -> NodeId {
     let mut hasher = blake3::Hasher::new();
     hasher.update(b"data ").update(set.as_str().as_bytes());

@@ -12,9 +12,9 @@ pub(crate) struct SharedRepairStats(Mutex<RepairStats>);
 /// A snapshot of the statistics of the sets that this node coordinates.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RepairStats {
-    /// The counts for each set at the last poll.
+    /// The replication statistics of each data set, as of the last poll of the workers.
     pub(crate) sets: BTreeMap<SetName, Tally>,
-    /// The number of entries copied between replicas since the node started.
+    /// The number of entries that repair has copied between replicas since the node started.
     pub(crate) repaired: u64,
 }
 

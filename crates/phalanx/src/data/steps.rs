@@ -19,7 +19,7 @@ use crate::shared::metadata::SetError;
 pub(super) struct RepairStep {
     pub(super) shard: PartOf,
     pub(super) orders: Orders,
-    /// The worker whose replica changes.
+    /// The worker whose replica this step changes.
     pub(super) worker: NodeId,
     pub(super) action: Action,
 }
@@ -30,29 +30,31 @@ pub(super) enum Action {
     Receive(NodeId),
     /// Copy the missing entries from all these workers, and mark the replica as in sync.
     Fill(Vec<NodeId>),
-    /// Replace the quarantined objects, trying this worker first.
+    /// Replace the replica's damaged (quarantined) objects with intact copies from other workers. The given
+    /// worker is tried first.
     Heal(NodeId),
     /// Send the current replica set and policy, and learn the replica set that the worker knows.
     Notify,
-    /// Verify the present replicas, and then delete this one.
+    /// Verify the replicas on the shard's current workers, and then delete the replica on this worker.
     Release,
 }
 
 /// The result of a step that succeeded.
 pub(super) enum Outcome {
     Received(NodeId, Given),
-    /// The replica was filled or healed with this many entries.
+    /// The replica was filled or repaired. The value is the number of entries that were copied to it.
     Repaired(u64),
     Released,
     /// The worker responded with the replica set that it knows.
     Notified(Places),
-    /// Verification found damage, so the former replica stays.
+    /// Verification found damage in one of the shard's current replicas, so the old replica was not deleted.
     Damaged,
     Unchanged,
 }
 
 impl RepairStep {
-    /// Returns the workers that carry most of the step's load.
+    /// Returns the workers that do most of the work of this repair step: the worker that runs it and, if it
+    /// copies data, its first source.
     pub(super) fn workers(&self) -> impl Iterator<Item = &NodeId> {
         let source = match &self.action {
             Action::Receive(from) | Action::Heal(from) => Some(from),
@@ -62,8 +64,9 @@ impl RepairStep {
         std::iter::once(&self.worker).chain(source)
     }
 
-    /// Whether two steps must not run at once. A second fill of the same replica would invalidate the token
-    /// with which the first fill marks it as in sync.
+    /// Whether two repair steps overlap, and so must not run at once. In particular, only one step at a time
+    /// may fill a replica, that is, copy the other replicas' entries into it. A second fill would invalidate
+    /// the token that the first needs to mark the replica as in sync.
     pub(super) fn duplicates(&self, other: &Self) -> bool {
         let are_fills = matches!((&self.action, &other.action), (Action::Fill(_), Action::Fill(_)));
         self.shard == other.shard && self.worker == other.worker && (are_fills || self.action == other.action)
@@ -100,8 +103,9 @@ impl RepairStep {
         )
     }
 
-    /// Fills the replica from `sources`, and marks it as in sync. A token ties the mark to the store that
-    /// received the entries: a worker that restarts meanwhile forgets the token.
+    /// Copies the entries from `sources` into the replica, and marks the replica as in sync. The worker gets
+    /// a token when the copying begins, and accepts the mark only with that token. A worker that restarts
+    /// meanwhile forgets the token, so only the store that received the entries can be marked.
     async fn fill(&self, context: &Arc<DataContext>, sources: &[NodeId]) -> Result<Outcome, NoAnswer> {
         let (cluster, token) = (context.as_ref(), context.lot());
         maintenance::request(cluster, &self.worker, Request::BeginFill { of: self.shard.clone(), token })
@@ -153,16 +157,17 @@ impl RepairStep {
 #[derive(Default)]
 pub(super) struct ReplicaSetChanges {
     pub(super) replica_sets: BTreeMap<Part, Places>,
-    /// The shards that each worker must first mark as filled (`true`) or filling.
+    /// The shards whose replica a worker must mark before the replica sets change. The key holds the worker
+    /// and the mark: `true` for filled (complete), and `false` for still filling.
     pub(super) marks: BTreeMap<(NodeId, bool), Vec<Part>>,
 }
 
 impl ReplicaSetChanges {
-    /// Asks the workers to mark their replicas as filled or filling, and then persists the replica sets.
-    /// Returns the shards that were changed.
+    /// Asks the workers to mark each of their replicas as filled (complete) or still filling, and then
+    /// persists the new replica sets. Returns the shards whose replica set changed.
     ///
-    /// If a shard needs a replica marked as filled and no worker confirmed the mark, the shard keeps its old
-    /// replica set. The new one would have no source to fill from.
+    /// If a shard needs a replica to be marked as filled and no worker confirmed that, the shard keeps its
+    /// old replica set. Otherwise its new replicas would have no complete replica to copy from.
     pub(super) async fn publish(self, context: &DataContext, set: &SetName) -> Result<Vec<Part>, SetError> {
         let marking = self.marks.iter().map(|((worker, filled), shards)| async move {
             let request = Request::Mark { set: set.clone(), parts: shards.clone(), filled: *filled };

@@ -21,10 +21,11 @@ const EVENTS_MAX: usize = 16_384;
 /// The maximum total size of the buffered application-defined events.
 const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 
-/// The number of event numbers reserved per millisecond. A node's first event number is its start time in
-/// milliseconds multiplied by this. Numbers therefore overlap across a restart only if the node averages more
-/// events per millisecond than this. They stay below 2^53, the exact range of JSON numbers, until the
-/// year 2255.
+/// The number of event numbers that are reserved per millisecond.
+///
+/// A node's first event number is its start time in milliseconds multiplied by this. So numbers can repeat
+/// after a restart only if the node averaged more than this many events per millisecond. Until the year 2255,
+/// the numbers stay below 2^53, up to which JSON numbers are exact.
 const NUMBERS_PER_MS: u64 = 1_000;
 
 /// The log of a node's latest events. Cheap to clone.
@@ -41,7 +42,7 @@ struct Inner {
 struct Ring {
     events: VecDeque<NumberedEvent>,
     payload_bytes: usize,
-    /// One less than the first event number issued since the node started.
+    /// The event number just before the first one that this node issued since it started.
     floor: u64,
     last: u64,
     is_closed: bool,
@@ -135,12 +136,14 @@ impl EventLog {
         ClusterEvents::new(self.clone(), self.0.last.subscribe(), last)
     }
 
-    /// Subscribes to the events after `number`. If some may be missing, the first event reports the gap.
+    /// Subscribes to the events after `number`. If some of them may be missing, the first event is a notice
+    /// of lost events.
     pub(crate) fn subscribe_since(&self, number: u64) -> ClusterEvents {
         ClusterEvents::new(self.clone(), self.0.last.subscribe(), number)
     }
 
-    /// Returns the event that follows number `after`, or an event that reports a gap.
+    /// Returns the event that follows number `after`. If that event is no longer in the log, or `after` is
+    /// unknown, returns a notice of lost events instead.
     pub(crate) fn read(&self, after: u64) -> Read {
         let ring = self.ring();
         let unix_ms = self.0.wall_clock.unix_ms();

@@ -34,9 +34,9 @@ pub enum ClusterEvent {
         /// The worker whose labels changed.
         worker: NodeId,
     },
-    /// A task is running on a worker. Each owner of the worker reports this once, when it starts the task or
-    /// first learns of it. So the event is repeated after the worker moves; use the task's ID to detect
-    /// duplicates.
+    /// A task is running on a worker. Each control node that hosts the worker reports this once, when it
+    /// starts the task or first learns of it. The event is therefore repeated after the worker moves to
+    /// another control node. Use the task's ID to detect duplicates.
     TaskStarted {
         /// The worker that runs the task.
         worker: NodeId,
@@ -106,8 +106,8 @@ pub enum ClusterEvent {
         /// The number of missed events.
         count: u64,
     },
-    /// The subscriber resumed from an event number that this node has not issued since it last started. Any
-    /// number of events may be missing before the next one.
+    /// A notice that events may have been lost. The subscriber asked to resume from an event number that this
+    /// node has not issued since it last started, so any number of events may be missing before the next one.
     Gap {
         /// The event number from which the subscriber tried to resume.
         after: u64,

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::events::ClusterEvent;
 
-/// The window within which failures count as simultaneous. It is as long as the failure detector takes to
-/// declare two partitioned nodes down, one after the other.
+/// Control nodes that go down within this time of each other count as failing simultaneously. The failure
+/// detector needs this long to declare two unreachable nodes down, one after the other.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// The minimum number of control nodes that must go down within [`WINDOW`] to suspect a partition.
@@ -24,7 +24,7 @@ const DOWN_MIN: usize = 2;
 pub(crate) struct PartitionDetector {
     /// The control nodes that are down, and since when. Bounded by the size of the roster.
     down: BTreeMap<NodeId, Instant>,
-    /// The control nodes of the reported partition that have not returned.
+    /// The control nodes that were reported as cut off by a network partition and have not come back.
     reported: BTreeSet<NodeId>,
 }
 

@@ -31,7 +31,8 @@ use records::StoredJob;
 pub(crate) use records::TABLES;
 pub(crate) use supervisor::{SupervisorDriver, is_supervised_by};
 
-/// The capacity of the queue of forgotten workers that the supervisor has yet to process.
+/// The capacity of the queue that tells the job supervisor which workers an operator has told the cluster to
+/// forget.
 const FORGOTTEN_MAX: usize = 64;
 
 /// A snapshot of a job's spec and instances.
@@ -187,8 +188,8 @@ impl Jobs {
         Ok(spec)
     }
 
-    /// Decodes the task input that was passed to [`spec`](Self::spec). Returns `None` if the job has another
-    /// class or class version than `C`.
+    /// Decodes the task input that was passed to [`spec`](Self::spec). Returns `None` if the job's class name
+    /// or class version differs from that of `C`.
     #[must_use]
     pub fn body<C: JobClass>(spec: &JobSpec) -> Option<C::Task> {
         let is_same_class = spec.class.name == C::NAME && spec.class.version == C::VERSION;
@@ -237,7 +238,8 @@ impl Jobs {
         self.apply(spec).await
     }
 
-    /// Runs every instance again, as a rolling update to an unchanged task. It also starts a stopped job.
+    /// Restarts every instance of a job through a rolling update, without changing the task. A stopped job is
+    /// started again.
     ///
     /// # Errors
     /// Returns [`JobChangeError`] if the change is rejected. Nothing has changed in that case.

@@ -34,16 +34,17 @@ use crate::shared::labels::with_assigned_labels;
 use crate::shared::metadata::MetadataHandle;
 use crate::shared::sync_state::SyncState;
 
-/// The interval between listings of the cluster's workers while there are jobs to supervise: one second in a
-/// small cluster, and two with 10,000 workers. At that size, listing is most of the cost of supervision.
+/// The interval at which the cluster's workers are listed while there are jobs to supervise. It is one second
+/// in a small cluster, and grows to two seconds with 10,000 workers, where listing is most of the cost of
+/// supervision.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL_PER_WORKER: Duration = Duration::from_micros(200);
 
 /// How long metadata changes are batched before they are read. A rolling update writes many at once.
 const READ_DELAY: Duration = Duration::from_millis(50);
 
-/// The delay between two iterations of the driver's loop that counts as a possible stall of the node. After
-/// five seconds, other nodes can declare the node dead and take over its jobs.
+/// If two iterations of the supervisor's loop are this far apart, the node may have stalled. A stall matters
+/// because after five seconds, other nodes can declare this node dead and take over its jobs.
 const STALL_THRESHOLD: Duration = Duration::from_secs(4);
 
 /// The result of one of the supervisor driver's asynchronous operations.
@@ -66,8 +67,8 @@ enum Completion {
 enum Authority {
     /// The node lacks a majority and supervises no jobs. The majority side takes them over.
     Minority,
-    /// The node is syncing its metadata and takes on no new jobs, because it could repeat starts that other
-    /// nodes have made.
+    /// The node is syncing its metadata. It takes on no new jobs, because it could otherwise start tasks that
+    /// other nodes have already started.
     Syncing,
     Serving,
 }
@@ -96,8 +97,8 @@ pub(crate) struct SupervisorDriver {
     poll_at: Option<Instant>,
     /// When the driver's loop last ran, for detecting stalls.
     acted_at: Instant,
-    /// The number of possible stalls after which the node has not yet caught up with the metadata. It takes
-    /// no action until this is 0.
+    /// The number of suspected stalls of this node that it has not yet recovered from by catching up with the
+    /// cluster metadata. The supervisor takes no action until this is 0.
     pending_stalls: usize,
 }
 
@@ -186,8 +187,9 @@ impl SupervisorDriver {
         true
     }
 
-    /// Detects a possible stall, and if there was one, starts catching up with the metadata before any
-    /// further action.
+    /// Checks whether so much time has passed since the driver last ran that the process may have been
+    /// suspended. If so, starts catching up with the cluster metadata, which must finish before the driver
+    /// acts again.
     fn check_for_stall(&mut self) {
         let now = Instant::now();
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.acted_at, now));
@@ -280,7 +282,8 @@ impl SupervisorDriver {
         }
     }
 
-    /// Takes on the jobs in `snapshot` that are assigned to this node, and releases the others.
+    /// Starts supervising the jobs in `snapshot` that are assigned to this node, and stops supervising all
+    /// others.
     fn handle_read(&mut self, authority: Authority, snapshot: Snapshot) {
         let Snapshot { jobs, mut instances, job_records } = snapshot;
         let now = now();
@@ -363,14 +366,14 @@ impl SupervisorDriver {
     }
 }
 
-/// Whether the ring assigns a job to `control`. That node supervises it only while it has a majority and is
-/// in sync.
+/// Returns whether the hash ring assigns a job to the control node `control`. That node supervises the job
+/// only while it can reach a majority of the control nodes and its metadata is in sync.
 pub(crate) fn is_supervised_by(job: &JobName, ownership: &Ownership, control: &NodeId) -> bool {
     ownership.acting_owner(&ring_key(job)).as_ref() == Some(control)
 }
 
-/// Hashes a job's name to a node ID on the ring, so that the job gets an owner and standbys just as a worker
-/// does.
+/// Hashes a job's name to a node ID on the hash ring. This lets the ring assign an owner and standby control
+/// nodes to the job, just as it does for a worker.
 fn ring_key(job: &JobName) -> NodeId {
     let hash = blake3::hash(job.as_str().as_bytes());
     let mut bits = [0; 16];
@@ -384,11 +387,12 @@ fn now() -> std::time::Instant {
 
 // Tracks which workers hold the objects that jobs must run next to, for scheduling.
 
-/// How often an object's location is looked up while no instance is pending. The location is still needed
-/// then, to move instances off a drained worker.
+/// How often the location of an object that a job must run near is looked up while none of the job's
+/// instances is pending. The location is needed even then, in order to move instances off a drained worker.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The objects that this node's jobs require, each with the time and result of its last lookup.
+/// The data objects that this node's jobs require. Each is stored with the time and result of the last lookup
+/// of its location.
 #[derive(Default)]
 struct Objects(BTreeMap<String, (Instant, ObjectLocation)>);
 
@@ -409,7 +413,8 @@ impl SupervisorDriver {
         wanted
     }
 
-    /// Caches the locations in `found`, and labels each worker with the objects that it holds.
+    /// Caches the object locations in `found`, and returns `nodes` with each worker labelled by the stored
+    /// objects that it holds.
     fn labelled(&mut self, mut nodes: Nodes, found: Vec<ObjectLocation>) -> Nodes {
         let now = Instant::now();
         self.objects.0.extend(found.into_iter().map(|near| (near.object().to_owned(), (now, near))));
@@ -434,7 +439,8 @@ struct Follower {
     task: TaskId,
     generation: Generation,
     _outcome: CancelOnDrop,
-    /// The stop grace that was sent last, and the operation that sends it.
+    /// The grace period for stopping the task that was last sent to the worker, and the operation that sends
+    /// it.
     grace: (Duration, CancelOnDrop),
 }
 
@@ -458,7 +464,8 @@ impl SupervisorDriver {
         self.followed.insert(key, Follower { task, generation, _outcome, grace });
     }
 
-    /// Sends the stop grace again for the tasks of each job where it has changed.
+    /// For each job whose `stop-grace` period has changed, sends the new value to the workers that run its
+    /// tasks.
     fn send_stop_graces(&mut self) {
         let mut followed = std::mem::take(&mut self.followed);
         for ((tag, node), follower) in &mut followed {
@@ -469,7 +476,8 @@ impl SupervisorDriver {
         self.followed = followed;
     }
 
-    /// Returns the stop grace period of the tag's job, or `None` if this node does not supervise the job.
+    /// Returns the `stop-grace` period of the job that `tag` names, or `None` if this node does not supervise
+    /// that job.
     fn stop_grace(&self, tag: &Tag) -> Option<Duration> {
         self.core.job(&tag.job).map(|job| job.spec().stop_grace)
     }
@@ -540,8 +548,8 @@ impl SupervisorDriver {
         self.emit_events();
     }
 
-    /// Emits the core's events. Call this after each input, so that the end of a task cancels that task's
-    /// follower and not its successor's.
+    /// Emits the pending events of the supervisor's state machine. Call this after each input. Otherwise the
+    /// end of a task could stop the driver from following the task that replaced it.
     fn emit_events(&mut self) {
         while let Some(event) = self.core.poll_event() {
             tracing::debug!(?event, "job event");
@@ -561,8 +569,9 @@ impl SupervisorDriver {
         }
     }
 
-    /// Writes the rebased spec of a job that an operator changed from an outdated version. The write triggers
-    /// another read.
+    /// Stores a job's spec after it was rebased. Rebasing is needed when an operator's change was based on an
+    /// outdated version, and makes the change the successor of the latest version. The write makes the
+    /// supervisor read the jobs again.
     fn write_job(&self, spec: JobSpec) -> BoxFuture<'static, Completion> {
         let metadata = self.metadata.clone();
         Box::pin(async move {

@@ -45,13 +45,14 @@ pub(crate) fn name_of(task: &TaskId) -> TaskName {
     TaskName(super::records::encode(task))
 }
 
-/// Decodes a task's ID from its stored name. Returns `None` for the format of another version.
+/// Decodes a task's ID from its stored name. Returns `None` if another version of Phalanx stored it in a
+/// different format.
 pub(crate) fn task_of(name: &TaskName) -> Option<TaskId> {
     postcard::from_bytes(&name.0).ok()
 }
 
-/// Converts a tag to the form that workers use. Valid job and instance names always fit the worker's length
-/// limits.
+/// Converts a tag (a job, an instance and an attempt) to the `Instance` that is sent to workers. Valid job
+/// and instance names always fit the worker's length limits.
 fn instance_of(tag: &Tag) -> Result<Instance, String> {
     Instance::new(tag.job.as_str(), instance_text(&tag.instance), tag.attempt.0)
         .map_err(|error| error.to_string())
@@ -125,7 +126,8 @@ pub(crate) async fn follow(worker: WorkerHandle, task: TaskId, generation: Gener
     details.unwrap_or_else(|| end_from_outcome(&outcome))
 }
 
-/// Sends a task's stop grace to its worker, which needs it when it shuts down. Retries until the worker confirms it.
+/// Tells a worker how long a task gets to stop before it is killed. The worker needs this grace period for
+/// its own shutdown. Retries until the worker confirms.
 pub(crate) async fn send_stop_grace(worker: WorkerHandle, task: TaskId, grace: Duration) {
     while worker.set_stop_grace(&task, grace).await.is_err() {
         sleep(RETRY_DELAY).await;
@@ -143,8 +145,8 @@ fn ended(kind: EndKind, reason: &str) -> End {
     End { reason: reason.to_owned(), ..End::new(kind) }
 }
 
-/// Fetches the details of how a task ended. A worker that is shutting down waits, for a limited time, until
-/// these details have been fetched for all of its job tasks.
+/// Fetches the details of how a task ended. A worker that is shutting down waits a limited time for these
+/// details to be fetched for each of its tasks that belongs to a job.
 async fn fetch_end(worker: &WorkerHandle, task: &TaskId) -> Result<Option<End>, OperationError> {
     let info = worker.info().await?;
     let exit_status = fetch_exit_status(worker, task).await?;
@@ -159,7 +161,8 @@ async fn fetch_exit_status(
     Ok(worker.task_note(task).await?.and_then(|note| note.ending))
 }
 
-/// Derives how a task ended from its outcome alone, for when its details are not available.
+/// Derives how a task ended from the summary of its outcome alone. Used when the worker cannot provide the
+/// details.
 fn end_from_outcome(outcome: &EndSummary) -> End {
     match outcome {
         EndSummary::Done => {
@@ -209,8 +212,9 @@ fn kind_of(state: TaskState) -> EndKind {
     }
 }
 
-/// Lists a worker's running tasks, and the exit status of those in `known` and `unanswered` that have ended.
-/// Returns `None` if the worker could not be queried.
+/// Lists a worker's running tasks. Also reports the exit status of each ended task in `known` (tasks whose
+/// names are known) or `unanswered` (attempts whose start request got no response). Returns `None` if the
+/// worker could not be queried.
 pub(crate) async fn list(
     worker: WorkerHandle,
     mut known: Vec<(Tag, TaskName)>,
@@ -267,12 +271,14 @@ pub(crate) async fn list(
 #[derive(Debug, PartialEq, Eq)]
 enum AttemptHistory<'t> {
     Ended(&'t TaskId),
-    /// The worker has dropped records of ended tasks since the start was sent, so the attempt may have run.
+    /// The attempt may or may not have run. The worker has discarded some records of ended tasks since the
+    /// start request was sent.
     Forgotten,
     NeverStarted,
 }
 
-/// Looks for an attempt whose start was sent `since_start` ago, if that is known.
+/// Looks for the attempt `tag` in a worker's history of ended tasks. `since_start` is how long ago the
+/// request to start it was sent, if known. Tasks that ended before that are ignored.
 fn find_attempt<'t>(
     history: &'t [EndedTask],
     tag: &Tag,

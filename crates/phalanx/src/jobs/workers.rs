@@ -51,18 +51,19 @@ impl TrackedWorker {
 /// The state of the cluster's workers as of the last listing.
 #[derive(Debug, Default)]
 pub(crate) struct Workers {
-    /// The connected and recently lost workers. A lost one is dropped after a while, but the supervisor still
-    /// treats it as lost.
+    /// The connected and recently lost workers. A lost worker is removed from this map after a while, but the
+    /// supervisor still treats it as lost.
     known: BTreeMap<NodeId, TrackedWorker>,
     mass: MassFailure,
 }
 
 impl Workers {
-    /// Applies a listing of the cluster's workers. While any control node is unreachable, no worker is
-    /// declared lost, because that node may host it.
+    /// Updates the known workers from a listing of the cluster. While any control node is unreachable, no
+    /// worker is declared lost, because that node might be hosting it.
     ///
-    /// A worker counts as having left only if its last owner is alive. Otherwise it may be running tasks
-    /// again under an owner that this node cannot see, so it counts as lost.
+    /// A worker that is missing from the listing counts as having left gracefully only if its last owner is
+    /// alive. Otherwise it counts as lost, because it might be running tasks again under an owner that this
+    /// node cannot see.
     pub(crate) fn update(
         &mut self,
         now: Instant,
@@ -158,9 +159,9 @@ mod tests {
         Nodes { nodes: names.iter().map(node).collect(), silent: Vec::new() }
     }
 
-    /// A control node is killed together with its local worker, and one other worker dies. The three workers
-    /// that the node hosted fail over at once, so this is not a mass failure and the tasks of the two dead
-    /// workers must be replaced.
+    /// A control node is killed together with its built-in worker, and one other worker dies. Three more
+    /// workers that the node hosted fail over immediately. This must not count as a mass failure, so that the
+    /// tasks of the two dead workers are replaced.
     #[tokio::test(start_paused = true)]
     async fn workers_that_fail_over_are_not_a_mass_failure() {
         let all = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -175,8 +176,9 @@ mod tests {
         assert!(!workers.has_mass_failure());
     }
 
-    /// In a rolling restart, each worker reports that it is stopping. That must not count as a mass failure,
-    /// and only a worker without tasks counts as having left.
+    /// In a rolling restart, each worker reports that it is stopping before it disconnects. These
+    /// disconnections must not count as a mass failure. A worker that had stopped with no tasks must count as
+    /// having left, and the others as lost.
     #[tokio::test(start_paused = true)]
     async fn stopped_workers_are_not_a_mass_failure_and_count_as_left_only_without_tasks() {
         let all = ["a", "b", "c", "d", "e"];
@@ -196,8 +198,9 @@ mod tests {
         assert!(!workers.has_mass_failure());
     }
 
-    /// A partitioned control node sees all workers disappear. A stopped worker may be ready again on the
-    /// other side, so it counts as having left only if its owner is alive.
+    /// A stopped worker that disappears must count as having left if its owner is alive, and as lost
+    /// otherwise. The reason is that a control node in a network partition sees all workers disappear, and a
+    /// stopped worker may be ready again on the other side.
     #[tokio::test(start_paused = true)]
     async fn stopped_worker_counts_as_left_only_if_its_owner_is_alive() {
         for is_alive in [true, false] {

@@ -32,7 +32,7 @@ pub(crate) enum CertificateRequest {
     InstallWithNewSecret {
         /// The signed certificate.
         certificate: Vec<u8>,
-        /// The public key of the new secret.
+        /// The control public key that is derived from the new cluster secret.
         control_public: [u8; 32],
         /// The old secret's signature over the new public key.
         signature: Vec<u8>,
@@ -92,8 +92,8 @@ struct State {
 }
 
 impl WorkerCertificate {
-    /// Loads the login of a worker that starts with `invitation`. Updates `credential`, with which the node
-    /// authenticates, now and whenever the certificate changes.
+    /// Loads the certificate that the worker has stored, or falls back to `invitation`. The node
+    /// authenticates with `credential`, which is updated now and whenever the certificate changes.
     pub(crate) fn load(
         invitation: Login,
         credential: &Credential,
@@ -146,8 +146,8 @@ impl WorkerCertificate {
         Ok(())
     }
 
-    /// Verifies a certificate and returns the login that uses it. It must be signed by the cluster, name this
-    /// worker, and be no older than the current one.
+    /// Verifies a certificate and returns a login that uses it. The certificate must be signed by the
+    /// cluster, name this worker, and be no older than the current certificate.
     fn verify(&self, certificate: &[u8], new_secret: Option<(&[u8; 32], &[u8])>) -> Result<Login, String> {
         let signed = SignedCertificate::from_bytes(certificate).ok_or("the certificate is too long")?;
         let state = self.state();
@@ -198,8 +198,9 @@ fn initial_login(given: Login, store: &dyn Store) -> Result<Login, StoreError> {
     Ok(stored_login.filter(is_later).unwrap_or(given))
 }
 
-/// Reads the login that a worker got from its cluster and saved in `store`. The worker can start with it even
-/// if its invitation is gone. Returns `None` if there is none, or if it is in the format of a newer version.
+/// Reads the login that a worker received from its cluster and saved in `store`. With this login, the worker
+/// can start even if its original invitation is gone. Returns `None` if no login is stored, or if it was
+/// written in a newer version's format.
 ///
 /// # Errors
 /// Returns [`StoreError`] if the store cannot be read.

@@ -16,18 +16,20 @@ use crate::runtime::environment::WallClock;
 use crate::runtime::notice::{Notice, NoticeRegistry};
 use crate::runtime::spawn::NodeSpawn;
 
-/// The prefix that marks a news name as a report of a name conflict. The rest of the news name identifies the
-/// refused boot.
+/// The prefix in the name of a news broadcast that reports a conflict over a node name. The rest of the
+/// broadcast's name identifies the node process that was refused.
 const NEWS_PREFIX: &str = "=one-name-twice ";
 
-/// The initial dial backoff of a node that was refused. It grows up to `BACKOFF_MAX`.
+/// The initial dial backoff of a node that was refused because of a name conflict. The backoff grows up to
+/// `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(20);
 
 /// How long a conflict is kept after it was last reported. The refused node retries sooner than this.
 const CONFLICT_TTL: Duration = Duration::from_secs(60);
 
-/// The minimum interval between broadcasts about one name, which thousands of cloned machines may share.
+/// The minimum interval between two broadcasts about the same name conflict. Broadcasts are limited because
+/// thousands of cloned machines may share one name.
 const NEWS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The maximum number of conflicts that a node tracks and reports.
@@ -123,8 +125,8 @@ impl NameConflicts {
         }
     }
 
-    /// Returns when the next conflict expires. If there is none, marks the expiry task as finished, so that
-    /// the next conflict starts a new one.
+    /// Returns when the next name conflict expires. If no conflict is left, marks the expiry task as
+    /// finished, so that the next conflict starts a new task.
     fn next_expiry(&self) -> Option<Instant> {
         let mut state = self.state();
         let until = state.names.values().map(|conflict| conflict.until).min();
@@ -150,8 +152,8 @@ impl NameConflicts {
         self.0.notices.set(Notice::NameTwice { since_unix_ms, reason });
     }
 
-    /// Returns the name of the news that reports a refused boot. Returns `None` if the conflict is unknown or
-    /// was broadcast recently.
+    /// Returns the name of the broadcast message which announces that the process `refused` was refused
+    /// because its node name is in use. Returns `None` if the conflict is unknown or was broadcast recently.
     pub(crate) fn news(&self, refused: &Boot) -> Option<String> {
         let now = Instant::now();
         let mut state = self.state();
@@ -163,22 +165,23 @@ impl NameConflicts {
         Some(format!("{NEWS_PREFIX}{}@{:x}", refused.node, refused.generation.as_u64()))
     }
 
-    /// Parses the refused boot from a news name. Returns `None` if the news is not about a name conflict.
+    /// Parses the name of a broadcast message that reports a name conflict, and returns the node process that
+    /// was refused. Returns `None` if the message is about something else.
     pub(crate) fn refused(news: &str) -> Option<Boot> {
         let (node, generation) = news.strip_prefix(NEWS_PREFIX)?.rsplit_once('@')?;
         let generation = Generation::from_u64(u64::from_str_radix(generation, 16).ok()?);
         Some(Boot { node: NodeId::new(node).ok()?, generation })
     }
 
-    /// Handles this node's refusal because a live node has its name: records the conflict, and backs off
-    /// exponentially from dialling.
+    /// Handles a peer's refusal to admit this node because another live node has the same name. Records the
+    /// conflict, and delays further dials with exponential backoff.
     pub(crate) fn handle_refused(&self, details: &str) {
         self.backoff();
         self.note(&self.0.me, details);
     }
 
-    /// Handles this worker's refusal because it is not authorized to use its name: shows a notice, and backs
-    /// off exponentially from dialling.
+    /// Handles the cluster's refusal of this worker because the worker is not authorized to use its name.
+    /// Shows a notice, and delays further dials with exponential backoff.
     pub(crate) fn handle_unauthorized(&self, why: &str) {
         self.backoff();
         let is_known = self.0.notices.clear(|notice| matches!(notice, Notice::NotLetIn { .. }));
@@ -196,17 +199,19 @@ impl NameConflicts {
         state.backoff_until = Some(Instant::now() + backoff);
     }
 
-    /// Returns the end of the current dial backoff, if there is one.
+    /// Returns the time until which this node must not dial, because it was refused over a name conflict.
+    /// Returns `None` if no such backoff is in effect.
     pub(crate) fn backoff_until(&self) -> Option<Instant> {
         self.state().backoff_until.filter(|until| *until > Instant::now())
     }
 
-    /// Whether this node was refused and has not been admitted since.
+    /// Whether this node was refused because another node has the same name, and has not been admitted since.
     pub(crate) fn is_refused(&self) -> bool {
         self.state().refusals > 0
     }
 
-    /// Clears the backoff and the notices about this node's own name, after a control node has admitted it.
+    /// Handles a control node admitting this node. Clears the dial backoff, and the notices that reported a
+    /// conflict over this node's name.
     pub(crate) fn handle_admitted(&self) {
         {
             let mut state = self.state();

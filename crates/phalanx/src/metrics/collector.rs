@@ -89,7 +89,8 @@ mod tests {
             .collect()
     }
 
-    /// This also validates this crate's text formats against `prometheus-client`.
+    /// A `prometheus-client` registry must produce the same metrics text as the node itself. This also
+    /// validates this crate's text formats against that library.
     #[tokio::test]
     async fn registry_output_matches_the_nodes_own_output() {
         let secret = Secret::generate(&SystemEntropy::new());

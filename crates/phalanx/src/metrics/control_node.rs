@@ -119,7 +119,8 @@ const JOB_STATES: [JobState; 11] = [
     JobState::Unknown,
 ];
 
-/// The instance counts of one job, or of all jobs that are summed as `other`.
+/// The instance counts of one job. Jobs that exceed the limit on metric series share one set of counts under
+/// the name `other`.
 struct Instances {
     wanted: u64,
     states: Vec<(InstanceState, u64)>,

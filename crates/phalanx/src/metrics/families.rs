@@ -79,11 +79,12 @@ pub enum MetricValue {
     },
 }
 
-/// A node's metric families while they are being collected. All are present from the start.
+/// A node's metric families while they are being collected. Every family exists from the start, even before
+/// it has values.
 pub(super) struct Families(BTreeMap<&'static str, MetricFamily>);
 
 impl Families {
-    /// Creates the empty families of a control node or a worker.
+    /// Creates the metric families that a control node or a worker reports, without any series yet.
     pub(super) fn new(is_control: bool) -> Self {
         let definitions = DEFINITIONS.iter().filter(|family| is_control || family.nodes == Nodes::All);
         let family = |definition: &Definition| {

@@ -15,7 +15,7 @@ pub(super) struct Definition {
     pub(super) help: &'static str,
 }
 
-/// The nodes that export a metric.
+/// The kinds of node that export a metric: all nodes, or only control nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Nodes {
     All,

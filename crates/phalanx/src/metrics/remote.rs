@@ -61,8 +61,8 @@ impl NodeMetrics {
         }));
     }
 
-    /// Fetches the metrics of the node that `worker` belongs to, as [`read`](Self::read) returns them there.
-    /// Dropping the future cancels the request.
+    /// Fetches the metrics of the node on which `worker` runs. They are the same as [`read`](Self::read)
+    /// would return on that node. Dropping the future cancels the request.
     ///
     /// # Errors
     /// Returns [`MetricsError`] if the call fails or the response cannot be decoded.
@@ -87,7 +87,8 @@ mod tests {
     use super::super::{MetricKind, MetricValue};
     use super::*;
 
-    /// These bytes must never change. New variants go after the existing ones.
+    /// Format 1 of a metrics response must always encode to exactly these bytes. Add new enum variants only
+    /// after the existing ones.
     #[test]
     fn format_1_is_stable() {
         let mut family = MetricFamily::new("n", MetricKind::Histogram, "h", &["l"]);

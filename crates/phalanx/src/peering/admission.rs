@@ -20,12 +20,13 @@ use crate::shared::certificates::{CERTIFICATE_INVALID, LinkRegistration};
 /// The close code for a peer that has another node's name. The detail text gives the locations of both.
 const NAME_CONFLICT: u16 = 3;
 
-/// How long a link must stay open to count as admitted. A refusal arrives sooner than this.
+/// A link that has stayed open for this long counts as admitted by the peer. If the peer refuses a link, it
+/// does so sooner.
 const ADMITTED_AFTER: Duration = Duration::from_secs(6);
 
 impl Node {
-    /// Starts serving a new link. Closes it instead if a preferred link to the same peer exists, or another
-    /// node has the peer's name.
+    /// Starts serving a new link. The link is closed instead if a preferred link to the same peer already
+    /// exists, or if another node already uses the peer's name.
     pub(crate) fn adopt(self: Arc<Self>, link: Link) {
         if link.peer().role == Role::Operator {
             return self.serve_operator(link);
@@ -49,7 +50,8 @@ impl Node {
         // Only control nodes close links to stale boots. A worker accepts any boot that responds to its dial,
         // because control nodes never dial it and it would otherwise not reconnect.
         if self.control.is_some() && self.links.lock().is_stale(&link) {
-            tracing::debug!(peer = %link.peer().boot, "closing a link to a stale boot, which will learn of the later one when it redials");
+            tracing::debug!(peer = %link.peer().boot, "closing a link to an outdated process of this peer; it will learn of the newer process \
+                 when it redials");
             return link.close(CloseReason::PresumedGone);
         }
         let inserted = self.links.lock().insert(link.clone());
@@ -85,7 +87,8 @@ impl Node {
                 },
                 Admission::Probe(holder, probe_timeout) => {
                     if !holder.answers(probe_timeout).await {
-                        tracing::debug!(peer = %holder.peer().boot, "the holder of a name did not respond to a probe; another boot replaces it");
+                        tracing::debug!(peer = %holder.peer().boot, "the process that holds a node name did not respond to a probe; another \
+                             process with that name replaces it");
                         holder.close(CloseReason::PresumedGone);
                         continue;
                     }
@@ -123,8 +126,8 @@ impl Node {
         link.close(CloseReason::Application { code: NAME_CONFLICT, detail: details });
     }
 
-    /// Returns the other control node that hosts a different boot with the peer's name, according to the
-    /// location records.
+    /// If the peer is a worker, checks the location records for a different worker process with the same
+    /// name. Returns the other control node that hosts that process, if there is one.
     fn other_host(&self, link: &Link) -> Option<NodeId> {
         let (peer, introduction) = (link.peer(), link.introduction());
         if peer.role != Role::Worker || introduction.is_empty() {
@@ -135,9 +138,11 @@ impl Node {
         (is_other && host != self.boot.node && self.links.lock().has(&host)).then_some(host)
     }
 
-    /// Whether a hosted worker with the newcomer's name responds and is a different boot. The responding
-    /// worker can be the newcomer itself, if the newcomer dialled two control nodes and the other node's
-    /// location record has not arrived yet.
+    /// Returns whether another live worker process already uses the newcomer's name, by calling the worker
+    /// that is hosted under that name.
+    ///
+    /// A response from the newcomer itself does not count. That can happen if the newcomer dialled two
+    /// control nodes, and the other node's location record has not arrived yet.
     async fn has_live_holder(&self, newcomer: &Boot) -> bool {
         let Some(control) = &self.control else { return false };
         let options = CallOptions {
@@ -150,8 +155,8 @@ impl Node {
         answer.is_ok_and(|info| info.is_ok_and(|info| info.boot != *newcomer))
     }
 
-    /// Handles a new link to a control node. If this node was refused earlier, it counts as admitted once the
-    /// link has stayed open for [`ADMITTED_AFTER`].
+    /// Handles a new link to a control node. If this node was refused earlier because of a name conflict, it
+    /// considers itself admitted once the link has stayed open for [`ADMITTED_AFTER`].
     pub(crate) fn confirm_admission(&self, link: &Link) {
         if link.peer().role != Role::Control || !self.name_conflicts.is_refused() {
             return;

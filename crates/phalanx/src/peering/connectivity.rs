@@ -19,7 +19,8 @@ use crate::runtime::notice::{Notice, NoticeRegistry};
 /// How long all control nodes must be unreachable before the node reports it.
 const REPORT_DELAY: Duration = Duration::from_secs(10);
 
-/// The delay before the first report if some addresses have not been tried yet.
+/// How long a node that cannot reach any control node delays reporting this while some addresses have not
+/// been tried yet.
 const REPORT_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The minimum interval between warnings. Several reasons often change together.
@@ -51,7 +52,8 @@ struct WarningThrottle {
 }
 
 impl WarningThrottle {
-    /// Records that no control node is reachable for these reasons. Returns whether to log a warning now.
+    /// Records that no control node is reachable. `reasons` holds the reason for each address that was tried.
+    /// Returns whether to log a warning now.
     fn should_warn(&mut self, now: Instant, reasons: &Reasons) -> bool {
         let since = *self.since.get_or_insert(now);
         let delay = if reasons.is_incomplete { REPORT_DELAY_MAX } else { REPORT_DELAY };
@@ -187,7 +189,7 @@ impl Dials {
         }
     }
 
-    /// Forgets all failures, once the worker has an owner.
+    /// Forgets all failed connection attempts. Called once the worker has an owner.
     pub(crate) fn clear(&self) {
         self.lock().failures.clear();
     }

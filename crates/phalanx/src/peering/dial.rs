@@ -133,7 +133,7 @@ impl WorkerDial {
         self.stored_owner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a handle to the results of the worker's dials.
+    /// Returns a handle to the result of the worker's last connection attempt to each target.
     pub(crate) fn dials(&self) -> Dials {
         self.dials.clone()
     }

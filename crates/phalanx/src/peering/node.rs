@@ -46,9 +46,10 @@ const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before the link to this node's local worker is re-established.
 const LOCAL_RELINK_DELAY: Duration = Duration::from_secs(1);
 
-/// How long a lost worker whose generation is implausibly far in the future is remembered. The worker may be
-/// healthy and only have a wrong clock, so this exceeds the time that callers wait for any lost worker (8 s
-/// by default).
+/// How long this node remembers a lost worker whose generation is implausibly far in the future.
+///
+/// Such a worker may be healthy and merely have a wrong clock. The time is therefore longer than callers wait
+/// for any lost worker (8 s by default).
 const IMPLAUSIBLE_BOOT_TTL: Duration = Duration::from_secs(10);
 
 /// The components that only a control node has.
@@ -155,8 +156,8 @@ impl Node {
         }
     }
 
-    /// Remembers the boot of a hosted worker whose link was lost, so that its earlier boots are refused from
-    /// now on.
+    /// Remembers the incarnation (one run of the process) of a hosted worker whose link was lost, so that its
+    /// earlier incarnations are refused from now on.
     async fn remember_hosted(&self, link: &Link) {
         let (Some(control), peer) = (&self.control, link.peer()) else { return };
         if peer.role != Role::Worker || link.introduction().is_empty() {
@@ -287,19 +288,20 @@ impl Node {
         self.worker.ends_heard().await;
     }
 
-    /// Stops the node because a peer knows a later generation of it that is no longer alive. Either this
-    /// process is obsolete, or its clock and store are behind. The `known` generation is persisted first, so
-    /// that the next start uses a higher one.
+    /// Stops this node because a peer has seen a later generation of it, `known`, which is no longer running.
+    /// Either this process is obsolete, or its clock and its stored generation are both behind.
+    ///
+    /// Persists `known` first, so that the next start uses a higher generation.
     pub(crate) fn end_as_stale(self: &Arc<Self>, known: Generation) {
         if self.control.is_none() && self.worker.view().borrow().owner.is_some() {
             // This worker has an owner, so the later generation belongs to a clone that the refusing node
             // hosted while this worker was unreachable. This worker keeps its owner and its tasks.
-            tracing::warn!(node = %self.boot, %known, "a control node refused this node because it knows a later boot of it");
+            tracing::warn!(node = %self.boot, %known, "a control node refused this node because it knows of a newer process with this node's name");
             return;
         }
         tracing::error!(
             node = %self.boot, %known,
-            "stopping because a peer knows a later boot of this node; restart it"
+            "stopping because a peer knows of a newer process with this node's name; restart it"
         );
         let node = self.clone();
         self.spawn.spawn(Box::pin(async move {
@@ -366,8 +368,8 @@ fn was_cut(lost: &LinkLost) -> bool {
     }
 }
 
-/// The application's ownership of a node, which stops the node when dropped. The [`Node`] cannot do this
-/// itself, because its own tasks hold references to it.
+/// The application's owning handle to a node. Dropping the handle stops the node. The [`Node`] cannot stop
+/// itself on drop, because its own tasks hold references to it.
 pub(crate) struct Running(pub(crate) Arc<Node>);
 
 impl std::ops::Deref for Running {

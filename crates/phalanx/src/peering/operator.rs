@@ -157,7 +157,7 @@ impl OperatorListener {
     }
 }
 
-/// Serves the links of operators. They are refused until the application listens for them.
+/// Serves the links of operators. Operators are refused until the application starts listening for them.
 #[derive(Clone)]
 pub(crate) struct Operators {
     streams: mpsc::Sender<OperatorStream>,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The actions whose counters start at zero instead of being absent, so that a scraper sees their first
-/// increase.
+/// The operator actions whose counters are exported as zero before they first occur. A metrics scraper would
+/// otherwise miss their first increase.
 const ACTIONS: &[&str] =
     &["apply_job", "forget", "join", "leave", "publish", "remove", "remove_job", "set_labels"];
 

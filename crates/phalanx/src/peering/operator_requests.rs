@@ -70,8 +70,8 @@ mod tests {
     /// The timeout for each step of a test, generous enough for a busy machine.
     const TIMEOUT: Duration = Duration::from_secs(20);
 
-    /// A node that serves no operators must refuse at once. Otherwise the operator would wait until the
-    /// request's deadline, and get no reason.
+    /// A node that does not serve operators must refuse their requests at once. Otherwise the operator would
+    /// wait until the request's deadline, and would not learn why it failed.
     #[tokio::test]
     async fn node_that_serves_no_operators_refuses_their_requests() {
         let secret = Secret::generate(&SystemEntropy::new());

@@ -16,11 +16,12 @@ pub(super) const SECRET_RETIRED: u16 = 5;
 /// disconnected.
 const BATCH_DELAY: Duration = Duration::from_millis(250);
 
-/// The maximum number of batches, so that any number of links is closed within a minute.
+/// The maximum number of batches in which the links of a retired secret are closed. The limit ensures that
+/// all of them are closed within a minute, however many there are.
 const BATCHES_MAX: usize = 240;
 
-/// Shows a notice while the node accepts two secrets, and closes the links of retired ones. Runs until the
-/// node stops.
+/// Shows a notice while the node accepts two secrets during a rotation, and closes the links that were
+/// authenticated with a retired secret. Runs until the node stops.
 pub(crate) async fn follow_secrets(endpoint: Endpoint, notices: NoticeRegistry, log: EventLog) {
     let credential = endpoint.credential();
     let mut changes = credential.changes();

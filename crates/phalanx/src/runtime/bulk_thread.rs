@@ -8,8 +8,8 @@ use phalanx_base::Work;
 
 use super::dedicated_thread::DedicatedThread;
 
-/// The increase of the bulk thread's nice value. When all cores are busy, it gets a third of the CPU time of
-/// other threads.
+/// The amount by which the nice value of the thread for bulk transfers is raised. When all cores are busy,
+/// that thread gets a third as much CPU time as other threads.
 #[cfg(target_os = "linux")]
 const BULK_NICENESS: i32 = 5;
 

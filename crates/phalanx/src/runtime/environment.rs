@@ -74,10 +74,12 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// Returns the production environment, with an in-memory store. A restarted node therefore remembers
-    /// neither its last generation nor its peers. If the clock can go back, as on a machine without a clock
-    /// battery, use a [`FileStore`](crate::FileStore) so that each boot is recognized as later than the last.
-    /// The framework runs on its own thread, and application code on others: see [`TokioSpawn`].
+    /// Returns the production environment. The framework runs on its own thread, and application code on
+    /// others: see [`TokioSpawn`].
+    ///
+    /// The store is in memory, so a restarted node remembers neither its last generation nor its peers. If
+    /// the clock can go back, as on a machine without a clock battery, use a [`FileStore`](crate::FileStore)
+    /// so that each run of the node is recognized as later than the previous one.
     ///
     /// # Errors
     /// Returns an error if the threads cannot be started.

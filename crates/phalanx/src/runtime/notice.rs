@@ -30,14 +30,14 @@ pub enum Notice {
         /// Each address that the node has tried, and why it failed.
         reason: String,
     },
-    /// This or another control node advertises an address at which others cannot reach it: a loopback address
-    /// when they are on other machines, or one that another control node also advertises. Each problem has
-    /// its own notice.
+    /// A control node, possibly this one, advertises an address at which other nodes cannot reach it. Either
+    /// it is a loopback address and they are on other machines, or two control nodes advertise the same
+    /// address. Each problem has its own notice.
     #[non_exhaustive]
     WrongAddress {
         /// When this was first reported, in milliseconds since the Unix epoch by the node's clock.
         since_unix_ms: u64,
-        /// A message with the nodes, the address, and the remedy.
+        /// A message that names the nodes and the wrong address, and says how to fix it.
         reason: String,
     },
     /// Two nodes have the same name, such as a machine and its clone. The current holder keeps the name and
@@ -47,7 +47,8 @@ pub enum Notice {
     NameTwice {
         /// When this node learned of the conflict, in milliseconds since the Unix epoch by its clock.
         since_unix_ms: u64,
-        /// A message with the names, the locations of both nodes, and the remedy.
+        /// A message that gives the conflicting names, the locations of the two nodes, and how to resolve the
+        /// conflict.
         reason: String,
     },
     /// Control nodes refuse this worker, because its certificate is revoked or expired, or it needs one and
@@ -70,7 +71,7 @@ pub enum Notice {
     SecretsUnread {
         /// When reading the secrets first failed, in milliseconds since the Unix epoch by the node's clock.
         since_unix_ms: u64,
-        /// A message with the error, and the remedy.
+        /// A message that describes the error and how to fix it.
         reason: String,
     },
     /// The control node that provisions workers cannot start or stop a machine.

@@ -16,8 +16,8 @@ const DEFAULT_LIMIT: Duration = Duration::from_secs(20);
 pub(crate) enum ShutdownStage {
     /// Handing workers over to other control nodes, which takes up to a minute, and releasing the rest.
     Workers,
-    /// Stopping tasks and reporting their outcomes to waiting callers. The tasks' stop grace period is added
-    /// to this stage's time limit.
+    /// The stage that stops tasks and reports their outcomes to waiting callers. The tasks' stop grace period
+    /// is added to this stage's time limit.
     Tasks,
     /// Flushing pending writes to the store, which can take long on a slow disk.
     Store,

@@ -23,13 +23,15 @@ use super::bulk_thread::BulkThread;
 use super::dedicated_thread::DedicatedThread;
 use super::node_thread::NodeThread;
 
-/// A [`Spawn`] implementation that runs the framework's tasks on one thread. User code runs there too while
-/// it is quick, and otherwise on a pool with one thread per core, plus up to 32 spare threads while handlers
-/// block the whole pool. Blocking code, here or on the caller's own runtime, never delays heartbeats: if user
-/// code blocks the framework's thread, another thread takes over the framework's tasks.
+/// A [`Spawn`] implementation that runs the framework's tasks on one thread. User code runs on that thread
+/// too, as long as it is quick. Otherwise it runs on a pool with one thread per core. Up to 32 spare threads
+/// are added while handlers block the whole pool.
+///
+/// Blocking code never delays heartbeats, whether it runs here or on the caller's own runtime. If user code
+/// blocks the framework's thread, another thread takes over the framework's tasks.
 ///
 /// The framework uses one thread because a link, its session and their callers wake each other for every
-/// packet. On one thread a wake-up is a queue push. Across threads it needs a system call and a lock, which
+/// packet. On one thread, a wake-up is a queue push. Across threads, it needs a system call and a lock, which
 /// accounted for a third of the time of a small call. Transfers and topics each get a separate thread on
 /// first use, so that work such as encryption and hashing delays nothing else.
 pub struct TokioSpawn {
@@ -120,7 +122,7 @@ struct Lifecycle {
 enum TaskKind {
     /// A framework task. Its panic shuts the node down.
     Framework,
-    /// A task that handles one peer's input. Nothing else depends on it.
+    /// An async task that handles one peer's input. Nothing else in the node depends on this task.
     Peer,
     User,
 }

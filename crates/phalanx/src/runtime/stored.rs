@@ -1,10 +1,10 @@
 //! The names under which a node keeps values in its store.
 
 pub(crate) const NODE_ID: &str = "node-id";
-/// The generation that the node must exceed at its next start.
+/// The store key for the generation that the node must exceed at its next start.
 pub(crate) const GENERATION: &str = "generation";
-/// The generation with which this node last started. This can differ from [`GENERATION`], which may have been
-/// learned from another node with the same name.
+/// The store key for the generation with which this node last started. Its value can differ from that of
+/// [`GENERATION`], which may have been learned from another node with the same name.
 pub(crate) const BOOT: &str = "boot";
 pub(crate) const ROSTER: &str = "roster";
 pub(crate) const PEERS: &str = "peers";
@@ -16,5 +16,5 @@ pub(crate) const HOSTED: &str = "hosted";
 pub(crate) const RETAINED: &str = "retained";
 /// A worker's certificate and private key.
 pub(crate) const LOGIN: &str = "login";
-/// The persistent drain, which survives a restart.
+/// The store key for a drain that must stay in effect after the worker restarts.
 pub(crate) const DRAIN: &str = "drain";

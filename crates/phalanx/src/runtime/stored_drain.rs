@@ -15,8 +15,9 @@ const FORMAT: u8 = 1;
 
 pub(crate) struct StoredDrain {
     storing: StoreWriter,
-    /// The format byte and the node's name. A machine cloned from a drained one has a different name, so it
-    /// is not drained.
+    /// The value that marks this node as drained in its store: a format byte and the node's name. The name is
+    /// included so that a machine cloned from a drained one, which has a different name, does not start
+    /// drained.
     value: Vec<u8>,
     is_drained: AtomicBool,
 }

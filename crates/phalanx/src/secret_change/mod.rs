@@ -99,8 +99,8 @@ impl Worker {
         self.node.change_secrets(&to.into())
     }
 
-    /// Raises a notice that the application failed to read a new credential for this worker. See
-    /// [`Control::note_unread_secrets`].
+    /// Raises a notice for operators, which says that the application could not read this worker's new
+    /// credential. See [`Control::note_unread_secrets`].
     pub fn note_unread_credential(&self, why: impl Into<String>) {
         self.node.note_unread_secrets(&self.log, why.into());
     }

@@ -88,7 +88,7 @@ impl Calls {
         Self { stop, answered, tasks }
     }
 
-    /// Waits for another 20 responses per caller, on average.
+    /// Waits until the callers have received 20 more responses each, on average. Panics if a call has failed.
     async fn wait_for_progress(&self) {
         let before = self.answered.load(Ordering::Relaxed);
         let enough = before + 20 * self.tasks.len() as u64;

@@ -21,12 +21,13 @@ use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
 use crate::runtime::timer::until;
 
-/// How long after formation a node waits for the other control nodes to become active before it takes
-/// ownership of workers anyway.
+/// How long a node waits for the other control nodes to become active once the cluster has formed. After
+/// that, it takes ownership of workers anyway.
 const ACTIVATION_DEADLINE: Duration = Duration::from_secs(10);
 
-/// How long after formation a node stops waiting for control nodes that are not alive. This keeps restarts
-/// quick when the cluster has fewer control nodes than were originally expected.
+/// How long after the cluster has formed a node stops waiting for control nodes that are not alive, and
+/// starts to own workers. This keeps restarts quick when the cluster has fewer control nodes than were
+/// originally expected.
 const ACTIVATION_GRACE: Duration = Duration::from_secs(2);
 
 /// The minimum interval between writes of the roster: recent enough for a restart, without loading the disk.
@@ -122,8 +123,8 @@ pub(crate) async fn follow_owners(
     }
 }
 
-/// Returns the number of live control nodes that are active or joining. After `ACTIVATION_GRACE`, a node
-/// waits only for these to become active, even if more are expected.
+/// Returns the number of live control nodes that are active or joining. Once `ACTIVATION_GRACE` has passed,
+/// this node waits only until those nodes are active, even if more control nodes are expected.
 fn joining_or_active(view: &ClusterView) -> usize {
     let is_counted = |state| matches!(state, RosterState::Joining | RosterState::Active);
     view.roster.entries().iter().filter(|entry| is_counted(entry.state) && view.is_alive(&entry.node)).count()

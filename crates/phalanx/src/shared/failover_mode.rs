@@ -14,7 +14,8 @@ use crate::link::gossip::Gossip;
 /// The first wire version whose control nodes support [`Placement::with_heirs`].
 const FIRST_STANDBYS_SINCE: u16 = 6;
 
-/// Tracks the wire versions of the control nodes that this node has been linked to.
+/// Decides how first standbys are assigned, which depends on what all control nodes support. To know that, it
+/// tracks the wire versions of the control nodes that this node has been linked to.
 pub(super) struct FailoverMode {
     gossip: Gossip,
     wires: BTreeMap<NodeId, u16>,
@@ -25,8 +26,8 @@ impl FailoverMode {
         Self { gossip, wires: BTreeMap::new() }
     }
 
-    /// Returns whether to use [`Placement::with_heirs`], or `None` while that depends on a live control node
-    /// whose version is unknown.
+    /// Returns whether to assign standby control nodes with [`Placement::with_heirs`], which all live control
+    /// nodes must support. Returns `None` while the answer depends on a node whose version is unknown.
     pub(super) fn use_first_standbys(&mut self, view: &ClusterView) -> Option<bool> {
         let linked = self.gossip.links().into_iter().map(|link| (link.peer().boot.node.clone(), link.wire()));
         self.wires.extend(linked);

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 /// The default time that a control node waits for the others on a cluster's first start.
 pub(crate) const FORM_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The maximum wait for a cluster that has formed before. After it, the node serves with the control nodes
-/// that are present.
+/// The longest time that a control node waits for the others when an existing cluster restarts. After that,
+/// it starts serving with the control nodes that are present.
 const REFORM_DEADLINE_MAX: Duration = Duration::from_secs(10);
 
 /// Whether the expected number of control nodes has joined the cluster.
@@ -27,8 +27,9 @@ pub enum Formation {
         seen: usize,
         /// The expected number of control nodes.
         expected: usize,
-        /// The time at which the node gives up or, if it has served before, starts to serve with the nodes
-        /// present.
+        /// When the node stops waiting for the expected control nodes. It then reports that it has given up.
+        /// If it has been part of a serving cluster before, it instead starts to serve with the nodes that
+        /// are present.
         deadline: Instant,
     },
     /// The cluster has formed and is serving. This state is final, even if nodes leave.
@@ -69,7 +70,8 @@ impl fmt::Display for Formation {
     }
 }
 
-/// The formation state machine. It has no I/O or clock of its own.
+/// The state machine that tracks whether enough control nodes have joined to form the cluster. It has no I/O
+/// or clock of its own.
 #[derive(Debug)]
 pub(crate) struct FormationTracker {
     expected: usize,

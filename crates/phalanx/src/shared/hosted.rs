@@ -6,8 +6,8 @@ use phalanx_base::{Fence, Generation, NodeId};
 use phalanx_jobs::{ControlService, NodeSummary, WorkerChange};
 use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
 
-/// The number of workers checked before their changes are reported, so that consumers can process them as one
-/// batch.
+/// The maximum number of workers whose hosting state is checked before the changes are reported. Consumers
+/// can then process those changes as one batch.
 const BATCH_MAX: usize = 1_024;
 
 /// A change in whether this node hosts a worker.
@@ -37,7 +37,8 @@ pub(crate) struct HostedChanges {
     has_missed: bool,
     /// The hosted workers, as last reported.
     known: BTreeMap<NodeId, (Generation, Fence)>,
-    /// The workers to check: at most one batch, or all of them after missed notifications.
+    /// The workers whose hosting state must be checked. These come from at most one batch of notifications.
+    /// If notifications were missed, all workers are checked.
     pending: BTreeSet<NodeId>,
     unreported: Vec<HostedChange>,
 }

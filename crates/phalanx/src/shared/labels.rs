@@ -30,7 +30,7 @@ pub(crate) const TABLE: TableSpec = ("labels", Rule::LastWriter);
 /// a thousand workers do not flood the node.
 const IN_FLIGHT_MAX: usize = 32;
 
-/// The maximum number of in-flight label updates that may be retries.
+/// The maximum number of retries among the label updates in flight.
 const RETRIES_IN_FLIGHT_MAX: usize = IN_FLIGHT_MAX / 2;
 
 /// The delay before retrying a worker that could not be labelled.
@@ -97,8 +97,8 @@ fn key_of(worker: &NodeId) -> Key {
     Key::of_node(table(TABLE.0), worker)
 }
 
-/// The workers whose labels were written on any node and have not been processed yet. Bounded by the table's
-/// size.
+/// The workers whose assigned labels were changed on any control node, and whose change this node has not
+/// processed yet. The size of the label table bounds this set.
 #[derive(Default)]
 pub(crate) struct LabelChanges {
     workers: Mutex<BTreeSet<NodeId>>,
@@ -124,7 +124,8 @@ impl LabelChanges {
 }
 
 impl Mirror for LabelChanges {
-    /// Ignores removals: a worker whose assignment is cleared keeps its labels until it restarts.
+    /// Notes that a worker's assigned labels have changed. Removals are ignored, because a worker keeps its
+    /// labels until it restarts even if their assignment is cleared.
     fn changed(&self, name: &str, entry: Option<Entry<'_>>) {
         self.add(entry.and_then(|_| NodeId::new(name).ok()).into_iter());
     }
@@ -140,12 +141,13 @@ pub(crate) struct LabelReconciler {
     service: ControlService,
     written: Arc<LabelChanges>,
     hosted: HostedChanges,
-    /// The workers to label, each with its current labels, or `None` if its assignment has changed since.
-    /// Contains only workers that are in the table or have just connected.
+    /// The workers whose labels must be checked against those that an operator has assigned. The value is the
+    /// worker's current labels, or `None` if the check is due to a changed assignment. Contains only workers
+    /// that are in the table of assigned labels or have just connected.
     waiting: BTreeMap<NodeId, Option<Labels>>,
     /// The workers that could not be labelled, with the time of the next retry.
     refused: BTreeMap<NodeId, Instant>,
-    /// The workers being labelled, each with whether the attempt is a retry.
+    /// The workers whose labels are being applied. The value is `true` if the attempt is a retry.
     in_flight: BTreeMap<NodeId, bool>,
     work: FuturesUnordered<BoxFuture<'static, (NodeId, ApplyOutcome)>>,
 }
@@ -153,7 +155,7 @@ pub(crate) struct LabelReconciler {
 /// The outcome of an attempt to label a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ApplyOutcome {
-    /// The worker has its assigned labels, or is no longer hosted here.
+    /// Nothing is left to do: the worker has its assigned labels, or this node no longer hosts it.
     Done,
     Refused,
 }
@@ -211,8 +213,9 @@ impl LabelReconciler {
         }
     }
 
-    /// Starts as many updates as the limit allows, and at most one per worker so that they apply in order.
-    /// Retries start last and use at most half of the slots.
+    /// Starts as many label updates as the concurrency limit allows. Each worker has at most one update in
+    /// flight, so that its updates apply in order. Retries start after new updates, and use at most half of
+    /// the limit.
     fn start(&mut self) {
         let free = IN_FLIGHT_MAX.saturating_sub(self.in_flight.len());
         let ready = self.waiting.keys().filter(|worker| !self.in_flight.contains_key(*worker));
@@ -246,8 +249,8 @@ impl LabelReconciler {
     }
 }
 
-/// Updates a worker until it has its assigned labels or is no longer hosted here, in which case its next host
-/// takes over.
+/// Sets a worker's labels repeatedly until they match the ones that an operator assigned. Stops early if this
+/// node no longer hosts the worker, because its next host then applies the labels.
 async fn apply(
     table: &LabelTable,
     service: &ControlService,

@@ -8,7 +8,8 @@ use phalanx_jobs::{Acting, Owners};
 use phalanx_membership::ClusterView;
 use phalanx_placement::Placement;
 
-/// A snapshot of placement and membership, as this node sees them.
+/// A snapshot of this node's view of the cluster: which control node owns each ring partition, and which
+/// control nodes are alive.
 pub(crate) struct PlacedOwners {
     me: NodeId,
     placement: Placement,

@@ -8,19 +8,19 @@ const MINUTE_MS: i64 = 60_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct SyncState {
-    /// Whether the initial sync has finished. It finishes when this node has received everything from all
-    /// live control nodes, cannot reach a majority, or has waited for ten seconds. Until then the node shows
-    /// its stored state, which may be stale. The node syncs again when it regains a majority.
+    /// Whether the initial metadata sync has finished. It finishes when this node has received everything
+    /// from all live control nodes, cannot reach a majority, or has waited for ten seconds. Until then the
+    /// node shows its stored state, which may be stale. The node syncs again when it regains a majority.
     ///
-    /// If the node's clock is so far behind that it has rejected every record from another node since it
-    /// started, this field stays false until a clock is corrected.
+    /// A node whose clock is far behind rejects other nodes' records. If this node has rejected all of them
+    /// since it started, this field stays false until a clock is corrected.
     pub is_whole: bool,
     /// The number of minutes by which this node's wall clock is ahead of most other control nodes (negative
     /// if behind), if the difference is at least ten. With two nodes, neither knows which clock is wrong, so
     /// both report the skew. With three or more, each node uses the median clock.
     pub clock_ahead_minutes: Option<i64>,
-    /// Like `is_whole`, but ignoring clock skew. Once this is true, the node acts on the metadata that it
-    /// has.
+    /// Whether the initial metadata sync has finished. Unlike `is_whole`, this ignores clock skew. Once it is
+    /// true, the node acts on the metadata that it has.
     pub(crate) has_synced: bool,
     /// The number of minutes by which the time this node uses is ahead of its wall clock. It is 0 unless most
     /// control nodes agree on a different time.

@@ -15,8 +15,8 @@ pub(crate) fn table(name: &'static str) -> Table {
     Table::new(name).expect("built-in table names are valid")
 }
 
-/// A decoded local copy of a table, for readers that cannot wait. Its methods run on the metadata driver's
-/// task, so they must be quick.
+/// A decoded local copy of a metadata table, for readers that need its records without waiting. The methods
+/// run on the async task that drives the metadata, so they must return quickly.
 pub(crate) trait Mirror: Send + Sync {
     /// Updates one record. `entry` is `None` if the record was removed.
     fn changed(&self, name: &str, entry: Option<Entry<'_>>);
@@ -40,7 +40,7 @@ impl Tables {
         self
     }
 
-    /// Adds a table with a mirror.
+    /// Adds a metadata table, together with the `mirror` that keeps a local copy of the table's contents.
     pub(crate) fn with_mirror(mut self, declared: TableSpec, mirror: Arc<dyn Mirror>) -> Self {
         self.mirrors.insert(table(declared.0), mirror);
         self.with(declared)
@@ -59,7 +59,8 @@ impl Tables {
         }
     }
 
-    /// Passes a change to the mirrors. Returns whether it may affect a table that has no mirror.
+    /// Passes a metadata change to the decoded local copies (mirrors) of the tables. Returns whether the
+    /// change can affect a table that has no mirror.
     pub(crate) fn notify_mirrors(&self, core: &Metadata, event: &MetadataEvent) -> bool {
         match event {
             MetadataEvent::Changed(key) => match self.mirrors.get(key.table()) {

@@ -10,8 +10,9 @@ use super::input::Input;
 /// The maximum number of inputs taken from the inbox at once.
 const RECEIVE_MAX: usize = 256;
 
-/// The maximum number of packets and other inputs handled per turn (one iteration of the service's loop). The
-/// limit lets a client that keeps up receive its messages before they fill its mailbox.
+/// The maximum number of packets and other inputs that are handled in one iteration of the service's loop.
+/// Clients get their output between iterations, so the limit keeps the mailbox of a client that reads fast
+/// enough from filling up.
 const TURN_MAX: usize = 1_024;
 
 #[derive(Default)]
@@ -31,7 +32,7 @@ impl Batch {
         inbox.recv_many(&mut self.received, RECEIVE_MAX).await > 0
     }
 
-    /// Returns the next input, or `None` if there is none or the turn has reached its limit.
+    /// Returns the next input, or `None` if there is none or the current batch has reached its size limit.
     pub(super) fn next(&mut self) -> Option<Input> {
         self.waiting.extend(self.received.drain(..));
         let input = if self.taken < TURN_MAX { self.waiting.pop_front()? } else { return None };
@@ -39,7 +40,7 @@ impl Batch {
         Some(input)
     }
 
-    /// Returns whether the turn has reached its limit.
+    /// Returns whether the current batch of inputs (a turn) has reached its size limit.
     pub(super) fn is_turn_over(&self) -> bool {
         self.taken >= TURN_MAX
     }

@@ -29,7 +29,7 @@ struct Shared {
     subscribers: AtomicU64,
     /// The number of connections that MQTT clients have opened.
     connections: AtomicU64,
-    /// Set once the service has the access rules and receives their changes.
+    /// Set once the topics service has loaded the access rules and subscribed to changes to them.
     rules_followed: OnceCell<()>,
     formation: OnceLock<watch::Receiver<Formation>>,
 }
@@ -71,7 +71,8 @@ impl Inbox {
         ConnectionId(self.0.connections.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Returns the cell that is set once the service has the access rules and receives their changes.
+    /// Returns a cell that is set once the topics service has loaded the access rules and subscribed to their
+    /// changes.
     pub(super) fn rules_followed(&self) -> &OnceCell<()> {
         &self.0.rules_followed
     }
@@ -94,8 +95,10 @@ impl Inbox {
         &self.0.context
     }
 
-    /// Sends input to the service, waiting for capacity. Cancellation safe. Bypasses tokio's cooperative
-    /// budget, so that senders polled in sequence by one task are queued in that order.
+    /// Sends input to the service, waiting for capacity. Cancellation safe.
+    ///
+    /// The send is exempt from tokio's cooperative scheduling. If one task polls several sends in turn, their
+    /// inputs are therefore queued in that order.
     pub(super) async fn send(&self, input: Input) -> Result<(), Stopped> {
         unconstrained(self.service().send(input)).await.map_err(|_| Stopped)
     }

@@ -16,7 +16,8 @@ use super::queue::Queue;
 pub(super) type Done = oneshot::Sender<Result<(), TopicPublishError>>;
 
 pub(super) enum Input {
-    /// Subscribes an application to a filter. `done` is notified once all live control nodes know.
+    /// Subscribes an application to a filter. `done` is notified once all live control nodes know of the
+    /// subscription.
     Subscribe { id: SubscriberId, filter: Filter, queue: Arc<Queue>, done: Done },
     /// A subscriber has capacity for more retained messages.
     CatchUp(SubscriberId),

@@ -80,8 +80,8 @@ impl Topics {
         Self(Inbox::new(context))
     }
 
-    /// Sets the source of the formation state. The node waits for the expected control nodes because they
-    /// hold the access rules for MQTT clients.
+    /// Sets the channel that reports whether the cluster has formed. The topics service waits for the
+    /// expected control nodes to join, because they hold the access rules for MQTT clients.
     pub(crate) fn set_formation(&self, formation: watch::Receiver<Formation>) {
         self.0.set_formation(formation);
     }

@@ -26,7 +26,8 @@ pub(super) struct QueuedMessage {
 pub(super) enum Next {
     /// A message, and the number of messages dropped immediately before it.
     Message(QueuedMessage, u64),
-    /// The queue is empty, and the reader must request the messages that did not fit earlier.
+    /// The queue is empty, but more messages are waiting that did not fit into it earlier. The reader must
+    /// request them.
     NeedsRefill,
     /// The queue is closed and empty.
     Closed,
@@ -73,8 +74,8 @@ impl Queue {
         self.lock().missed += count;
     }
 
-    /// Returns whether the queue is less than half full. Messages that can wait elsewhere are only queued
-    /// while this holds, which reserves the other half for messages that cannot wait.
+    /// Returns whether the queue is less than half full. A message that can wait elsewhere is queued only in
+    /// that case. This reserves the other half for messages that have nowhere else to wait.
     pub(super) fn has_capacity(&self) -> bool {
         let inner = self.lock();
         inner.messages.len() < MESSAGES_MAX / 2 && inner.bytes < BYTES_MAX / 2

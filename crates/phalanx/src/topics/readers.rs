@@ -12,16 +12,16 @@ use super::queue::{Queue, QueuedMessage};
 /// messages. Beyond this limit, a message may arrive twice: once live and once as retained.
 const SEEN_MAX: usize = 16_384;
 
-/// How long after catching up a subscriber still receives retained messages that arrive late from other
-/// nodes.
+/// After a new subscriber has received the stored retained messages, it gets those that arrive late from
+/// other nodes for this much longer.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
 /// All application subscribers on this node.
 #[derive(Default)]
 pub(super) struct Readers {
     readers: BTreeMap<SubscriberId, Reader>,
-    /// The subscribers that have caught up recently, each with the time until which it receives late retained
-    /// messages.
+    /// The subscribers that recently finished receiving the stored retained messages. Each has a deadline,
+    /// until which it also gets retained messages that arrive late from other nodes.
     recent: VecDeque<(Instant, SubscriberId)>,
     /// The number of messages that subscribers have lost because they read too slowly.
     missed: u64,
@@ -30,19 +30,20 @@ pub(super) struct Readers {
 struct Reader {
     filter: Filter,
     queue: Arc<Queue>,
-    /// The catch-up state, kept until [`LATE_MAX`] after the reader has received all retained messages.
+    /// The progress of delivering retained messages to this subscriber. It is kept for [`LATE_MAX`] after the
+    /// last of them has been delivered.
     catch_up: Option<CatchUp>,
     has_missed: bool,
 }
 
-/// A reader's progress through the retained messages.
+/// A subscriber's progress in receiving the retained messages that match its filter.
 #[derive(Default)]
 struct CatchUp {
     after: Option<TopicName>,
-    /// The topics whose retained message the reader has already received live.
+    /// The topics whose retained message this subscriber has already received as a newly published message.
     seen: BTreeSet<TopicName>,
-    /// Whether the reader has all retained messages that this node has. For a while it still receives those
-    /// that arrive late from other nodes.
+    /// Whether the reader has received all retained messages that this node has. For a while afterwards, the
+    /// reader still receives retained messages that arrive late from other nodes.
     is_done: bool,
 }
 
@@ -98,8 +99,9 @@ impl Readers {
         reader.queue.set_more(!catching_up.is_done);
     }
 
-    /// Drops the catch-up state of subscribers that no longer receive late retained messages. Returns the
-    /// next such deadline.
+    /// After subscribing, a subscriber still gets retained messages that arrive late, but only for a limited
+    /// time. This drops the state for that from the subscribers whose time is up, and returns when the next
+    /// one's time ends.
     pub(super) fn expire(&mut self, now: Now) -> Option<Instant> {
         while let Some((_, id)) = self.recent.pop_front_if(|(until, _)| *until <= now.at) {
             if let Some(reader) = self.readers.get_mut(&id) {
@@ -109,8 +111,8 @@ impl Readers {
         self.recent.front().map(|(until, _)| *until)
     }
 
-    /// Delivers a late retained message to recent subscribers, unless they have already received the topic's
-    /// retained message live.
+    /// Delivers a retained message that arrived late from another node to the readers that subscribed
+    /// recently. Skips readers that have already received the topic's retained message when it was published.
     pub(super) fn handle_retained(&mut self, now: Now, message: &Arc<Message>) {
         self.expire(now);
         for (_, id) in &self.recent {

@@ -16,8 +16,8 @@ const BYTES_PER_SECOND: u64 = 1_000_000;
 
 pub(super) struct RetainedStore {
     store_writer: StoreWriter,
-    /// The value of the exchange's change counter that is already persisted, or will be by the write
-    /// scheduled for `at`.
+    /// The value of the message router's change counter as of the persisted retained messages. If a write is
+    /// scheduled for `at`, this is the value that the write will cover.
     changes: u64,
     at: Option<Instant>,
     interval: Duration,

@@ -46,7 +46,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct ServiceContext {
     pub(crate) boot: Boot,
-    /// The cluster's signer, which only its control nodes have.
+    /// Signs data on behalf of the cluster. Only control nodes can do this.
     pub(crate) seal: Arc<dyn ClusterSeal>,
     pub(crate) environment: Environment,
     pub(crate) control: ControlService,
@@ -85,8 +85,8 @@ pub(super) struct Service {
     entropy: Arc<dyn Entropy>,
     retained_store: RetainedStore,
     peer_client: PeerClient,
-    /// The applications waiting for other control nodes' confirmation, with their deadlines. Receipts
-    /// increase over time, so the first entry expires first.
+    /// The application requests that are waiting for other control nodes to confirm them, each with its
+    /// deadline. The keys are issued in increasing order, so the first entry expires first.
     waiting: BTreeMap<Receipt, (Done, Instant)>,
     deliveries: Vec<Delivery>,
     /// The subscribers that are waiting for other nodes' retained messages.
@@ -314,7 +314,8 @@ impl Service {
         self.readers.deliver(&mut self.deliveries);
     }
 
-    /// Notifies `done` once the other nodes have confirmed `receipt`, or immediately if there is none.
+    /// Notifies `done` once the other control nodes have acknowledged the operation that `receipt` stands
+    /// for, or immediately if there is no receipt.
     fn wait_for(&mut self, receipt: Option<Receipt>, done: Done) {
         match receipt {
             Some(receipt) => {
@@ -326,7 +327,8 @@ impl Service {
         }
     }
 
-    /// Delivers retained messages that have arrived from other nodes to recent subscribers.
+    /// Takes the retained messages that have arrived from other nodes, and delivers them to the clients that
+    /// subscribed recently.
     fn deliver_retained(&mut self, now: Now) {
         while let Some(message) = self.exchange.poll_retained() {
             self.readers.handle_retained(now, &message);
@@ -336,7 +338,8 @@ impl Service {
         }
     }
 
-    /// Logs a warning and emits an event for each client ID that several clients compete for.
+    /// Logs a warning and emits an event for each MQTT client ID that several clients use at once, so that
+    /// they keep disconnecting each other.
     fn report_contested(&mut self) {
         while let Some(Contested { client, addresses: [one, other], .. }) =
             self.broker.as_mut().and_then(Broker::poll_contested)

@@ -22,8 +22,8 @@ use crate::workforce::{Workforce, requiring};
 /// How long a task waits for a worker before the reason is logged.
 const LOG_WAIT_AFTER: Duration = Duration::from_secs(10);
 
-/// The control node's components that a run or map uses. These handles do not keep the node alive: the node
-/// stops when its last `Control` is dropped, even if tasks are running.
+/// The components of a control node that `Control::run` and `Control::map` use. These handles do not keep the
+/// node alive: the node stops when its last `Control` is dropped, even if tasks are running.
 pub(super) struct NodeHandles {
     pub(super) service: ControlService,
     pub(super) spawn: Arc<NodeSpawn>,
@@ -145,8 +145,9 @@ impl Slot {
         self.generation
     }
 
-    /// Like [`handle`](Self::handle), for starting the task. If the task must run next to an object, the
-    /// worker pins that object first.
+    /// Returns a worker handle like [`handle`](Self::handle) does, for use in starting the task. If the task
+    /// must run on a worker that holds a stored object, the worker first pins (reserves) that object for the
+    /// task.
     ///
     /// # Errors
     /// Returns the reason if the worker cannot pin the object.
@@ -158,7 +159,8 @@ impl Slot {
         }
     }
 
-    /// Returns a handle to the worker whose calls time out no later than the task's deadline `due`.
+    /// Returns a handle to this slot's worker. Calls through the handle time out no later than the task's
+    /// deadline `due`.
     pub(super) fn handle(&self, due: Option<Instant>) -> WorkerHandle {
         let mut options = self.pool.options.call_options();
         if let Some(due) = due {
@@ -171,12 +173,12 @@ impl Slot {
         }
     }
 
-    /// Releases the slot after the worker refused the task for a temporary reason.
+    /// Releases the task's slot in the worker pool, after the worker refused the task for a temporary reason.
     pub(super) fn refused(self) {
         self.pool.scheduler().handle_refusal(Instant::now().into_std(), &self.worker);
     }
 
-    /// Releases the slot after the worker was lost.
+    /// Releases this task slot, and tells the scheduler that the slot's worker was lost.
     pub(super) fn lost(self) {
         self.pool.scheduler().handle_loss(Instant::now().into_std(), &self.worker);
     }

@@ -21,7 +21,7 @@ use crate::control::Control;
 
 type Outcome<C> = Result<<C as JobClass>::Output, RunError<<C as JobClass>::Error>>;
 
-/// A map's in-flight tasks, and the iterator over its remaining ones.
+/// The tasks of a `map` call that are in flight, and the iterator over those that have not started yet.
 pub(super) struct InFlight<'a, C: JobClass> {
     /// Keeps the node running while the results are awaited.
     _control: Control,
@@ -46,8 +46,8 @@ impl<'a, C: JobClass> InFlight<'a, C> {
         Self { _control: control, pool, tasks: Some(tasks), running, begun: 0, at_once, tracker }
     }
 
-    /// Starts tasks up to the limit and polls for any result. `held` is the number of results that the caller
-    /// is buffering, which count towards the limit.
+    /// Starts tasks up to the concurrency limit, and polls for the result of any task. `held` is the number
+    /// of results that the caller is buffering. They count towards the limit too.
     fn poll_any(&mut self, cx: &mut Context<'_>, held: usize) -> Poll<Option<(u64, Outcome<C>)>> {
         while self.running.len() + held < self.at_once
             && let Some(tasks) = &mut self.tasks
@@ -146,7 +146,7 @@ impl<'a, C: JobClass> MapArrivals<'a, C> {
         poll_fn(|cx| self.poll_next_unpin(cx)).await
     }
 
-    /// Returns a receiver for the map's progress.
+    /// Returns a channel that reports the progress of the tasks in this `map` call.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<MapProgress> {
         self.0.tracker.subscribe()

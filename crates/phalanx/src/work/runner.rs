@@ -19,7 +19,7 @@ type Outcome<C> = Result<<C as JobClass>::Output, RunError<<C as JobClass>::Erro
 pub(super) enum DeadlineStart {
     /// When the task is submitted.
     Submission,
-    /// When the task first gets a worker.
+    /// The deadline counts from when the task is first assigned a worker.
     FirstSlot,
 }
 
@@ -49,7 +49,7 @@ pub(super) fn spawn_task<C: JobClass>(
 struct TaskRunner<C> {
     pool: Arc<WorkerPool>,
     task: EncodedTask<C>,
-    /// Cancelled when the caller drops the future.
+    /// A token that is cancelled when the caller drops the future that awaits the task.
     cancelled: CancellationToken,
     due: Option<Instant>,
     tracker: Option<ProgressTracker>,
@@ -60,7 +60,7 @@ enum Attempt<C: JobClass> {
     Ended(Outcome<C>),
     /// The worker refused the task.
     Refused(Slot),
-    /// The worker was lost with the task.
+    /// The worker was lost while it had the task.
     Lost(Slot, TaskId),
 }
 
@@ -162,14 +162,15 @@ fn failure<E>(worker: NodeId, error: TaskError<E>) -> RunError<E> {
     RunError::Ended { worker, end }
 }
 
-/// Returns whether other workers would refuse the task for the same reason. A missing job class is not
-/// permanent, because it only means that the worker was chosen from a stale list.
+/// Returns whether a worker's refusal of a task is permanent, meaning that other workers would refuse it for
+/// the same reason. A missing job class is not permanent, because it only means that the worker was chosen
+/// from a stale list.
 fn is_permanent(reason: &Reason) -> bool {
     matches!(reason, Reason::NotSupported | Reason::TooLarge { .. } | Reason::Malformed | Reason::Panicked(_))
 }
 
-/// Returns whether a task ended without an output because its worker is shutting down, which stops its tasks
-/// first.
+/// Returns whether a worker shutdown is the reason why a task ended without an output. A worker that shuts
+/// down stops its tasks first.
 async fn ended_by_worker_shutdown(slot: &Slot, due: Option<Instant>) -> bool {
     match slot.handle(due).info().await {
         Ok(info) => {

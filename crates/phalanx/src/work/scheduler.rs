@@ -14,22 +14,23 @@ use crate::workforce::Workforce;
 /// The minimum time for which a list of workers is cached.
 const LIST_TTL: Duration = Duration::from_secs(1);
 
-/// A list is cached for this multiple of the time that it took to fetch, so that listing takes a small share
-/// of the time.
+/// The list of workers is cached for this many times as long as it took to fetch, so that only a small share
+/// of the time is spent fetching it.
 const LIST_TTL_FACTOR: u32 = 20;
 
 /// How long a worker gets no new task after it refused one or was lost with one.
 const COOLDOWN: Duration = Duration::from_secs(1);
 
-/// How long to wait for an eligible worker if this scheduler has already started a task. The wait covers a
-/// worker restart, which takes seconds.
+/// How long to wait for an eligible worker when there is none, but this scheduler has started a task before.
+/// The wait is long enough for a worker to restart, which takes seconds.
 const WORKER_RETURN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to wait for the workers of an unreachable control node, which soon fail over to another.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The number of workers from which one ranking is reused for several tasks, one per top-ranked worker. In a
-/// cluster this large, the top-ranked workers are about equally good.
+/// The number of workers at which a cluster counts as large. In a large cluster, the scheduler ranks the
+/// workers once for several tasks and gives one task to each top-ranked worker, because those workers are
+/// about equally good.
 const LARGE: usize = 8 * Preferences::RANKED_MAX;
 
 /// The scheduler's decision for the next task.
@@ -39,11 +40,11 @@ pub(super) enum Next {
     Start(NodeId, Generation),
     /// Fetch the list of workers, then try again.
     List,
-    /// Try again at `until`, or when a task ends.
+    /// The task cannot be placed now. Try again at `until`, or when another task ends.
     Wait {
         until: Instant,
-        /// The reason why no worker can take the task, or `None` if some workers are only at their limit or
-        /// cooling down.
+        /// The reason why no worker can take the task. It is `None` if suitable workers exist, but are at
+        /// their task limit or in a temporary backoff.
         why: Option<NeverPlaceable>,
     },
     /// No worker can take the task, and waiting would not help.
@@ -55,7 +56,7 @@ struct WorkerList {
     /// Whether every live control node responded.
     is_complete: bool,
     until: Instant,
-    /// The workers already chosen for the next tasks, in a large cluster.
+    /// The workers that were chosen in advance for the next tasks. Used only in a large cluster.
     ahead: VecDeque<NodeId>,
 }
 
@@ -124,7 +125,8 @@ impl Scheduler {
         self.update_exclusion(worker);
     }
 
-    /// Starts a cooldown for a worker that was lost with a task, and discards the cached list.
+    /// Handles the loss of a worker while it ran a task. The worker gets no tasks for a cooldown period, and
+    /// the cached list of workers is discarded.
     pub(super) fn handle_loss(&mut self, now: Instant, worker: &NodeId) {
         self.handle_refusal(now, worker);
         self.listed = None;

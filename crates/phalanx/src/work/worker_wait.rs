@@ -98,7 +98,7 @@ pub struct TooFewWorkers {
     pub fitting: Vec<NodeId>,
     /// The reasons why the other workers do not meet the requirements, or `None` if there are no others.
     pub others: Option<NeverPlaceable>,
-    /// The control nodes that did not respond, whose workers are therefore not counted.
+    /// The control nodes that did not respond. The workers that they host are not counted.
     pub silent: Vec<NodeId>,
 }
 

@@ -24,7 +24,7 @@ use crate::client::{Client, NoCaller};
 use crate::helper::Helper;
 use crate::order::{Measurement, Order};
 
-/// The number of members on each side.
+/// The number of members in each of the two clusters that are compared.
 pub(crate) const MEMBERS: usize = 64;
 
 /// The number of members that join at once, after which the benchmark waits for convergence. If all joined
@@ -60,19 +60,20 @@ impl Side {
     }
 }
 
-/// Returns a member's name. Both sides use the same names, because names affect message sizes.
+/// Returns the name of a cluster member. Phalanx and the system that it is compared with use the same names,
+/// because names affect message sizes.
 fn name(number: usize) -> String {
     format!("control-{number}")
 }
 
-/// Returns the half-open index ranges of the members that join together. The first and last members are
-/// excluded.
+/// Returns the batches in which the members join the cluster, as half-open index ranges. The first and last
+/// members are in no batch.
 fn waves() -> impl Iterator<Item = (usize, usize)> {
     let last = MEMBERS - 1;
     (1..last).step_by(WAVE).map(move |from| (from, last.min(from + WAVE)))
 }
 
-/// The members of one side of the membership benchmark.
+/// The cluster members of one of the systems that the membership benchmark compares.
 trait Group: Send + Sync {
     /// Joins all members but the last and waits for them to converge. Then joins the last member and waits
     /// until everyone sees it. Returns the time at which the last member started to join.

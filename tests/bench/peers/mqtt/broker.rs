@@ -132,7 +132,8 @@ impl<'a> Clients<'a> {
         Ok(Self { process, broker })
     }
 
-    /// Runs an order in the client process. The reported CPU time is only the broker's.
+    /// Has the client process run the workload that `order` describes. The reported CPU time is only the
+    /// broker's.
     pub(crate) fn measure(&mut self, order: &Order) -> Result<Measurement, Failure> {
         let before_us = self.broker.cpu_us();
         let figures = self.process.execute(order)?;

@@ -78,7 +78,8 @@ fn read_u32(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.first_chunk().copied()?))
 }
 
-/// Parses a complete packet, or returns `None` if it is malformed, unexpected or a refusal.
+/// Parses a complete packet. Returns `None` if the packet is malformed or unexpected, or if it says that the
+/// broker refused a connection or subscription.
 fn parse(kind: u8, body: &[u8]) -> Option<BrokerPacket> {
     match kind & 0xf0 {
         PUBLISH => {

@@ -18,7 +18,7 @@ use crate::Failure;
 const MESSAGES_BYTES: usize = 64 << 10;
 const ACKNOWLEDGEMENTS_BYTES: usize = 1 << 10;
 
-/// A client's connection. It is locked by the order that is currently running.
+/// A client's connection. It is locked by the benchmark workload that is currently running.
 pub(super) type Connection = Arc<Mutex<TcpStream>>;
 
 /// The QoS, batching and fan-out of the workload.
@@ -35,7 +35,8 @@ pub(super) struct Pattern {
 
 /// The flow-control state of one publisher.
 struct Flow {
-    /// The number of outstanding deliveries and acknowledgements in each batch slot.
+    /// For each batch of messages in flight, the number of deliveries and acknowledgements that have yet to
+    /// arrive.
     missing: Vec<AtomicU32>,
     /// The number of batches that the publisher should have sent by now.
     due: AtomicU64,
@@ -59,7 +60,7 @@ impl Flow {
     }
 }
 
-/// The state that all publishers and subscribers share during one order.
+/// The state that all publishers and subscribers share during one benchmark run.
 pub(super) struct Traffic {
     pattern: Pattern,
     flows: Vec<Flow>,
@@ -100,7 +101,8 @@ impl Traffic {
         due(0);
     }
 
-    /// Releases `per_second` batches per second for `duration`, to the publishers in turn.
+    /// Paces the publishers for `duration`. Allows `per_second` batches of messages per second in total, and
+    /// assigns them to the publishers round-robin.
     pub(super) async fn pace(&self, per_second: u32, duration: Duration) {
         let mut ticks = interval(Duration::from_millis(1));
         let begin = ticks.tick().await;
@@ -119,7 +121,8 @@ impl Traffic {
         self.flows.iter().for_each(|flow| flow.changed.notify_one());
     }
 
-    /// Publishes batches as they become due, until the order ends and all messages have arrived.
+    /// Publishes batches of messages as they become due. Returns when the benchmark run is over and all
+    /// messages have arrived.
     pub(super) async fn publish(
         self: Arc<Self>,
         publisher: usize,

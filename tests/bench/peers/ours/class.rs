@@ -18,7 +18,7 @@ pub(super) enum Work {
     Emit { events: u64, number: u64 },
 }
 
-/// The value of an event that no caller waits for.
+/// The payload of a filler event, which no caller waits for.
 pub(super) const FILLER: u64 = u64::MAX;
 
 impl JobClass for Load {

@@ -33,12 +33,13 @@ const CALL_BYTES: usize = 64;
 /// The runtime on which callers run, and the handler that they call.
 #[derive(Clone, Copy)]
 pub(crate) enum Callers {
-    /// Callers run on the framework's runtime. This matches the baselines, whose callers share a runtime with
-    /// their I/O.
+    /// The callers run on Phalanx's own async runtime. This is a fair comparison with the baselines, whose
+    /// callers also share a runtime with their I/O.
     Framework,
     /// Callers run on the application's own tokio runtime.
     Elsewhere,
-    /// Callers run on the framework's runtime, and call a handler that waits for another task.
+    /// Callers run on the framework's runtime. The handler that they call waits for another async task before
+    /// it replies.
     Delegating,
 }
 
@@ -57,7 +58,8 @@ pub(crate) async fn control(arguments: &[&str], config: Config, callers: Callers
 /// An event handler that wakes the caller that waits for a task's last event.
 #[derive(Clone, Default)]
 struct EventTracker {
-    /// The waiting callers, keyed by the value of their task's last event.
+    /// The callers that are waiting for their task's last event. The key is the value that this event will
+    /// carry.
     waiting: Arc<Mutex<BTreeMap<u64, oneshot::Sender<()>>>>,
     /// Whether any event was lost.
     has_missed: Arc<AtomicBool>,
@@ -279,7 +281,8 @@ impl Caller for Requests {
     }
 }
 
-/// A caller that cycles through the workers. Consecutive workers usually have different owners.
+/// A caller that sends each call to the next worker in turn. Consecutive workers are usually owned by
+/// different control nodes.
 #[derive(Clone)]
 struct Sweep {
     workers: Arc<[WorkerHandle]>,
@@ -294,7 +297,8 @@ impl Caller for Sweep {
     }
 }
 
-/// A caller that starts a task, waits for its last event and stops it.
+/// A benchmark caller for which one operation is to start a task, wait for the task's last event and stop the
+/// task.
 #[derive(Clone)]
 struct Cycles {
     worker: WorkerHandle,

@@ -6,8 +6,8 @@ use std::{fs, io};
 
 use phalanx::{Store, StoreError};
 
-/// A store with one file per value, prefixed with the worker's name. Writes need not be atomic, because the
-/// files are only read after the writing process has been killed.
+/// A store that keeps each value in its own file. The file names start with the worker's name. Writes need
+/// not be atomic, because the files are only read after the writing process has been killed.
 pub(super) struct Disk {
     directory: PathBuf,
     worker: String,

@@ -10,8 +10,8 @@ use crate::order::{Measurement, Order};
 /// The number of processes that host the workers.
 const HOSTS: usize = 4;
 
-/// The number of host processes for 50,000 workers. This many are needed because each worker has one or two
-/// sockets, and a process is limited to 20,000 open files.
+/// The number of processes over which 50,000 workers are spread. Fewer would not do, because each worker has
+/// one or two sockets and a process is limited to 20,000 open files.
 const LARGE_FLEET_HOSTS: usize = 8;
 
 /// The control node and worker processes of a large cluster.
@@ -30,7 +30,8 @@ impl Fleet {
         Self::start_at(controls, HOSTS, "")
     }
 
-    /// Like [`Self::start`], but with more host processes and heartbeats that are five times less frequent.
+    /// Like [`Self::start`], but spreads the workers over more processes, and makes heartbeats five times
+    /// less frequent.
     pub(crate) fn start_large(controls: usize) -> Result<Self, Failure> {
         Self::start_at(controls, LARGE_FLEET_HOSTS, "-calm")
     }
@@ -71,7 +72,7 @@ impl Fleet {
     }
 
     /// Starts `count` more workers, kills them, and restarts them with their stored state. Returns the time
-    /// until all are ready again and the CPU time used on both ends.
+    /// until all are ready again, and the CPU time that the workers and control nodes used.
     pub(crate) fn reattach(&mut self, count: usize) -> Result<Measurement, Failure> {
         let order = Order::Attach { count, from: self.workers };
         let directory = tempfile::tempdir()?;

@@ -19,8 +19,8 @@ pub(crate) struct Runner {
 }
 
 impl Runner {
-    /// Starts both processes. The worker retains `logs` logs in `directory`, and runs that many programs to
-    /// fill it.
+    /// Starts a control node and a worker. The worker retains up to `logs` program logs in `directory`, and
+    /// first runs that many programs so that it starts at this limit.
     pub(crate) fn start(directory: &Path, logs: usize) -> Result<Self, Failure> {
         std::fs::create_dir(directory)?;
         let secret = Secret::generate(&SystemEntropy::new()).expose();

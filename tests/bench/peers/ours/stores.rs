@@ -39,7 +39,7 @@ impl Stores {
         Ok(Self { control, _workers })
     }
 
-    /// Runs an order on the control node.
+    /// Has the control node run a benchmark command, and returns the measurement.
     pub(crate) fn measure(&mut self, order: &Order) -> Result<Measurement, Failure> {
         self.control.execute(order)
     }

@@ -13,7 +13,8 @@ use super::{CLUSTER, WORKER};
 use crate::Failure;
 use crate::client::{reply, wait_for_stdin_eof};
 
-/// The storage limit of one worker. It must fit all rounds, because deleted objects are kept for a day.
+/// The storage limit of one worker. The data of all benchmark rounds must fit in it, because deleted objects
+/// stay on disk for a day.
 const DATA_BYTES_MAX: u64 = 64 << 30;
 
 /// Runs the worker and prints its owner's name as the greeting. `arguments` are the secret, the

@@ -19,8 +19,8 @@ use crate::Failure;
 use crate::client::{Client, NoCaller, reply, serve_orders};
 use crate::order::{Measurement, Order};
 
-/// The number of workers that connect concurrently. Unlike workers on separate machines, they compete for the
-/// CPU.
+/// The number of workers that connect concurrently. It is limited because the benchmark's workers run on one
+/// machine and compete for its CPU.
 const ATTACHING_MAX: usize = 32;
 
 /// How long one worker may take to become ready, or all workers to get a new owner.
@@ -144,8 +144,9 @@ impl Client for Workers {
     }
 }
 
-/// A meter that always reports the machine's load at startup. With real measurements, every worker would
-/// report each load change that the others cause. Idle workers on separate machines would report none.
+/// A meter that always reports the load that the machine had at startup. The benchmark's workers share one
+/// machine, so with real measurements each would report the load changes that the others cause. Idle workers
+/// on separate machines would send no such reports.
 struct FixedMeter(Metrics);
 
 impl Meter for FixedMeter {

@@ -39,7 +39,8 @@ impl ContainersReport {
         self.succeeded + self.failed_as_told + self.stopped
     }
 
-    /// Returns whether at least one container of each kind exited as expected.
+    /// Returns whether each of the three expected outcomes was seen at least once: a container that
+    /// succeeded, one that failed on purpose, and one that was stopped.
     pub(crate) fn is_exercised(&self) -> bool {
         self.succeeded > 0 && self.failed_as_told > 0 && self.stopped > 0
     }

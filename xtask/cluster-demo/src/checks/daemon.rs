@@ -93,7 +93,8 @@ impl Daemon {
         self.private.is_some()
     }
 
-    /// Removes the demo's containers and image. Returns the number of containers that were left, by worker.
+    /// Removes the demo's containers and image. Returns how many leftover containers it found for each
+    /// worker.
     ///
     /// # Errors
     /// Returns the daemon's error message. Containers or the image may then remain.

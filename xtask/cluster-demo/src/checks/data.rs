@@ -30,7 +30,8 @@ impl DataReport {
     }
 }
 
-/// The parent's record of the acknowledged writes, and of their verification.
+/// The demo's record of which object writes were acknowledged, and of whether they survived. It is kept in
+/// the parent process.
 #[derive(Debug, Default)]
 pub(crate) struct Data {
     /// The result of creating the set, once it has been reported.

@@ -96,7 +96,8 @@ impl Operations {
         }
     }
 
-    /// Returns whether every live worker has completed all steps and, after `close`, its final check.
+    /// Returns whether every live worker has completed all steps. Once `close` has been called, each worker
+    /// must also have completed its final check.
     pub(crate) fn is_done(&self, cluster: &ClusterState) -> bool {
         cluster.workers.iter().all(|worker| {
             self.modules.as_ref().is_none_or(|modules| modules.is_done(worker))

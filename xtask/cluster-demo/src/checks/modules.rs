@@ -33,7 +33,8 @@ pub(crate) struct ModulesReport {
     pub(crate) rolled_back: u64,
     /// The number of workers whose modules were listed in the final check.
     pub(crate) workers_checked: usize,
-    /// The number of missing versions and wrong defaults in the final check.
+    /// The number of problems that the final check found: module versions that were missing from a worker,
+    /// and modules with the wrong default version.
     pub(crate) modules_lost: u64,
 }
 
@@ -87,7 +88,8 @@ impl Modules {
         }
     }
 
-    /// Returns whether `worker` has completed a rollback or, once the scenario is closing, its final check.
+    /// Returns whether `worker` has completed a module rollback. Once the scenario is closing, returns
+    /// instead whether the worker has completed its final check.
     pub(crate) fn is_done(&self, worker: &str) -> bool {
         let is_done =
             |state: &WorkerState| if self.is_closing { state.is_checked } else { state.has_rolled_back };
@@ -170,7 +172,7 @@ impl WorkerState {
         (self.step, self.calls) = (step, 0);
     }
 
-    /// Returns the version that runs when a call names none.
+    /// Returns the module's default version, which runs when a call does not specify a version.
     fn default(&self) -> Option<&'static str> {
         match self.step {
             Step::Empty => None,

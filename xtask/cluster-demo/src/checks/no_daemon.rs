@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::protocol::DockerAccess;
 
-/// An uninhabited stand-in for the Docker daemon.
+/// Replaces the Docker daemon's type in builds without Docker support. No value of this type can exist.
 pub(crate) enum Daemon {}
 
 impl Daemon {

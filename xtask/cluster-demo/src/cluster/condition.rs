@@ -16,7 +16,7 @@ pub(crate) enum Condition {
     Down(String),
     /// Every surviving worker that `control` hosted is now hosted by another control node.
     Rehosted { control: String, workers: BTreeSet<String> },
-    /// The named worker, which was connected, has been reported as not connected.
+    /// The named worker was connected before, and has now been reported as disconnected.
     NotConnected(String),
     /// A control node hosts the named new worker.
     Placed(String),
@@ -37,8 +37,8 @@ pub(crate) struct Watch {
 }
 
 impl Condition {
-    /// Returns the time at which the condition became true, or `None` if it does not hold. Conditions without
-    /// a recorded time return `now`.
+    /// Returns the time at which the condition became true, or `None` if it does not hold. For a condition
+    /// whose start is not recorded, the time is `now`.
     pub(crate) fn holds(&self, cluster: &ClusterState, since: Instant, now: Instant) -> Option<Instant> {
         let now_if = |holds: bool| holds.then_some(now);
         match self {

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::protocol::Handled;
 
-/// The number of ended tasks whose sequence numbers are kept. This covers many minutes of work and takes
-/// about ten megabytes. Older tasks are only counted.
+/// The maximum number of ended tasks for which the sequence numbers of handled events are remembered. This
+/// covers many minutes of work and takes about ten megabytes. Older tasks are only counted.
 const ENDED_MAX: usize = 50_000;
 
 /// Whether an event had been handled before.
@@ -17,14 +17,15 @@ const ENDED_MAX: usize = 50_000;
 pub(crate) enum Seen {
     First,
     Twice,
-    /// The event was handled twice, but one of the two control nodes was killed or frozen.
+    /// Two control nodes both handled the event, which is allowed because one of them was killed or frozen.
     AgainAfterCrash,
 }
 
 #[derive(Debug, Default)]
 struct Task {
     worker: String,
-    /// The first handler of each sequence number, as an index into `Tally::handlers`.
+    /// The control node that first handled each event, keyed by the event's sequence number. The node is
+    /// given as an index into `Tally::handlers`.
     handled_by: BTreeMap<u64, usize>,
     end: Option<u64>,
 }
@@ -37,7 +38,8 @@ pub(crate) struct Tally {
     ended: VecDeque<String>,
     /// The number of ended tasks that were evicted from `tasks`, by worker.
     forgotten: BTreeMap<String, usize>,
-    /// Every control node that has handled an event. A node that recovers from a freeze gets a new entry.
+    /// The names of all control nodes that have handled an event. A node that recovers from a freeze is
+    /// listed again, as a new entry.
     handlers: Vec<String>,
     crashed: BTreeSet<usize>,
 }
@@ -72,14 +74,15 @@ impl Tally {
         })
     }
 
-    /// Records that `node` was killed or frozen, so other nodes may handle its events again.
+    /// Records that `node` was killed or frozen. Other nodes are then allowed to handle the events that it
+    /// has already handled.
     pub(crate) fn crashed(&mut self, node: &str) {
         let at = self.handler(node);
         self.crashed.insert(at);
     }
 
-    /// Records that a frozen control node has recovered. Events that it handles from now on must not be
-    /// handled twice.
+    /// Records that a frozen control node has resumed. From now on, the events that it handles must not be
+    /// duplicates.
     pub(crate) fn recovered(&mut self, node: &str) {
         self.handlers.push(node.to_owned());
     }
@@ -98,7 +101,7 @@ impl Tally {
         }
     }
 
-    /// Returns the number of tasks on `workers` whose end has not been handled.
+    /// Returns the number of tasks on `workers` for which no control node has handled the final event yet.
     pub(crate) fn unended(&self, workers: &BTreeSet<String>) -> usize {
         self.tasks_on(workers).filter(|task| task.end.is_none()).count()
     }

@@ -49,7 +49,8 @@ mod tests {
 
     use super::*;
 
-    /// An entropy source that yields each port three times before it moves to the next.
+    /// A fake source of randomness that makes the port picker choose each port three times before it moves to
+    /// the next port.
     struct RepeatingEntropy(std::sync::atomic::AtomicU64);
 
     impl Entropy for RepeatingEntropy {

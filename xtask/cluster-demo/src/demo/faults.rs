@@ -15,7 +15,8 @@ use crate::report::{
     PausedControl,
 };
 
-/// How long to wait for the victim to have a file in flight before it is killed anyway.
+/// How long to wait for the node that will be killed to have a file in flight. After this time, the node is
+/// killed anyway.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long to wait after a change for the last request results to be reported.
@@ -262,9 +263,9 @@ impl Demo {
         }))
     }
 
-    /// Waits until every control node has seen all control nodes as alive and active for `AGREE_DURATION`.
-    /// Returns the milliseconds from `since` to the start of that period, or `None` on timeout. Sets
-    /// `balanced_at` to the time since which the cluster has been balanced.
+    /// Waits until the control nodes have all seen each other as alive and active for a continuous
+    /// `AGREE_DURATION`. Returns the milliseconds from `since` to the start of that period, or `None` on
+    /// timeout. Meanwhile, keeps `balanced_at` set to the time at which the cluster last became balanced.
     async fn views_agree(
         &mut self,
         since: Instant,
@@ -285,8 +286,8 @@ impl Demo {
         Ok(None)
     }
 
-    /// Freezes a worker until it is reported as not connected, and a control node until its workers have
-    /// failed over. Kills each node afterwards.
+    /// Freezes a worker until it is reported as not connected, then kills it. Next, freezes a control node
+    /// until its workers have failed over, then kills that node too.
     pub(crate) async fn freeze_and_kill(&mut self) -> Result<(), AnyError> {
         // The remaining control nodes must be a majority of the roster, which includes the killed ones.
         while self.cluster.controls.len() < self.controls_killed + 3 {

@@ -6,13 +6,14 @@ use std::time::Duration;
 /// The number of most recent lines to keep. More than a screen can show.
 const LINES_MAX: usize = 500;
 
-/// The maximum number of marks. More would make the plot unreadable.
+/// The maximum number of markers for cluster changes in the latency plot. More would make the plot
+/// unreadable.
 const MARKS_MAX: usize = 200;
 
 /// The severity of a journal line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
-    /// An action or a neutral fact.
+    /// The line reports an action or a fact that is neither a success nor a failure.
     Plain,
     /// A check passed.
     Good,

@@ -47,7 +47,8 @@ const DEPARTED_MAX: usize = 16;
 pub(crate) struct Leave {
     pub(crate) hosted: Vec<String>,
     pub(crate) counts: Counts,
-    /// The number of its workers that had another host when the node exited.
+    /// How many of the leaving control node's workers had already moved to another control node when it
+    /// exited.
     pub(crate) moved_before_exit: Option<usize>,
 }
 
@@ -71,7 +72,8 @@ pub(crate) struct Demo {
     pub(crate) job: Option<Job>,
     pub(crate) topics: Option<Topics>,
     pub(crate) data: Option<Data>,
-    /// Sends the MQTT clients the listener addresses and publishing instructions from the `topics` field.
+    /// The channel that tells the demo's MQTT clients where to connect and what to publish. Its values come
+    /// from the `topics` field.
     pub(crate) fleet: watch::Sender<Fleet>,
     /// The optional features that nodes are started with.
     pub(crate) drivers: Drivers,
@@ -421,7 +423,8 @@ impl Demo {
     }
 }
 
-/// The maximum number of background watches, which bounds memory when a key is held down.
+/// The maximum number of conditions that the demo watches in the background. This bounds memory if the user
+/// holds down a keyboard key.
 const WATCHES_MAX: usize = 100;
 
 impl Demo {

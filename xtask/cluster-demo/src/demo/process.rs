@@ -96,8 +96,8 @@ impl Processes {
         Ok(())
     }
 
-    /// Sends an order to `node`. Does nothing if the node has exited, which the parent learns from the end of
-    /// its output.
+    /// Sends an order to `node`. Does nothing if the node has exited. The parent process learns of the exit
+    /// separately, when the node's output ends.
     pub(crate) async fn send(&mut self, node: &str, order: &Order) -> std::io::Result<()> {
         let Some(process) = self.running.get_mut(node) else { return Ok(()) };
         let mut line = serde_json::to_string(order)?;

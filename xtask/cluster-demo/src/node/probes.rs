@@ -21,7 +21,8 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
 /// The interval between latency reports to the parent.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// The maximum number of requests in flight. Slightly more than are sent within one deadline.
+/// The maximum number of requests in flight. It is slightly above the number of requests that are sent during
+/// one request timeout.
 const IN_FLIGHT_MAX: usize = 300;
 
 /// The result of one request: its latency in microseconds, or the target worker and the error.

@@ -10,14 +10,14 @@ const WIDTH: f64 = 900.0;
 const LEFT: f64 = 170.0;
 const RIGHT: f64 = 110.0;
 
-/// The height of the latency plot. `BELOW` is the margin for the time axis, and `ABOVE` is the margin for the
-/// mark numbers.
+/// The height of the latency plot. `BELOW` is the margin for the time axis. `ABOVE` is the margin for the
+/// numbered markers that show changes to the cluster.
 const HEIGHT: f64 = 300.0;
 const BELOW: f64 = 40.0;
 const ABOVE: f64 = 24.0;
 
-/// The lower end of the latency axis in microseconds, which extends to `CEILING_US`. The axis is logarithmic,
-/// because latencies span several orders of magnitude.
+/// The lower end of the latency axis, in microseconds. The upper end is `CEILING_US`. The axis is
+/// logarithmic, because latencies span several orders of magnitude.
 const FLOOR_US: f64 = 100.0;
 const CEILING_US: f64 = 10_000_000.0;
 
@@ -204,7 +204,7 @@ pub(crate) fn ownership(snapshots: &[Snapshot]) -> String {
     svg.end()
 }
 
-/// Plots the workers and partitions that each change moved, next to the minimum.
+/// Plots how many workers and partitions each cluster change moved, next to the ideal (minimum) number.
 pub(crate) fn moves(changes: &[Change]) -> String {
     let measured: Vec<_> = changes
         .iter()

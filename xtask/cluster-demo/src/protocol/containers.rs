@@ -19,8 +19,8 @@ pub(crate) enum Script {
     Say(u64),
     /// Prints this number and exits with an error.
     Fail(u64),
-    /// Runs until it gets `SIGTERM`, and then prints `stopped`. The control node stops it as soon as it is
-    /// ready.
+    /// The container runs until it gets `SIGTERM`, and then prints `stopped`. The control node stops the
+    /// container as soon as the container is ready.
     Wait,
 }
 

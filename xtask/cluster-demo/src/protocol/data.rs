@@ -13,13 +13,14 @@ pub(crate) enum DataOrder {
     Create,
     /// Starts writing objects and records continuously.
     Write,
-    /// Stops writing.
+    /// Stops the continuous writing of objects and records.
     Rest,
     /// Verifies these acknowledged writes, which are grouped by writer.
     Check(BTreeMap<String, Acknowledged>),
 }
 
-/// The numbers of one control node's acknowledged object and record writes.
+/// The sequence numbers of the object writes and record writes that one control node made and that were
+/// acknowledged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Acknowledged {
     pub(crate) objects: Vec<Run>,

@@ -40,7 +40,7 @@ pub(crate) enum Order {
     Errand { number: u64, worker: String, errand: Operation },
     /// Applies the demo's job with `count` instances.
     Job { count: u32 },
-    /// Updates the instructions for the node's publisher.
+    /// Updates the plan that tells the node which topic messages to publish.
     Topics(PublishPlan),
     /// Runs a step of the data scenario.
     Data(DataOrder),
@@ -55,19 +55,19 @@ pub(crate) enum Order {
 pub(crate) enum Notice {
     /// The node has started.
     Ready,
-    /// The node's name and generation, the control nodes that it sees as alive, and those that own
-    /// partitions.
+    /// The node's view of the cluster: its own name and generation, the control nodes that it sees as alive,
+    /// and the control nodes that own partitions.
     Cluster { boot: String, alive: Vec<String>, active: Vec<String> },
     /// The sender has detected that the control node `node` is down.
     Down { node: String },
     /// The status of a worker that the sender hosts or used to host.
     Worker { worker: String, status: NodeStatus, hosted: bool },
-    /// Each worker's acting owner, each control node's number of partitions, and the partitions that moved
-    /// since the last such notice.
+    /// The sender's view of ownership: the control node that should now host each worker, the number of ring
+    /// partitions per control node, and the partitions that have moved since the last such notice.
     Owners { acting: BTreeMap<String, String>, shares: BTreeMap<String, usize>, moves: Moves },
     /// The result of sending a file to a worker.
     Shipped { number: u64, result: Result<Summary, String> },
-    /// The sender has handled an event or the end of a task.
+    /// The control node that sends this notice has handled a task's event or the end of a task.
     Handled(Handled),
     /// A range of a task's events was lost because the worker's outbox was full.
     Gap { worker: String, from: u64, through: u64 },
@@ -75,7 +75,7 @@ pub(crate) enum Notice {
     Redelivered { count: u64 },
     /// The latencies of the small requests that were answered since the last such notice.
     Asked { latencies_us: Vec<u64> },
-    /// A small request to `worker` has failed.
+    /// One of the demo's small test requests to `worker` has failed.
     Unanswered { worker: String, reason: String, not_connected: bool },
     /// The result of a WebAssembly or container operation.
     Done { number: u64, result: Result<Outcome, String> },
@@ -93,7 +93,8 @@ pub(crate) enum Notice {
     Complained { line: String },
 }
 
-/// The number of partitions that changed owner, and the minimum number that had to.
+/// The number of ring partitions that changed owner, and the minimum number that any placement would have had
+/// to move.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Moves {
     pub(crate) partitions: usize,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::containers::{ContainerOperation, ContainerOutcome};
 use super::modules::{ModuleOperation, ModuleOutcome};
 
-/// An operation that a control node is ordered to run on a worker.
+/// An operation that the demo tells a control node to run on a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Operation {
     Module(ModuleOperation),

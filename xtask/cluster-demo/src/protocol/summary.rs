@@ -11,7 +11,8 @@ pub(crate) struct Summary {
     pub(crate) blake3: String,
 }
 
-/// Computes a `Summary` incrementally from chunks. The parent uses it too, to compute the expected results.
+/// Computes a file's `Summary` incrementally from chunks. Workers use it, and so does the demo's main process
+/// to compute the expected results.
 #[derive(Default)]
 pub(crate) struct Counter {
     hasher: blake3::Hasher,

@@ -17,11 +17,12 @@ pub(crate) fn extend(runs: &mut Vec<Run>, number: u64) {
     }
 }
 
-/// The parent's current instructions to all publishers.
+/// The demo's current instructions to all publishers, which the parent process sends to the nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PublishPlan {
-    /// The current round, which is the number of subscriptions so far. A message published in a round must
-    /// reach every subscriber that joined in that round or an earlier one. Nothing is published in round 0.
+    /// The current round. Each new subscription starts a new round, so this equals the number of
+    /// subscriptions so far. A message must reach every subscriber that joined in the round in which it was
+    /// published, or earlier. Nothing is published in round 0.
     pub(crate) round: u64,
     /// Whether publishers must stop.
     pub(crate) is_over: bool,
@@ -34,14 +35,15 @@ pub(crate) enum TopicsNotice {
     Listening { address: SocketAddr },
     /// The subscriber `who` has subscribed, and must receive what is published from now on.
     Subscribed { who: String, is_program: bool },
-    /// The numbers that `who` has received since its last report, by topic and in order of arrival.
+    /// The message numbers that the subscriber `who` has received since its last report, by topic and in
+    /// order of arrival.
     Heard { who: String, topics: BTreeMap<String, Vec<Run>> },
     /// The connection of the MQTT client `who` has ended.
     Disconnected { who: String, why: String },
     /// A publisher's progress.
     Published(Published),
-    /// The total number of messages published on the control node, and the number forwarded, counted once per
-    /// destination node.
+    /// The total number of messages that were published on the control node, and the number that it forwarded
+    /// to other nodes. A forwarded message counts once for each destination node.
     Forwarded { published: u64, forwarded: u64 },
 }
 
@@ -49,9 +51,10 @@ pub(crate) enum TopicsNotice {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Published {
     pub(crate) topic: String,
-    /// The latest round that the publisher knows of.
+    /// The latest round that the publisher knows of. The round number is the number of subscriptions made so
+    /// far.
     pub(crate) round: u64,
-    /// The next number to publish.
+    /// The sequence number of the next message to publish.
     pub(crate) next: u64,
     /// The numbers that were acknowledged since the last report.
     pub(crate) acknowledged: Vec<Run>,
@@ -64,7 +67,8 @@ impl Published {
         Self { topic, round: 0, next: 1, acknowledged: Vec::new(), is_over: false }
     }
 
-    /// Returns a report for the parent, and clears the acknowledged numbers.
+    /// Returns a copy of this state to report to the parent process. Then clears the list of acknowledged
+    /// message numbers, so that each is reported once.
     pub(crate) fn take(&mut self) -> Self {
         let acknowledged = std::mem::take(&mut self.acknowledged);
         Self { acknowledged, ..self.clone() }

@@ -13,9 +13,9 @@ use crate::options::{Options, Scenario};
 pub(crate) struct KilledControl {
     /// Milliseconds until another control node reported it down.
     pub(crate) detected_ms: u64,
-    /// Milliseconds until another control node hosted each of its workers.
+    /// The milliseconds until every worker of the killed control node was hosted by another control node.
     pub(crate) rehosted_ms: u64,
-    /// The number of workers that it hosted, all of which moved.
+    /// The number of workers that the killed control node hosted. All of them moved to other control nodes.
     pub(crate) proxies_moved: usize,
     /// Milliseconds until every worker was hosted by its owner in the new ring.
     pub(crate) settled_ms: u64,
@@ -45,13 +45,14 @@ pub(crate) struct JoinedControl {
     pub(crate) settled_ms: u64,
     /// The number of requests to live workers that failed between the node's start and the cluster settling.
     pub(crate) requests_failed_by_move: u64,
-    /// The number of those failed requests that the new node sent. It starts sending as soon as it owns
-    /// partitions.
+    /// How many of the failures in `requests_failed_by_move` were requests sent by the new control node. That
+    /// node starts sending as soon as it owns partitions.
     pub(crate) requests_failed_of_newcomer: u64,
     /// The number of requests that failed during the join, by error message. Includes requests to dead
     /// workers.
     pub(crate) requests_failed_reasons: BTreeMap<String, u64>,
-    /// The number of events that were lost to a full outbox during the join.
+    /// The number of task events that were lost while the control node joined, because a worker's event
+    /// buffer was full.
     pub(crate) gaps: u64,
     /// The number of events that were handled twice during the join.
     pub(crate) duplicates: u64,
@@ -70,12 +71,13 @@ pub(crate) struct LeftControl {
     pub(crate) node: String,
     /// The number of workers that the node hosted when it was ordered to leave.
     pub(crate) workers_before: usize,
-    /// The number of those workers that had another host before the node exited.
+    /// The number of this node's workers that had moved to another control node before this node exited.
     pub(crate) moved_before_exit: usize,
-    /// The number of times that a live worker was reported as not connected, from the order until the cluster
-    /// settled.
+    /// How often a live worker was reported as not connected, between the command to the control node to
+    /// leave and the time when the cluster settled.
     pub(crate) not_connected_seen: u64,
-    /// The number of requests to live workers that failed, from the order until the cluster settled.
+    /// The number of requests to live workers that failed between the order for the control node to leave and
+    /// the cluster becoming stable again.
     pub(crate) requests_failed: u64,
     /// Milliseconds from the node finishing its own calls until its process exited.
     pub(crate) left_ms: u64,

@@ -87,7 +87,7 @@ impl Work {
         self.in_flight.values()
     }
 
-    /// Starts the next pass if the current one is complete.
+    /// Queues all files again for another pass, if no file is still queued or in flight.
     pub(crate) fn refill(&mut self) {
         if self.queue.is_empty() && self.in_flight.is_empty() {
             self.passes += 1;
@@ -116,7 +116,8 @@ impl Work {
         shipments
     }
 
-    /// Handles a control node's result for transfer `number`.
+    /// Handles the result that a control node reports for sending a file to a worker. `number` identifies the
+    /// transfer.
     pub(crate) fn handle_shipped(&mut self, number: u64, result: &Result<Summary, String>) {
         let Some(transfer) = self.in_flight.remove(&number) else { return };
         match result {

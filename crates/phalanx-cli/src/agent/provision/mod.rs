@@ -29,8 +29,8 @@ use program::FailureKind;
 /// Interval between surveys, in which the provisioner reads the state of the cluster's workers and jobs.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Timeout for draining an idle worker, which refuses tasks while its replicas move. Transfers that take
-/// longer continue after the timeout, so that a later drain succeeds.
+/// The timeout for draining an idle worker. During the drain, the worker refuses tasks while its replicas
+/// move to other workers. Unfinished transfers continue after the timeout, so that a later drain succeeds.
 const DRAIN_MAX: Duration = Duration::from_secs(2 * 60);
 
 /// Name of the cluster event that reports each start and stop of a machine.
@@ -80,7 +80,8 @@ fn now() -> std::time::Instant {
 }
 
 impl Provisioner {
-    /// Returns whether this control node is ready, is in the majority, and is the one chosen to provision.
+    /// Returns whether this control node is responsible for starting and stopping worker machines. It must be
+    /// ready, be in the majority, and be the node chosen for this work.
     fn is_responsible(&self) -> bool {
         let control = &self.control;
         let work = NodeId::new(EVENT).expect("the name of the event is a valid name");
@@ -238,8 +239,8 @@ impl Provisioner {
     }
 }
 
-/// Creates the drain operation for a worker. `phalanx node drain` uses the same one, so the same safety
-/// checks apply.
+/// Creates the operation that drains a worker. `phalanx node drain` uses the same operation, so the same
+/// safety checks apply.
 async fn drain_operation(control: &Control, worker: &NodeId) -> Result<Leaving<Quiet>, Trouble> {
     let client =
         Door::new(control).client(Visitor::new("provision", Permissions::new(OperatorRole::Admin))).await?;

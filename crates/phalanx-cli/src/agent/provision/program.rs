@@ -141,8 +141,9 @@ impl Output {
     }
 }
 
-/// Discards the output of background processes that have inherited the pipe, such as a local worker. They may outlive this agent, and
-/// would get SIGPIPE if the agent were the reader.
+/// Passes the pipe to a `cat` process, which discards the output of background processes that inherited the
+/// pipe, such as a local worker. Those processes may outlive this agent, and would then get SIGPIPE if the
+/// agent were the pipe's reader.
 fn discard(pipe: Receiver) -> io::Result<()> {
     let mut command = Command::new("cat");
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));

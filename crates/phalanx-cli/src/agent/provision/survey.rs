@@ -69,8 +69,8 @@ async fn worker_snapshot(
 }
 
 /// Returns a data set that prevents the drain of `worker`, if there is one. Such a set has replicas on
-/// `worker` or on a worker that is already being drained, and too few other workers qualify to take them. A
-/// drain would then only make the worker refuse tasks until it times out.
+/// `worker` or on a worker that is already being drained, and too few other workers qualify to take them.
+/// Draining would then achieve nothing: the worker would only refuse tasks until the drain timed out.
 pub(super) fn pinning_set(
     control: &Control,
     worker: &NodeId,
@@ -106,8 +106,8 @@ fn failed_on(instance: &InstanceRecord) -> Option<&NodeId> {
     instance.last_run().filter(|_| is_backing_off)?.node.as_ref()
 }
 
-/// Counts the instances of a job that are waiting for a worker. A failed instance does not count while its
-/// last worker is in `ready`.
+/// Counts the instances of a job that are waiting for a worker. A failed instance is not counted while the
+/// worker on which it failed is in `ready`.
 fn waiting(job: &Job, ready: &BTreeSet<&NodeId>) -> usize {
     let waits = pending(job).filter(|instance| failed_on(instance).is_none_or(|node| !ready.contains(node)));
     waits.count() + (demand(job).unwrap_or(0) as usize).saturating_sub(job.instances.len())

@@ -17,7 +17,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay between retries.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Maximum number of times that one copy fails over to another control node.
+/// The maximum number of times that one file copy fails over to another control node.
 const LOSSES_MAX: usize = 16;
 
 /// Returns whether a copy that failed with this error may succeed through another control node.
@@ -30,7 +30,7 @@ pub(super) struct Connection<'a> {
     target: &'a Target,
     calls: Calls,
     losses: usize,
-    /// The deadline for retries after the last failover.
+    /// The time until which the copy keeps retrying after it last failed over to another control node.
     retry_deadline: Option<Instant>,
 }
 

@@ -42,7 +42,7 @@ enum Command {
     Get(download::Get),
     /// List the versions of an object, including those replaced in the last day
     History(objects::History),
-    /// Remove objects or an entire set
+    /// Remove objects or an entire data set
     Rm(objects::Remove),
     /// Move a set's replicas off a worker
     Move(sets::Move),

@@ -22,8 +22,8 @@ Examples: phalanx data adopt
 pub(super) struct Adopt {
     /// Set to adopt; if omitted, list the sets that can be adopted
     set: Option<SetName>,
-    /// Adopt the set even if workers or shards are missing, and delete the remains of a removed set with the
-    /// same name
+    /// Adopt the data set even if workers or shards are missing, and delete the remains of a removed data set
+    /// with the same name
     #[arg(long, requires = "set")]
     force: bool,
     #[command(flatten)]
@@ -77,7 +77,7 @@ fn remembered_keep(orphan: &OrphanedSet) -> Option<String> {
     Some(humantime::format_duration(keep).to_string().replace(' ', ""))
 }
 
-/// Warns about the settings and data that an adoption could not restore.
+/// Warns about the settings and data that could not be restored when an orphaned data set was adopted.
 fn warn_about(orphan: &OrphanedSet) {
     let (set, replicas) = (&orphan.set, orphan.policy.copies);
     errln!(

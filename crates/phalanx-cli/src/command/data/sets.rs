@@ -185,7 +185,7 @@ pub(super) struct Move {
     /// Worker to move the replicas off
     #[arg(long, value_name = "NODE", required_unless_present = "allow")]
     from: Option<NodeId>,
-    /// Allow this worker to hold replicas of the set again
+    /// Allow this worker to hold replicas of the data set again
     #[arg(long, value_name = "NODE", conflicts_with = "from")]
     allow: Option<NodeId>,
     /// Time to wait for the move to finish

@@ -59,8 +59,9 @@ impl Stats {
     }
 }
 
-/// Resolves the named tasks. If `names` is empty, returns the tasks of all containers, together with the
-/// listing, which records the workers that did not respond.
+/// Resolves each of `names` to a worker and a task ID. If `names` is empty, returns the tasks of all
+/// containers instead. It then also returns the container list, which records the workers that did not
+/// respond.
 async fn tasks(
     client: &mut Client,
     calls: &Calls,

@@ -37,22 +37,24 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Backoff before retrying a node that is too old to support the request.
 const UPGRADE_BACKOFF: Duration = Duration::from_secs(60);
 
-/// How long to keep reconnecting to the connected node, for example while it restarts.
+/// How long to keep trying to reconnect to the node that the CLI was connected to, for example while that
+/// node restarts.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Follows the events of all control nodes. `after` holds the number of the last event received from each.
 pub(super) struct Follower {
     pub(super) after: BTreeMap<NodeId, u64>,
-    /// Whether only the connected node is followed.
+    /// Whether to follow only the events of the node that the CLI is connected to.
     pub(super) is_single_node: bool,
     /// The start time for nodes from which no event has been received yet.
     pub(super) from_unix_ms: u64,
-    /// The time from `from_unix_ms` to `started`. Requests give their start time relative to the present.
+    /// The time from `from_unix_ms` to `started`. It is needed because a request for events specifies how far
+    /// back from now to start, rather than an absolute time.
     pub(super) within: Duration,
     pub(super) started: Instant,
     /// The nodes that have already been reported as unreachable.
     pub(super) unreachable: BTreeSet<NodeId>,
-    /// The node that the command is connected to, once it has sent its past events.
+    /// The node that this CLI command is connected to. `None` until that node has sent its past events.
     pub(super) connected_node: Option<NodeId>,
 }
 

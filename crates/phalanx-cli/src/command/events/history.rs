@@ -13,20 +13,21 @@ use crate::exit::{Exit, Failure};
 /// Maximum number of events read from the connected node's stream in one batch.
 const BATCH_SIZE: usize = 1_024;
 
-/// Number of events requested from each node beyond the limit, because some may duplicate another node's
-/// events.
+/// Number of extra events requested from each node on top of the requested limit, because some of a node's
+/// events may duplicate another node's.
 const REPEATS_EXPECTED: u64 = 256;
 
 /// Selects the past events to fetch.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EventFilter {
-    /// Only the connected node's events after the event with this number.
+    /// If set, selects only the events of the node that the CLI is connected to, starting after the event
+    /// with this number.
     pub(super) number: Option<u64>,
     /// Only events from this time on, by this machine's clock. 0 selects all events.
     pub(super) from_unix_ms: u64,
     /// The current time by this machine's clock.
     pub(super) unix_ms: u64,
-    /// Only this many of the most recent events.
+    /// If set, selects only this many of the most recent events.
     pub(super) newest: Option<u64>,
 }
 
@@ -48,7 +49,7 @@ struct EventSource {
 }
 
 enum Transport {
-    /// The connected node streams its own events.
+    /// The events come from the node that the CLI is connected to, which streams them directly.
     Stream(Box<EventStream>, Window),
     /// Another control node's events are fetched page by page through the connected node.
     Pages,

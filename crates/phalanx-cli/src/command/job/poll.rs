@@ -76,7 +76,8 @@ async fn count_unhealthy(client: &Client, details: &JobDetails) -> Result<usize,
     Ok(responses.filter(|is_healthy| ready(!is_healthy)).count().await)
 }
 
-/// Describes how another command has changed the job since `applied`, if the job no longer runs that task.
+/// Checks whether another command has removed, stopped, started or replaced the job since the spec `applied`
+/// was submitted. If so, returns a description of that change.
 fn superseded(applied: &JobSpec, details: &JobDetails) -> Option<&'static str> {
     let spec = &details.spec;
     match (applied.stopped, spec.stopped) {

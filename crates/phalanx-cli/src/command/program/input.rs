@@ -11,8 +11,8 @@ use tokio::time::sleep;
 /// Backoff before retrying a write to a program whose input buffer is full.
 const FULL_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Backoff before retrying a worker that cannot be reached. All `RETRIES_MAX` retries take 30 seconds, the
-/// same as the retry timeout for output.
+/// The delay before each retry while a worker is unreachable. All `RETRIES_MAX` retries together take 30
+/// seconds, which matches the retry timeout for reading the program's output.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 const RETRIES_MAX: u32 = 30;
 
@@ -49,8 +49,8 @@ pub(crate) async fn write(program: &Program, bytes: Bytes) -> Result<(), Program
     }
 }
 
-/// Ignores the error that the task has ended, because the code that waits for the program's exit detects that
-/// itself.
+/// Turns a "task has ended" error into success. The code that waits for the program's exit detects the end of
+/// the task separately.
 fn ignore_task_ended(outcome: Result<(), ProgramError>) -> Result<(), ProgramError> {
     outcome.or_else(|error| match error.reason() {
         Some(Reason::TaskEnded | Reason::NoSuchTask) => Ok(()),

@@ -38,8 +38,8 @@ pub(crate) fn reader(worker: &WorkerHandle) -> WorkerHandle {
     worker.clone().with(CallOptions { patience: RETRY_TIMEOUT, ..CallOptions::default() })
 }
 
-/// The retry timeout for reading output that survives a worker's restart. It is short because the command
-/// then reports the outage and keeps waiting with [`wait_for_worker`].
+/// The retry timeout for reading the output of a program that survives a restart of its worker. It can be
+/// short, because after it the CLI reports the outage and keeps waiting with [`wait_for_worker`].
 #[cfg(feature = "process")]
 const SHORT_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -47,7 +47,8 @@ const SHORT_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 #[cfg(feature = "process")]
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns a handle to the same worker for reading output that survives a restart of the worker.
+/// Returns a handle to the same worker for reading a program's output. Its calls are marked as idempotent, so
+/// they are retried after the worker restarts.
 #[cfg(feature = "process")]
 pub(crate) fn persistent_reader(worker: &WorkerHandle) -> WorkerHandle {
     let options = CallOptions { idempotent: true, patience: SHORT_RETRY_TIMEOUT, ..CallOptions::default() };

@@ -81,9 +81,11 @@ pub(crate) async fn forward_signals(program: &impl Interruptible, interrupts: &m
     }
 }
 
-/// Returns the error for losing track of an attached program. Appends `hint`, unless the failure already
-/// carries the program's exit code. If the CLI's output pipe was closed, kills the program, as SIGPIPE would
-/// kill a local one.
+/// Returns the error to report when the CLI loses track of a remote program that it is attached to. Appends
+/// `hint`, unless the failure already carries the program's exit code.
+///
+/// If the CLI's output pipe was closed, this also kills the remote program, just as SIGPIPE would kill a
+/// local one.
 pub(crate) async fn abandon(program: &impl Interruptible, failure: Failure, hint: &str) -> Failure {
     if failure.is_broken_pipe() {
         let _ = timeout(KILL_TIMEOUT, program.force_stop()).await;

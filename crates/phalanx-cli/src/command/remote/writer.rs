@@ -102,8 +102,8 @@ fn locked(raw: &Mutex<RawOutput>) -> MutexGuard<'_, RawOutput> {
     raw.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Converts a broken pipe into [`Exit::BrokenPipe`]. The caller must handle it, because the remote program
-/// does not get SIGPIPE.
+/// Converts a broken pipe on local output into [`Exit::BrokenPipe`]. The caller must handle that error
+/// itself, because the remote program does not get SIGPIPE.
 fn checked(written: io::Result<()>) -> Result<(), Failure> {
     match written {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(Failure::new(Exit::BrokenPipe, "")),

@@ -68,8 +68,8 @@ fn table(explanation: &Explanation<'_>) -> Table {
     table
 }
 
-/// Lists the waiting jobs of the class with their reasons, because whatever blocks them would also block a
-/// new task.
+/// Formats the jobs of this job class that are waiting to be scheduled, each with its reason. Whatever blocks
+/// these jobs would also block a new task.
 fn waiting(waits: &Waits) -> String {
     escape::lines(waits.iter().map(|(job, reason)| format!("job {job} is waiting: {reason}")))
 }

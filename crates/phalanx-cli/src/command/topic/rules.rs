@@ -61,7 +61,7 @@ struct Change {
     /// Cover only publishing [default: publishing and subscribing]
     #[arg(long)]
     publish: bool,
-    /// Cover only subscribing
+    /// Apply the rule only to subscribing
     #[arg(long)]
     subscribe: bool,
     #[command(flatten)]

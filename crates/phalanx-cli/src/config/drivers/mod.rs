@@ -202,7 +202,8 @@ impl Process {
 }
 
 impl Kv {
-    /// Returns a warning if another limit makes `value-bytes-max` unreachable.
+    /// Returns a warning if `value-bytes-max` has no effect, because another limit already rejects values of
+    /// that size.
     fn warning(&self) -> Option<String> {
         let limit = VALUE_BYTES_MAX.min(self.bytes_max);
         (self.value_bytes_max > limit).then(|| {

@@ -16,8 +16,8 @@ const REFUSED: &[&str] = phalanx_drivers::process::CODE_VARIABLES;
 const REFUSED: &[&str] = &[];
 
 impl Variable {
-    /// Returns whether callers can set this variable anyway. An operator who lists it may wrongly believe
-    /// that the list blocks all others.
+    /// Returns whether listing this environment variable is unnecessary, because callers may set it anyway.
+    /// An operator who lists such a variable may wrongly believe that the list blocks all other variables.
     pub(super) fn is_redundant(&self) -> bool {
         let is_refused = |known: &&str| match known.strip_suffix('*') {
             Some(prefix) => self.0.starts_with(prefix),

@@ -154,8 +154,8 @@ fn abusive_clients_do_not_exhaust_memory() {
     assert!(grown < 64 << 20, "{grown} bytes");
 }
 
-/// The total limit on request bodies also applies to read-only tokens, because a body is received before its
-/// request is authorized.
+/// Request bodies in flight share one total size limit. Requests with a read-only token must count toward it
+/// too, because a body is received before its request is authorized.
 #[test]
 fn request_bodies_share_a_total_limit() {
     const LARGEST: &str = "Content-Length: 33554432";

@@ -11,7 +11,8 @@ use phalanx_base::{Labels, NodeStatus};
 use super::*;
 use crate::timestamp::Stamp;
 
-/// A model cluster: the metadata, and each worker's replicas with numbers in place of entries.
+/// A model of a cluster, with its metadata and each worker's replicas. The replicas hold plain numbers
+/// instead of real entries.
 struct Cluster {
     now: Instant,
     coordinator: Keeper,
@@ -142,7 +143,7 @@ impl Cluster {
         &mut self.workers.get_mut(worker).unwrap().1
     }
 
-    /// Creates a settled cluster with 200 entries.
+    /// Creates a cluster that stores 200 entries and has no repair work left to do.
     fn with_entries(workers: usize, policy: Policy) -> Self {
         let mut cluster = Self::new(workers, policy);
         cluster.settle();

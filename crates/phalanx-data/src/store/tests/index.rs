@@ -29,7 +29,8 @@ fn replace(bytes: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
     replaced
 }
 
-/// Asserts that no answer is wrong, and returns the number of readable objects.
+/// Asserts that the store lists and returns only data that is in `writes`, and returns the number of objects
+/// that can still be read.
 fn readable(store: &ReplicaStore, writes: &[Write]) -> usize {
     for shard_id in shards() {
         let listed = store.list(&shard_id, "", None, 1_000).unwrap();

@@ -236,8 +236,8 @@ fn data_directory_belongs_to_one_process_and_one_cluster() {
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
-    /// For any writes, two replicas have equal sums exactly if they have equal entries, and the sums locate
-    /// each difference.
+    /// After any sequence of writes, two replicas have equal checksums if and only if they have equal
+    /// entries. Comparing the checksums also locates each difference.
     #[test]
     fn sums_locate_every_difference(
         common in proptest::collection::vec((0_u8..12, 0_u64..5), 0..12),
@@ -280,7 +280,8 @@ proptest! {
     }
 }
 
-/// A task keeps its input even if the object is removed or the worker restarts.
+/// A task can still read the object that was pinned as its input, even if the object is removed or the worker
+/// restarts.
 #[test]
 fn pinned_input_lasts_until_its_task_ends() {
     let directory = TempDir::new().unwrap();

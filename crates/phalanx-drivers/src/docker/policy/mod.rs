@@ -40,10 +40,12 @@ pub enum Access {
 /// The action that a starting worker takes on containers left by its earlier runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum OnOrphans {
-    /// Remove the containers, except those that have exited and were to be kept.
+    /// Remove the orphaned containers, except those that have exited and whose caller asked to keep them
+    /// after exit.
     #[default]
     Remove,
-    /// Leave the containers running and list them on request. Their tasks have ended as lost.
+    /// Leave the orphaned containers running, and list them on request. The tasks that started them count as
+    /// lost.
     Report,
 }
 
@@ -98,7 +100,7 @@ pub enum PolicyError {
     Volume(String),
 }
 
-/// The resolved settings of a run that has passed the policy check.
+/// The resolved settings for running a container, after the request has passed the policy check.
 #[derive(Debug)]
 pub(super) struct Permit {
     pub(super) image: Reference,
@@ -152,8 +154,9 @@ impl Policy {
         self
     }
 
-    /// Allows uploading image archives of up to `archive_bytes_max` bytes. The sender controls the content of
-    /// the allowed image names in the archive. An archive with other names is rejected. Default: no archives.
+    /// Allows uploading image archives of up to `archive_bytes_max` bytes. An archive is rejected if it
+    /// contains an image name that the policy does not allow. Only the names are checked, so the sender can
+    /// store any content under an allowed name. By default, no archives are allowed.
     #[must_use]
     pub fn allow_archives(mut self, archive_bytes_max: u64) -> Self {
         self.archive_bytes_max = Some(archive_bytes_max);
@@ -220,7 +223,8 @@ impl Policy {
         self
     }
 
-    /// Sets how many containers may be kept after they exit. Default: 0.
+    /// Sets the maximum number of containers that callers can keep after those containers have exited.
+    /// Default: 0.
     #[must_use]
     pub fn kept_max(mut self, kept_max: u32) -> Self {
         self.kept_max = kept_max;
@@ -234,8 +238,8 @@ impl Policy {
         self
     }
 
-    /// Sets how many bytes of a container's output are emitted as events per second. For the excess, only the
-    /// offsets are reported. Default: 1 MiB.
+    /// Sets how many bytes of a container's output are emitted as events per second. For output beyond this
+    /// rate, the events give only its offsets and not its bytes. Default: 1 MiB.
     #[must_use]
     pub fn event_bytes_per_second_max(mut self, bytes: u64) -> Self {
         self.event_bytes_per_second_max = bytes;

@@ -21,9 +21,9 @@ pub const LIST_BYTES_MAX: usize = 16 << 20;
 
 /// A file, directory or symbolic link in a manifest.
 ///
-/// A link is listed as a file whose content is the link's target. Its mode has the link type bits, and its
-/// path has a trailing `/`, so that earlier versions of Phalanx reject the entry. An entry that cannot be
-/// copied is listed in the same way, without content.
+/// A link is listed as a file whose content is the link's target, and its mode has the link type bits. Its
+/// path has a trailing `/`, which makes earlier versions of Phalanx reject the entry. A special file that
+/// cannot be copied is listed like a link, but without content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The path relative to the top of the copy. Empty for the top entry itself.
@@ -129,7 +129,7 @@ impl Limits {
         Self { file_bytes_max: u64::MAX, bytes_max: u64::MAX, entries_max: ENTRIES_MAX };
 }
 
-/// A validated list of the entries of a copy.
+/// A validated list of the entries that a file copy transfers, in the order in which they are sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Manifest {
     entries: Vec<Entry>,
@@ -284,9 +284,9 @@ impl Manifest {
     }
 }
 
-/// Computes one hash for the content before an offset, from the hashes of the completed files and of the
-/// current file's prefix. Empty entries are ignored, because two cursors at the same offset may differ in
-/// whether they have passed such an entry.
+/// Computes one hash for all content before an offset. It combines the hashes of the completed files with the
+/// hash of the processed part of the current file. Entries without bytes are ignored, because of two cursors
+/// at the same offset, one may have passed such an entry and the other not.
 pub(super) fn prefix_digest(manifest: &Manifest, digests: &[Digest], prefix: Option<Digest>) -> Digest {
     let done = manifest.entries.iter().zip(digests).filter(|(entry, _)| entry.bytes() > 0);
     let mut hasher = blake3::Hasher::new();
@@ -330,7 +330,7 @@ impl Cursor {
         self.within += bytes.len() as u64;
     }
 
-    /// Returns the hash of the current entry up to the cursor.
+    /// Returns the hash of the current file's bytes, from its start up to the cursor.
     pub(super) fn prefix(&self) -> Digest {
         *self.hasher.finalize().as_bytes()
     }
@@ -340,7 +340,7 @@ impl Cursor {
         prefix_digest(manifest, &self.digests, (self.within > 0).then(|| self.prefix()))
     }
 
-    /// Completes the current entry and moves to the next.
+    /// Records the hash of the current manifest entry and moves to the next entry.
     pub(super) fn next(&mut self, is_directory: bool) {
         self.digests.push(if is_directory { [0; 32] } else { self.prefix() });
         self.restart_entry();

@@ -32,10 +32,11 @@ const HOLE: &[u8] = &[0; BLOCK_BYTES];
 /// How many times to retry creating a staging directory whose parent another call has just removed.
 const OPEN_RETRIES: usize = 3;
 
-/// The subdirectory of the stage in which a new destination directory is assembled.
+/// The subdirectory of the staging directory in which a new destination directory is assembled.
 const TREE: &str = "tree";
 
-/// The staged content of one manifest.
+/// The staging directory of one incoming copy. It holds the content received so far for the files in the
+/// copy's manifest.
 #[derive(Debug)]
 pub(super) struct Stage {
     root: Dir,
@@ -50,7 +51,8 @@ pub(super) struct Stage {
 }
 
 impl Stage {
-    /// Opens or creates the stage `name` and locks it until the returned value is dropped.
+    /// Opens or creates the staging directory `name` for an incoming copy, and locks it until the returned
+    /// value is dropped.
     ///
     /// # Errors
     ///
@@ -124,7 +126,8 @@ impl Stage {
         Ok(true)
     }
 
-    /// Continues hashing the current staged file. Returns `false` if the budget ran out first.
+    /// Continues hashing the current staged file, and subtracts the bytes read from the budget `left`.
+    /// Returns `false` if the budget runs out before the end of the file.
     fn scan_file(&mut self, entry: &Entry, left: &mut u64) -> Result<bool, FilesError> {
         let number = self.cursor.index().to_string();
         if self.file.is_none() {
@@ -319,7 +322,8 @@ fn hash_matches(cursor: &Cursor, entry: &Entry) -> bool {
     }
 }
 
-/// Deletes the oldest interrupted copies beyond the limit. Stages that are locked by a transfer are kept.
+/// Deletes the staging directories of the oldest interrupted copies when there are too many. A directory that
+/// a running transfer has locked is kept.
 fn evict(partials: &Dir, wanted: &str) -> Result<(), FilesError> {
     let names = partials.names(PARTIALS_SEEN_MAX)?;
     if names.len() < PARTIALS_MAX || names.iter().any(|name| name.text == wanted) {
@@ -387,7 +391,8 @@ impl Stage {
         parent.sync(name)
     }
 
-    /// Installs a directory. A new directory appears atomically, and an existing one is filled file by file.
+    /// Moves a staged directory to its destination. If the destination does not exist, the directory appears
+    /// atomically. Otherwise, the files are added to the existing directory one by one.
     fn install_directory(&self, parent: &Dir, name: &str) -> Result<(), FilesError> {
         match parent.find(name)? {
             FileKind::Missing => {
@@ -421,7 +426,7 @@ impl Stage {
         self.dir.rename(&number, parent, name)
     }
 
-    /// Sets the mode of the top directory.
+    /// Sets the permission bits of the copy's top-level directory, as given in the manifest.
     fn finish_directory(&self, top: &Dir) -> Result<(), FilesError> {
         let entries = self.manifest.entries().iter();
         for entry in entries.filter(|entry| entry.kind == EntryKind::Folder && entry.path.is_empty()) {
@@ -431,8 +436,9 @@ impl Stage {
         Ok(())
     }
 
-    /// Moves all entries into `top`, leaving its own mode to [`finish_directory`](Self::finish_directory).
-    /// Existing read-only directories are made writable until they are filled.
+    /// Moves all staged entries into the directory `top`. The permissions of `top` itself are set later, by
+    /// [`finish_directory`](Self::finish_directory). Existing read-only directories are made writable until
+    /// they are filled.
     fn fill(&self, top: &Dir) -> Result<(), FilesError> {
         if self.manifest.is_directory() {
             top.let_owner_write()?;

@@ -116,7 +116,8 @@ proptest! {
     }
 }
 
-/// A source that resumes from an earlier offset still hashes each byte exactly once.
+/// When a copy resumes from an earlier offset and reads some bytes again, each byte is still hashed exactly
+/// once.
 #[test]
 fn overlapping_reads_are_hashed_once() {
     let fixture = Fixture::new(&BTreeMap::from([("a/one", vec![1; 10]), ("z", (0..30).collect())]));

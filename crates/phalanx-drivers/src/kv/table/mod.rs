@@ -28,8 +28,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// Creates an empty table. `life` distinguishes its versions from those of other tables and should be
-    /// random.
+    /// Creates an empty table. `life` becomes part of each value's version, so that versions from different
+    /// tables differ. It should be random.
     #[must_use]
     pub fn new(limits: KvLimits, life: u64) -> Self {
         Self { limits, life, last_number: 0, bytes: 0, slots: BTreeMap::new() }

@@ -19,14 +19,15 @@ enum Operation {
     List(String, Option<String>, u32),
 }
 
-/// A condition expressed relative to the test's history.
+/// The precondition of a write in the test. It refers to a version indirectly, because versions are issued
+/// only while the test runs.
 #[derive(Debug, Clone, Copy)]
 enum Cond {
     Always,
     Absent,
     /// The key's current version, if it has one.
     Present,
-    /// The n-th version ever issued.
+    /// A condition that requires the n-th version that the store has ever issued.
     Seen(usize),
 }
 

@@ -22,13 +22,13 @@ pub(super) use outlet::Outlet;
 pub use reader::{Output, OutputError};
 pub(super) use serve::{refuse, serve};
 
-/// The size limit of one transfer, and therefore of the unconfirmed output that a worker retains. Allows
-/// about 30 MB/s at a round-trip time of 100 ms.
+/// The maximum size of one transfer of output. This also bounds the output that a worker retains until the
+/// reader confirms it. The limit allows about 30 MB/s at a round-trip time of 100 ms.
 const TRANSFER_BYTES_MAX: u64 = 4 << 20;
 
-/// The pseudo environment variable that marks a program as attached. The serialized [`Run`] is the same in
-/// all versions. No real variable can have this name, so workers of version 0.1.0 and 0.1.1 reject the run as
-/// invalid.
+/// The pseudo environment variable that marks a program as attached, which makes the program wait for the
+/// reader of its output. Using a variable keeps the serialized [`Run`] the same in all versions. No real
+/// variable can have this name, so workers of version 0.1.0 and 0.1.1 reject the run as invalid.
 const ATTACHED: &str = "=attached";
 
 impl Run {
@@ -46,16 +46,18 @@ impl Run {
         self
     }
 
-    /// Removes the attached marker from the environment variables and returns whether it was set.
+    /// Removes the pseudo environment variable which marks that a remote reader is attached to the program's
+    /// output. Returns whether the variable was set.
     pub(super) fn take_attached(&mut self) -> bool {
         self.environment.remove(ATTACHED).is_some()
     }
 }
 
-/// The format version, sent as the first byte of a fetch note.
+/// The format version of a reader's request for output. It is the first byte of the request.
 const NOTE_VERSION: u8 = 1;
 
-/// A reader's request for output, sent as the note of a fetch.
+/// A reader's request for a program's output. It is sent as the `note` that describes which data a fetch asks
+/// for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct ReadRequest {
     /// The position to read from. Confirms everything before it.
@@ -87,8 +89,8 @@ struct End {
 mod tests {
     use super::*;
 
-    /// Checks that the wire format does not change, because workers and readers of adjacent versions exchange
-    /// it.
+    /// The wire format must not change, because a worker and an output reader may run adjacent Phalanx
+    /// versions.
     #[test]
     fn the_wire_format_is_pinned() {
         assert_eq!(ReadRequest { from: 300 }.to_note(), [1, 0xac, 0x02]);

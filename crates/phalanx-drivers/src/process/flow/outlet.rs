@@ -17,23 +17,24 @@ use crate::process::protocol::Ended;
 pub(in crate::process) struct Outlet(Mutex<Option<File>>);
 
 impl Outlet {
-    /// Takes over standard error as the outlet and redirects the process's own error output to `/dev/null`.
+    /// Takes over this process's standard error as the pipe for the program's output. The process's own error
+    /// output is redirected to `/dev/null`.
     pub(in crate::process) fn take() -> io::Result<Self> {
         let pipe = io::stderr().as_fd().try_clone_to_owned()?;
         dup2_stderr(File::options().write(true).open("/dev/null")?)?;
         Ok(Self(Mutex::new(Some(File::from(pipe)))))
     }
 
-    /// Calls `note`, which logs the chunk, and then writes the chunk to the pipe, blocking while the pipe is
-    /// full. Both happen under one lock, so the order across streams matches the log. Does not block if the
-    /// reader is gone.
+    /// Calls `note` to log the chunk, and then writes the chunk to the pipe. Both steps happen under one
+    /// lock, so that stdout and stderr are interleaved in the same order as in the log. Blocks while the pipe
+    /// is full, unless the reader is gone.
     pub(in crate::process) fn send(&self, stream: Stream, bytes: &[u8], note: impl FnOnce()) {
         let mut pipe = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         note();
         write(&mut pipe, &record(stream.into(), bytes));
     }
 
-    /// Writes the end record and closes the pipe.
+    /// Writes the final record, which holds the program's exit status, and closes the pipe.
     pub(in crate::process) fn end(&self, ended: &Ended) {
         let &Ended { exit, stdout_bytes, stderr_bytes, .. } = ended;
         let end = postcard::to_stdvec(&End { exit, stdout_bytes, stderr_bytes }).unwrap_or_default();

@@ -67,9 +67,9 @@ impl From<Malformed> for OutputError {
     }
 }
 
-/// A reader for the output of an [attached](super::super::Run::attached) program. Output is complete, in
-/// order and flow-controlled. If the reader is dropped early, the program continues without one after at most
-/// a minute.
+/// A reader for the output of an [attached](super::super::Run::attached) program. The output is complete, in
+/// order and flow-controlled. If the reader is dropped early, the program resumes after at most a minute and
+/// runs on without a reader.
 pub struct Output {
     task: TaskHandle<Process>,
     fetch: Option<Fetch>,
@@ -79,8 +79,8 @@ pub struct Output {
     counts: [u64; 2],
     end: Option<End>,
     notice: Option<String>,
-    /// Whether the worker's warning about its log has been stored. Every transfer repeats the warning, but it
-    /// is reported only once.
+    /// Whether this reader has already stored the worker's warning about the program's log. Every transfer
+    /// repeats the warning, but the reader reports it only once.
     has_seen_notice: bool,
     /// When the link was lost, if nothing has been received since.
     lost_since: Option<Instant>,

@@ -7,7 +7,7 @@ use crate::process::class::Stream;
 /// The size of a record header: the kind and the content length.
 const HEADER_BYTES: usize = 5;
 
-/// The size of a greeting's length prefix.
+/// The size in bytes of the length prefix of the greeting, the message that precedes the output records.
 const LENGTH_BYTES: usize = 4;
 
 /// The maximum size of a greeting or of a control (non-output) record.
@@ -71,7 +71,8 @@ enum RecordState {
     Control(u8, usize),
 }
 
-/// The decoder's state within a transfer's greeting.
+/// The decoder's progress through the greeting: a length-prefixed text that precedes the output records of
+/// each transfer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum GreetingState {
     #[default]
@@ -233,7 +234,8 @@ mod tests {
     }
 
     proptest! {
-        /// For any chunking and any interruptions, each byte is delivered once, on its own stream.
+        /// However the output is split into chunks and wherever the transfer is interrupted, the decoder must
+        /// deliver each byte exactly once, to the right stream (stdout or stderr).
         #[test]
         fn records_round_trip(
             lengths in prop::collection::vec(0..3_000_usize, 1..20),

@@ -15,19 +15,22 @@ use super::{ReadRequest, TRANSFER_BYTES_MAX};
 use crate::process::class::Process;
 use crate::process::live::LiveTask;
 
-/// How long a program waits for a reader whose connection was lost. It is longer than the reader's retry
-/// timeout. Once it expires, output goes only to the log.
+/// How long a program's output is held back for a remote reader whose connection was lost. This is longer
+/// than the time for which the reader tries to reconnect. After the timeout, output goes only to the log.
 const LOST_READER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a program waits for a reader that abandoned its transfer. It is shorter than for a lost
-/// connection, because such a reader has usually exited. The exception is when the relaying control node left
-/// the cluster or lost contact with the reader.
+/// How long a program waits for the reader of its output to return after the reader abandoned the transfer.
+///
+/// This is shorter than the wait after a lost connection, because such a reader has usually exited. However,
+/// a transfer is also abandoned when the control node that relays it leaves the cluster or loses contact with
+/// the reader.
 const ABANDONED_READER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The read buffer size, equal to a pipe's capacity. Small chunks share one buffer.
 const READ_BYTES: usize = 64 << 10;
 
-/// The maximum number of chunks in one transfer. Each has a memory overhead and may hold a single byte.
+/// The maximum number of output chunks in one transfer. The count is limited because each chunk has a memory
+/// overhead, even if it holds only one byte.
 const TRANSFER_PIECES_MAX: usize = 8_192;
 
 /// The error sent to a reader that requests a position outside the replay buffer.
@@ -74,8 +77,8 @@ enum Outcome {
     Delivered { is_last: bool },
     /// The transfer failed or the reader went away.
     Failed(TransferError),
-    /// A new fetch arrived, usually from the same reader on another link before the old link's failure was
-    /// noticed.
+    /// A new request for the output has replaced this one. Usually the same reader sent it on another link,
+    /// before the worker noticed that the old link had failed.
     Superseded(OutgoingTransfer),
 }
 
@@ -115,8 +118,9 @@ pub(in crate::process) async fn serve(
     }
 }
 
-/// Waits for a reader that requests `position` or later. Returns `None` if the worker shuts down. A reader
-/// that requests earlier output is refused and does not displace the current one.
+/// Waits for a reader that requests the program's output from `position` or later. Returns `None` if the
+/// worker shuts down. A reader that requests earlier output is refused and does not replace the current
+/// reader.
 async fn next_reader(cx: &TaskContext<Process>, position: u64) -> Option<OutgoingTransfer> {
     loop {
         let reader = cx.outgoing().await?;
@@ -127,7 +131,8 @@ async fn next_reader(cx: &TaskContext<Process>, position: u64) -> Option<Outgoin
     }
 }
 
-/// Serves one transfer. Cancellation safe: everything read is in the replay buffer.
+/// Sends a program's output to a reader over one transfer. Cancellation safe, because everything that was
+/// read from `source` is kept in `replay`.
 async fn serve_transfer(
     reader: OutgoingTransfer,
     source: &mut (impl AsyncRead + Unpin),
@@ -178,7 +183,8 @@ async fn send_output(
     reader.finish().await.map(|_| is_last)
 }
 
-/// Refuses a reader of a program that is not, or no longer, attached.
+/// Refuses a request to stream a program's output, because the program is not running in attached mode, or no
+/// longer is.
 pub(in crate::process) async fn refuse(reader: OutgoingTransfer) {
     reader
         .fail("the program is not attached, or it waited too long for a reader: its output is in its log")

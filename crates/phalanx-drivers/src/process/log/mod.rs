@@ -17,8 +17,8 @@ use super::class::Stream;
 /// The size of a record header: the stream and the content length.
 const HEADER_BYTES: usize = 5;
 
-/// The maximum content size of a record: half a pipe's capacity. With the header it is a power of two, so
-/// full-size records fill a segment exactly.
+/// The maximum content size of a log record, about half of a pipe's capacity. Content and header add up to a
+/// power of two, so full-size records fill a log segment exactly.
 pub(crate) const CHUNK_BYTES_MAX: usize = (32 << 10) - HEADER_BYTES;
 
 /// The file name suffix of a segment.

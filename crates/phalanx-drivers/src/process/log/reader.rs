@@ -16,8 +16,8 @@ pub(crate) struct Limit {
     pub(crate) chunks_max: usize,
 }
 
-/// Reads a page from offset `from`. `end` is the log's end offset, if known. Offsets before it that are
-/// missing on disk are reported as a gap.
+/// Reads a page of a log, starting at offset `from`. `end` is the log's end offset, if known. If output
+/// before `end` is missing on disk, the page reports that range as lost.
 pub(crate) fn read_page(directory: &Path, from: u64, limit: Limit, end: Option<u64>) -> io::Result<Page> {
     let mut page = Page { gap: None, chunks: Vec::new(), next: from, state: LogState::GoesOn };
     let mut remaining = limit.bytes_max;
@@ -168,8 +168,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
-        /// From any offset and with any page size, a reader sees each stored byte once, in order and on its
-        /// stream, and one gap for the rest.
+        /// Reads a log from any offset and with any page size. The reader must get each stored byte once, in
+        /// order and on the right stream. Bytes that are no longer stored must be reported in a single notice
+        /// of lost output.
         #[test]
         fn pages_are_contiguous(
             lengths in prop::collection::vec(1..=CHUNK_BYTES_MAX, 1..250),

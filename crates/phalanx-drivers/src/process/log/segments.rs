@@ -7,18 +7,19 @@ use super::{CHUNK_BYTES_MAX, HEADER_BYTES};
 /// The maximum number of segments in a log. A full log has at least seven full segments.
 const SEGMENTS_MAX: usize = 8;
 
-/// The smallest size limit of a log, 2 MiB. Each segment then holds eight maximum-size records, so at most an
-/// eighth of it is left unused.
+/// The lowest size limit that a log can be given: 2 MiB. At this limit, each segment holds eight maximum-size
+/// records, so at most an eighth of a segment is left unused.
 pub(crate) const LOG_BYTES_MIN: u64 = (SEGMENTS_MAX * 8 * (HEADER_BYTES + CHUNK_BYTES_MAX)) as u64;
 
-/// The position of a new record and the rotation that it causes.
+/// Where a new record goes in the log, and whether writing it starts a new segment or deletes an old one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Placement {
     /// The offset of the record's first byte.
     pub(super) offset: u64,
     /// Whether the record starts a new segment, named after `offset`.
     pub(super) begins: bool,
-    /// The first offset of the segment to delete before writing, if any.
+    /// The log segment to delete before the record is written, if any. A segment is identified by its first
+    /// offset.
     pub(super) drops: Option<u64>,
 }
 

@@ -90,7 +90,8 @@ pub enum PolicyError {
          most the limit for all logs"
     )]
     LogBytes(u64),
-    /// The cgroup path is absolute, contains `..`, or starts with `./` although programs may be kept.
+    /// The cgroup path is absolute or contains `..`. A path that starts with `./` is also invalid if the
+    /// policy allows programs to outlive the agent.
     #[error(
         "invalid cgroup path {0}: use a path relative to the cgroup mount, such as `phalanx/programs`, \
          or to the worker's own cgroup, such as `./programs` (not possible if programs may be kept)"
@@ -110,7 +111,7 @@ pub enum PolicyError {
     NoSupervisor(PathBuf),
 }
 
-/// The resolved settings of a run that has passed the policy check.
+/// The resolved path, directory and limits of a program that the worker's policy has allowed to run.
 #[derive(Debug)]
 pub(super) struct Permit {
     pub(super) program: PathBuf,

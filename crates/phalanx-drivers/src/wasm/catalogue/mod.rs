@@ -14,7 +14,7 @@ pub(super) const DEFAULTS_MAX: usize = 8;
 /// The history of default versions for each module, with the current one last.
 pub(super) type Defaults = BTreeMap<String, Vec<String>>;
 
-/// The capacity limits of a catalogue.
+/// The limits on the number of modules, versions and bytes in a worker's WebAssembly module catalogue.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
     pub(super) modules_max: usize,
@@ -181,8 +181,8 @@ impl<T> Catalogue<T> {
 }
 
 impl<T> Module<T> {
-    /// Drops missing versions and consecutive duplicates from the history of defaults, and truncates it to
-    /// the most recent entries.
+    /// Cleans up the history of the module's default versions. Drops versions that no longer exist and
+    /// consecutive duplicates, and keeps only the most recent entries.
     fn prune_defaults(&mut self) {
         self.defaults.retain(|version| self.versions.contains_key(version));
         self.defaults.dedup();

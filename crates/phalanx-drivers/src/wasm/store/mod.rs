@@ -20,7 +20,8 @@ use super::runtime::WasmRuntime;
 #[derive(Debug)]
 pub(super) struct Store {
     directory: Option<Directory>,
-    /// Serializes changes. Held for a whole change by a thread that may block.
+    /// The lock that makes changes to the store happen one at a time. It is held for a whole change, by a
+    /// thread that is allowed to block.
     changing: Mutex<()>,
     /// The in-memory state. Locked only briefly, to read it or to commit a change.
     state: Mutex<State>,
@@ -61,7 +62,8 @@ impl Store {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Resolves `entry` to a version and marks it as running. Also returns the module's data.
+    /// Finds the module version that `entry` refers to, and marks that version as running. Also returns the
+    /// module's key-value data.
     pub(super) fn begin(&self, entry: &Entry) -> Result<(Running, Arc<Data>), WasmError> {
         let state = &mut *self.state();
         let compiled = state.catalogue.find(&entry.module, entry.version.as_deref())?;
@@ -118,7 +120,7 @@ impl Store {
         Ok(compiled.info())
     }
 
-    /// Makes a version the module's default. Blocks.
+    /// Makes `version` the module's default version. This call blocks the current thread.
     pub(super) fn switch(&self, module: &str, version: &str) -> Result<(), WasmError> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         self.change(
@@ -148,8 +150,8 @@ impl Store {
         )
     }
 
-    /// Applies a change to a clone of the catalogue, persists the clone, and then commits it. Calls that
-    /// start before the commit run to completion.
+    /// Applies a change to a clone of the module catalogue, persists the clone, and then makes it the current
+    /// catalogue. Module calls that start before this switch run to completion.
     fn change<T>(
         &self,
         change: impl FnOnce(&mut Catalogue<Arc<Compiled>>) -> Result<T, WasmError>,

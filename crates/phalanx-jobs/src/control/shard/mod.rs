@@ -37,7 +37,7 @@ const PROXIES_MAX: usize = 65_536;
 /// The result of an operator's request to forget a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forgotten {
-    /// The worker was not known.
+    /// The cluster did not know the worker that it was asked to forget.
     Unknown,
     /// The worker's state was dropped.
     Dropped,
@@ -143,8 +143,8 @@ impl ShardCore {
         }
     }
 
-    /// Declares the classes whose events this node handles, so that it does not store the task states of
-    /// other classes. Call this before the first link.
+    /// Declares the job classes for which this node has event handlers. The node does not store handler
+    /// states for tasks of other classes. Call this before the first worker connects.
     pub fn set_handled_classes(&mut self, classes: impl IntoIterator<Item = ClassId>) {
         self.handled = HandledClasses(Some(Arc::new(classes.into_iter().collect())));
     }
@@ -198,8 +198,9 @@ impl ShardCore {
         self.refresh(&worker);
     }
 
-    /// Drops the proxy of a worker that used a control node's name. A worker's credential is less trusted
-    /// than a control node's, so its reports must not affect the real control node.
+    /// Drops the proxy of any worker that has taken the name of the control node `control`. A worker's
+    /// credential is less trusted than a control node's, so that worker's reports must not affect the real
+    /// control node.
     fn forget_impostor(&mut self, now: Instant, control: &NodeId) {
         if let Some(proxy) = self.proxies.get(control).filter(|proxy| !proxy.is_control_node()) {
             if let Some(link) = proxy.link_id() {
@@ -314,8 +315,8 @@ impl ShardCore {
         self.effects.transmits.pop_front()
     }
 
-    /// Returns the next human-readable exit status of a task. Each is available before the corresponding
-    /// [`ControlEvent::TaskEnded`].
+    /// Returns the next exit status of an ended task, in a form meant for display. Each status is available
+    /// before the task's [`ControlEvent::TaskEnded`] event.
     pub fn poll_ending(&mut self) -> Option<(NodeId, TaskId, TaskEnding)> {
         self.effects.exit_statuses.pop_front()
     }
@@ -346,8 +347,8 @@ impl ShardCore {
         self.start_handovers(now);
     }
 
-    /// A cheaper [`refresh`](Self::refresh) for use after a call has started, which can only change the
-    /// proxy's timer.
+    /// A cheaper [`refresh`](Self::refresh) for use after a call has started. Starting a call changes nothing
+    /// but the timer of the worker's proxy, so only the timer needs an update.
     fn refresh_after_call(&mut self, worker: &NodeId) {
         if self.draining.is_some() {
             return self.refresh(worker);
@@ -381,8 +382,8 @@ impl ShardCore {
     }
 }
 
-/// Returns whether frames of this kind usually affect only the proxy itself: call outcomes, reports and usage
-/// gauges.
+/// Returns whether frames of this kind usually affect only the proxy of the worker that sent them. These are
+/// call outcomes, reports and usage gauges.
 fn is_routine(kind: u8) -> bool {
     [Kind::Outcome, Kind::Report, Kind::Gauge].iter().any(|routine| *routine as u8 == kind)
 }
@@ -427,8 +428,8 @@ impl ShardCore {
         self.proxies.get(worker).is_some_and(|proxy| proxy.follows(generation, task))
     }
 
-    /// Returns the details of a worker that disconnected without leaving gracefully, for as long as its proxy
-    /// is kept.
+    /// Returns the details of a worker that disconnected without leaving gracefully. They are available for
+    /// as long as this node keeps the worker's proxy.
     #[must_use]
     pub fn missed(&self, now: Instant, worker: &NodeId) -> Option<MissedWorker> {
         self.proxies.get(worker)?.missed(now)
@@ -449,8 +450,8 @@ impl ShardCore {
         counts.handovers.waiting = self.moves.waiting() as u64;
     }
 
-    /// Returns whether the shard has no calls in flight and hosts no worker that belongs to another owner, so
-    /// that this node can leave.
+    /// Returns whether this shard of worker proxies is drained, so that this node can leave. A drained shard
+    /// has no calls in flight and hosts no worker that belongs to another control node.
     #[must_use]
     pub fn is_empty_handed(&self) -> bool {
         self.proxies.values().all(|proxy| proxy.is_drained(self.owners.as_ref()))
@@ -459,8 +460,9 @@ impl ShardCore {
 
 // The drain of a shard whose node is leaving: its progress, its blockers and the final release of workers.
 impl ShardCore {
-    /// Immediately releases all hosted workers that have another owner, because this node must leave. Events
-    /// that handlers are still processing are redelivered to the next owner.
+    /// Immediately releases every worker that is hosted here but is now assigned to another control node,
+    /// because this node must leave. Events that handlers are still processing are redelivered to the next
+    /// owner.
     pub fn release_all(&mut self, now: Instant) {
         let (mut released, mut reasons) = (Vec::new(), BlockedList::default());
         let since = self.draining.as_ref().map_or(now, Draining::since);
@@ -512,7 +514,8 @@ impl ShardCore {
         }
     }
 
-    /// Handles a request for a worker from another control node that has a link to it.
+    /// Handles a request from the control node `by` to hand a worker over to it. That node already has a link
+    /// to the worker.
     pub fn handle_wanted(&mut self, now: Instant, by: &NodeId, wanted: &Wanted) {
         let worker = &wanted.worker;
         let Some(proxy) = self.proxies.get_mut(worker) else { return };
@@ -553,8 +556,9 @@ impl ShardCore {
         }
     }
 
-    /// Records the number of acknowledgements that the worker's process has sent over `link`. Call this with
-    /// each [`Beat`](crate::wire::Beat) sent, because an idle worker gives no other sign of being alive.
+    /// Records the total number of transport-level acknowledgements received from the worker's process over
+    /// `link`. Call this each time a [`Beat`](crate::wire::Beat) is sent, because an idle worker gives no
+    /// other sign of being alive.
     pub fn handle_acknowledged(&mut self, now: Instant, link: LinkNumber, count: u64) {
         if let Some(proxy) = self.proxy_over(link) {
             proxy.handle_acknowledged(now, count);

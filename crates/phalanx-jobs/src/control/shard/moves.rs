@@ -40,7 +40,8 @@ impl Moves {
         self.pacer.handle_change(now, is_leaving);
     }
 
-    /// Updates a worker's place in the queues after its proxy has changed or been removed.
+    /// Puts a worker in the handover queues that match the state of its proxy, and removes it from the
+    /// others. `proxy` is `None` if the proxy was removed.
     pub(super) fn update(&mut self, worker: &NodeId, proxy: Option<&Proxy>, owners: &dyn Owners) {
         let needs_handover = proxy.is_some_and(|proxy| proxy.needs_handover(owners));
         let has_failed = proxy.is_some_and(Proxy::last_handover_failed);
@@ -61,8 +62,8 @@ impl Moves {
         Some(worker)
     }
 
-    /// Returns whether `worker` is queued and the rate limit allows its handover now, regardless of its
-    /// position in the queue.
+    /// Returns whether `worker` is queued for a handover and the rate limit lets that handover start now. The
+    /// worker does not have to be first in the queue.
     pub(super) fn start(&mut self, now: Instant, worker: &NodeId) -> bool {
         let waits = self.waiting.contains(worker) || self.retrying.contains(worker);
         waits && self.pacer.start(now, self.in_flight.len())

@@ -13,17 +13,22 @@ use crate::handler::JobHandler;
 use crate::operations::{NodeInfo, Operation, OperationReply, Operations};
 use crate::worker_drain::{DrainKind, DrainStore};
 
-/// Wraps the handler of [`Operations`], so that only `Ready` ends a drain.
+/// A wrapper around the handler of [`Operations`] that keeps a worker drained across label changes and
+/// restarts. Only the `Ready` operation ends the drain.
 pub(super) struct DrainHandler {
     operations: OperationsHandler,
     store: Option<Arc<dyn DrainStore>>,
-    /// Serializes `Ready` and `SetLabels`, which take several steps.
+    /// A lock that makes `Ready` and `SetLabels` operations run one at a time, because each takes several
+    /// steps.
     changing: Mutex<()>,
 }
 
 impl DrainHandler {
-    /// Creates the handler and restores a stored drain. Call this before the worker's driver runs. The drain
-    /// is then the driver's first input, ahead of any link, so no control node ever sees the worker as ready.
+    /// Creates the handler. If the store says that the worker was drained, queues a request to drain it
+    /// again.
+    ///
+    /// Call this before the worker's I/O driver runs. The driver then handles the drain before any link, so
+    /// no control node ever sees the worker as ready.
     pub(super) fn new(inbox: &mpsc::Sender<Input>, store: Option<Arc<dyn DrainStore>>) -> Self {
         if store.as_ref().is_some_and(|store| store.is_drained()) {
             let standby =
@@ -50,8 +55,8 @@ impl DrainHandler {
         self.operate(Operation::Ready).await
     }
 
-    /// Sets the labels but keeps the drain's label, because control nodes replace all labels whenever a
-    /// worker attaches.
+    /// Replaces the worker's labels, but keeps the label that marks it as draining. That label would
+    /// otherwise be lost, because control nodes replace all labels whenever a worker attaches.
     async fn set_labels(&self, mut labels: Labels) -> Option<OperationReply> {
         let _changing = self.changing.lock().await;
         let OperationReply::Info(NodeInfo { status, labels: before, .. }) =

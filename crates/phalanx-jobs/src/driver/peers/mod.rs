@@ -34,7 +34,8 @@ use crate::wire::{
     Forward, Frame, Kind, List, Listed, Locate, Located, Message, Opening, TRACES_SINCE, TracedFrame,
 };
 
-/// How long after a call's deadline to wait for the owner's own outcome.
+/// How long past a forwarded call's deadline this node keeps waiting for the worker's owner to report the
+/// outcome.
 pub(super) const DEADLINE_GRACE: Duration = Duration::from_millis(800);
 
 /// The maximum number of in-flight calls to other control nodes, and of their calls served concurrently.
@@ -53,10 +54,12 @@ pub(super) struct Peers {
     routes: Routes,
     pending: PendingRequests,
     alarm: Alarm,
-    /// The outcomes of calls forwarded by other nodes. Each in-flight call reserves a slot.
+    /// The outcomes of calls that other nodes forwarded to this one. Each call in flight reserves a slot in
+    /// this channel.
     outcomes: mpsc::Receiver<Response>,
     outcome_sender: mpsc::Sender<Response>,
-    /// Responses that need asynchronous work beyond a proxy's reply.
+    /// The pending responses to other control nodes that need more asynchronous work than waiting for a
+    /// worker proxy's reply.
     responses: FuturesUnordered<BoxFuture<'static, Response>>,
 }
 

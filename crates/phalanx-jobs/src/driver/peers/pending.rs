@@ -36,9 +36,9 @@ pub(super) struct PendingRequests {
 
 // Each `register_…` method returns whether the request may be sent.
 impl PendingRequests {
-    /// Registers a forwarded call. The absolute deadline is passed separately, because the message holds only
-    /// the remaining time. Using that would restart the wait for a call that is forwarded again after its
-    /// deadline.
+    /// Registers a call that is forwarded to another control node. The absolute deadline is passed
+    /// separately, because the call's message holds only the remaining time. If a call were forwarded again
+    /// after its deadline, using the remaining time would restart the wait.
     pub(super) fn register_call(
         &mut self,
         link: LinkNumber,

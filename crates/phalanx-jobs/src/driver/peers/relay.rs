@@ -28,8 +28,9 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the target may take to respond through one relay.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many relays one search tries for each target. The limit keeps a dead target cheap for a large cluster
-/// until it is declared down. The next search tries the next relays.
+/// How many control nodes are tried as relays in one search for a route to an unreachable node. In a large
+/// cluster, the limit bounds the work spent on a dead node until it is declared down. The next search
+/// continues with other relays.
 const TRIES_MAX: usize = 3;
 
 /// An allocator of relayed link numbers. It counts down from the top of the range, which the numbers of
@@ -46,7 +47,7 @@ impl LinkNumbers {
 /// A link to a control node through a relay.
 pub(in crate::driver) struct RelayedLink {
     id: LinkNumber,
-    /// The direct link to the relay.
+    /// The direct link to the control node that acts as the relay.
     via: Arc<dyn Carrier>,
     peer: Boot,
     wire: u16,
@@ -88,9 +89,9 @@ impl Carrier for RelayedLink {
     }
 }
 
-/// Opens a stream through a relay, and waits for the target's identity and wire version. No call is sent
-/// until the target has answered, because calls to a dead node must fail as not executed rather than with an
-/// unknown outcome.
+/// Opens a stream to `target` through a relaying control node, and waits for the target's identity and wire
+/// version. No call is sent before the target has answered. If the target is dead, calls therefore fail as
+/// not executed rather than with an unknown outcome.
 async fn open(via: &dyn Carrier, target: &NodeId, lane: Lane) -> Result<(Stream, Boot, u16), CarrierLost> {
     let mut stream = via.open(lane).await?;
     stream.sink.send(&[RelayHeader::To(target.clone()).to_frame()]).await?;
@@ -100,7 +101,8 @@ async fn open(via: &dyn Carrier, target: &NodeId, lane: Lane) -> Result<(Stream,
     }
 }
 
-/// Keeps a relayed link to each live control node that has no direct one, until the service stops.
+/// Maintains a relayed link to each live control node that this node has no direct link to. Runs until the
+/// service stops.
 pub(in crate::driver) async fn maintain(
     mut owners: watch::Receiver<Arc<dyn Owners>>,
     peers: mpsc::WeakSender<Input>,
@@ -126,7 +128,7 @@ pub(in crate::driver) async fn maintain(
     }
 }
 
-/// Links to `target` through the first of `relays` that reaches it.
+/// Opens a relayed link to `target` through the first of `relays` that can reach it.
 async fn connect(
     target: &NodeId,
     relays: &[Arc<dyn Carrier>],
@@ -178,8 +180,8 @@ async fn copy(mut source: Box<dyn FrameSource>, mut sink: Box<dyn FrameSink>) {
     sink.finish();
 }
 
-/// Wraps a stream so that its end is reported as a lost link. The stream's end is all that a node sees when
-/// the relay loses its link to the other side.
+/// Wraps a relayed stream so that its end is reported as a lost link. When the relaying node loses its link
+/// to the other side, this node sees nothing but the end of the stream.
 pub(super) fn lost_at_end(stream: Stream) -> Stream {
     Stream { sink: stream.sink, source: Box::new(LostAtEnd(stream.source)) }
 }

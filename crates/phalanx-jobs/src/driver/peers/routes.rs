@@ -15,7 +15,8 @@ pub(super) struct Routes {
     pub(super) direct: BTreeMap<NodeId, LinkNumber>,
     /// Relayed links that this node has opened, and sends requests on.
     pub(super) outgoing: BTreeMap<NodeId, LinkNumber>,
-    /// Relayed links that other nodes have opened, and this node responds on.
+    /// The relayed links that other nodes have opened. This node uses them to respond to those nodes'
+    /// requests.
     pub(super) incoming: BTreeMap<NodeId, LinkNumber>,
 }
 
@@ -25,12 +26,14 @@ impl Routes {
         self.direct.get(control).or_else(|| self.outgoing.get(control)).copied()
     }
 
-    /// Returns the link on which `control` sends its requests.
+    /// Returns the link on which to respond to `control`, which is the link on which that node sends its
+    /// requests.
     pub(super) fn for_response(&self, control: &NodeId) -> Option<LinkNumber> {
         self.direct.get(control).or_else(|| self.incoming.get(control)).copied()
     }
 
-    /// Iterates over the outgoing relayed links whose peers have a direct link again.
+    /// Iterates over the outgoing relayed links that are no longer needed, because this node has a direct
+    /// link to the same peer again.
     pub(super) fn superseded(&self) -> impl Iterator<Item = LinkNumber> {
         self.outgoing.iter().filter(|(control, _)| self.direct.contains_key(*control)).map(|(_, link)| *link)
     }
@@ -60,7 +63,8 @@ impl Peers {
         self.inbound.insert(link, Lane::Request, relay::lost_at_end(stream));
     }
 
-    /// Closes the idle relayed links that a direct link has superseded, and finds the `live` peers without a route.
+    /// Closes each idle relayed link whose peer now has a direct link. Also finds the peers in `live` that
+    /// this node has no route to.
     pub(super) fn review_routes(&mut self, mut live: Vec<NodeId>) -> Review {
         let idle: Vec<_> = self.routes.superseded().filter(|link| !self.pending.waits_on(*link)).collect();
         for link in idle {

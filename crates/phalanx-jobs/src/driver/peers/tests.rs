@@ -48,8 +48,8 @@ impl Carrier for Unresponsive {
     fn close(&self, _: &str) {}
 }
 
-/// A call rejected by a node that no longer hosts the worker is forwarded to the next one, even if the
-/// rejection arrives after the deadline.
+/// A call is forwarded to an unresponsive control node after its deadline has already passed. It must still
+/// time out within `DEADLINE_GRACE` of the original deadline.
 #[tokio::test(start_paused = true)]
 async fn forwarding_after_deadline_does_not_extend_the_wait() {
     let boot = |name| Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };

@@ -17,8 +17,9 @@ use crate::carrier::{Carrier, CarrierLost, FrameSink, FrameSource, Stream};
 use crate::session::LinkNumber;
 use crate::wire::{Frame, Opening};
 
-/// The number of bytes queued for one stream at which its peer counts as stalled. The limit fits a few of the
-/// largest messages and exceeds the call and event windows combined, so a peer that reads never reaches it.
+/// The number of bytes queued for one stream at which the peer counts as stalled. A peer that keeps reading
+/// never reaches this limit, which fits a few of the largest messages and exceeds the flow-control windows
+/// for calls and events combined.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
 /// The maximum number of buffered frames read from one stream at a time. This many small frames fit in a few
@@ -45,9 +46,9 @@ enum Done {
     Written(StreamKey, Box<dyn FrameSink>, Vec<Frame>, Result<(), CarrierLost>),
 }
 
-/// The identity of one stream. A reopened lane gets a new number, which keeps pending operations on the old
-/// stream from being mistaken for the new one. Otherwise the new opening frame could be written to the old
-/// stream.
+/// Identifies one stream on a link. When a lane is reopened, its stream gets a new number, so that operations
+/// still pending on the old stream are not attributed to the new one. Otherwise, the new stream's opening
+/// frame could be written to the old stream.
 #[derive(Debug, Clone, Copy)]
 struct StreamKey {
     link: LinkNumber,
@@ -69,7 +70,8 @@ impl LaneState {
         Self { number, sink: None, waiting: Vec::new(), waiting_bytes: 0 }
     }
 
-    /// Takes back the sink after a write and reuses the frame list's allocation.
+    /// Takes back the lane's sink after a write has finished. Keeps the allocation of `written` for the next
+    /// frames, if it is needed and not too large.
     fn handle_written(&mut self, sink: Box<dyn FrameSink>, mut written: Vec<Frame>) {
         self.sink = Some(sink);
         if self.waiting.capacity() == 0 && written.capacity() <= RETAINED_CAPACITY_MAX {
@@ -152,7 +154,7 @@ impl Streams {
         (state.number == key.number).then_some(state)
     }
 
-    /// Opens a lane unless it is already open.
+    /// Opens a stream on the given lane (traffic class) of a link, unless one is already open.
     pub(crate) fn open(&mut self, link: LinkNumber, lane: Lane) {
         let number = self.next_number();
         let Some(state) = self.links.get_mut(&link) else { return };

@@ -13,7 +13,8 @@ const LINK: LinkNumber = LinkNumber(1);
 /// The kinds of the written frames, each with the number of its stream.
 type Written = Arc<Mutex<Vec<(usize, u8)>>>;
 
-/// A carrier that delays its first stream's writes and its second stream's opening until notified.
+/// A test link that holds back two things until the test releases them: the writes to its first stream, and
+/// the opening of its second stream.
 struct Slow {
     peer: Boot,
     opened: Mutex<usize>,

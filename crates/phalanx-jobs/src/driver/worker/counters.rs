@@ -24,8 +24,8 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    /// Creates zeroed counters. Every non-built-in class with a handler gets its entries at once, so they are
-    /// reported before its first call.
+    /// Creates zeroed counters. Each application job class that has a handler gets its counters now, so that
+    /// its metrics are reported even before its first call.
     pub(super) fn new(jobs: &JobHandlers, core: &mut WorkerCore) -> Self {
         let mut handlers = ByClass::default();
         for class in jobs.names().iter().filter(|class| !class.name.starts_with(BUILTIN_PREFIX)) {

@@ -51,7 +51,8 @@ pub(super) struct Driver {
     answers: Sender<FromUser>,
     requests: CallMap<Request>,
     counters: Counters,
-    /// When the latest frame or handler message arrived. Used as the clock for request durations.
+    /// When the latest frame or handler message arrived. It serves as the current time when request durations
+    /// are measured.
     read_at: Instant,
     pub(super) tasks: RunningTasks,
     end_reports: ShutdownBarrier,
@@ -65,7 +66,7 @@ enum Wakeup {
     Stream(StreamEvent),
     User(FromUser),
     Input(Option<Input>),
-    /// A timer fired, or the search for an owner made progress.
+    /// A timer fired, or the worker made progress in finding the control node that owns it.
     Time,
 }
 
@@ -387,8 +388,8 @@ impl Driver {
 // The part of the worker's driver that hands new tasks, and tasks that survived a restart, to their handlers.
 // It also passes on each task's stop grace period.
 impl Driver {
-    /// Resumes the tasks that survived a restart of the worker. Runs before any call is served, so callers
-    /// always find them.
+    /// Resumes the tasks that survived a restart of the worker. This runs before any call is served, so that
+    /// callers always find those tasks.
     pub(super) async fn resume_kept_tasks(&mut self) {
         let kept = collect_kept_tasks(&self.jobs, self.spawn.as_ref()).await;
         self.tasks.keep_only(kept.iter().map(|kept| kept.id.clone()).collect()).await;
@@ -401,10 +402,11 @@ impl Driver {
                 waits: false,
             };
             if self.core.handle_kept(now(), task.clone(), start) {
-                tracing::info!(worker = %self.boot.node, %task, %class, "resuming a task kept from an earlier boot");
+                tracing::info!(worker = %self.boot.node, %task, %class, "resuming a task that outlived an earlier worker process");
                 self.run_task(&class, NewTask { task, instance: kept.instance, body: kept.body, kept: true });
             } else {
-                tracing::error!(worker = %self.boot.node, %task, %class, "cannot resume a kept task: it was reported twice or exceeds the task limit");
+                tracing::error!(worker = %self.boot.node, %task, %class, "cannot resume a task that survived the worker's restart: it was reported twice or \
+                     exceeds the task limit");
             }
         }
     }
@@ -419,7 +421,8 @@ impl Driver {
         self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));
     }
 
-    /// Answers a query about tasks, and passes a new stop grace on to the task's handler.
+    /// Answers a query about tasks. If the query changes a task's grace period for stopping, also passes the
+    /// new value to the task's handler.
     pub(super) fn answer_query(&mut self, query: PendingQuery) {
         let changed = match &query {
             PendingQuery::Task(TaskQuestion::SetStopGrace { task, .. }, _) => Some(task.clone()),

@@ -93,8 +93,8 @@ pub(super) struct WorkerTransfer {
     pub(super) generation: Generation,
     pub(super) task: TaskId,
     pub(super) transfer: TransferId,
-    /// The note of a fetch, which describes the data requested from the task. `None` for a transfer into the
-    /// task.
+    /// For a fetch from the task, the caller's description of the requested data. `None` for a transfer into
+    /// the task.
     pub(super) fetch_note: Option<Bytes>,
     pub(super) stream: Stream,
 }

@@ -15,7 +15,7 @@ use crate::pinned_input::{Shelf, split};
 use crate::registry::JobHandlers;
 use crate::wire::TaskId;
 
-/// The driver's access to the worker's store of pinned inputs.
+/// The I/O driver's handle to the data objects that the worker has pinned as inputs for its tasks.
 #[derive(Clone)]
 pub(super) struct PinnedInputs {
     store: Arc<dyn Shelf>,
@@ -23,17 +23,19 @@ pub(super) struct PinnedInputs {
     answers: Sender<FromUser>,
 }
 
-/// The pinned input of one task.
+/// The data object that a worker has pinned as the input of one task, so that it stays available while the
+/// task runs.
 pub(super) struct PinnedInput {
     inputs: PinnedInputs,
     task: TaskId,
-    /// The ID under which the input was pinned. `None` for a task that survived a worker restart, which has
-    /// already claimed its input.
+    /// The ID under which the task's input object was pinned on the worker. `None` if the task survived a
+    /// worker restart, because the task has then already claimed its input.
     number: Option<u128>,
 }
 
 impl PinnedInputs {
-    /// Uses the store of the first handler that provides one. Returns `None` if no handler does.
+    /// Creates the access to pinned inputs, using the input store of the first job handler that provides one.
+    /// Returns `None` if no handler does.
     pub(super) fn new(
         jobs: &JobHandlers,
         spawn: &Arc<dyn Spawn>,
@@ -47,8 +49,9 @@ impl PinnedInputs {
         self.store.report(counts);
     }
 
-    /// Returns the task's pinned input, if it may have one, and strips that input's ID from the end of
-    /// `body`.
+    /// Returns a handle to the data that the worker has pinned (reserved) for the task, or `None` if the task
+    /// cannot have any. For a newly started task, the pin's ID is read from the end of `body` and removed
+    /// from it.
     pub(super) fn find(&self, task: &TaskId, is_kept: bool, body: &mut Bytes) -> Option<PinnedInput> {
         let number = match split(body) {
             _ if is_kept => None,

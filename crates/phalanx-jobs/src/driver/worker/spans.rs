@@ -45,8 +45,8 @@ impl Spans {
     }
 }
 
-/// A task that was started within a trace. No span covers the task's whole lifetime. Instead, its end gets a
-/// separate span that records the duration.
+/// The tracing state of a task that was started within a trace. No span covers the task's whole lifetime.
+/// Instead, a separate span is created when the task ends, and it records the task's duration.
 pub(super) struct TracedTask {
     spans: Spans,
     trace: TraceParent,

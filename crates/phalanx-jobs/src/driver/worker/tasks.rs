@@ -49,7 +49,7 @@ pub(super) struct RunningTasks {
     answers: Sender<FromUser>,
     spawn: Arc<dyn Spawn>,
     pub(super) pinned_inputs: Option<PinnedInputs>,
-    /// When the worker's lease expires; `None` until it has had an owner.
+    /// When the worker's lease expires. It is `None` until the worker has had its first owner.
     lease: Option<Instant>,
 }
 

@@ -25,11 +25,14 @@ use crate::wire::Standby;
 /// The timing of a worker's search for its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FinderConfig {
-    /// The backoff window before the second round of dials. The first round starts immediately.
+    /// The upper bound of the random backoff before the second round of dials. The first round starts
+    /// immediately.
     pub backoff_min: Duration,
-    /// The maximum backoff window during the first minute of a search.
+    /// The upper limit for the random backoff between rounds of dials, during the first minute of a worker's
+    /// search for its owner.
     pub backoff_max: Duration,
-    /// The maximum backoff window after the first minute of a search.
+    /// The upper bound of the random backoff between rounds of dials, once a worker has searched for its
+    /// owner for over a minute.
     pub backoff_max_later: Duration,
     /// How long a connected control node may take to claim the worker or redirect it to its owner.
     pub attach_timeout: Duration,
@@ -60,10 +63,12 @@ const STAGGER: Duration = Duration::from_secs(2);
 /// The maximum number of discovered addresses to keep. Each round tries all of them.
 const DISCOVERED_MAX: usize = 64;
 
-/// The maximum number of failed addresses to remember: as many as one round tries.
+/// The maximum number of failed addresses to remember. It matches the number of addresses that a worker dials
+/// in one round of searching for its owner.
 const FAILED_MAX: usize = DISCOVERED_MAX + 3;
 
-/// How long a search uses `backoff_max` before it switches to `backoff_max_later`.
+/// For this long after a worker starts searching for its owner, the backoff is capped at `backoff_max`. After
+/// that, the cap is `backoff_max_later`.
 const INITIAL_PHASE: Duration = Duration::from_secs(60);
 
 /// The state machine of a worker's search for its owner. Call [`Finder::poll_dial`] after each input, and
@@ -76,18 +81,19 @@ pub struct Finder {
     discovered: Vec<Address>,
     linked: BTreeSet<NodeId>,
     queue: VecDeque<Target>,
-    /// The control node to dial first, even while the worker has an owner: the target of a redirect or
-    /// handover. Initially the last known owner.
+    /// The control node to dial first, even if the worker currently has an owner. At the start, this is the
+    /// last known owner. Later it is the target of a redirect or handover.
     next_owner: Option<Target>,
     reach: Reachability,
     dialling: Vec<PendingDial>,
     /// The addresses at which dials have failed since the worker last had an owner, oldest first. They are
     /// dialled after all others.
     failed: VecDeque<Address>,
-    /// The time before which no further queued target is dialled. `None` if there is no need to wait.
+    /// The earliest time at which the next queued control node may be dialled, so that dials are staggered.
+    /// `None` if there is no need to wait.
     staggered_until: Option<Instant>,
-    /// Whether a control node was reached in this round and is being given time to claim or redirect the
-    /// worker.
+    /// Whether the worker has reached a control node in this round of dialling, and is waiting for that node
+    /// to claim it or to redirect it.
     is_reached: bool,
     /// When the worker lost its owner or started without one. `None` while it has an owner.
     unowned_since: Option<Instant>,
@@ -124,8 +130,8 @@ impl Finder {
         }
     }
 
-    /// Ends the search because the worker has an owner. `known` lists the owner and its standbys in order of
-    /// preference.
+    /// Ends the worker's search for an owner, because it now has one. `known` lists the owner and its standby
+    /// control nodes in order of preference.
     pub fn handle_owned(&mut self, known: Vec<Standby>) {
         self.known = known;
         self.unowned_since = None;
@@ -141,7 +147,7 @@ impl Finder {
         self.known = known;
     }
 
-    /// Starts the search immediately because the worker has lost its owner.
+    /// Handles the loss of the worker's owner by starting the search for a new owner immediately.
     pub fn handle_orphaned(&mut self, now: Instant) {
         if self.unowned_since.is_none() {
             self.unowned_since = Some(now);
@@ -149,8 +155,9 @@ impl Finder {
         }
     }
 
-    /// Handles a redirect by dialling `owner` next. If the worker has an owner, the dial runs alongside that
-    /// session. Otherwise the next round is postponed to give the dial time to succeed.
+    /// Handles a redirect to the control node `owner`, which is dialled next. If the worker currently has an
+    /// owner, that session stays open during the dial. Otherwise, the next round of the search is postponed
+    /// to give the dial time to succeed.
     pub fn handle_redirect(&mut self, now: Instant, owner: Standby) {
         self.known.retain(|known| known.node != owner.node);
         self.known.insert(0, owner.clone());
@@ -163,9 +170,9 @@ impl Finder {
         }
     }
 
-    /// Adds addresses that discovery found. Older addresses are kept only as capacity allows, so a worker
-    /// still finds control nodes whose addresses change often. If an address is new and the search had
-    /// nothing to dial, the next round starts immediately.
+    /// Adds addresses that discovery found. When the list is full, they displace older addresses, so that a
+    /// worker still finds control nodes whose addresses change often. If an address is new and the search had
+    /// nothing to dial, the next round of dials starts immediately.
     pub fn handle_discovered(&mut self, now: Instant, addresses: impl IntoIterator<Item = Address>) {
         let before = std::mem::take(&mut self.discovered);
         let mut has_new_address = false;
@@ -202,8 +209,9 @@ impl Finder {
         self.linked.remove(node);
     }
 
-    /// Records whether a dial in progress has had a response. If so, the search waits for that dial. `false`
-    /// means that the attempt failed after all and the target's next address is being tried.
+    /// Records whether the control node that is being dialled has responded. While it has, the search starts
+    /// no further dial. `false` means that the attempt failed despite an earlier response, and that the
+    /// target's next address is being tried.
     pub fn handle_answered(&mut self, target: &Target, is_answered: bool) {
         if let Some(dialling) = self.dialling.iter_mut().find(|dialling| dialling.target == *target) {
             dialling.is_answered = is_answered;
@@ -239,9 +247,9 @@ impl Finder {
         self.failed.drain(..surplus);
     }
 
-    /// Returns the owner that the worker was redirected to, if the worker cannot reach it. The caller reports
-    /// this to the linked control node. The owner is returned again after each further redirect to it and
-    /// each further failed dial.
+    /// Returns the control node that the worker was redirected to as its owner, if the worker cannot reach
+    /// that node. The caller reports this to the control node that the worker is connected to. The same node
+    /// is returned again after each further redirect to it and each further failed dial.
     pub fn poll_out_of_reach(&mut self) -> Option<NodeId> {
         self.reach.poll_unreachable().filter(|_| self.unowned_since.is_some())
     }

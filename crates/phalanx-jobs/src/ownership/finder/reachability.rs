@@ -12,14 +12,15 @@ const OWNER_DIALS_FAILED: u32 = 2;
 pub(super) struct Reachability {
     /// The owner named in the latest redirect, and the number of failed dials to it.
     redirected_to: Option<(NodeId, u32)>,
-    /// The latest control node that could not be dialled, other than the redirect's target.
+    /// The control node that the worker most recently failed to dial, not counting the one that it was
+    /// redirected to.
     last_failed: Option<NodeId>,
-    /// The unreachable owner, if it has not yet been reported to a control node.
+    /// The worker's owner, if the worker cannot reach it and has not yet reported that to a control node.
     unreachable: Option<NodeId>,
 }
 
 impl Reachability {
-    /// Handles a redirect to an owner to which the worker has no link.
+    /// Handles a redirect that sends the worker to `owner`, a control node to which the worker has no link.
     pub(super) fn handle_redirect(&mut self, owner: &NodeId) {
         if self.redirected_to.as_ref().is_none_or(|(named, _)| named != owner) {
             // A dial may have failed before the redirect, for example if the previous owner has died.
@@ -51,7 +52,7 @@ impl Reachability {
         self.unreachable = failed.map(|(named, _)| named.clone());
     }
 
-    /// Returns the unreachable owner if it has not been reported yet.
+    /// Returns the worker's owner if the worker cannot reach it and has not reported that yet.
     pub(super) fn poll_unreachable(&mut self) -> Option<NodeId> {
         self.unreachable.take()
     }

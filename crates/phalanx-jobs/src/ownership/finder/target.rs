@@ -35,7 +35,8 @@ impl From<Standby> for Target {
 #[derive(Debug)]
 pub(super) struct PendingDial {
     pub(super) target: Target,
-    /// Whether the peer has responded, so that it will either admit or reject the worker.
+    /// Whether the dialled peer has responded. If it has, this attempt will end with the peer either
+    /// admitting or rejecting the worker.
     pub(super) is_answered: bool,
 }
 

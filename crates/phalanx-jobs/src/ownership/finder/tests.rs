@@ -274,8 +274,8 @@ fn backoff_stays_within_its_window() {
     }
 }
 
-/// Returns a finder for a worker that has lost its owner and knows two control nodes. The first was dialled
-/// and has responded.
+/// Returns the owner search of a worker that has lost its owner and knows two control nodes. The worker has
+/// dialled the first of these nodes, which has responded.
 fn answered() -> (Finder, Instant, Target) {
     let now = Instant::now();
     let mut finder = Finder::new(FinderConfig::default(), 1, now, None);

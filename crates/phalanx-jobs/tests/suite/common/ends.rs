@@ -99,8 +99,8 @@ pub(crate) struct ControlEnd {
     pub(crate) dispatched: Vec<Handle>,
     /// The task starts and ends that this node has reported.
     pub(crate) lifecycles: TaskLifecycles,
-    /// The tasks of earlier worker boots that were reported as lost, each with the first sequence number that
-    /// may be missing.
+    /// The tasks that were reported as lost after their worker process restarted, each with the sequence
+    /// number of its first event that may be missing.
     pub(crate) lost_tasks: Vec<(TaskId, u64)>,
 }
 

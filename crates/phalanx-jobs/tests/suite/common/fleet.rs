@@ -11,12 +11,13 @@ use phalanx_jobs::{Config, ControlEvent, LinkNumber, ShardCore, Transmit, Worker
 
 use super::{View, node};
 
-/// The workers and control node `a`, which hosts them until its view changes.
+/// A test harness with many workers and the control node `a`. The node hosts the workers until a test changes
+/// its view of the cluster.
 pub(crate) struct Fleet {
     pub(crate) now: Instant,
     pub(crate) core: ShardCore,
     pub(crate) view: View,
-    /// The link of each connected worker, and the last fence that the worker issued.
+    /// The link of each connected worker, and the last fencing token that the worker issued.
     pub(crate) links: BTreeMap<u64, (LinkNumber, Fence)>,
     fences: u64,
 }
@@ -63,7 +64,7 @@ impl Fleet {
         }
     }
 
-    /// Sends a worker's stand-down, which means that it has another owner.
+    /// Makes worker `number` send a `StandDown` message, which says that it has accepted another owner.
     pub(crate) fn stand_down(&mut self, number: u64) {
         if let Some((_, fence)) = self.links.get(&number).copied() {
             self.send(number, StandDown { fence });

@@ -41,7 +41,8 @@ pub(crate) fn last(batch: &Handle) -> u64 {
 }
 
 impl History {
-    /// Records a grant, and asserts that this generation has not granted the fence before.
+    /// Records that the worker accepted a control node as its owner. Asserts that this worker process has not
+    /// issued the same fencing token before.
     pub(crate) fn granted(&mut self, generation: Generation, link: LinkNumber, attached: &Attached) {
         assert!(
             self.granted.insert((generation, attached.fence)),
@@ -63,8 +64,8 @@ impl History {
         self.delivering = call;
     }
 
-    /// Records the start of a call. Asserts that it starts once, on the current link, under the current
-    /// fence, and in the boot that it was addressed to.
+    /// Records the start of a call. Asserts that the call starts only once, on the current link, with the
+    /// current fencing token, and in the worker process that it was addressed to.
     pub(crate) fn begun(&mut self, generation: Generation, id: &CallId) {
         assert!(self.begun.insert(id.clone()), "{id} started twice");
         let (link, call) =
@@ -161,13 +162,15 @@ impl History {
         }
     }
 
-    /// Returns a task's handler state after its last handled event, as its control node would hold it.
+    /// Returns the event handler's state for a task, as the control node would hold it after the last event
+    /// that it handled.
     pub(crate) fn state(&self, generation: Generation, task: TaskId) -> Option<TaskState> {
         let through = self.handled.get(&(generation, task.clone()))?.last()?;
         Some(TaskState { task, state: state_after(*through) })
     }
 
-    /// Returns the task and sequence number of each event of this boot that has not been handled.
+    /// Returns the task and sequence number of each unhandled event from the worker process with this
+    /// generation.
     pub(crate) fn missing(&self, generation: Generation) -> Vec<(TaskId, u64)> {
         let of_boot = self.emitted.iter().filter(|((log_generation, _), _)| *log_generation == generation);
         of_boot

@@ -25,7 +25,7 @@ pub(crate) struct World {
     pub(crate) history: History,
     /// Whether event handlers return immediately and the worker follows redirects.
     pub(crate) automatic: bool,
-    /// Whether the handlers' state is small enough for a checkpoint.
+    /// Whether the event handlers' state is small enough to be saved on the worker as a checkpoint.
     pub(crate) checkpoints: bool,
     /// The handover messages in flight between control nodes, queued by (receiver, sender).
     pub(crate) peer_messages: BTreeMap<(&'static str, &'static str), VecDeque<Message>>,
@@ -37,7 +37,8 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Creates control nodes `a` and `b`, with `a` as the acting owner, and a worker without a link.
+    /// Creates the control nodes `a` and `b`, and a worker that has no link yet. Both nodes agree that `a`
+    /// should own the worker.
     pub(crate) fn new(role: Role, config: Config) -> Self {
         let all = vec!["a", "b"];
         let view = |me| View {
@@ -218,7 +219,8 @@ impl World {
         self.drain();
     }
 
-    /// Gives both control nodes the same view, with this acting owner.
+    /// Gives both control nodes the same view of the cluster, in which the node `acting` should host the
+    /// worker.
     pub(crate) fn set_acting(&mut self, acting: &'static str) {
         let roster = self.controls.values().map(|control| control.view.roster).max().unwrap_or(0);
         for name in ["a", "b"] {
@@ -233,7 +235,7 @@ impl World {
 
     // Callers and handlers.
 
-    /// Submits a call to a control node, addressed to the worker's current boot.
+    /// Submits a call to a control node. The call is addressed to the worker's current process.
     pub(crate) fn call(&mut self, control: &'static str, verb: Verb) -> CallId {
         self.call_within(control, verb, Duration::from_secs(30))
     }
@@ -437,7 +439,8 @@ impl World {
         }
     }
 
-    /// Records the end of each accepted task that ended before it started. The core emits no event for those.
+    /// Records in the history each task that the worker accepted but that ended without ever running. The
+    /// worker's core emits no event for such a task.
     fn note_held(&mut self) {
         let (core, now, generation) = (&self.worker.core, self.now, self.worker.boot.generation);
         let has_ended =

@@ -48,7 +48,7 @@ pub(crate) struct Cluster {
     nodes: BTreeMap<NodeId, Membership>,
     /// The next timeout of each node.
     deadlines: BTreeMap<NodeId, Instant>,
-    /// The same timeouts ordered by time. Suspended nodes have none.
+    /// The timeouts from `deadlines`, ordered by time. Those of suspended nodes are left out.
     due: BTreeSet<(Instant, NodeId)>,
     in_flight: BTreeMap<(Instant, u64), Message>,
     cut: BTreeSet<(NodeId, NodeId)>,

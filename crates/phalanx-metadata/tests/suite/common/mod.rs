@@ -69,7 +69,7 @@ pub(crate) fn config() -> MetadataConfig {
     MetadataConfig { tables, limits: Limits::default() }
 }
 
-/// An owned copy of a winning entry.
+/// An owned copy of the metadata entry that won conflict resolution for a key.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) key: Key,
@@ -177,7 +177,8 @@ impl Cluster {
         matches!((self.nodes.get(a), self.nodes.get(b)), (Some(a), Some(b)) if a.side == b.side)
     }
 
-    /// Gives every node the roster, the live nodes on its side, and its links.
+    /// Tells every node the roster, which live nodes it can reach on its side of any network partition, and
+    /// which of its links are up.
     pub(crate) fn notify(&mut self) {
         let known: Vec<Boot> = self
             .roster

@@ -27,11 +27,14 @@ const FETCHED_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(in crate::clients) struct Backups {
-    /// The pending updates for each backup node of this node's clients.
+    /// The session updates that are waiting to be sent, by backup node. A backup node keeps a copy of the
+    /// sessions of this node's MQTT clients.
     pub(super) updates: BTreeMap<NodeId, MirrorUpdates>,
-    /// The mirrors of other nodes' sessions by client ID, each with the node that holds the session.
+    /// The backup copies of MQTT sessions that other nodes hold, by client ID. Each copy comes with the node
+    /// that holds the session.
     mirrors: BTreeMap<String, (Boot, Vec<Item>)>,
-    /// The dead nodes, each with the time at which its sessions are restored here.
+    /// The dead control nodes, each with the time at which this node restores their MQTT sessions from its
+    /// backups.
     lost: BTreeMap<Boot, Instant>,
 }
 
@@ -63,7 +66,8 @@ impl Item {
 }
 
 impl Clients {
-    /// Reassigns backup nodes after a membership change, and starts the grace period of dead nodes.
+    /// Reassigns the backup node of each MQTT session after a membership change. If this node has a majority,
+    /// also starts a grace period for each dead node whose sessions it backs up.
     pub(super) fn reassign_backups(&mut self, now: Now, before: &BTreeMap<Boot, bool>, has_majority: bool) {
         let all: Vec<SubscriberId> = self.registry.after(None).map(|client| client.subscriber).collect();
         // A node that has restarted has lost its mirrors.
@@ -96,8 +100,9 @@ impl Clients {
         }
     }
 
-    /// Applies the mirror updates from `holder`. Returns the clients that last connected to `holder` but also
-    /// have a session on another node, each with that node.
+    /// Updates this node's backup copies (mirrors) of the MQTT sessions that the node `holder` holds. Returns
+    /// the clients that last connected to `holder` but also have a session on another node. Each client is
+    /// paired with that other node.
     pub(super) fn apply_mirrors(
         &mut self,
         now: Now,
@@ -141,8 +146,8 @@ impl Clients {
         elsewhere
     }
 
-    /// Returns a live node other than `holder` that also holds the client's session, and when the client last
-    /// connected there.
+    /// Looks for a live node other than `holder` that also has the client's session. Returns that node and
+    /// the time when the client last connected to it.
     fn other_holder(&self, holder: &Boot, client: &str) -> Option<(NodeId, u64)> {
         let here = self.registry.find(client).and_then(|subscriber| self.registry.get(subscriber));
         if let Some(here) = here.filter(|here| here.outbound.is_none() && here.gate.is_none()) {
@@ -188,7 +193,8 @@ impl Clients {
         }
     }
 
-    /// Drops the mirror of a client that has connected to this node.
+    /// Drops this node's backup copy of a client's session, because the client has now connected to this
+    /// node.
     pub(in crate::clients) fn remove_mirror(&mut self, client: &str) {
         self.migrations.backups.mirrors.remove(client);
     }
@@ -225,7 +231,8 @@ pub(super) struct MirrorUpdates {
     gone: BTreeSet<String>,
     /// The number of requests in flight.
     in_flight: usize,
-    /// The sessions that are mirrored once those requests succeed.
+    /// The session states that were sent in the requests in flight. They count as backed up once those
+    /// requests succeed.
     sent: Vec<MirroredState>,
     /// Whether any of the current requests has failed.
     has_failed: bool,
@@ -235,7 +242,7 @@ pub(super) struct MirrorUpdates {
     is_unreachable: bool,
 }
 
-/// Identifies the state of a session that was sent to a backup node.
+/// Identifies which state of an MQTT session was sent to the session's backup node.
 #[derive(Debug, Clone, Copy)]
 struct MirroredState {
     subscriber: SubscriberId,
@@ -250,8 +257,8 @@ impl Client {
         is_complete && (self.session_expiry > 0 || self.will.is_some())
     }
 
-    /// Returns a marker for the session's current state, to be confirmed when the backup node acknowledges
-    /// it.
+    /// Returns a marker that identifies the session's current state. Pass it to `confirm_mirrored` when the
+    /// backup node has acknowledged that state.
     fn mirrored_state(&self) -> MirroredState {
         let connection = self.connection.as_ref().map(|link| (link.id, link.subacks.next()));
         MirroredState { subscriber: self.subscriber, connection }
@@ -259,8 +266,8 @@ impl Client {
 }
 
 impl Clients {
-    /// Schedules an update of a changed session on its backup node. The client's CONNACK or SUBACK waits for
-    /// that update.
+    /// Schedules sending a client's changed session to the backup node that mirrors it. The client's CONNACK
+    /// or SUBACK waits for that update.
     pub(in crate::clients) fn schedule_mirror(&mut self, subscriber: SubscriberId) {
         let Some(client) = self.registry.get_mut(subscriber) else { return };
         let updates = &mut self.migrations.backups.updates;
@@ -292,8 +299,9 @@ impl Clients {
         }
     }
 
-    /// Releases the CONNACK, SUBACKs and migration that waited for a session state to be mirrored. Also
-    /// called when there is no backup node to wait for.
+    /// Handles the confirmation that a backup node has stored a session's state. Releases the CONNACK, the
+    /// SUBACKs and any migration that were waiting for this. Also called when there is no backup node to wait
+    /// for.
     fn confirm_mirrored(&mut self, MirroredState { subscriber, connection }: MirroredState) {
         let Some(client) = self.registry.get_mut(subscriber) else { return };
         if let Some((id, subscribes)) = connection

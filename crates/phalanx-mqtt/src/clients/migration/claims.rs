@@ -15,13 +15,13 @@ use crate::clients::Clients;
 /// How long an inbound migration may go without progress. The client then gets whatever has arrived.
 pub(super) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long a claim is retried on a node that does not respond.
+/// How long this node keeps asking an unresponsive node whether it holds the session of a connecting client.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum number of retries of a request to a live node.
 const FAILURES_MAX: u32 = 50;
 
-/// The maximum number of times that a claim is restarted for one client.
+/// The maximum number of times that this node starts over asking the other nodes for one client's session.
 const ROUNDS_MAX: u32 = 5;
 
 impl Migrations {
@@ -97,8 +97,8 @@ impl Clients {
         self.begin(now, claim, BTreeSet::from([from]), None, subscriber);
     }
 
-    /// Restarts a migration whose source failed or withdrew the session before it was complete. Another node
-    /// may hold the session by now.
+    /// Restarts a session migration, because the node that held the session failed or withdrew it before the
+    /// transfer was complete. Another node may hold the session by now.
     pub(super) fn restart_claim(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
         let Some(before) = self.migrations.arrivals.remove(&number) else { return };
         if let Some(subscriber) = before.subscriber {

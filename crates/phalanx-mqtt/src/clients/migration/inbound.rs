@@ -23,18 +23,20 @@ pub(in crate::clients) struct PendingConnection {
 /// Holds back or discards the live messages for a session that is migrating to this node.
 #[derive(Debug, Default)]
 pub(in crate::clients) struct Gate {
-    /// The nodes whose marks (cut-over points in their message streams) have not arrived yet. The old node
-    /// still forwards their messages. `None` before marks are requested, while the old node forwards all
-    /// messages.
+    /// The nodes whose marks have not arrived yet. A mark is the cut-over point in a node's message stream:
+    /// until it arrives, the session's old node still forwards that node's messages. `None` before marks are
+    /// requested, while the old node forwards all messages.
     closed_for: Option<BTreeSet<NodeId>>,
     /// Whether the old node's subscriptions and queued messages have all arrived.
     pub(super) is_complete: bool,
-    /// The messages received after their sender's mark, to be delivered after the migrated ones.
+    /// The messages that arrived after their sender's mark (the cut-over point in its message stream). They
+    /// are delivered after the messages that migrate with the session.
     pub(super) after_mark: Mailbox,
 }
 
 impl Gate {
-    /// Sets the nodes whose marks are awaited.
+    /// Discards live messages from each of `nodes` until its mark arrives. A mark is the point in a node's
+    /// message stream at which delivery switches from the session's old node to this one.
     pub(super) fn close_for(&mut self, nodes: BTreeSet<NodeId>) {
         self.closed_for = Some(nodes);
     }
@@ -45,20 +47,23 @@ impl Gate {
         }
     }
 
-    /// Stops waiting for the marks of nodes that are not in `live`.
+    /// Stops waiting for ordering marks from the nodes that are not in `live`. A mark is the cut-over point
+    /// in a node's message stream during a session migration.
     pub(super) fn keep_closed_for(&mut self, live: &BTreeSet<NodeId>) {
         if let Some(closed_for) = &mut self.closed_for {
             closed_for.retain(|node| live.contains(node));
         }
     }
 
-    /// Returns whether any mark is still awaited.
+    /// Returns whether this node is still waiting for any node's mark: the point in that node's message
+    /// stream at which delivery switches to the session's new node.
     pub(super) fn is_closed(&self) -> bool {
         self.closed_for.as_ref().is_some_and(|closed_for| !closed_for.is_empty())
     }
 
-    /// Buffers a message if its sender's mark has arrived, and otherwise discards it because the old node
-    /// forwards it. Returns the number of buffered messages dropped to make space.
+    /// Buffers a message for a migrating session if the sender's ordering mark (its cut-over point) has
+    /// already arrived. Otherwise discards the message, because the session's old node forwards it. Returns
+    /// the number of buffered messages that were dropped to make space.
     pub(in crate::clients) fn buffer(
         &mut self,
         sender: &NodeId,
@@ -78,18 +83,21 @@ pub(super) enum Step {
     Claiming,
     /// Fetching the session from the old node, page by page.
     Fetching,
-    /// Waiting until other nodes know this node's routes for the session's subscriptions.
+    /// The migration is waiting until the other nodes know that this node needs the messages for the
+    /// session's subscriptions.
     Announcing,
-    /// Asking all nodes to send a mark: the point in their message streams from which this node delivers
-    /// their messages.
+    /// This node is asking all nodes to send a mark. A mark is the point in a node's message stream from
+    /// which this node delivers that node's messages to the session.
     Marking,
-    /// Fetching the messages that the old node received before the marks.
+    /// This node is fetching the messages that the session's old node received before the marks (the cut-over
+    /// points in the other nodes' message streams).
     Finishing,
     /// Waiting for the backup node to mirror the complete session.
     Mirroring,
-    /// Waiting for the old node to delete the session.
+    /// Waiting for the node that previously held the session to delete it.
     Releasing,
-    /// Waiting for the remaining marks to reach this node.
+    /// The migration is waiting for the remaining control nodes' marks. A mark is the point in a node's
+    /// message stream from which this node delivers the session's messages.
     AwaitingMarks,
 }
 
@@ -97,34 +105,39 @@ pub(super) enum Step {
 #[derive(Debug)]
 pub(super) struct InboundMigration {
     pub(super) claim: Claim,
-    /// The connection that waits for the session, or `None` if the session migrates without its client.
+    /// The client's new connection, which waits for the session to arrive. `None` if the session migrates
+    /// while its client is not connecting here.
     pub(super) pending: Option<PendingConnection>,
     pub(super) step: Step,
     /// The number of outstanding responses in the current step.
     pub(super) outstanding: usize,
     /// The nodes that hold a session for the client, sorted by when the client last connected to them.
     pub(super) holders: Vec<(u64, NodeId)>,
-    /// The takeover count, if the claim closed another connection.
+    /// The count of recent connection takeovers for this client ID. Set if claiming the session closed
+    /// another connection with the same client ID.
     pub(super) takeovers: Option<Takeovers>,
-    /// A backup node that has a mirror of the session, and the node that it names as the holder.
+    /// A backup node that has a copy of the session, and the node that holds the session itself according to
+    /// that backup node.
     pub(super) backup: Option<(NodeId, NodeId)>,
     /// The nodes that did not respond.
     pub(super) unreachable: BTreeSet<NodeId>,
-    /// The nodes that have sent a mark.
+    /// The nodes that have sent their mark, which is the point in their message stream from which this node
+    /// delivers the session's messages.
     pub(super) marks: Vec<NodeId>,
     pub(super) page: u64,
-    /// The number of times that the claim has been restarted.
+    /// The number of times that this node has started over asking the other nodes for the client's session.
     pub(super) rounds: u32,
     /// The local session, once it exists.
     pub(super) subscriber: Option<SubscriberId>,
     /// Whether the session already existed here, so that only the other node's queued messages are merged
     /// into it.
     pub(super) is_merged: bool,
-    /// The receipt that is settled once other nodes know the session's subscriptions.
+    /// The handle for waiting until the other nodes have acknowledged the session's subscriptions.
     pub(super) routes_receipt: Option<Receipt>,
     /// Whether a newer connection with the same client ID has reached another node.
     pub(super) is_superseded: bool,
-    /// Newer claims from other nodes, with their request numbers. They are handled when this migration ends.
+    /// The newer requests from other nodes to take over this client's session, each with its request number.
+    /// They are handled when this migration ends.
     pub(super) newer_claims: Vec<(u64, Claim)>,
     pub(super) began_at: Instant,
     pub(super) ends_at: Instant,

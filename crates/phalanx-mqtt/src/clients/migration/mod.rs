@@ -31,7 +31,8 @@ use wire::{MigrationId, Reply, Request};
 /// The maximum number of dead nodes that are remembered, because requests that name them may still arrive.
 const GONE_MAX: usize = 256;
 
-/// How long after a node's death other nodes get to report that they now hold its sessions.
+/// How long to wait, after a node dies, for other nodes to report that they have taken over its MQTT
+/// sessions.
 const HOLDER_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request about client sessions to send to another control node. Pass its outcome to
@@ -107,14 +108,15 @@ impl Migrations {
         }
     }
 
-    /// Returns whether a node has been dead long enough for other nodes to have reported any sessions that
-    /// they took from it.
+    /// Returns whether the node process `boot` has been dead for so long that every node that took over one
+    /// of its sessions would have reported that by now.
     fn is_lost(&self, now: Now, boot: &Boot) -> bool {
         !self.peers.contains_key(boot)
             && self.gone.get(boot).is_none_or(|at| *at + HOLDER_REPORT_TIMEOUT <= now.at)
     }
 
-    /// Resumes the inbound migration of `client` if it is waiting for the backup node's acknowledgement.
+    /// Resumes moving the session of `client` to this node, if the move was waiting for the backup node to
+    /// acknowledge its copy of the session.
     fn resume_after_mirror(&mut self, client: &str) {
         let Some(number) = self.by_client.get(client) else { return };
         if self.arrivals.get(number).is_some_and(|arrival| arrival.step == Step::Mirroring) {
@@ -126,7 +128,8 @@ impl Migrations {
         self.peers.keys().any(|boot| boot.node == *node)
     }
 
-    /// Returns the node whose messages are being delivered.
+    /// Returns the node that sent the messages that are currently being delivered to clients. This can be the
+    /// local node.
     pub(super) fn sender(&self) -> Option<&NodeId> {
         self.sender.as_ref().or(self.me.as_ref().map(|me| &me.node))
     }
@@ -227,9 +230,9 @@ impl Clients {
         self.migrations.replies.pop_front()
     }
 
-    /// Puts a mark in this node's message streams to a migration's old and new node. The old node delivers
-    /// the messages before the mark, and the new node those after it. Returns `false` if either node is
-    /// unreachable.
+    /// Sends an ordering mark (a cut-over point in this node's message stream) to both nodes of a session
+    /// migration. The old node delivers the messages that come before the mark, and the new node delivers
+    /// those after it. Returns `false` if either node is unreachable.
     fn mark(&mut self, now: Now, exchange: &mut Exchange, migration: &MigrationId, former: &NodeId) -> bool {
         let mut deliveries = Vec::new();
         let is_marked = exchange.mark(
@@ -241,7 +244,8 @@ impl Clients {
         is_marked
     }
 
-    /// Handles a mark: the sender's later messages are delivered by the migration's new node.
+    /// Handles a mark: the point in the sender's message stream after which a migrating session's new node,
+    /// rather than its old one, delivers the messages.
     pub(super) fn handle_mark(&mut self, mark: &[u8]) {
         let Some(migration) = wire::decode::<MigrationId>(mark) else { return };
         let Some(sender) = self.migrations.sender().cloned() else { return };

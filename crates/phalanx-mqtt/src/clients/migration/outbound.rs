@@ -10,8 +10,9 @@ use super::wire::{Claim, MigrationId, Reply};
 use crate::clients::Clients;
 use crate::clients::mailbox::Mailbox;
 
-/// How long an outbound migration may go without a request before it is cancelled. The new node normally
-/// sends requests back to back. The session then stays here, in case the client returns.
+/// A session's migration to another node is cancelled if that node sends no request for this long. Normally
+/// it sends requests back to back. After a cancellation the session stays on this node, in case the client
+/// reconnects here.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 
 /// The migration of a session to another node. Nothing is deleted here until all of it has arrived there.
@@ -19,20 +20,23 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 pub(in crate::clients) struct OutboundMigration {
     claim: Claim,
     last_request_at: Instant,
-    /// The number of the last page sent. `begin` and `end` are the positions of that page's items in the
-    /// session.
+    /// The number of the last page of the session that was sent to the other node. `begin` and `end` give the
+    /// range of the session's items in that page.
     page: u64,
     begin: u64,
     end: u64,
-    /// The nodes whose marks (cut-over points in their message streams) have arrived.
+    /// The control nodes whose mark has arrived. A mark is the point in a node's message stream from which
+    /// the session's new node delivers the messages.
     marks: BTreeSet<NodeId>,
-    /// The messages received after their sender's mark. The new node gets them too, so they are used only if
-    /// the migration is cancelled.
+    /// The messages that arrived after their sender's mark (the cut-over point in its message stream). The
+    /// node that takes over the session receives them too, so this copy is used only if the migration is
+    /// cancelled.
     after_mark: Mailbox,
-    /// The page request that is waiting for marks, and the nodes whose marks it needs.
+    /// The new node's request for a page of the session, if it is being held back. It waits for a mark (a
+    /// cut-over point in the message stream) from each of the listed nodes.
     held: Option<(u64, Vec<NodeId>)>,
-    /// Newer claims from other nodes, with their request numbers. They are redirected to the new node when
-    /// the migration ends.
+    /// Newer requests from other nodes to take over this session, each with its request number. When the
+    /// current migration ends, they are redirected to the node that then holds the session.
     newer_claims: Vec<(u64, Claim)>,
 }
 
@@ -45,8 +49,9 @@ impl OutboundMigration {
         self.marks.contains(sender)
     }
 
-    /// Buffers a message that arrived after its sender's mark. Returns the number of buffered messages
-    /// dropped to make space.
+    /// Buffers a message that arrived after its sender's mark, which is the point from which the session's
+    /// new node delivers that sender's messages. Returns the number of buffered messages that were dropped to
+    /// make space.
     pub(in crate::clients) fn buffer(&mut self, delivery: Delivery, caps: (usize, usize)) -> u64 {
         self.after_mark.push(delivery, caps.0, caps.1)
     }
@@ -107,7 +112,8 @@ impl Clients {
         self.start_outbound(now, exchange, request, claim, subscriber);
     }
 
-    /// Closes the client's connection on this node, and prepares its session for migration to the claimant.
+    /// Closes the client's connection on this node, and prepares to migrate its session to the node that sent
+    /// `claim`.
     fn start_outbound(
         &mut self,
         now: Now,
@@ -145,7 +151,8 @@ impl Clients {
         self.migrations.reply(request, &Reply::Held { unix_ms, takeovers });
     }
 
-    /// Handles a request for a page of a migrating session.
+    /// Handles another node's request for the next page of state of an MQTT session that is migrating to that
+    /// node.
     pub(super) fn send_page(
         &mut self,
         now: Now,
@@ -187,7 +194,8 @@ impl Clients {
         self.arm(subscriber);
     }
 
-    /// Retries the page request that is waiting for marks, if there is one.
+    /// Retries the request for a page of a migrating session, if one was put on hold to wait for marks. A
+    /// mark is the point in a node's message stream at which delivery switches to the session's new node.
     pub(super) fn retry_held_page(&mut self, now: Now, exchange: &Exchange, migration: &MigrationId) {
         let Some(outbound) = self.outbound_mut(migration) else { return };
         let page = outbound.page;
@@ -196,7 +204,8 @@ impl Clients {
         }
     }
 
-    /// Deletes a session that has fully arrived at its new node, and redirects newer claims there.
+    /// Deletes a session that has been fully transferred to its new node. Nodes that have requested the
+    /// session in the meantime are redirected to that node.
     pub(super) fn finish_outbound(&mut self, now: Now, exchange: &mut Exchange, migration: &MigrationId) {
         let Some(subscriber) = self.migrations.outbound.get(migration).copied() else { return };
         let outbound = self.registry.get_mut(subscriber).and_then(|client| client.outbound.as_mut());

@@ -17,8 +17,9 @@ const PAGE_BYTES_MAX: usize = 512 << 10;
 const IDS_MAX: usize = 256;
 
 impl Client {
-    /// Returns one page of the session's items from position `from` on, and the position after them. The
-    /// items before the message queue do not change while the client is disconnected.
+    /// Returns one page of the session's state for a migration, starting at position `from`, and the position
+    /// of the next page. The message queue comes last. The items before it do not change while the client is
+    /// disconnected.
     pub(super) fn items(&self, now: Now, exchange: &Exchange, from: u64) -> (Vec<Item>, u64) {
         let fixed = self.fixed_len();
         let (mut position, mut items, mut bytes) = (from, Vec::new(), 0);
@@ -55,8 +56,8 @@ impl Client {
         1 + will + self.subscriptions + self.received.len() + self.window.len()
     }
 
-    /// Returns the items that a backup node needs to restore the session: its settings, will and
-    /// subscriptions.
+    /// Returns the parts of an MQTT session that a backup node needs to restore it: its settings, its Will
+    /// Message and its subscriptions.
     pub(super) fn mirror_items(&self, now: Now, exchange: &Exchange) -> impl Iterator<Item = Item> {
         let seconds_until = |at: Instant| {
             let left = at.saturating_duration_since(now.at).as_millis().div_ceil(1_000);

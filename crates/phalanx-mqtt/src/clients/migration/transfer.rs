@@ -69,9 +69,10 @@ impl Clients {
         self.migrations.send_request(from, request);
     }
 
-    /// Handles a completely fetched session: the backup node mirrors it first, and then the old node deletes
-    /// it. Both happen before the client is accepted, so that a failure of this node right afterwards neither
-    /// loses subscriptions nor redelivers messages.
+    /// Finishes a migration after the whole session has been fetched. First the backup node mirrors the
+    /// session, and then the node that held it before deletes its copy. Both steps happen before the client
+    /// is accepted. If this node fails right afterwards, no subscriptions are lost and no messages are
+    /// delivered twice.
     fn finish_fetch(&mut self, number: u64) {
         let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
         arrival.step = Step::Mirroring;
@@ -96,7 +97,8 @@ impl Clients {
         }
     }
 
-    /// Continues a migration after the old node has deleted the session or has died.
+    /// Continues a session's migration to this node, after the node that held the session (`former`) has
+    /// deleted its copy or has died.
     pub(super) fn handle_released(
         &mut self,
         now: Now,
@@ -110,8 +112,9 @@ impl Clients {
         }
     }
 
-    /// Handles a holder that failed or no longer has the session. The fetched state is kept only if it
-    /// includes all subscriptions; otherwise the claim restarts.
+    /// Handles the case that the node from which a session is being fetched has failed or no longer has the
+    /// session. The state fetched so far is kept only if it includes all subscriptions. Otherwise the search
+    /// for the session starts again.
     fn handle_holder_lost(&mut self, now: Now, exchange: &mut Exchange, number: u64, is_unreachable: bool) {
         let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
         let Some((_, former)) = arrival.holders.pop() else { return };
@@ -132,7 +135,8 @@ impl Clients {
         }
     }
 
-    /// Resumes the migrations that waited for `receipt`, now that other nodes know their subscriptions.
+    /// Resumes the session migrations that were waiting for `receipt`. The receipt confirms that the other
+    /// nodes now know the subscriptions of those sessions.
     pub(in crate::clients) fn handle_routes_announced(&mut self, receipt: Receipt) {
         for (number, arrival) in &mut self.migrations.arrivals {
             if arrival.routes_receipt.take_if(|known| *known == receipt).is_some()
@@ -143,7 +147,8 @@ impl Clients {
         }
     }
 
-    /// Advances a migration that was unblocked by something other than a response.
+    /// Advances an incoming session migration that was waiting for something other than a response, such as
+    /// its backup being stored.
     pub(super) fn advance_inbound(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
         match self.migrations.arrivals.get(&number).map(|arrival| arrival.step) {
             Some(Step::Announcing) => self.request_marks(now, exchange, number),
@@ -153,7 +158,8 @@ impl Clients {
         }
     }
 
-    /// Asks all nodes to put a mark in their message streams to the old node and to this one.
+    /// Asks every node to send a mark to this node and to the session's old node. The mark is the cut-over
+    /// point in the sender's message stream, from which this node delivers the session's messages.
     fn request_marks(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
         let Some(me) = self.migrations.me.as_ref().map(|me| me.node.clone()) else { return };
         let peers: BTreeSet<NodeId> = self.migrations.capable_peers().cloned().collect();
@@ -183,8 +189,11 @@ impl Clients {
         self.record_mark(number, from, is_marked);
     }
 
-    /// Records whether `node` has sent its mark. If it has not, there is no way to know which of its messages
-    /// the old node forwards, so this node stops discarding them.
+    /// Records whether `node` has sent its mark: the point in its message stream at which delivery switches
+    /// from the session's old node to this one.
+    ///
+    /// Without a mark, this node cannot tell which messages from `node` the old node forwards, so it stops
+    /// discarding them.
     fn record_mark(&mut self, number: u64, node: NodeId, is_marked: bool) {
         let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
         if is_marked {
@@ -210,8 +219,9 @@ impl Clients {
         }
     }
 
-    /// Completes an inbound migration once the remaining marks have arrived or timed out, and accepts the
-    /// waiting connection.
+    /// Completes the migration of a session to this node, and accepts the client's waiting connection. This
+    /// happens only after the other nodes' marks (cut-over points in their message streams) have arrived or
+    /// timed out.
     fn finish_inbound(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
         let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
         let gate = arrival
@@ -282,7 +292,8 @@ impl Clients {
         }
     }
 
-    /// Stops waiting for marks from nodes that have died.
+    /// Stops waiting for marks from nodes that have died. During a session migration, each node sends a mark
+    /// to show from which point in its message stream this node delivers its messages.
     pub(super) fn drop_dead_mark_senders(&mut self) {
         let live: BTreeSet<NodeId> = self.migrations.live_nodes().cloned().collect();
         for (number, arrival) in &self.migrations.arrivals {
@@ -298,18 +309,21 @@ impl Clients {
 
 // Rebuilds a local session from the items that another node has sent.
 
-/// Which of the received session items to apply.
+/// Selects which parts of an MQTT session that was received from another node are applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// Apply all items.
+    /// Apply all received items of the session.
     All,
     /// Apply only the queued messages, because the rest of the session is already here.
     Messages,
 }
 
 impl Clients {
-    /// Applies session items to `subscriber`. If that is `None`, the leading `Session` item creates the
-    /// session. Returns the session, and a receipt that is settled once other nodes know its subscriptions.
+    /// Restores the serialized parts of an MQTT session into the session of `subscriber`. If `subscriber` is
+    /// `None`, the leading `Session` item creates a new session.
+    ///
+    /// Returns the session's subscriber ID, and a receipt that completes once other nodes know the session's
+    /// subscriptions.
     pub(super) fn restore_items(
         &mut self,
         now: Now,

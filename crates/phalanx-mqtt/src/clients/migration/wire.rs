@@ -18,7 +18,7 @@ pub(crate) struct MigrationId {
     pub(crate) number: u64,
 }
 
-/// A node's claim for the session of a client.
+/// A control node's request to take over the session of an MQTT client that has connected to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Claim {
     pub(crate) migration: MigrationId,
@@ -28,13 +28,14 @@ pub(crate) struct Claim {
     pub(crate) user: Option<String>,
     /// Whether the client set Clean Start, so that any existing session is discarded.
     pub(crate) is_clean: bool,
-    /// Whether the session's holder is unreachable, so that the backup node should restore the session from
-    /// its mirror.
+    /// Whether the node that holds the session is unreachable. If so, the backup node should restore the
+    /// session from its own copy.
     pub(crate) is_lost: bool,
 }
 
 impl Claim {
-    /// Returns whether this claim is newer than `other`. All nodes agree on this order.
+    /// Returns whether this request to take over a client's session is newer than `other`. All nodes agree on
+    /// this order.
     pub(crate) fn is_after(&self, other: &Self) -> bool {
         (self.unix_ms, &self.migration) > (other.unix_ms, &other.migration)
     }
@@ -44,25 +45,31 @@ impl Claim {
 pub(crate) enum Request {
     /// Asks whether the receiver holds the client's session, and closes the client's connection there.
     Claim(Claim),
-    /// Requests a page of the session. Repeating a page number resends that page. `marks` lists the nodes
-    /// that have sent a mark; the last page is not sent until their marks have arrived.
+    /// Requests a page of the session. Repeating a page number resends that page.
+    ///
+    /// `marks` lists the nodes that have sent a mark, which is the cut-over point in a node's message stream.
+    /// The last page is not sent until all of those marks have arrived.
     Page { migration: MigrationId, page: u64, marks: Option<Vec<NodeId>> },
     /// Reports that the session has fully arrived, so the old node can delete it.
     Done(MigrationId),
-    /// Asks the receiver to put a mark in its message streams to the old node `former` and to the new node.
+    /// Asks the receiver to insert a mark into the message streams that it sends to the session's old node
+    /// (`former`) and to its new node. The mark is the cut-over point: the old node forwards the messages
+    /// before it, and the new node delivers those after it.
     Mark { migration: MigrationId, former: NodeId },
-    /// Stores `mirrors` of sessions on `holder`, and removes the mirrors of the clients in `gone`.
+    /// Asks the receiver to store `mirrors`, which are backup copies of sessions that live on the node
+    /// `holder`. The receiver also removes its copies for the clients in `gone`.
     Mirror { holder: Boot, mirrors: Vec<SessionMirror>, gone: Vec<String> },
     /// Asks the receiver to fetch the sessions of `clients` from `holder`, for example because `holder` is
     /// shutting down.
     Fetch { holder: Boot, clients: Vec<String> },
 }
 
-/// The mirror of one session, or a portion of it, as sent to a backup node.
+/// A backup copy of one MQTT session, or a portion of that copy, as it is sent to the backup node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionMirror {
     pub(crate) client: String,
-    /// Whether `items` continues the mirror from the previous request instead of replacing it.
+    /// Whether `items` is appended to the backup copy of the session from the previous request. Otherwise, it
+    /// replaces that copy.
     pub(crate) is_continuation: bool,
     pub(crate) items: Vec<Item>,
 }
@@ -77,16 +84,18 @@ pub(crate) enum Reply {
     Superseded,
     /// The responder holds the session. `unix_ms` is when the client last connected to it.
     Held { unix_ms: u64, takeovers: Option<Takeovers> },
-    /// The responder closed the client's connection, and no session remains.
+    /// The responding node has closed the client's old connection, and holds no session for the client any
+    /// more.
     Ended(Takeovers),
     /// One page of the session.
     Page { items: Vec<Item>, is_last: bool },
-    /// The request was handled. For a `Mark` request, the flag says whether the mark was sent.
+    /// The request was handled. For a `Mark` request, the flag says whether the node sent the mark: the
+    /// cut-over point in its message stream for a migrating session.
     Done(bool),
     /// The responder has only a mirror of the session, which `holder` holds.
     MirrorOnly { holder: Boot },
-    /// The mirrors were stored. `elsewhere` lists the clients that also have a session on another node, as
-    /// after a network partition.
+    /// The backup copies of the sessions were stored. `elsewhere` lists the clients that also have a session
+    /// on another node, which can happen after a network partition.
     Mirrored { elsewhere: Vec<(String, NodeId)> },
 }
 
@@ -97,8 +106,8 @@ pub(crate) enum Item {
     Session {
         user: Option<String>,
         is_open: bool,
-        /// The Session Expiry Interval in seconds. `left` is the number of seconds that remain if the client
-        /// is offline.
+        /// The Session Expiry Interval in seconds. If the client is offline, the field `left` holds the
+        /// number of seconds until the session expires.
         expiry: u32,
         left: Option<u32>,
         /// When the client last connected, in milliseconds since the Unix epoch.
@@ -117,7 +126,8 @@ pub(crate) enum Item {
     },
     /// The packet ID of a QoS 2 message from the client that has not been released with PUBREL.
     Received(u16),
-    /// A message in flight to the client. `message` is `None` if only PUBREL and PUBCOMP remain.
+    /// A message in flight to the client. `message` is `None` if the client already has this QoS 2 message
+    /// and only the PUBREL and PUBCOMP packets are outstanding.
     InFlight { id: u16, message: Option<WireDelivery> },
     /// A message queued for the client.
     Queued(WireDelivery),

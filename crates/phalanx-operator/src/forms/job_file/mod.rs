@@ -141,7 +141,7 @@ impl FromStr for Instances {
     }
 }
 
-/// Reads the keys that select a worker.
+/// Reads the job file's keys that determine on which worker a task runs.
 fn choice(section: &mut Section) -> Choice {
     let preferred = section.all::<Preferred>("prefer");
     Choice {

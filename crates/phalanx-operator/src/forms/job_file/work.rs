@@ -14,10 +14,12 @@ use super::section::Section;
 use super::writer::Lines;
 use crate::forms::TimeSpan;
 
-/// A constructor for a job spec that has the file's task definition and default policies.
+/// A function that builds a job spec from a name and an instance count. The spec runs the task that the job
+/// file defines, with default policies.
 pub(super) type Work = Box<dyn FnOnce(JobName, Count) -> Result<JobSpec, SpecError>>;
 
-/// Reads what each task runs, with its health check and timeout.
+/// Reads from a job file what each task runs (a process or a container), along with its health check and
+/// timeout.
 pub(super) fn work(section: &mut Section) -> Option<Work> {
     #[cfg(any(feature = "process", feature = "docker"))]
     let health = super::health::health(section);

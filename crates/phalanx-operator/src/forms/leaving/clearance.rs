@@ -15,17 +15,18 @@ pub fn is_per_node(node: &NodeId, task: &TaskInfo) -> bool {
     task.instance.as_ref().is_some_and(|instance| instance.name() == node.as_str())
 }
 
-/// The state of a worker, as far as it matters for its removal.
+/// The facts that decide whether a worker is safe to remove from the cluster.
 pub(super) struct Clearance {
     pub(super) info: NodeInfo,
-    /// All tasks but those of per-node jobs. Transfers of files and objects run as tasks, so they are included.
+    /// The worker's tasks, except those of per-node jobs. This includes transfers of files and objects, which
+    /// run as tasks.
     pub(super) work: Vec<TaskInfo>,
     pub(super) per_node: Vec<TaskInfo>,
     /// The reason why the worker must keep running, or `None` if it is safe to remove.
     pub(super) obstacle: Option<Obstacle>,
 }
 
-/// The first reason why a worker must stay.
+/// A reason why a worker cannot be removed yet. If there are several, this is the first one found.
 #[derive(Debug)]
 pub(super) enum Obstacle {
     Tasks(usize),

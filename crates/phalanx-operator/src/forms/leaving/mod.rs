@@ -42,7 +42,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A receiver of progress reports while a worker drains or stops.
 pub trait Listener {
-    /// Receives one report, as JSON and as lines of text. `is_last` marks the final report of a phase.
+    /// Receives one progress report of a worker's drain or stop, both as JSON and as lines of text. `is_last`
+    /// marks the final report of a phase.
     ///
     /// # Errors
     /// Fails if the report cannot be delivered, which ends the operation.
@@ -247,7 +248,8 @@ impl<L: Listener> Leaving<L> {
         }
     }
 
-    /// Stops the tasks of per-node jobs, each with the grace period of its job, but at most `grace_max`.
+    /// Stops the tasks of jobs that run one instance on every node. Each task gets its job's grace period,
+    /// capped at `grace_max`.
     async fn stop_per_node(&mut self, tasks: &[TaskInfo], grace_max: Duration) -> Result<(), Trouble> {
         if tasks.is_empty() {
             return Ok(());
@@ -325,7 +327,7 @@ impl<L: Listener> Leaving<L> {
         self.listener.hear(&view, &lines, true)
     }
 
-    /// Reports the outcome of every task that was seen.
+    /// Reports the outcome of every task that was observed on the worker while it was stopping.
     async fn report_summary(&mut self) -> Result<(), Trouble> {
         let left: BTreeSet<TaskId> = self.worker.tasks().await?.into_iter().map(|task| task.task).collect();
         let ended = exit_statuses(&self.worker).await?;

@@ -27,8 +27,8 @@ pub fn stores_replicas(classes: &[ClassId]) -> bool {
 pub(super) struct Replicas(BTreeMap<SetName, Vec<Part>>);
 
 impl Replicas {
-    /// Returns a worker's replicas according to the control node. If that lists none, checks with the worker
-    /// too, because the control node may be out of date.
+    /// Returns the replicas that a worker holds, according to the control node. If the control node lists
+    /// none, the worker is asked too, because the control node may be out of date.
     ///
     /// An empty result is reliable: if a node that might know of replicas does not respond, this returns an
     /// error.
@@ -55,8 +55,8 @@ impl Replicas {
         Ok(stored)
     }
 
-    /// Returns the shards that have entries on the worker's disk. Stops at the first page of the worker's
-    /// report that lists such a shard.
+    /// Returns shards that have entries on the worker's disk. The result can be incomplete, because the
+    /// worker's report is read only up to the first page that lists such a shard.
     async fn stored(worker: &WorkerHandle) -> Result<Self, Trouble> {
         let (mut stored, mut after) = (Self::default(), None);
         for _ in 0..PAGES_MAX {
@@ -86,7 +86,8 @@ impl Replicas {
     }
 }
 
-/// Fails if another control node may have placed replicas that this one does not know of.
+/// Checks that the connected control node's view of replica placement is complete. Fails if another control
+/// node may have placed replicas without its knowledge.
 async fn check_control_nodes(client: &mut Client) -> Result<(), Trouble> {
     let status = client.status().await?;
     let name = &status.node.node;

@@ -15,8 +15,8 @@ pub struct Account {
 }
 
 impl Account {
-    /// Creates the summary. `seen` has every task observed on the worker, `left` those that still run, and
-    /// `ended` the known exit statuses.
+    /// Creates the summary. `seen` holds every task that was observed on the worker. `left` holds the tasks
+    /// that are still running, and `ended` holds the known exit statuses.
     #[must_use]
     pub fn new(seen: BTreeSet<TaskId>, left: &BTreeSet<TaskId>, ended: &BTreeMap<TaskId, Ending>) -> Self {
         let outcome = |task: TaskId| match ended.get(&task) {
@@ -27,7 +27,7 @@ impl Account {
         Self { tasks: seen.into_iter().map(outcome).collect(), moved: BTreeMap::new() }
     }
 
-    /// Adds the new worker of each task whose job instance has moved.
+    /// Records the new worker of each task whose job instance has moved to another worker.
     #[must_use]
     pub fn with_moved(self, moved: BTreeMap<TaskId, NodeId>) -> Self {
         Self { moved, ..self }

@@ -16,8 +16,8 @@ use phalanx_supervision::{
     Supervisor, Tag, TaskName,
 };
 
-/// How long it takes until every unanswered request has been retried. The slowest is a stop, after its grace
-/// period and repeat delay.
+/// The time within which the supervisor retries every unanswered request. Stop requests take the longest,
+/// because they are retried only after the grace period plus a further delay.
 const RETRIED_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) type Instance = (JobName, InstanceName);
@@ -41,8 +41,8 @@ pub(crate) struct Worker {
     pub(crate) labels: String,
     pub(crate) cpu: f64,
     pub(crate) tasks: BTreeMap<TaskName, Tag>,
-    /// The latest attempt of each instance that this worker has seen since its last restart, even if the
-    /// instance has since been deleted.
+    /// For each instance, the latest attempt that this worker has seen since it last restarted. An entry
+    /// remains after its instance is deleted.
     latest: BTreeMap<Instance, Attempt>,
 }
 
@@ -57,7 +57,8 @@ pub(crate) struct World {
     pub(crate) bodies: BTreeMap<Tag, Bytes>,
     pub(crate) may_replace: bool,
     pub(crate) outcomes: VecDeque<Outcome>,
-    /// The end that a task reports after a stop request. Workers of version 0.1.0 report success.
+    /// The exit status that a task reports after it was asked to stop. Workers of version 0.1.0 report
+    /// success.
     pub(crate) stopped_as: EndKind,
     /// The minimum number of instances that must be running at all times.
     pub(crate) running_min: usize,
@@ -71,11 +72,12 @@ pub(crate) struct World {
     /// The record writes and deletions that are not durable yet.
     held: VecDeque<Action>,
     obeys_stops: bool,
-    /// The time from which each instance is checked to have at most one running attempt. It is postponed
-    /// whenever listings or stops are switched on or off.
+    /// The time from which the test checks that no instance has more than one running attempt. The time is
+    /// postponed whenever the test enables or disables task listings or stop requests.
     check_from: Instant,
     pub(crate) events: Vec<JobEvent>,
-    /// The number of actions other than task listings, which `listings` counts.
+    /// The number of actions that the supervisor has requested, excluding requests for task lists. Those are
+    /// counted in `listings`.
     pub(crate) actions: usize,
     pub(crate) listings: usize,
     pub(crate) starts: Vec<(Instant, Tag, NodeId)>,
@@ -210,8 +212,8 @@ impl World {
         self.take_over();
     }
 
-    /// Simulates a second supervisor that briefly has the job too. It marks the attempts as `Unknown` in
-    /// their records, which the first supervisor then reads.
+    /// Simulates a second supervisor that briefly supervises the same job. The second supervisor marks the
+    /// attempts as `Unknown` in their records, and the first one then reads those records.
     pub(crate) fn second_supervisor(&mut self) {
         if self.held.is_empty() {
             self.second_supervisor_with(self.records.values().cloned().collect());
@@ -388,7 +390,7 @@ impl World {
         self.running(true).into_iter().find(|(tag, _)| is_instance(tag)).map(|(_, node)| node)
     }
 
-    /// Returns the concatenated bodies of the running tasks, in instance order.
+    /// Returns the encoded inputs of the running tasks, concatenated in instance order.
     pub(crate) fn running_bodies(&self) -> String {
         let body = |(tag, _): (Tag, NodeId)| String::from_utf8(self.bodies[&tag].to_vec()).unwrap();
         self.running(false).into_iter().map(body).collect()
@@ -495,8 +497,8 @@ impl World {
         self.health_queries > before
     }
 
-    /// Asserts that each instance has at most one running attempt, not counting one that is set aside during
-    /// a move.
+    /// Asserts that each instance has at most one running attempt. An old attempt that keeps running while
+    /// its instance moves to another worker is not counted.
     fn check_one_attempt(&self) {
         let may_overlap = !matches!(self.spec.on_lost, LostPolicy::StopAfter(_))
             && self.spec.restart.when != RestartWhen::Never;

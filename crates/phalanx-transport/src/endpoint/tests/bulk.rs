@@ -285,8 +285,8 @@ async fn losing_a_bulk_connection_pings_the_peer() {
     timeout(Duration::from_secs(20), either).await.expect("the worker sends a ping");
 }
 
-/// Another worker of the same cluster has obtained the bulk connection's name and presents it. Its connection
-/// must be rejected.
+/// A third node, a worker of the same cluster, has learned the identifier of another link's bulk connection
+/// and connects with it. That connection must be rejected.
 #[tokio::test]
 async fn third_party_cannot_attach_to_a_link() {
     let fixture = fixture(TcpMode::Allowed).await;

@@ -15,7 +15,8 @@ const LARGE_BYTES: usize = 1 << 19;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Two nodes with a stream between them. The first uses a network that can drop large datagrams.
+/// Two nodes with a stream between them. The first node sends through a network that can be set to drop large
+/// datagrams.
 struct Fixture {
     a: Endpoint,
     network: FaultyNetwork,

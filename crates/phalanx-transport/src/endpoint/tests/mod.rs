@@ -407,7 +407,8 @@ async fn oversized_or_malformed_handshake_messages_are_rejected() {
     }
 }
 
-/// A frame that the dialler sends as early as possible is delivered only after both ends have authenticated.
+/// The dialler sends a frame as early as it can. The frame must be delivered, but only after both ends have
+/// authenticated.
 #[tokio::test]
 async fn streams_wait_for_authentication() {
     static CAPS: FrameCaps = FrameCaps::new().with(1, 9);

@@ -48,7 +48,8 @@ async fn cancelled_flush_closes_the_link_immediately() {
     assert_eq!(link.close_reason(), Some(LinkLost::ClosedHere(CloseReason::Duplicate)));
 }
 
-/// A node shuts down with unsent data in its streams. Its port can be rebound while its handles still exist.
+/// Closing an endpoint must deliver the data that is still unsent on its streams. It must also free the port,
+/// even while handles to its links still exist.
 #[tokio::test]
 async fn closing_endpoint_flushes_all_links_and_releases_port() {
     static CAPS: FrameCaps = FrameCaps::new().with(1, 1_000_000);

@@ -343,8 +343,8 @@ fn messages_after_completion_are_ignored() {
     }
 }
 
-/// Generates messages available to a peer without the secret: ones from this or another session, modified
-/// ones, and random bytes.
+/// Generates the messages that a peer could send without knowing the secret: messages replayed from this or
+/// another session, modified copies of them, and random bytes.
 fn message(pool: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let changed = (proptest::sample::select(pool.clone()), any::<prop::sample::Index>(), 1_u8..).prop_map(
         |(mut message, at, by)| {
@@ -363,7 +363,8 @@ fn message(pool: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Only the valid sequence of messages authenticates a peer, whatever else is sent and in whatever order.
+    /// Feeds arbitrary sequences of messages to a handshake. The peer must be authenticated if and only if
+    /// the sequence starts with the valid messages in the right order.
     #[test]
     fn no_other_sequence_authenticates(dialler: bool, picks in {
         let secret: Secret = PINNED.parse().unwrap();

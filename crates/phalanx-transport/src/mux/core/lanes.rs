@@ -15,7 +15,8 @@ const PASSED_BYTES_MAX: u64 = 256 * 1024;
 
 #[derive(Debug)]
 struct Queue {
-    /// The streams that had data to send when they were queued.
+    /// The IDs of the streams that are waiting for their turn to send. Each had data to send when it was
+    /// queued.
     ready: VecDeque<u64>,
     send_credit: u64,
     receive_credit: u64,
@@ -52,8 +53,8 @@ impl Lanes {
         self.0[rank(lane)].send_credit
     }
 
-    /// Returns the lane that may send now: a starved lane if there is one, otherwise the highest-priority
-    /// lane with at least the priority of `least`.
+    /// Returns the lane that may send now. A lane that has waited too long goes first. Otherwise the result
+    /// is the highest-priority lane that is ready, ignoring lanes with a lower priority than `least`.
     pub(super) fn next_lane(&self, least: Lane) -> Option<Lane> {
         let can_send = |lane: &Lane| {
             let queue = &self.0[rank(*lane)];
@@ -76,8 +77,8 @@ impl Lanes {
         self.passed(rank(lane) + 1, bytes);
     }
 
-    /// Records that `bytes` bytes were sent while lanes of priority rank `rank` or lower were waiting, so
-    /// that starved lanes can be detected.
+    /// Adds `bytes` to the count of bytes that were sent ahead of each waiting lane, so that starved lanes
+    /// can be detected. Only lanes with the priority `rank` or a lower priority are updated.
     pub(super) fn passed(&mut self, rank: usize, bytes: u64) {
         for queue in self.0.iter_mut().skip(rank) {
             if !queue.ready.is_empty() && queue.send_credit > 0 {

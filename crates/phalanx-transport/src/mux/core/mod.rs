@@ -63,7 +63,8 @@ enum Flush {
     Idle,
     /// A flush was requested. A ping will be sent after all queued data.
     Requested,
-    /// The ping with this number was sent after all data, and its reply completes the flush.
+    /// A ping with this number was sent after all queued data. The flush is complete when the reply to that
+    /// ping arrives.
     Sent(u64),
 }
 
@@ -345,8 +346,8 @@ impl Core {
         None
     }
 
-    /// Returns the next data frame from a lane with at least the priority of `least`, or from a lane that is
-    /// being starved.
+    /// Returns the next data frame to send. The frame comes from a lane whose priority is at least that of
+    /// `least`, unless a lower-priority lane has waited too long.
     fn data_frame(&mut self, least: Lane) -> Option<Transmit> {
         while let Some(lane) = self.lanes.next_lane(least) {
             let Some(id) = self.lanes.pop(lane) else { continue };

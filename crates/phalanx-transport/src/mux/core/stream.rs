@@ -44,7 +44,7 @@ pub(super) struct Stream {
     pub(super) receive_credit: u64,
     /// The number of bytes read but not yet returned to the peer as credit.
     pub(super) grant: u32,
-    /// The code of a stop frame that has yet to be sent.
+    /// The error code of a pending stop frame, which asks the peer to stop sending on this stream.
     pub(super) stop: Option<u32>,
     /// Whether the stream is in the queue of streams with a control frame to send.
     pub(super) is_urgent: bool,

@@ -328,8 +328,8 @@ proptest! {
     }
 }
 
-/// Returns a core whose lanes all have more data queued than their windows allow, and the lane of each
-/// stream.
+/// Returns a multiplexer state machine in which every lane has more data queued than its flow-control window
+/// allows. Also returns the lane of each stream.
 fn busy() -> (Core, BTreeMap<u64, Lane>) {
     let mut core = core(End::Dialler);
     let mut streams = BTreeMap::new();

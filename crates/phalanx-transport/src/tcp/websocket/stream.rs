@@ -34,10 +34,11 @@ pub struct WebSocketStream<S> {
     decoder: Decoder,
     /// The encoded frames that are waiting to be written.
     outgoing: BytesMut,
-    /// Whether the write half is waiting for the connection to become writable. The connection wakes only one
-    /// task, so while this is set the write half also sends the read half's replies.
+    /// Whether the write half is waiting for the connection to become writable. The connection can wake only
+    /// one task. While this is set, the write half therefore also sends the pong and close frames on behalf
+    /// of the read half.
     writer_waits: bool,
-    /// Whether the read half has a pong or close frame to send.
+    /// Whether the read half of the stream needs a pong or close frame to be sent in reply to the peer.
     must_answer: bool,
     is_closed: bool,
     /// Whether the peer's protocol violation has been reported.
@@ -292,8 +293,8 @@ mod tests {
         assert!(stream.write_all(b"more").await.is_err(), "nothing follows a close");
     }
 
-    /// The two halves are polled by separate tasks, and a connection wakes only the task that polled it last.
-    /// A waiting writer must still be woken after the reader has handled a ping.
+    /// Separate tasks poll the read half and the write half of the stream, but a connection wakes only the
+    /// task that polled it last. A waiting writer must still be woken after the reader has handled a ping.
     #[tokio::test]
     async fn ping_does_not_displace_a_waiting_writer() {
         let (near, mut far) = duplex(8);

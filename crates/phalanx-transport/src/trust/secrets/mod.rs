@@ -13,11 +13,14 @@ use super::credential::{Credential, Keys};
 use super::secret::{KEY_BYTES, Secret, WorkerCredential, pair, public_key, reset_seed};
 use super::text::{self, SecretTextError};
 
-/// The prefix of the cluster line, which preserves the cluster's identity after its first secret is retired.
+/// The prefix of the line in a secret file that identifies the cluster. This line lets the cluster keep its
+/// identity after its first secret is retired.
 const CLUSTER_LINE_PREFIX: &str = "phalanx-cluster-";
-/// The tag of a cluster line that holds the seed of the first control key.
+/// The type tag of a `phalanx-cluster-` line in a secret file. With this tag, the line holds the seed of the
+/// control key of the cluster's first secret.
 const SEED: u8 = 1;
-/// The tag of a cluster line that holds only the first control public key, for workers.
+/// The type tag of the `phalanx-cluster-` line in a worker's credential file. With this tag, the line holds
+/// only the control public key of the cluster's first secret.
 const PUBLIC: u8 = 2;
 
 /// The secrets of a cluster: the current one and, during a rotation, an older one that is still valid.
@@ -45,12 +48,13 @@ pub struct WorkerCredentials(Lines<WorkerCredential>);
 struct Lines<T> {
     current: T,
     older: Option<T>,
-    /// The first secret's control key, or `None` while the first secret is still the current or older one.
+    /// The control nodes' key from the cluster's original secret, which preserves the cluster's identity
+    /// after that secret is retired. `None` while the original secret is still in `current` or `older`.
     first: Option<FirstKey>,
 }
 
-/// The control key of the cluster's retired first secret. It preserves the cluster's identity but no longer
-/// authenticates anything.
+/// The control nodes' key that was derived from the cluster's first secret, kept after that secret is
+/// retired. It preserves the cluster's identity but no longer authenticates anything.
 #[derive(Clone)]
 enum FirstKey {
     Seed(Zeroizing<[u8; KEY_BYTES]>),
@@ -83,7 +87,8 @@ pub enum SecretsError {
         /// The line number, starting at 1.
         line: usize,
     },
-    /// The cluster line comes from a worker's credential file rather than a secret file.
+    /// The line that identifies the cluster was taken from a worker's credential file instead of a control
+    /// node's secret file.
     #[error("line {line}: this cluster line is for workers; use the one from a control node's secret file")]
     #[non_exhaustive]
     ForWorkers {

@@ -43,8 +43,8 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// The addresses that a control node advertises, whether configured or detected.
 pub(crate) struct AdvertisedAddresses {
     local: SocketAddr,
-    /// The selector of detected addresses, or `None` if they are configured or the socket is bound to one
-    /// interface.
+    /// Chooses which of the detected addresses to advertise. `None` if the addresses are configured, or if
+    /// the socket is bound to one interface.
     selector: Option<AddressSelector>,
     addresses: watch::Sender<AddressList>,
 }

@@ -5,14 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::machine::{Machine, is_advertisable};
 
-/// What the link to a control node on another machine reveals about this node's address.
+/// The clues about this node's own address that one link provides. The link leads to a control node on
+/// another machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Observation {
     /// The ID of the link.
     pub(super) link: u64,
     /// The address from which this machine sends to the peer.
     pub(super) source: Option<IpAddr>,
-    /// Where the peer reports seeing this node, if its version reports that.
+    /// The address at which the peer sees this node, or `None` if the peer's version does not report it.
     pub(super) seen_at: Option<Seen>,
 }
 
@@ -21,7 +22,7 @@ pub(super) struct Observation {
 pub(super) enum Seen {
     /// The peer dialled this node at this address.
     Reached(SocketAddr),
-    /// This node dialled, and the peer sees its packets come from this address.
+    /// This node dialled the peer, and the peer sees this source address on this node's packets.
     From(IpAddr),
 }
 
@@ -34,19 +35,22 @@ pub(super) struct WorkerRoute {
     pub(super) from: IpAddr,
 }
 
-/// The evidence that a candidate address reaches this node, strongest first.
+/// The kinds of evidence that this node is reachable at a candidate address. The variants are ordered from
+/// strongest to weakest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Evidence {
-    /// The address is local, and a peer sees the node there.
+    /// The address belongs to this machine, and a peer has confirmed that it sees the node at this address.
     Confirmed,
-    /// The machine sends to a peer from this local address, and that peer does not report seeing a different
-    /// one.
+    /// This is the local source address of the machine's packets to a peer, and that peer has not reported
+    /// seeing them come from another address.
     Routed,
-    /// The address is external, such as a router's, and a peer has dialled the node there.
+    /// The address is external, such as a router's, and a peer has reached this node by dialling that
+    /// address.
     Reached,
-    /// The address is external, and peers see the node's packets come from it, as with NAT.
+    /// The address does not belong to this machine, but peers see the node's packets come from it, as happens
+    /// with NAT.
     Translated,
-    /// The address is local, with no further evidence.
+    /// The address belongs to this machine, but nothing shows that peers can reach the node there.
     Own,
     /// Another control node advertises the same address.
     Shared,
@@ -66,7 +70,8 @@ impl Observation {
         self.seen_at.is_some_and(|seen| is_advertisable(&seen.ip()) && machine.has(seen.ip()))
     }
 
-    /// Returns the candidate addresses that this observation supports, each with its evidence.
+    /// Returns the addresses that this node could advertise according to this observation of a link. Each
+    /// address comes with the kind of evidence for it.
     pub(super) fn candidates(
         &self,
         port: u16,

@@ -18,7 +18,7 @@ pub(super) struct Advertisement {
     pub(super) locality: Locality,
 }
 
-/// Where a control node is relative to this one.
+/// The location of a control node: this node itself, the same machine, or another machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Locality {
     /// The control node is this node.
@@ -29,8 +29,8 @@ pub(super) enum Locality {
     Remote,
 }
 
-/// A problem with an advertised address. It is identified by its cause, so it stays the same problem if more
-/// nodes come to share it.
+/// A problem with an advertised address. A problem is identified by its cause, so a shared address remains
+/// one problem when more nodes start to advertise it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum AddressProblem {
     /// The node advertises only loopback addresses, although a peer is on another machine.
@@ -59,7 +59,8 @@ pub(super) fn find(members: &[Advertisement]) -> BTreeMap<AddressProblem, String
     found
 }
 
-/// Returns a node that is known to be on another machine than the advertising one.
+/// Returns one of `members` that is known to be on a different machine from the node that made
+/// `advertisement`.
 fn remote_peer<'a>(advertisement: &Advertisement, members: &'a [Advertisement]) -> Option<&'a NodeId> {
     let is_remote = |other: &&Advertisement| match advertisement.locality {
         Locality::Here => other.locality == Locality::Remote,
@@ -69,7 +70,8 @@ fn remote_peer<'a>(advertisement: &Advertisement, members: &'a [Advertisement]) 
     members.iter().find(is_remote).map(|remote| &remote.node)
 }
 
-/// Finds the addresses that several nodes advertise, where one of those nodes has no unique address.
+/// Finds the nodes that advertise only addresses that other nodes advertise too. Returns a problem and its
+/// message for the first address of each such node.
 fn shared(members: &[Advertisement]) -> BTreeMap<AddressProblem, String> {
     let mut advertisers: BTreeMap<(&Host, u16), BTreeSet<&NodeId>> = BTreeMap::new();
     for advertisement in members {

@@ -8,8 +8,9 @@ use phalanx_base::{Boot, Generation, NodeId, Role};
 
 use crate::runtime::environment::WallClock;
 
-/// The maximum number of remembered boots, equal to the most workers that a control node can have. Further
-/// peers are checked only against their current link.
+/// The maximum number of peers whose latest incarnation (one run of a node's process) is remembered. It
+/// equals the maximum number of workers of a control node. Any further peer is checked only against its
+/// current link.
 const KNOWN_MAX: usize = 131_072;
 
 /// How far a worker's generation may be ahead of the clock: one day. A generation beyond that is forged or
@@ -22,14 +23,16 @@ pub(crate) fn is_implausible(generation: Generation, unix_ms: u64) -> bool {
     generation.unix_ms() > unix_ms.saturating_add(AHEAD_MAX_MS)
 }
 
-/// The latest boot of each peer, for each role in which it has authenticated.
+/// The latest known process generation of each peer. It is tracked separately for each role in which the peer
+/// has authenticated.
 pub(super) struct Boots {
     known: BTreeMap<(NodeId, Role), Generation>,
-    /// The start time in this node's generation. It is a lower bound for the current time, even if the clock
-    /// goes back.
+    /// This node's start time, taken from its generation. It is a lower bound for the current time, even if
+    /// the clock is set back.
     started_unix_ms: u64,
     wall_clock: Arc<dyn WallClock>,
-    /// How far the majority of the control nodes' clocks is ahead of `wall_clock`.
+    /// The number of milliseconds to add to `wall_clock` to get the time that most control nodes' clocks
+    /// show.
     time_ahead_ms: i64,
 }
 

@@ -8,48 +8,53 @@ use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_transport::{Introduction, Link};
 use tokio::time::Instant;
 
-/// How long the holder of a name may take to respond to a liveness probe when an unrelated boot claims the
-/// name.
+/// How long the node that holds a name has to answer a liveness probe when an unrelated process claims the
+/// same name.
 pub(crate) const CONFLICT_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The probe timeout when the newcomer names the holder as its previous boot. The holder is then dead, unless
-/// a running machine was cloned.
+/// The timeout for probing the process that holds a node name, when a new process with that name claims to be
+/// its restart. The old process is then expected to be dead, unless a running machine was cloned.
 pub(super) const RESTART_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// How long a refused boot stays blocked after the holder of its name was last confirmed. This is longer than
-/// the refused node's backoff.
+/// When two processes claim the same node name, the refused one stays blocked for this long after the other
+/// was last confirmed to hold the name. This is longer than the refused process's backoff.
 const BLOCK_AFTER_REFUSAL: Duration = Duration::from_secs(30);
 
-/// How long a refused boot stays blocked after the holder of its name loses its link, so that the holder can
-/// reconnect or restart.
+/// How long a process that was refused for a duplicate node name stays blocked after the name's current user
+/// loses its link. This gives the current user time to reconnect or restart.
 pub(super) const BLOCK_AFTER_LOSS: Duration = Duration::from_secs(10);
 
-/// The maximum number of blocked boots.
+/// The maximum number of node processes that are remembered as blocked after they were refused in a name
+/// conflict.
 const BLOCKED_MAX: usize = 4_096;
 
 /// The link table's decision on whether a connecting peer may use its name.
 pub(crate) enum Admission {
-    /// No linked node contests the name. This includes a peer without an introduction, for which the later
-    /// boot wins.
+    /// The peer may use its name, because no linked node conflicts with it. This is also the result if the
+    /// peer's handshake lacks an `Introduction`, as with old versions. In that case, the process with the
+    /// later generation gets the name.
     Open,
-    /// Another boot holds the name on this link, and must be probed with this timeout.
+    /// Another process already uses the peer's node name, and is connected over this link. That process must
+    /// be probed, with this timeout, to see whether it is still alive.
     Probe(Link, Duration),
-    /// The peer was recently refused in favour of another boot, which has only just disconnected.
+    /// The peer was recently refused because another process held the same node name, and that process has
+    /// only just disconnected.
     Blocked,
     /// The peer is a control node with this node's name.
     Myself,
 }
 
-/// A boot that claims a name, with the introduction that it sent.
+/// A node process that claims a node name, with the introduction that it sent in the handshake.
 #[derive(Clone, Copy)]
 pub(super) struct Claim<'a> {
     pub(super) boot: &'a Boot,
     pub(super) introduction: &'a Introduction,
 }
 
-/// Returns how long the holder of a name may take to respond to a probe when `newcomer` claims the name.
-/// Returns `None` if generations alone decide. That is the case if both are the same boot, if the newcomer
-/// sent no introduction, or if the newcomer is the holder's previous boot.
+/// Returns how long the process that holds a node name is given to answer a liveness probe when `newcomer`
+/// claims the same name. Returns `None` if no probe is needed and the generations alone decide. That is the
+/// case if both are the same process, if the newcomer sent no introduction in its handshake, or if the
+/// newcomer is the holder's previous incarnation.
 pub(super) fn probe_timeout(newcomer: Claim<'_>, holder: Claim<'_>) -> Option<Duration> {
     let Claim { boot, introduction } = newcomer;
     if boot == holder.boot || introduction.is_empty() || holder.introduction.previous == Some(boot.generation)
@@ -60,20 +65,21 @@ pub(super) fn probe_timeout(newcomer: Claim<'_>, holder: Claim<'_>) -> Option<Du
     Some(if is_restart { RESTART_PROBE_TIMEOUT } else { CONFLICT_PROBE_TIMEOUT })
 }
 
-/// The boots that were refused because of a name conflict, each with the time until which it stays blocked
-/// even if the holder disconnects.
+/// The node processes that were refused because their name was already in use. Each stays blocked until the
+/// stored time, even if the node that holds the name disconnects.
 #[derive(Default)]
 pub(super) struct BlockedBoots(BTreeMap<NodeId, (Generation, Instant)>);
 
 impl BlockedBoots {
-    /// Whether a peer's boot, or its previous boot, is blocked.
+    /// Returns whether the peer's process is temporarily blocked after being refused in a name conflict. The
+    /// block also applies if the peer names the refused process as its previous incarnation.
     pub(super) fn has(&self, now: Instant, peer: &Boot, introduction: &Introduction) -> bool {
         self.0.get(&peer.node).is_some_and(|(refused, until)| {
             now < *until && (*refused == peer.generation || introduction.previous == Some(*refused))
         })
     }
 
-    /// Blocks a boot that has just been refused.
+    /// Temporarily blocks a node process that has just been refused because another process holds its name.
     pub(super) fn add(&mut self, now: Instant, refused: &Boot) {
         if self.0.len() >= BLOCKED_MAX {
             self.0.retain(|_, (_, until)| now < *until);
@@ -83,8 +89,8 @@ impl BlockedBoots {
         }
     }
 
-    /// Handles a peer's lost link. If another boot was refused in its favour, that one stays blocked for
-    /// [`BLOCK_AFTER_LOSS`].
+    /// Handles the loss of the link to `peer`. If another process with the same node name was refused because
+    /// `peer` held that name, the refused process stays blocked for [`BLOCK_AFTER_LOSS`] from now.
     pub(super) fn handle_lost(&mut self, now: Instant, peer: &Boot) {
         if let Some((refused, until)) = self.0.get_mut(&peer.node)
             && *refused != peer.generation

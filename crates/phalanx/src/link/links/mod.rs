@@ -70,10 +70,11 @@ impl SharedLinks {
         &self.0.counts
     }
 
-    /// Runs `notify` to announce a link to its listeners, unless the link has been replaced. Returns whether
-    /// `notify` ran. This ensures that, of two links to a peer, the surviving one is announced last.
-    /// Otherwise a listener could switch to the replaced link, and be left without a link when that one
-    /// closes.
+    /// Runs `notify` to announce `link` to the listeners, unless a newer link to the same peer has replaced
+    /// it. Returns whether `notify` ran.
+    ///
+    /// The check ensures that the link that stays open is always announced last. Otherwise a listener could
+    /// switch to the replaced link, and be left without a link when that one closes.
     pub(crate) async fn notify_if_current(&self, link: &Link, notify: impl Future<Output = ()>) -> bool {
         let name = link.peer().boot.node.as_str();
         let hash = name.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
@@ -87,8 +88,8 @@ impl SharedLinks {
 }
 
 impl Admit for SharedLinks {
-    /// Admits a peer whose name another boot holds or recently held. Resolving that conflict takes time, so
-    /// it happens after the handshake.
+    /// Decides whether to admit a peer. A peer is admitted for now even if another process uses its name or
+    /// recently did. Resolving that name conflict takes time, so it happens after the handshake.
     fn admit_introduced(&self, peer: &Boot, role: Role, introduction: &Introduction) -> Result<(), Refusal> {
         {
             let table = self.lock();
@@ -100,8 +101,8 @@ impl Admit for SharedLinks {
         self.admit(peer, role)
     }
 
-    /// Refuses a worker that has the name of a control node, and any boot that is older than a known boot of
-    /// the same peer.
+    /// Refuses a worker that has the name of a control node. Also refuses a peer's process if a later
+    /// incarnation of that peer is already known.
     fn admit(&self, peer: &Boot, role: Role) -> Result<(), Refusal> {
         let table = self.lock();
         if role == Role::Worker && table.is_control(&peer.node) {
@@ -118,8 +119,8 @@ impl Admit for SharedLinks {
     }
 }
 
-/// How long a link stays open after a new link to the same boot replaces it. Work in flight can finish, such
-/// as a transfer that began just after two nodes dialled each other. New work uses the new link.
+/// How long a link stays open after a new link to the same peer process replaces it. This lets work in flight
+/// finish, such as a transfer that began just after two nodes dialled each other. New work uses the new link.
 const REPLACED_LINK_GRACE: Duration = Duration::from_secs(60);
 
 /// Closes a replaced link, after a grace period for its work in flight.

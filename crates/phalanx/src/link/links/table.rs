@@ -35,23 +35,25 @@ impl LinkTable {
         Self { me, links: BTreeMap::new(), boots, blocked: BlockedBoots::default() }
     }
 
-    /// Sets how far the majority of the control nodes' clocks is ahead of this node's clock.
+    /// Sets how many milliseconds this node's clock is behind the clocks of most control nodes.
     pub(crate) fn set_time_ahead(&mut self, time_ahead_ms: i64) {
         self.boots.set_time_ahead(time_ahead_ms);
     }
 
-    /// Whether a peer's generation can be trusted. A worker can claim any generation, so one that is far in
-    /// the future is not trusted.
+    /// Returns whether the generation that a peer claims can be trusted. A generation is based on a start
+    /// time, and a worker can claim any value, so a generation far in the future is not trusted.
     pub(crate) fn is_plausible(&self, generation: Generation, role: Role) -> bool {
         self.boots.is_plausible(generation, role)
     }
 
-    /// Remembers a boot, so that earlier boots of the peer are refused even after it disconnects.
+    /// Remembers this incarnation of a peer (one run of its process), so that its earlier incarnations are
+    /// refused even after it disconnects.
     pub(crate) fn remember(&mut self, boot: &Boot, role: Role) {
         self.boots.remember(boot, role);
     }
 
-    /// Returns the link of another boot that holds the name of `peer`, and the timeout for probing it.
+    /// Returns the open link to another process that uses the same node name and role as `peer`, if that
+    /// process should be probed. Also returns the timeout for the probe.
     fn contested_link(
         &self,
         peer: &Boot,
@@ -90,8 +92,9 @@ impl LinkTable {
         }
     }
 
-    /// Blocks a boot that this or another control node refused because a live node has its name. Does nothing
-    /// if that boot holds the name here, because two control nodes with the same name refuse each other.
+    /// Blocks the node process `refused`, which this or another control node refused because a live node
+    /// already has its name. Does nothing if this node has an open link to that very process. The exception
+    /// is needed because two control nodes with the same name refuse each other.
     pub(crate) fn block(&mut self, now: Instant, refused: &Boot) {
         let existing = self.links.get(&refused.node).filter(|link| !link.is_closed());
         if existing.is_none_or(|link| link.peer().boot != *refused) {
@@ -117,23 +120,26 @@ impl LinkTable {
         *name == self.me || self.links.get(name).is_some_and(is_control)
     }
 
-    /// Returns the latest known plausible generation of a peer in this role.
+    /// Returns the latest generation that is known for `peer` in this role. Ignores the generation of its
+    /// current link if that value is implausible.
     pub(super) fn generation(&self, peer: &NodeId, role: Role) -> Option<Generation> {
         let linked = self.links.get(peer).map(Link::peer).filter(|peer| peer.role == role);
         let linked = linked.map(|peer| peer.boot.generation);
         linked.filter(|generation| self.is_plausible(*generation, role)).max(self.boots.latest(peer, role))
     }
 
-    /// Whether the peer of a new link is a control node of which a later boot is known. The cluster would
-    /// never admit such a peer, so it must restart. It learns this the next time it dials.
+    /// Returns whether the peer of a new link is a control node with an older generation than one that is
+    /// already known under its name. The cluster would never admit such a peer, so the peer must restart. The
+    /// peer is told so the next time it dials.
     pub(crate) fn is_stale(&self, link: &Link) -> bool {
         let peer = link.peer();
         let known = self.generation(&peer.boot.node, peer.role);
         peer.role == Role::Control && known.is_some_and(|known| known > peer.boot.generation)
     }
 
-    /// Inserts a link, unless a preferred one to the same peer exists. Returns the replaced link, which the
-    /// caller must [`retire`](super::retire), or as an error the new link, which the caller must close.
+    /// Inserts a link, unless the table has a link to the same peer that takes precedence. On success,
+    /// returns the link that was replaced, if any, and the caller must [`retire`](super::retire) it.
+    /// Otherwise returns the new link as the error, and the caller must close it.
     pub(crate) fn insert(&mut self, link: Link) -> Result<Option<Link>, Link> {
         let peer = link.peer();
         let choice = match self.links.get(&peer.boot.node).filter(|existing| !existing.is_closed()) {
@@ -184,7 +190,8 @@ impl LinkTable {
         }
     }
 
-    /// Decides which of two links to the same peer is kept: first by generation, then by which end dialled.
+    /// Decides which of two links to the same peer to keep. The link to the peer's later generation wins. If
+    /// the generations are equal, the link that was dialled by the node with the lower ID wins.
     pub(super) fn choose(&self, existing: &Peer, new: &Peer) -> Choice {
         if new.boot.generation != existing.boot.generation {
             return if new.boot.generation > existing.boot.generation {

@@ -13,7 +13,8 @@ fn boot(name: &str, generation: u64) -> Boot {
     Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(generation) }
 }
 
-/// The fixed time in these tests. The generations that `boot` creates are far in the past.
+/// The fixed wall-clock time of these tests. A process generation encodes a start time, and the generations
+/// that the helper `boot` creates are long before this time.
 const NOW_MS: u64 = 1_700_000_000_000;
 
 struct FixedClock;
@@ -100,8 +101,8 @@ async fn refused_boot_stays_blocked_while_the_holder_may_reconnect() {
     assert!(matches!(admission(&clone), Admission::Open));
 }
 
-/// A control node that has lost its disk and whose clock is behind restarts with an earlier generation. Its
-/// link must be reported as stale.
+/// A control node loses its disk and restarts with a clock that is behind, so its generation is lower than
+/// before. Its link must be reported as stale.
 #[tokio::test]
 async fn earlier_boot_of_a_control_node_is_stale() {
     let links = SharedLinks::new(table("a"));

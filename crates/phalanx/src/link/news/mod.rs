@@ -47,7 +47,8 @@ pub enum PublishError {
     },
 }
 
-/// Publishes, receives and relays a node's news. Cheap to clone.
+/// Publishes, receives and relays news: best-effort broadcasts from a control node to every node. Cheap to
+/// clone.
 #[derive(Clone)]
 pub(crate) struct News(Arc<Inner>);
 
@@ -67,7 +68,8 @@ struct State {
 }
 
 impl News {
-    /// Creates the news handle, and the receiver of requests to forget a worker.
+    /// Creates the handle for news, which are best-effort broadcasts from a control node to all nodes. Also
+    /// returns the channel that receives requests to forget a worker.
     pub(crate) fn new(
         me: Boot,
         role: Role,
@@ -84,7 +86,8 @@ impl News {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers a new link. Returns the future that sends news over it, which ends with the link.
+    /// Registers a new link. Returns a future that sends broadcast messages over the link, and that completes
+    /// when the link ends.
     pub(crate) fn link_up(&self, carrier: Arc<dyn Carrier>) -> impl Future<Output = ()> + Send + 'static {
         let (waiting, queue) = mpsc::channel(WAITING_MAX);
         let mut state = self.state();
@@ -122,7 +125,8 @@ impl News {
         self.receive(published, None);
     }
 
-    /// Handles news that has not been seen before, and relays it over every link except the one it came from.
+    /// Handles a news item (a cluster-wide broadcast), and relays it over every link except the one it came
+    /// from. Ignores an item that this node has already seen.
     fn receive(&self, published: Published, from: Option<LinkNumber>) {
         {
             let mut state = self.state();
@@ -147,8 +151,9 @@ impl News {
         }
     }
 
-    /// Handles news that a boot was refused because of a name conflict. This concerns control nodes, which
-    /// that boot may dial too, and nodes with that name.
+    /// Handles a broadcast which reports that the node process `refused` was rejected because its name is in
+    /// use. Only two kinds of nodes act on it: control nodes, because that process might dial them too, and
+    /// nodes that have the same name.
     fn handle_name_conflict(&self, refused: &Boot, details: &[u8]) {
         let is_concerned = self.state().relay.is_concerned_by(refused);
         if is_concerned {
@@ -157,7 +162,7 @@ impl News {
         }
     }
 
-    /// Reads news from a control node's stream until the stream ends.
+    /// Reads broadcast messages from a control node's stream until the stream ends.
     pub(crate) async fn read(self, from: LinkNumber, mut stream: Stream) {
         while let Ok(Some(frame)) = stream.source.next().await {
             match Published::from_frame(&frame) {

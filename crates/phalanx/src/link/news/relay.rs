@@ -6,20 +6,22 @@ use phalanx_base::{Boot, Generation, NodeId, Role};
 use phalanx_jobs::LinkNumber;
 use phalanx_jobs::wire::{News, Published};
 
-/// How many of each origin's latest news numbers are remembered, to detect news that arrives by two routes.
+/// How many of the latest broadcast sequence numbers are remembered for each publishing node. They are used
+/// to detect a broadcast that arrives twice by different routes.
 const SEEN_MAX: usize = 1_024;
 
 /// The maximum number of tracked origins: twice as many control nodes as a cluster can have.
 const ORIGINS_MAX: usize = 256;
 
-/// The state machine that numbers, deduplicates and routes a node's news.
+/// The state machine that numbers, deduplicates and routes news: the messages that control nodes broadcast to
+/// other nodes.
 pub(super) struct Relay {
     me: Boot,
-    /// Whether this node relays news. Only control nodes do.
+    /// Whether this node forwards broadcast messages to its peers. Only control nodes do.
     relays: bool,
     peers: BTreeMap<LinkNumber, Role>,
     seen: Seen,
-    /// The number of the last news that this node published.
+    /// The sequence number of the last broadcast message that this node published.
     number: u64,
 }
 
@@ -37,14 +39,15 @@ impl Relay {
         self.peers.remove(&link);
     }
 
-    /// Assigns the next number to this node's own news. The caller then handles it like received news.
+    /// Assigns the next sequence number to a broadcast that this node originates. The caller then handles the
+    /// broadcast like one received from another node.
     pub(super) fn publish(&mut self, news: News) -> Published {
         self.number += 1;
         Published { origin: self.me.clone(), number: self.number, news }
     }
 
-    /// Returns the links to relay the news over, which exclude `from`. Returns `None` if the news is a
-    /// duplicate.
+    /// Handles a broadcast message, and returns the links to forward it on. These never include `from`, the
+    /// link on which it arrived. Returns `None` if the message is a duplicate.
     pub(super) fn handle_news(
         &mut self,
         published: &Published,
@@ -60,19 +63,22 @@ impl Relay {
         Some(peers.map(|(link, _)| *link).collect())
     }
 
-    /// Whether this node needs to know that a boot was refused because of a name conflict.
+    /// Returns whether this node needs the news that the process `refused` was rejected because of a name
+    /// conflict. It does if it relays news, or if it has the same node name.
     pub(super) fn is_concerned_by(&self, refused: &Boot) -> bool {
         self.relays || self.me.node == refused.node
     }
 }
 
-/// The latest generation of each origin, and the numbers of its news that were received.
+/// The news broadcasts received so far, for detecting duplicates. For each originating node, this holds its
+/// latest generation and the sequence numbers received from it.
 #[derive(Default)]
 struct Seen(BTreeMap<NodeId, (Generation, BTreeSet<u64>)>);
 
 impl Seen {
-    /// Records a news number, and returns whether it is new. News from an earlier boot, or older than all
-    /// remembered numbers, is never new.
+    /// Records the sequence number of a broadcast from `origin`, and returns whether the broadcast is new. A
+    /// broadcast is never new if it comes from an earlier incarnation of that node, or is older than all
+    /// remembered ones.
     fn is_new(&mut self, origin: &Boot, number: u64) -> bool {
         if !self.0.contains_key(&origin.node) && self.0.len() >= ORIGINS_MAX {
             // Evict an arbitrary origin instead of tracking which was least recently active. At worst this

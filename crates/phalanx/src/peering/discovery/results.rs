@@ -79,7 +79,8 @@ impl DiscoveryResults {
         Some(())
     }
 
-    /// Returns whether a lookup has returned unchanged results since the last call.
+    /// Returns whether, since the last call, a discovery lookup has completed and found the same results as
+    /// before.
     pub(crate) fn take_confirmed(&mut self) -> bool {
         std::mem::take(&mut self.is_confirmed)
     }
@@ -109,8 +110,8 @@ impl DiscoveryResults {
         &self.targets
     }
 
-    /// Returns the discovery errors: each name that did not resolve, and the error of each failed strategy
-    /// that has no such names.
+    /// Returns the discovery errors. There is one for each host name that did not resolve. A failed strategy
+    /// contributes its own error only if it has no unresolved names.
     pub(crate) fn failures(&self) -> BTreeMap<String, String> {
         let mut failures: BTreeMap<String, String> =
             self.unresolved.values().flatten().map(|(name, why)| (name.clone(), why.clone())).collect();

@@ -21,12 +21,12 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// How long a worker whose link was cut gets to reconnect before it is dialled.
 const WORKER_DIAL_DELAY: Duration = Duration::from_secs(2);
 
-/// The table size above which lost workers are not added. It is far more than the number of control nodes in
-/// a cluster.
+/// The size of the socket table above which the addresses of disconnected workers are no longer added. It is
+/// far more than the number of control nodes in a cluster.
 const SOCKETS_MAX: usize = 4_096;
 
-/// The table size above which discovered sockets are not added. It is several times what discovery may list
-/// at once.
+/// Once the table has more entries than this, socket addresses found by discovery are no longer added. The
+/// limit is several times the number of addresses that discovery can list at once.
 const DISCOVERED_MAX: usize = 8_192;
 
 /// How long a socket is still dialled after discovery stops listing it.
@@ -58,7 +58,8 @@ struct Socket {
     dialling: bool,
     /// When to stop dialling this socket, or `None` for never.
     until: Option<Instant>,
-    /// Whether the roster or an earlier link places a control node at this socket.
+    /// Whether a control node is known to be at this socket address, either from the roster or from an
+    /// earlier link.
     is_member: bool,
     /// Whether this is the socket of a lost worker.
     is_worker: bool,
@@ -72,7 +73,7 @@ pub(super) struct Sockets(BTreeMap<DialTarget, Socket>);
 
 /// The expected node and the last dial error of a socket.
 pub(super) struct DialStatus<'a> {
-    /// The node that last responded at this socket, or is expected there.
+    /// The node that last responded at this socket address, or that is expected to be there.
     pub(super) node: Option<&'a NodeId>,
     /// The reason why the last dial failed, if it did.
     pub(super) error: Option<&'a str>,
@@ -95,7 +96,8 @@ impl Sockets {
         }
     }
 
-    /// Clears the member flag of all sockets, before they are learned again from the roster.
+    /// Marks every socket as not belonging to a cluster member. The members' sockets are then marked again
+    /// from the roster.
     pub(super) fn forget_members(&mut self) {
         for known in self.0.values_mut() {
             known.is_member = false;
@@ -122,8 +124,8 @@ impl Sockets {
         })
     }
 
-    /// Schedules dials of a worker whose link was cut. The worker usually reconnects first, so these dials
-    /// matter only if it cannot reach this node.
+    /// Schedules attempts to dial a worker whose link was cut. The worker usually reconnects first, so these
+    /// attempts matter only if the worker cannot reach this node.
     pub(super) fn handle_lost_worker(&mut self, now: Instant, lost: LostWorker) {
         if self.0.len() < SOCKETS_MAX {
             self.0.entry(lost.socket.into()).or_insert(Socket {
@@ -175,8 +177,8 @@ impl Sockets {
         due
     }
 
-    /// Records the result of a dial. Returns whether it failed for a different reason than the previous one,
-    /// or `None` if the socket is no longer in the table.
+    /// Records the result of a dial. Returns whether the dial failed with an error that differs from the
+    /// previous dial's error. Returns `None` if the socket is no longer in the table.
     pub(super) fn handle_dialled(
         &mut self,
         now: Instant,
@@ -207,7 +209,8 @@ impl Sockets {
         Some(is_new)
     }
 
-    /// Returns the sockets of members, and those that discovery lists.
+    /// Returns the socket addresses at which a control node is expected, each with its dial status. These are
+    /// the addresses of known members and those in `listed`, which discovery found.
     pub(super) fn expected(
         &self,
         listed: &BTreeSet<DialTarget>,
@@ -219,7 +222,8 @@ impl Sockets {
         })
     }
 
-    /// Returns the sockets that do not expire, for display.
+    /// Returns the known socket addresses for display. Temporary entries, which have an expiry time, are
+    /// omitted.
     pub(super) fn shown(&self) -> Vec<SocketView> {
         let shown = self.0.iter().filter(|(_, known)| known.until.is_none()).take(SHOWN_MAX);
         let view = |(target, known): (&DialTarget, &Socket)| SocketView {

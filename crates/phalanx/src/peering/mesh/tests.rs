@@ -17,7 +17,7 @@ async fn start_with_wrong_address(secret: &Secret, name: &str, port: u16) -> Con
     builder.advertise([Address::from(SocketAddr::from(([127, 0, 0, 1], port)))]).start().await.unwrap()
 }
 
-/// Waits until `control` has a link to another control node with an ID above `former`.
+/// Waits until `control` has a link to another control node, and the link's ID is greater than `former`.
 async fn link_after(control: &Control, former: u64) -> Link {
     let gossip = &control.node.control.as_ref().unwrap().gossip;
     let wait = async {

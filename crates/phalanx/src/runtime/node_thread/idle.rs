@@ -12,10 +12,10 @@ use super::spin::SpinPolicy;
 
 /// The state that controls how one node thread waits when it is idle.
 pub(super) struct IdleState {
-    /// Wakes the future that waits for a reason to leave the runtime. Waking it also keeps the runtime from
-    /// sleeping.
+    /// Wakes the future that the thread's runtime blocks on, which completes when the thread has to leave the
+    /// runtime. Spinning also uses this waker, because a wake-up keeps the runtime from going to sleep.
     pub(super) leave_waker: AtomicWaker,
-    /// How often a framework task has been polled.
+    /// The total number of times that the framework's async tasks have been polled.
     turns: AtomicU64,
     policy: Mutex<SpinPolicy>,
 }
@@ -26,7 +26,8 @@ impl IdleState {
         Arc::new(Self { leave_waker: AtomicWaker::new(), turns: AtomicU64::new(0), policy })
     }
 
-    /// Installs the park and unpark hooks that implement spinning, if the process has cores to spare.
+    /// Installs the runtime's park and unpark hooks, which let the idle thread busy-wait briefly instead of
+    /// sleeping. Does nothing unless the process has cores to spare.
     pub(super) fn install_hooks(self: &Arc<Self>, runtime: &mut Builder) {
         if has_cores_to_spare() {
             let [idle, unpark] = [self.clone(), self.clone()];
@@ -35,7 +36,7 @@ impl IdleState {
         }
     }
 
-    /// Counts one poll of a framework task.
+    /// Records that one of the framework's own async tasks was polled.
     pub(super) fn note_turn(&self) {
         self.turns.fetch_add(1, Ordering::Relaxed);
     }

@@ -40,32 +40,39 @@ use tokio::time::Instant;
 use self::idle::IdleState;
 use super::user_threads::UserThreads;
 
-/// The maximum number of work items queued for the next break, which is as many as the framework produces
-/// between two breaks. The excess goes to the user threads.
+/// The maximum number of work items queued for the next break, the period in which the node thread runs
+/// application code. The framework produces at most this many items between two breaks. Further items go to
+/// the user threads.
 const WAITING_MAX: usize = 256;
 
-/// The time limit of a break. Work that remains then goes to the user threads.
+/// The maximum time for which the node thread runs application code before it returns to the framework's
+/// tasks. Any remaining work goes to the user threads.
 const BREAK_MAX: Duration = Duration::from_micros(500);
 
-/// The average time per work item above which work is better run on the user threads. This is about the cost
-/// of waking a user thread.
+/// If work items take longer than this on average, they should run on the user threads instead of the node
+/// thread. This time is about what it costs to wake a user thread.
 const QUICK_MAX: Duration = Duration::from_micros(50);
 
-/// The initial and maximum number of work items that go to the user threads after a slow break. The number
-/// doubles with each slow break, so that code which is usually slow is seldom tried on the node thread.
+/// The initial and the maximum number of work items that are sent to the user threads after application code
+/// was slow on the node thread. The number doubles each time this happens, so that code which is usually slow
+/// is seldom tried on the node thread.
 const OFFLOAD_COUNT: (u32, u32) = (64, 65_536);
 
 thread_local! {
-    /// The node and break that the current thread is running.
+    /// The node that the current thread runs, and the number of the thread's current break. A break is a
+    /// short interval in which the node thread runs application code.
     static CONTEXT: Cell<ThreadContext> = const { Cell::new(ThreadContext { node: 0, break_number: 0 }) };
 }
 
-/// Identifies the node and break that a thread is running.
+/// Records which node a thread works for, and whether the thread is in a *break*: a period in which it has
+/// left the framework's runtime to run application code.
 #[derive(Debug, Clone, Copy)]
 struct ThreadContext {
-    /// The address of the [`Shared`] state of the node that the thread runs, or 0 on any other thread.
+    /// Identifies the node that this thread runs, by the memory address of that node's [`Shared`] state. It
+    /// is 0 on a thread that runs no node.
     node: usize,
-    /// The number of the thread's current break, or 0 while it is inside the runtime.
+    /// The number of the thread's current break, or 0 while the thread is inside the framework's runtime. A
+    /// break is a period in which the node thread leaves the runtime to run application code.
     break_number: u64,
 }
 
@@ -84,36 +91,45 @@ struct Shared {
     waiting: Mutex<Waiting>,
     idle: Arc<IdleState>,
     is_stopped: AtomicBool,
-    /// A counter that is odd during a break. A thread that returns from its break and finds the counter
-    /// changed knows that it was relieved.
+    /// A counter that is odd while the node thread is taking a break from the framework to run application
+    /// code. If a thread returns from its break and finds the counter changed, another thread has taken over
+    /// from it.
     breaks: AtomicU64,
-    /// The thread that monitors breaks. `is_watched` is whether it is currently active.
+    /// The thread that detects when application code blocks the node thread for too long. `is_watched` is
+    /// whether it is currently watching.
     watcher: Mutex<Option<Thread>>,
     is_watched: AtomicBool,
-    /// How often a relief thread has taken over from a blocked one.
+    /// The number of times that application code blocked the node's thread, so that another thread took over
+    /// running the framework.
     reliefs: AtomicU64,
 }
 
-/// The work and wake-ups that wait for a break to begin or end.
+/// The state that the node thread queues as it alternates between polling the framework and running
+/// application work: the work to run next, and the wake-ups deferred until that work is done.
 #[derive(Default)]
 struct Waiting {
-    /// The wakers of framework tasks that were woken during the break.
+    /// The wakers of the framework tasks that were woken during the current break, the period in which the
+    /// node thread runs application code.
     woken: Vec<Waker>,
     due: VecDeque<WorkItem>,
-    /// How many of the next work items go to the user threads.
+    /// The number of upcoming work items that go to the thread pool for user code instead of running on the
+    /// node thread.
     offload_remaining: u32,
-    /// How many work items were offloaded after the last slow break.
+    /// How many work items were sent to the user threads after the last time that application code ran too
+    /// long on the node thread.
     offload_count: u32,
 }
 
-/// The reason why the node thread leaves the runtime.
+/// The reason why the node thread stops polling the framework's runtime: to run queued application work, or
+/// because the node has stopped.
 enum Leave {
     Break,
     End,
 }
 
 impl NodeThread {
-    /// Starts the node thread, its watcher and the user threads.
+    /// Starts the node thread, a watchdog thread that detects when it is blocked, and the threads for
+    /// application code.
     pub(crate) fn start() -> io::Result<Self> {
         let (idle, mut runtime) = (IdleState::new(), Builder::new_current_thread());
         idle.install_hooks(&mut runtime);
@@ -200,7 +216,8 @@ impl Shared {
         }));
     }
 
-    /// Wraps work in a task that is rescheduled through this node each time it is woken.
+    /// Wraps `work` in an async task. Each time the task is woken, this node's scheduler chooses the thread
+    /// that continues it.
     fn task(self: &Arc<Self>, work: Work) -> Runnable {
         let shared = self.clone();
         // Most handlers await once and then respond. That last step belongs on the node thread, whichever
@@ -217,8 +234,9 @@ impl Shared {
         runnable
     }
 
-    /// Queues a work item for the current or next break. Returns the item if the caller is not on the node
-    /// thread, or if it must be offloaded.
+    /// Queues application work for the node thread, which runs it between rounds of polling the framework's
+    /// tasks. Gives the item back if the caller is not on the node thread, or if the item must run on another
+    /// thread.
     fn try_queue(self: &Arc<Self>, due: WorkItem) -> Option<WorkItem> {
         let context = CONTEXT.get();
         if context.node != self.address() {
@@ -244,8 +262,9 @@ impl Shared {
         None
     }
 
-    /// Queues a woken task for the next break, from any thread. Offloads it if the queue is full or work is
-    /// being offloaded.
+    /// Queues a woken application task for the node thread to run between two rounds of framework work. Can
+    /// be called from any thread. The task goes to the user threads instead if the queue is full, or if
+    /// application work is currently being offloaded to them.
     fn resume_inline(self: &Arc<Self>, runnable: Runnable) {
         let mut waiting = self.waiting();
         let is_full = waiting.due.len() >= WAITING_MAX || self.is_stopped.load(Ordering::Acquire);
@@ -263,14 +282,16 @@ impl Shared {
         }
     }
 
-    /// Whether the thread with this context is in a break of this node, and has not been relieved.
+    /// Returns whether the thread with this context is running application code as this node's framework
+    /// thread. Returns `false` if the code took so long that another thread has taken over.
     fn is_in_break(self: &Arc<Self>, context: ThreadContext) -> bool {
         context.node == self.address()
             && context.break_number != 0
             && self.breaks.load(Ordering::Acquire) == context.break_number
     }
 
-    /// Resolves when the thread should leave the runtime, for a break or because the node has stopped.
+    /// Resolves when the thread should leave the framework's runtime, either because application work is
+    /// waiting to run on it or because the node has stopped.
     async fn leave(&self) -> Leave {
         poll_fn(|cx| {
             self.idle.leave_waker.register(cx.waker());
@@ -290,7 +311,8 @@ impl Shared {
         .await
     }
 
-    /// Runs the queued work in a break. Returns `false` if this thread was relieved meanwhile.
+    /// Takes a break from the framework's tasks to run the queued application work. Returns `false` if the
+    /// break took so long that another thread took over the framework's tasks.
     fn take_break(self: &Arc<Self>) -> bool {
         // The watcher clears `is_watched` and then reads `breaks`. With `SeqCst`, at least one side sees the
         // other's write.
@@ -319,7 +341,8 @@ impl Shared {
         is_back
     }
 
-    /// Runs a work item until it suspends. Most new items complete at once, so they need no task.
+    /// Runs a work item until it completes or suspends. A new item gets an async task only if it suspends,
+    /// because most new items complete at once.
     fn run(self: &Arc<Self>, due: WorkItem) {
         // A panic ends the item, as it would end a task. A handler that panics has already notified its
         // caller.
@@ -336,8 +359,9 @@ impl Shared {
         }));
     }
 
-    /// Adjusts how much work is offloaded, depending on whether the last break was slow, and offloads what
-    /// that break left over.
+    /// Adjusts how much application work is offloaded to the user threads. The node thread runs such work
+    /// itself in *breaks* between rounds of polling. If the last break was slow (`was_long`), more work is
+    /// offloaded, and otherwise less. Also offloads any work that the break did not finish.
     fn adapt_offloading(self: &Arc<Self>, was_long: bool) {
         let mut waiting = self.waiting();
         if was_long {
@@ -354,7 +378,8 @@ impl Shared {
     }
 }
 
-/// Alternates between the framework and breaks, until the node stops or this thread is relieved.
+/// Alternates between polling the framework's tasks and running application code. Returns when the node
+/// stops, or when another thread has taken over because the application code ran too long.
 fn run(shared: &Arc<Shared>, mut runtime: Arc<Runtime>) {
     loop {
         CONTEXT.set(ThreadContext { node: shared.address(), break_number: 0 });
@@ -377,11 +402,13 @@ fn run(shared: &Arc<Shared>, mut runtime: Arc<Runtime>) {
 // Wraps framework tasks so that wake-ups from application code during a break are deferred until the break
 // ends.
 
-/// A framework task on the node thread, polled with a waker that defers wake-ups during breaks.
+/// A framework task on the node thread. Its waker defers wake-ups while the thread is outside the runtime,
+/// running application work.
 struct FrameworkTask {
     shared: Arc<Shared>,
     work: Work,
-    /// The runtime's waker, and the deferring waker that wraps it.
+    /// The runtime's waker, and a wrapper around it that defers wake-ups while the node thread runs
+    /// application code.
     waker: Option<(Waker, Waker)>,
 }
 
@@ -403,7 +430,8 @@ impl Future for FrameworkTask {
     }
 }
 
-/// Wakes a framework task. During a break, the wake-up is deferred until the break ends.
+/// A waker for a framework task. While the node thread is running application code (a *break*), the wake-up
+/// is deferred until that break ends.
 struct DeferringWaker {
     shared: Arc<Shared>,
     inner: Waker,
@@ -422,8 +450,10 @@ impl Wake for DeferringWaker {
 }
 
 impl Shared {
-    /// Defers a wake-up until the current break ends, because waking costs only a queue push inside the
-    /// runtime, but a system call outside it. Returns `false` if the caller must wake the task at once.
+    /// Defers a wake-up until the node thread has finished its application work and re-entered the runtime.
+    /// Inside the runtime, a wake-up costs only a queue push, whereas outside it costs a system call.
+    ///
+    /// Returns `false` if the wake-up was not deferred. The caller must then wake the task at once.
     fn wake_later(self: &Arc<Self>, waker: &Waker) -> bool {
         let context = CONTEXT.get();
         if context.break_number == 0 || context.node != self.address() {
@@ -441,11 +471,12 @@ impl Shared {
 
 // Monitors the node thread's breaks, and takes over from a thread that does not return from one.
 
-/// How often the watcher checks the node thread. A thread that is in the same break at two consecutive checks
-/// is relieved.
+/// How often the watchdog checks the node thread. If that thread is in the same run of application code at
+/// two consecutive checks, another thread takes over the framework's work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The number of checks without a break after which the watcher parks until the next break.
+/// After this many checks in which the node thread has run no application code, the watcher thread parks. It
+/// is woken when the node thread next runs application code.
 const IDLE_CHECKS_MAX: u32 = 200;
 
 impl Shared {
@@ -456,14 +487,15 @@ impl Shared {
         }
     }
 
-    /// Takes over from the thread that is in break `number`. Returns `false` if that break has already ended.
+    /// Takes over from the node thread, which is stuck in application code. `number` identifies that break
+    /// (one interval of running application code). Returns `false` if the break has already ended.
     fn relieve(&self, number: u64) -> bool {
         number % 2 == 1
             && self.breaks.compare_exchange(number, number + 1, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
 
-/// Starts a thread that monitors the node thread's breaks.
+/// Starts a watchdog thread, which detects when the node thread spends too long running application code.
 fn start_watcher(shared: &Arc<Shared>, runtime: &Arc<Runtime>) -> io::Result<()> {
     let (shared, runtime) = (shared.clone(), runtime.clone());
     let watched = shared.clone();
@@ -473,7 +505,8 @@ fn start_watcher(shared: &Arc<Shared>, runtime: &Arc<Runtime>) -> io::Result<()>
     Ok(())
 }
 
-/// Monitors breaks, and becomes the node thread if the current one does not return from its break.
+/// Watches the node thread, which runs application code in short intervals called breaks. If the node thread
+/// does not return from a break in time, the calling thread takes over as the node thread.
 fn watch(shared: &Arc<Shared>, runtime: &Arc<Runtime>) {
     let (mut seen, mut idle_checks) = (0, 0);
     while !shared.is_stopped.load(Ordering::Acquire) {

@@ -10,33 +10,35 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The longest spin. A response within a data centre arrives sooner.
+/// The longest time that an idle thread busy-waits before it sleeps. A response from within the same data
+/// centre arrives sooner than this.
 const SPIN_MAX: Duration = Duration::from_micros(100);
 
-/// The number of consecutive short waits after which the thread spins. The number is high enough that an idle
-/// node does not spin when several peers happen to send at once, yet back-to-back calls reach it within a few
-/// milliseconds.
+/// After this many consecutive short waits for work, the thread spins instead of sleeping. The number is high
+/// enough that an idle node does not start to spin when several peers happen to send at once. Back-to-back
+/// calls still reach the number within a few milliseconds.
 const SHORT_MIN: u32 = 32;
 
-/// The longest that other threads may keep the core between two polls before it counts as contended. This is
-/// a little more than a small call takes.
+/// A spinning thread yields its CPU core between polls. If other threads then hold the core for longer than
+/// this, the core counts as contended. The value is a little more than a small call takes.
 const YIELD_MAX: Duration = Duration::from_micros(50);
 
-/// How long spinning is disabled after the core was contended. This limits spinning to 1% of a contended
-/// core.
+/// How long an idle thread stops spinning after it finds that other threads compete for its CPU core. This
+/// limits spinning to 1% of the time on such a core.
 const COOLDOWN: Duration = Duration::from_millis(10);
 
 /// Tracks a thread's recent waits, to decide whether it spins or sleeps when idle.
 #[derive(Debug)]
 pub(super) struct SpinPolicy {
-    /// The count of completed work when the current wait began.
+    /// The value that the thread's counter of completed work had when the current idle wait began.
     done: u64,
     began_at: Instant,
     /// When the thread last polled for events or woke up.
     polled_at: Instant,
-    /// The number of consecutive short waits.
+    /// How many times in a row the idle thread had to wait only briefly for its next event.
     short: u32,
-    /// The end of the cooldown, before which no wait counts as short.
+    /// The time until which the thread must not spin, because other threads competed for its CPU core. Waits
+    /// before this time do not count as short, so they cannot trigger spinning.
     cooldown_until: Instant,
 }
 
@@ -106,7 +108,8 @@ mod tests {
             }
         }
 
-        /// Runs short waits until the thread spins, and returns how many that took.
+        /// Simulates short idle waits until the policy decides to spin instead of sleeping. Returns the
+        /// number of waits that this took.
         fn short_waits(&mut self) -> usize {
             (0..10_000).take_while(|_| self.wait(30, 1).1).count()
         }

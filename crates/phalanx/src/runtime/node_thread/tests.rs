@@ -101,9 +101,11 @@ fn woken_twice(node: &Arc<NodeThread>) -> [String; 2] {
     })
 }
 
-/// A task must resume on the node thread after its first wake-up only, because most handlers await once and
-/// then respond through that thread. On a busy machine all work may be offloaded for a while, so the test may
-/// need several tries.
+/// A task is woken twice by another thread. It must resume on the node thread the first time, because most
+/// handlers await once and then respond through that thread. The second time, it must resume on a user
+/// thread.
+///
+/// On a busy machine, all work may go to the user threads for a while, so the test may need several tries.
 #[test]
 fn task_woken_by_another_thread_resumes_on_the_node_thread_once() {
     let node = Arc::new(NodeThread::start().unwrap());

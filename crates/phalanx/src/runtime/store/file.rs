@@ -19,7 +19,8 @@ use super::{Store, StoreError, permissions};
 
 const VALUES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
 
-/// The maximum number of damaged files kept next to a store, each under a numbered name.
+/// The maximum number of damaged store files that are set aside next to the store, each under a numbered
+/// name.
 const DAMAGED_MAX: u32 = 1_000;
 
 /// The reason why a [`FileStore`] cannot use its file. It is returned inside a [`StoreError`].

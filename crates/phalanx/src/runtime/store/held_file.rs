@@ -15,15 +15,16 @@ const MAGIC_BYTES: usize = 9;
 
 type Range = (Bound<u64>, Bound<u64>);
 
-/// A file shared by successive database instances. It is closed when the last clone is dropped.
+/// A database file that stays open while the database is closed and reopened. The file is closed when the
+/// last clone is dropped.
 #[derive(Debug, Clone)]
 pub(super) struct HeldFile(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     file: Box<dyn StorageBackend>,
-    /// The ranges that the first database instance locked. They stay locked, so that no other process can
-    /// take the file during a reopen.
+    /// The byte ranges of the file that were locked when the database was first opened. They stay locked, so
+    /// that no other process can take the file while the database is being reopened.
     locked: Mutex<Vec<Range>>,
 }
 

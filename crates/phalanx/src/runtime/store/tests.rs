@@ -25,7 +25,8 @@ struct Disk {
     remaining_ops: AtomicU32,
     /// The number of times a file was opened.
     opened: AtomicU32,
-    /// Whether the first file handle is stale, as after the disk was detached.
+    /// Whether the file handle that was opened first has become stale, as it would if the disk had been
+    /// detached.
     is_remounted: AtomicBool,
 }
 
@@ -221,8 +222,8 @@ fn damaged(error: &StoreError) -> bool {
     matches!(error.0.downcast_ref(), Some(FileStoreError::Damaged { .. }))
 }
 
-/// Creates a store, damages its file with `change`, checks that it is rejected and replaceable, and returns
-/// the error message.
+/// Creates a store and damages its file with `change`. Checks that `open` rejects the file and that
+/// `open_or_replace` replaces it, and returns the error message of `open`.
 fn rejection_message(change: impl FnOnce(&Path)) -> String {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("node.redb");

@@ -74,8 +74,8 @@ impl Backlog {
         Some((name, next.value.clone()))
     }
 
-    /// Records the result of writing the in-flight value for `name`. A newer value that replaced it in the
-    /// meantime stays queued.
+    /// Records whether the value for `name` was stored successfully. If a newer value for `name` was queued
+    /// during the write, that value stays queued.
     pub(super) fn handle_written(&mut self, name: &'static str, is_stored: bool) {
         let taken = self.waiting.get_mut(name).filter(|waiting| waiting.stage == Stage::InFlight);
         if let Some(taken) = taken {

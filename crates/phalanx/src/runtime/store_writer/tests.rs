@@ -12,7 +12,7 @@ use super::backlog::RETRY_BACKOFF_MAX;
 use super::*;
 use crate::runtime::store::MemoryStore;
 
-/// Much longer than the maximum backoff.
+/// The timeout of these tests, which is much longer than the maximum backoff.
 const TIMEOUT: Duration = Duration::from_secs(100);
 
 /// A spawner that runs everything on the test's runtime, whose paused clock advances when it is idle.
@@ -75,7 +75,7 @@ impl Store for FlakyStore {
     }
 }
 
-/// Shared by all test cases, because creating it starts threads.
+/// The real environment. All test cases share it, because creating one starts threads.
 static REAL: LazyLock<Environment> = LazyLock::new(|| Environment::real().unwrap());
 
 struct Fixture {

@@ -50,19 +50,22 @@ struct Shared {
 
 struct Queue {
     waiting: VecDeque<Work>,
-    /// The number of tasks that runners have started.
+    /// The number of tasks that the thread pool's runners have taken from the queue and started.
     started: u64,
     /// The runtime of the active pool, on which runners are spawned.
     active: Handle,
     /// The index of the active pool.
     active_index: usize,
-    /// The poll counters of the active pool.
+    /// The counters of task polls on the thread pool that is currently in use.
     polls: Arc<PollCounters>,
-    /// The maximum number of runners on the active pool: one per thread.
+    /// The maximum number of runners on the active thread pool: one per thread. A runner takes tasks from the
+    /// queue and polls them.
     runners_max: usize,
-    /// The number of runners on the active pool, including blocked ones.
+    /// The number of runners (loops that execute queued tasks) on the active thread pool, including blocked
+    /// ones.
     runners: usize,
-    /// Incremented when another pool becomes active. Runners from earlier epochs are no longer counted.
+    /// A counter that is incremented when another thread pool becomes active. Runners that were started under
+    /// an earlier value no longer count toward `runners`.
     epoch: u64,
     /// Whether the threads are shutting down, so that no more tasks are started.
     is_shut_down: bool,
@@ -173,7 +176,8 @@ impl Shared {
         self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Spawns a runner if tasks are queued and the active pool has capacity for one.
+    /// Spawns a runner, which is a tokio task that starts the queued user tasks. Does nothing if no tasks are
+    /// queued, or if the thread pool in use already has its maximum number of runners.
     fn add_runner(self: &Arc<Self>, queue: &mut Queue) {
         if !queue.is_shut_down && !queue.waiting.is_empty() && queue.runners < queue.runners_max {
             queue.runners += 1;
@@ -183,7 +187,8 @@ impl Shared {
         }
     }
 
-    /// Makes the first responsive pool the active one, adding a spare pool if none responds.
+    /// Selects the thread pool that runs new work: the first pool that is still responsive. If all pools are
+    /// blocked, adds a spare pool.
     fn select_pool(self: &Arc<Self>) {
         let mut queue = self.queue();
         let mut pools = self.pools();
@@ -205,24 +210,28 @@ impl Shared {
 
 // Detects unresponsive user threads, switches to spare threads, and warns if handlers are the cause.
 
-/// How long queued tasks may wait before the threads count as blocked, and how often that is checked. It is
-/// barely noticeable to a person, yet much longer than a busy thread needs to reach its next task.
+/// How long queued tasks may wait before the pool's threads are considered blocked. This is also the interval
+/// between checks. A person barely notices this delay, yet it is much longer than a busy thread needs to
+/// reach its next task.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The number of consecutive checks for which every thread must be inside the same poll of user code before a
-/// warning is logged. On an overloaded machine, even a quick handler can be preempted for a while.
+/// A warning is logged when every thread has been stuck in the same poll of user code for this many
+/// consecutive checks. Several checks are required, because even a quick handler can be preempted for a while
+/// on an overloaded machine.
 const BLOCKED_CHECKS: u32 = 5;
 
 /// Detects when handlers block all threads of the primary pool, once per occurrence.
 #[derive(Default)]
 struct BlockDetector {
-    /// The number of completed polls at the last check, if every thread was inside a poll.
+    /// The total number of completed task polls at the last check. `None` unless every thread was busy
+    /// polling a task at that time.
     completed_polls: Option<u64>,
     checks: u32,
 }
 
 impl BlockDetector {
-    /// Records one check. Returns whether to log the warning now.
+    /// Records one periodic check of whether all threads are blocked. Returns `true` once, when they have
+    /// been blocked for long enough to log a warning.
     fn check(&mut self, completed_polls: Option<u64>) -> bool {
         let is_unchanged = completed_polls.is_some() && completed_polls == self.completed_polls;
         self.completed_polls = completed_polls;
@@ -267,12 +276,14 @@ const SPARES_MAX: usize = 32;
 
 struct Pool {
     runtime: Runtime,
-    /// Whether the pool has run its latest probe task.
+    /// Whether the thread pool has run the latest probe task, which tests that not all of its threads are
+    /// blocked.
     is_responsive: Arc<AtomicBool>,
     polls: Arc<PollCounters>,
 }
 
-/// Counts the polls of user code on a pool's threads.
+/// Counts how many polls of application futures are in flight on a pool's threads, and how many have
+/// finished.
 #[derive(Default)]
 struct PollCounters {
     in_flight: AtomicUsize,
@@ -297,7 +308,8 @@ impl PollCounters {
         .await;
     }
 
-    /// Returns the number of completed polls if every thread is currently inside a poll.
+    /// If every thread is currently busy polling a future, returns the number of polls completed so far.
+    /// Otherwise returns `None`.
     fn polls_if_all_busy(&self, threads: usize) -> Option<u64> {
         let ended = self.ended.load(Ordering::Acquire);
         (self.in_flight.load(Ordering::Acquire) >= threads).then_some(ended)
@@ -351,7 +363,8 @@ fn add(pools: &mut Vec<Pool>) -> Option<usize> {
 
 // Polls queued user tasks once, and spawns those that are still pending.
 
-/// The number of tasks that a runner starts before it yields to the other tasks on its thread.
+/// The number of queued user tasks that a runner starts in a row, before it yields to the other async tasks
+/// on its thread.
 const BURST_MAX: usize = 32;
 
 /// A tokio task that takes user tasks from the queue and starts them.
@@ -379,8 +392,8 @@ impl Runner {
         }
     }
 
-    /// Takes the next queued task, or returns `None` to end the runner. If more tasks are queued, spawns
-    /// another runner first, because this one may block.
+    /// Takes the next queued task, or returns `None` if the queue is empty and this runner should end. The
+    /// task may block this runner, so another runner is spawned first if more tasks are queued.
     fn next(&mut self) -> Option<Work> {
         let shared = self.shared.clone();
         let mut queue = shared.queue();

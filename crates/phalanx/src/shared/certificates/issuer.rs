@@ -108,7 +108,8 @@ impl Issuer {
 }
 
 impl Certificates {
-    /// Restores revocations that another node overwrote by renewing a certificate before it learned of them.
+    /// Restores certificate revocations that were overwritten. That happens when another node renews a
+    /// certificate before it learns of the revocation.
     async fn revoke_again(&self) {
         for (name, record) in self.registry.take_overruled() {
             let Ok(name) = NodeId::new(&name) else { continue };
@@ -118,7 +119,8 @@ impl Certificates {
         }
     }
 
-    /// Issues the next certificate to a worker that presented the given certificate or invitation.
+    /// Issues a new certificate to a worker. `presented` is the certificate or invitation with which the
+    /// worker authenticated.
     async fn issue(&self, worker: &WorkerHandle, presented: &Arc<Certificate>) -> Result<(), String> {
         let name = &presented.name;
         if self.registry.record(name.as_str()).is_none() {

@@ -7,17 +7,19 @@ use serde::{Deserialize, Serialize};
 /// The format version of a stored record. A released format never changes; a new one gets a new number.
 const FORMAT: u8 = 1;
 
-/// How long after its issue a certificate is accepted although the table lists a different one, because its
-/// record may still be replicating.
+/// How long a newly issued certificate is accepted even if the certificate table lists a different one. The
+/// new certificate's record may not have been replicated to this node yet.
 const REPLICATION_GRACE_MS: u64 = 60_000;
 
-/// How long a record is kept after the name's last certificate expires, to allow for clock skew.
+/// How long the certificate record of a name is kept after its last certificate expires, to allow for clock
+/// skew.
 const KEPT_MS: u64 = DAY_MS;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// The age at which a worker's certificate is renewed. This is early enough that most of the lifetime remains
-/// for a long absence, and late enough that ten thousand workers cause only one write per minute.
+/// The age at which a worker's certificate is renewed. At this age most of the certificate's lifetime
+/// remains, in case the worker then goes offline for a long time. Renewals are still rare enough that ten
+/// thousand workers cause only one write per minute.
 const RENEWED_AFTER_MS: u64 = 7 * DAY_MS;
 
 /// How long after expiry a worker's certificate can still be renewed unless it was revoked. The period is
@@ -27,9 +29,11 @@ pub(super) const RENEWAL_GRACE_MS: u64 = 90 * DAY_MS;
 /// The replicated record of the certificates issued to one name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// Anything issued to the name before this time is invalid.
+    /// Any credential that was issued to this name before this time, in milliseconds since the Unix epoch, is
+    /// invalid.
     pub(super) since_unix_ms: u64,
-    /// Whether the name is revoked, which also invalidates anything issued exactly at `since_unix_ms`.
+    /// Whether the certificate holder's name is revoked. If so, a certificate or invitation issued exactly at
+    /// `since_unix_ms` is invalid too, not only earlier ones.
     pub(super) is_revoked: bool,
     /// The name's latest certificate.
     pub(super) certificate: Option<Certificate>,
@@ -106,18 +110,20 @@ impl Record {
         self.is_revoked && certificate.issued_unix_ms <= self.since_unix_ms
     }
 
-    /// Returns the role of the name's holder, or `None` if the name is revoked.
+    /// Returns the role in the certificate that was issued for this name, or `None` if the name is revoked.
     pub(super) fn holder(&self) -> Option<Role> {
         self.certificate.as_ref().filter(|_| !self.is_revoked).map(|certificate| certificate.role)
     }
 
-    /// Returns whether this revocation overrides a later record whose writer had not seen it.
+    /// Returns whether this record is a revocation that overrides `later`, because `later` was written
+    /// without knowledge of the revocation.
     pub(super) fn overrides(&self, later: &Self) -> bool {
         self.is_revoked && !later.is_revoked && later.since_unix_ms <= self.since_unix_ms
     }
 
-    /// Creates the record that revokes everything issued to a name. `life_ms` is the longest lifetime of
-    /// anything issued. A known certificate is revoked even if it was issued by a node whose clock is ahead.
+    /// Creates the record that revokes every credential issued to a name. `life_ms` is the longest lifetime
+    /// that such a credential can have. The certificate in `former` is revoked even if its issue time is
+    /// after `now`, which happens when the issuer's clock is ahead.
     pub(super) fn revoked(former: Option<Self>, now: u64, life_ms: u64) -> Self {
         let (known, certificate) =
             former.map_or((0, None), |former| (former.since_unix_ms.saturating_add(1), former.certificate));
@@ -126,12 +132,14 @@ impl Record {
         Self { since_unix_ms, is_revoked: true, certificate, until_unix_ms }
     }
 
-    /// Returns the earliest valid issue time for the name's next certificate.
+    /// Returns the earliest issue time that a new certificate for a name can have. `former` is the name's
+    /// existing certificate record, which the new certificate must be newer than.
     pub(super) fn next_after(former: Option<&Self>, now: u64) -> u64 {
         former.map_or(now, |former| now.max(former.since_unix_ms.saturating_add(1)))
     }
 
-    /// Returns whether everything that the record covers has expired, so that it can be removed.
+    /// Returns whether all certificates that this record applies to have expired, so that the record can be
+    /// removed.
     pub(super) fn is_expired(&self, now: u64) -> bool {
         self.until_unix_ms.saturating_add(KEPT_MS) < now
     }
@@ -163,8 +171,8 @@ fn renewal_grace_ms(certificate: &Certificate) -> u64 {
     }
 }
 
-/// Returns whether something issued to the name at `issued_unix_ms` is revoked. A later certificate also
-/// revokes everything issued before it.
+/// Returns whether a certificate or invitation that was issued at `issued_unix_ms` is revoked, according to
+/// the record of its name. Issuing a certificate also revokes everything issued earlier for the same name.
 pub(super) fn has_been_revoked(record: &Record, issued_unix_ms: u64) -> bool {
     issued_unix_ms < record.since_unix_ms || record.is_revoked && issued_unix_ms == record.since_unix_ms
 }
@@ -204,8 +212,9 @@ pub(super) fn validate(
     Ok(())
 }
 
-/// Returns why a worker with this name may not use the shared worker key, or `None` if it may. An operator
-/// and a worker can have the same name.
+/// Given the certificate record of a name, returns why a worker with that name may not use the shared worker
+/// key, or `None` if it may. A record with an operator's certificate does not count, because an operator and
+/// a worker can have the same name.
 pub(super) fn shared_key_refused(record: &Record) -> Option<&'static str> {
     match &record.certificate {
         Some(certificate) if certificate.role != Role::Worker => None,

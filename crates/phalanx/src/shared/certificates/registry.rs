@@ -17,8 +17,9 @@ use crate::shared::tables::Mirror;
 /// The close code for a link whose certificate is not valid. The close message says why, and what to do.
 pub(crate) const CERTIFICATE_INVALID: u16 = 4;
 
-/// The clock skew, in minutes, at which this node stops trusting its clock, unless a majority of control
-/// nodes agrees on the time. While the clock is not trusted, no certificate is rejected as expired.
+/// The clock skew, in minutes, at which this node stops trusting its own clock. While the clock is not
+/// trusted, no certificate is rejected as expired. The limit does not apply if a majority of the control
+/// nodes agrees on the time.
 const SKEW_MAX_MINUTES: u64 = 60;
 
 const MINUTE_MS: i64 = 60_000;
@@ -39,8 +40,8 @@ struct State {
     records: BTreeMap<String, Record>,
     /// The admitted links, by link ID.
     links: BTreeMap<u64, AdmittedLink>,
-    /// Revocations that another node has overwritten with the record of a certificate issued before the
-    /// revocation.
+    /// The revocations whose record another node has overwritten. In each case, the overwriting record holds
+    /// a certificate that was issued before the revocation.
     overruled: BTreeMap<String, Record>,
 }
 
@@ -50,8 +51,8 @@ struct State {
 struct AdmittedLink {
     certificate: Option<Arc<Certificate>>,
     link: Link,
-    /// The public key of the secret by which the peer currently authenticates control nodes. `None` for
-    /// in-memory links.
+    /// The public key that the peer currently uses to authenticate control nodes. It identifies the cluster
+    /// secret that the peer trusts. `None` for in-memory links.
     trusted_key: Option<[u8; 32]>,
 }
 
@@ -80,7 +81,8 @@ impl CertificateRegistry {
         })
     }
 
-    /// Sets the source of clock-skew information, once it is available.
+    /// Sets the watch from which the registry learns of this node's clock skew. It is called once, when the
+    /// node is assembled.
     pub(crate) fn set_sync_state(&self, sync_state: watch::Receiver<SyncState>) {
         // This is called only once, when the node is assembled.
         let _ = self.sync_state.set(sync_state);
@@ -90,7 +92,8 @@ impl CertificateRegistry {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the Unix time that most control nodes agree on, and whether it can be trusted.
+    /// Returns the Unix time in milliseconds that most control nodes agree on, and whether that time can be
+    /// trusted.
     pub(super) fn time(&self) -> (u64, bool) {
         let sync_state = self.sync_state.get().map(|sync_state| *sync_state.borrow()).unwrap_or_default();
         let ahead = sync_state.time_ahead_minutes;
@@ -105,8 +108,9 @@ impl CertificateRegistry {
         validate(self.state().records.get(certificate.name.as_str()), certificate, is_certain.then_some(now))
     }
 
-    /// Admits a link whose peer has a valid certificate or needs none, and closes it later if that changes.
-    /// An operator without a certificate has authenticated with the secret.
+    /// Admits a link if its peer has a valid certificate or needs none. If that stops being true, for example
+    /// after a revocation, the link is closed. An operator needs no certificate if it has authenticated with
+    /// the cluster's secret.
     ///
     /// # Errors
     /// Closes the link and returns the reason if the peer is not admitted.
@@ -138,7 +142,8 @@ impl CertificateRegistry {
         Ok(Some(registration))
     }
 
-    /// Returns the public key of the secret that a certificate's holder trusts, if it is linked to this node.
+    /// Returns the public key of the cluster secret that the holder of `certificate` trusts. Returns `None`
+    /// if the holder has no link to this node.
     pub(super) fn secret_of(&self, certificate: &Certificate) -> Option<[u8; 32]> {
         let state = self.state();
         let admitted =
@@ -191,8 +196,8 @@ impl CertificateRegistry {
         (state.records.len(), expired.map(|(name, _)| name.clone()).collect())
     }
 
-    /// Returns the certificates or invitations of the linked workers that need a new certificate. During a
-    /// secret rotation, this includes workers that still trust the older secret.
+    /// Returns the current certificate or invitation of each linked worker that needs a new certificate.
+    /// During a secret rotation, a worker also needs one if it still trusts the older secret.
     pub(super) fn due(&self, credential: &Credential) -> Vec<Arc<Certificate>> {
         let ((now, _), state) = (self.time(), self.state());
         let current = credential.present_public();
@@ -211,8 +216,8 @@ impl CertificateRegistry {
         of_workers.filter(is_due).map(|(certificate, _)| certificate.clone()).collect()
     }
 
-    /// Takes the revocations that were overwritten by a node that had not seen them. The caller must write
-    /// them again.
+    /// Removes and returns the certificate revocations that another node overwrote because it had not seen
+    /// them. The caller must write these revocations again.
     pub(super) fn take_overruled(&self) -> BTreeMap<String, Record> {
         std::mem::take(&mut self.state().overruled)
     }
@@ -222,9 +227,9 @@ impl CertificateRegistry {
         self.wake.notified().await;
     }
 
-    /// Closes the links whose certificates were revoked or replaced, and those of shared-key workers whose
-    /// name now has a certificate. A link stays open if its certificate has merely expired, or if its
-    /// invitation was used.
+    /// Closes the links whose certificates were revoked or replaced. Also closes the link of a worker that
+    /// used the shared worker key, if a certificate now exists for its name. A link stays open if its
+    /// certificate has merely expired, or if its invitation has since been used.
     fn close_invalid(&self, is_named: impl Fn(&str) -> bool) {
         let mut invalid = Vec::new();
         {

@@ -23,14 +23,14 @@ use super::tables::{Mirror, TableSpec, table};
 use crate::link::links::SharedLinks;
 use crate::runtime::timer::until;
 
-/// The table of worker locations. The record with the greatest generation and fencing token wins. Records
-/// have no value, because the node that wrote a record is the host, and the metadata log already identifies
-/// the writer.
+/// The metadata table that records which control node hosts each worker. The record with the greatest
+/// generation and fencing token wins. A record's value is empty: the host is the node that wrote the record,
+/// and the metadata log already identifies the writer.
 pub(crate) const TABLE: TableSpec = ("locations", Rule::Greatest);
 
-/// The maximum number of formerly hosted workers whose records await removal, equal to the number of worker
-/// proxies that one proxy shard can hold. On overflow the oldest record is never removed, which costs one
-/// extra location query.
+/// The maximum number of workers that this node no longer hosts and whose location records still have to be
+/// removed. It equals the number of worker proxies that one proxy shard can hold. Beyond the limit, the
+/// oldest record stays in the directory, which only costs one extra location query.
 const LOST_MAX: usize = 65_536;
 
 fn key_of(worker: &NodeId) -> Key {
@@ -41,13 +41,13 @@ fn order_of(generation: Generation, fence: Fence) -> Order {
     Order(generation.as_u64(), fence.0)
 }
 
-/// Returns the write that removes the location of a worker that left gracefully. Without it, other nodes
-/// would list the worker as missing once this node is gone.
+/// Returns a metadata write that removes the location record of a worker that left gracefully. If the record
+/// stayed, other nodes would list the worker as missing once this node is gone.
 pub(crate) fn tombstone(worker: &NodeId, generation: Generation, fence: Fence) -> Ordered {
     Ordered { key: key_of(worker), order: order_of(generation, fence), value: None }
 }
 
-/// The host of each worker, and the number of workers per host.
+/// The control node that hosts each worker, and the number of workers that each control node hosts.
 #[derive(Default)]
 struct Hosts {
     by_worker: BTreeMap<NodeId, (Boot, Order)>,
@@ -78,13 +78,15 @@ impl Hosts {
 #[derive(Default)]
 pub(crate) struct Locations {
     hosts: RwLock<Hosts>,
-    /// The workers that calls are waiting on to move. `Notify` wakes the waiters in arrival order, whereas
-    /// tokio's `watch` would wake them in arbitrary order.
+    /// A notifier for each worker for which a call is waiting until the worker moves to another control node.
+    /// `Notify` wakes the waiters in arrival order, whereas tokio's `watch` would wake them in arbitrary
+    /// order.
     waited_for: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
 }
 
-/// The maximum number of workers that calls can wait on, equal to the number of worker proxies that one proxy
-/// shard can hold. Calls for further workers poll the other control nodes instead.
+/// The maximum number of workers for which calls can wait for a location update at the same time. It equals
+/// the number of worker proxies that one proxy shard can hold. Calls to further workers poll the other
+/// control nodes instead.
 const WAITED_FOR_MAX: usize = 65_536;
 
 impl Locations {
@@ -96,13 +98,14 @@ impl Locations {
         self.hosts.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the name and generation of each control node that is recorded as a host, including nodes that
-    /// have since stopped or restarted.
+    /// Returns the name and generation of each control node that is recorded as hosting a worker. This
+    /// includes nodes that have since stopped or restarted.
     pub(crate) fn boots(&self) -> Vec<Boot> {
         self.hosts.read().unwrap_or_else(PoisonError::into_inner).counts.keys().cloned().collect()
     }
 
-    /// Returns the workers whose last recorded host is `host`, each with its generation and fence.
+    /// Returns the workers that were last recorded as hosted by the control node `host`, each with its
+    /// generation and fencing token.
     pub(crate) fn hosted_by(&self, host: &Boot) -> Vec<(NodeId, Generation, Fence)> {
         let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
         let hosted = hosts.by_worker.iter().filter(|(_, (boot, _))| boot == host);
@@ -183,7 +186,7 @@ struct Lost {
     order: Order,
 }
 
-/// Turns hosting changes into writes to the location table.
+/// The state that updates the worker location table when this node starts or stops hosting a worker.
 #[derive(Default)]
 struct Records {
     /// The formerly hosted workers, oldest first.
@@ -236,8 +239,8 @@ impl Records {
         self.lost.front().map(|lost| lost.at + LOST_PROXY_KEPT)
     }
 
-    /// Returns the writes for newly hosted workers, and schedules removals for workers that are no longer
-    /// hosted.
+    /// Returns the directory records to write for workers that this node has begun to host. Schedules the
+    /// removal of the records of workers that it no longer hosts.
     fn handle_changes(&mut self, now: Instant, changes: Vec<HostedChange>) -> Vec<Ordered> {
         let mut writes = Vec::new();
         for change in changes {
@@ -257,8 +260,9 @@ impl Records {
         writes
     }
 
-    /// Returns removals for workers that have not returned within `LOST_PROXY_KEPT`. If a worker is hosted
-    /// again, here or elsewhere, its new record has a greater order and is unaffected.
+    /// Returns the writes that delete the location records of workers that have been gone for
+    /// `LOST_PROXY_KEPT`. If such a worker is hosted again, here or elsewhere, its new record outranks the
+    /// deletion and is unaffected.
     fn removals(&mut self, now: Instant) -> Vec<Ordered> {
         let mut removals = Vec::new();
         while let Some(lost) = self.lost.pop_front_if(|lost| lost.at + LOST_PROXY_KEPT <= now) {

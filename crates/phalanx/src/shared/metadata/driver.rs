@@ -29,8 +29,8 @@ const INBOX_MAX: usize = 1_024;
 /// stops, yet long enough not to load the disk.
 const STORE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The limit on the rate at which metadata is persisted. Each write is a full snapshot, which is twenty
-/// megabytes after ten thousand workers are lost.
+/// The limit on the rate at which metadata is written to disk. It is needed because each write is a full
+/// snapshot, which reaches twenty megabytes when ten thousand workers are lost.
 const STORED_BYTES_PER_SECOND: u64 = 1_000_000;
 
 /// Creates the metadata handle and its driver, restoring the stored snapshot if there is one.
@@ -178,7 +178,8 @@ impl MetadataDriver {
         }
     }
 
-    /// Applies the writes, and returns the first error other than `Outranked`.
+    /// Applies the writes and returns the first error. A write that loses to a record with a greater order
+    /// (`Outranked`) does not count as an error.
     fn write_ordered(&mut self, writes: Vec<Ordered>) -> Result<(), WriteError> {
         let (now, unix_ms) = self.now();
         let mut outcome = Ok(());

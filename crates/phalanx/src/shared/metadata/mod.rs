@@ -38,11 +38,13 @@ enum Input {
     Time(oneshot::Sender<()>),
 }
 
-/// A write or removal with an explicit order, for tables in which the greatest order wins.
+/// A metadata write or removal with an explicit rank (`order`). It is used for tables in which the record
+/// with the highest rank wins a conflict.
 pub(crate) struct Ordered {
     pub(crate) key: Key,
     pub(crate) order: Order,
-    /// The new value, or `None` to remove the record unless its order is greater.
+    /// The new value, or `None` to remove the key's record. The record is not removed if its order value is
+    /// greater than this write's `order`.
     pub(crate) value: Option<Bytes>,
 }
 
@@ -50,7 +52,8 @@ pub(crate) struct Ordered {
 #[derive(Clone)]
 pub(crate) struct MetadataHandle {
     inbox: mpsc::Sender<Input>,
-    /// A counter that increases with each change to a table that has no mirror.
+    /// A counter that increases with each change to a metadata table. Tables that are mirrored (copied into a
+    /// local structure of their own) do not count.
     changes: watch::Receiver<u64>,
     sync_state: watch::Receiver<SyncState>,
 }
@@ -103,7 +106,8 @@ impl MetadataHandle {
         Ok(answer.await.map_err(|_| SetError::Stopped)??)
     }
 
-    /// Applies the writes in sequence, skipping those that an existing record outranks.
+    /// Applies the writes one after another. Skips a write if its key already has a record with a greater
+    /// order value.
     pub(crate) async fn write_ordered(&self, writes: Vec<Ordered>) -> Result<(), SetError> {
         if writes.is_empty() {
             return Ok(());
@@ -142,7 +146,8 @@ impl MetadataHandle {
         answer.await.unwrap_or_default()
     }
 
-    /// Returns a receiver that is notified whenever a table without a mirror changes.
+    /// Returns a receiver that is notified whenever a metadata table changes. Tables that are mirrored
+    /// (copied into a local structure of their own) do not trigger it.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.clone()
     }
@@ -160,7 +165,8 @@ impl MetadataHandle {
     }
 
     /// Like [`wait_synced`](Self::wait_synced), but also safe after the whole process was suspended. It first
-    /// makes the core process the current time, so that the core notices if it needs to sync again.
+    /// passes the current time to the metadata state machine, which then notices whether it needs to sync
+    /// again.
     pub(crate) async fn wait_caught_up(&self) {
         let (reply, answer) = oneshot::channel();
         self.submit(Input::Time(reply)).await;

@@ -7,20 +7,21 @@ use std::time::Duration;
 use phalanx_base::{Boot, NodeId};
 use tokio::time::Instant;
 
-/// How long a control node must be gone before the workers still recorded on it count as missing. Live
-/// workers find a new host within this time.
+/// How long a control node must be gone before the workers that it is still recorded as hosting count as
+/// missing. Live workers find a new host within this time.
 const GRACE: Duration = Duration::from_secs(15);
 
-/// The interval at which a dead host's workers are checked again, because some location records may arrive
-/// late.
+/// The interval at which the workers of a dead control node are checked again. The check is repeated because
+/// some records of which node hosts a worker may arrive late.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The schedule for checking the workers of dead control nodes.
+/// Tracks the dead control nodes that are still recorded as hosting workers, and when to check whether those
+/// workers are missing.
 #[derive(Debug, Default)]
 pub(super) struct DeadHosts {
     hosts: BTreeMap<Boot, DeadHost>,
-    /// The workers already checked, with their dead hosts. This keeps a worker that an operator has since
-    /// forgotten from being listed again.
+    /// The workers that were already checked, each with the dead control node that hosted it. They are
+    /// remembered so that a worker is not listed as missing again after an operator has forgotten it.
     checked: BTreeMap<NodeId, Boot>,
 }
 
@@ -31,8 +32,8 @@ struct DeadHost {
 }
 
 impl DeadHosts {
-    /// Updates the set of dead control nodes that are still recorded as hosting workers. Returns those whose
-    /// workers are due for a check, each with the time when it was first seen dead.
+    /// Updates the set of dead control nodes that are still recorded as hosting workers. Returns the dead
+    /// nodes whose workers are due to be checked, each with the time at which the node was first seen dead.
     pub(super) fn update(&mut self, now: Instant, unix_ms: u64, dead: &BTreeSet<Boot>) -> Vec<(Boot, u64)> {
         self.hosts.retain(|host, _| dead.contains(host));
         self.checked.retain(|_, host| dead.contains(host));
@@ -48,7 +49,8 @@ impl DeadHosts {
         due
     }
 
-    /// Marks a worker of a dead host as checked. Returns whether this is its first check for that host.
+    /// Marks `worker` as checked after the death of `host`, the control node that hosted it. Returns whether
+    /// this is the worker's first check for that host.
     pub(super) fn is_new(&mut self, worker: &NodeId, host: &Boot) -> bool {
         self.checked.insert(worker.clone(), host.clone()).as_ref() != Some(host)
     }

@@ -58,7 +58,8 @@ pub struct MissingWorker {
     pub owner: NodeId,
     /// The fencing token under which the worker was last hosted.
     pub fence: Fence,
-    /// The number of tasks that were running on the worker, or `None` if its host is gone too.
+    /// The number of tasks that were running on the worker, or `None` if the control node that hosted the
+    /// worker is gone too.
     pub tasks: Option<u32>,
     /// The worker's labels, if known.
     pub labels: Labels,
@@ -80,7 +81,8 @@ pub struct MissingTask {
     pub instance: Option<Instance>,
 }
 
-/// The body of a missing worker's record, which follows the format byte. The key is the worker's name.
+/// The stored record of a missing worker. It is written after a format byte, and its key is the worker's
+/// name.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     since_unix_ms: u64,
@@ -94,7 +96,7 @@ struct Stored {
 }
 
 impl MissingWorker {
-    /// Creates a record from the details that the worker's host has.
+    /// Creates a record from the details held by `owner`, the control node that hosted the missing worker.
     fn from_missed(missed: MissedWorker, owner: &NodeId, unix_ms: u64) -> Self {
         let lost_for_ms = u64::try_from(missed.lost_for.as_millis()).unwrap_or(u64::MAX);
         let running = missed.running.into_iter();
@@ -178,7 +180,8 @@ impl Stored {
     }
 }
 
-/// How many forgotten workers are buffered for a subscriber that is busy.
+/// The capacity of each subscriber's queue of notifications that an operator told the cluster to forget a
+/// worker.
 const FORGOTTEN_MAX: usize = 256;
 
 /// A handle for listing and forgetting missing workers. Cheap to clone.

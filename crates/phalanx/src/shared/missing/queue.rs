@@ -44,8 +44,9 @@ impl WriteQueue {
         self.by_age.is_empty()
     }
 
-    /// Returns the next batch to write, most recently lost first. If the table is full, `full_since` is the
-    /// time of its oldest record, and workers lost no later than that are dropped.
+    /// Returns the next batch of missing workers to write to the table, the most recently lost first. If the
+    /// table is full, `full_since` is the time of its oldest record. Queued workers that were lost at or
+    /// before that time are dropped.
     pub(super) fn next(&mut self, full_since: Option<u64>) -> Vec<MissingWorker> {
         let mut batch = Vec::new();
         while batch.len() < BATCH_MAX

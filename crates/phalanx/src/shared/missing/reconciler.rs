@@ -32,7 +32,8 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which expired records are removed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The delay before the list of hosted workers is persisted; the same as for the cluster metadata.
+/// The delay before the list of hosted workers is persisted. The cluster metadata is persisted with the same
+/// delay.
 const STORE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long workers have to reconnect after a full cluster restart, counted from when the cluster serves
@@ -46,7 +47,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct MissingContext {
     pub(crate) metadata: MetadataHandle,
     pub(crate) service: ControlService,
-    /// Hosting changes, subscribed to before the first link opens.
+    /// Notifications of changes in which workers this node hosts. The subscription is made before the first
+    /// link opens.
     pub(crate) changes: HostedChanges,
     pub(crate) table: Arc<MissingTable>,
     pub(crate) locations: Arc<Locations>,
@@ -69,7 +71,8 @@ struct Reconciler {
     sweep_at: Instant,
 }
 
-/// The workers that this node hosted before its last stop, kept until it is known whether they have returned.
+/// The workers that this node hosted before it last stopped. The node keeps this list until it knows whether
+/// they have reconnected.
 struct Returning {
     workers: HostedSnapshot,
     /// Whether the cluster is serving, so that the workers can reconnect.
@@ -190,7 +193,8 @@ impl Reconciler {
         }
     }
 
-    /// Removes newly written records for workers that have already reconnected to this node.
+    /// Removes the missing-worker records that were just written, for those workers that have already
+    /// reconnected to this node.
     async fn remove_returned(&mut self, written: BTreeSet<NodeId>) {
         for worker in written.iter().filter(|worker| self.hosted.contains_key(*worker)) {
             if self.context.service.hosted(worker).await.is_some() {
@@ -254,7 +258,8 @@ impl Reconciler {
         }
     }
 
-    /// Returns whether the workers hosted before the last stop have had enough time to reconnect.
+    /// Returns whether the workers that this node hosted before it last stopped have had enough time to
+    /// reconnect.
     fn is_reconnect_grace_over(&mut self, now: Instant) -> bool {
         let Some(returning) = self.returning.as_mut().filter(|returning| returning.check_at <= now) else {
             return false;
@@ -273,8 +278,8 @@ impl Reconciler {
         is_over
     }
 
-    /// Queues as missing the workers that this node hosted before a full cluster stop and that have not
-    /// returned.
+    /// After a restart of the whole cluster, finds the workers that this node hosted before and that have not
+    /// reconnected. Queues them to be recorded as missing.
     async fn check_remembered(&mut self, now: Instant) {
         let Some(Returning { workers: remembered, .. }) = self.returning.take() else { return };
         self.store_at.get_or_insert(now);
@@ -299,8 +304,8 @@ impl Reconciler {
         }
     }
 
-    /// Persists the list of hosted workers. Control nodes' own workers are excluded, because membership
-    /// tracks them.
+    /// Persists the list of hosted workers. A worker that is built into a control node is excluded, because
+    /// the membership protocol already tracks that node.
     fn store(&mut self) {
         self.store_at = None;
         let returning = self.returning.as_ref();
@@ -312,7 +317,8 @@ impl Reconciler {
         self.context.store_writer.put(stored::HOSTED, value);
     }
 
-    /// Removes expired records. Each control node handles the workers that it owns.
+    /// Removes the expired records of missing workers. Each control node does this only for the workers that
+    /// it owns.
     async fn sweep(&self) {
         for worker in self.context.table.outdated(self.unix_ms()) {
             let acting = self.context.ownership.borrow().acting_owner(&worker);

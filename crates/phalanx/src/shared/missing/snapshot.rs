@@ -12,14 +12,15 @@ use super::{MISSING_MAX, MissingWorker};
 /// The format version, stored as the first byte of the value.
 const FORMAT: u8 = 1;
 
-/// The time window, in milliseconds, within which control nodes count as having restarted together. A node
-/// that started more than this before the local node may know of events that the local node missed.
+/// The time window, in milliseconds, within which control nodes count as having restarted together. If
+/// another node has been running longer than this node by more than the window, it may know of events that
+/// this node missed.
 const RESTART_WINDOW_MS: u64 = 600_000;
 
 /// The workers that a control node hosts, each with its generation and fence.
 pub(super) type Hosted = BTreeMap<NodeId, (Generation, Fence)>;
 
-/// The hosted workers, as this node persisted them.
+/// The persisted list of the workers that this control node hosted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct HostedSnapshot {
     /// The time of the snapshot, in milliseconds since the Unix epoch.
@@ -50,8 +51,9 @@ impl HostedSnapshot {
         }
     }
 
-    /// Returns whether the whole cluster has restarted since this snapshot, given the start times of the
-    /// other live control nodes. A node that kept running has newer information about these workers.
+    /// Returns whether this stored list of hosted workers can be trusted, which is the case if the whole
+    /// cluster has restarted since it was written. `others` holds the start times of the other live control
+    /// nodes. If one of them kept running, it has newer information about the workers.
     pub(super) fn is_authoritative(
         &self,
         started_unix_ms: u64,
@@ -61,8 +63,8 @@ impl HostedSnapshot {
         others.all(|other| other >= first)
     }
 
-    /// Converts the workers to missing-worker records. They have been missing since this node's start at the
-    /// latest.
+    /// Converts each worker in this snapshot to a missing-worker record. The workers have been missing at
+    /// least since this node started.
     pub(super) fn missing(self, owner: &NodeId, since_unix_ms: u64) -> impl Iterator<Item = MissingWorker> {
         self.workers.into_iter().map(move |(worker, generation, fence)| MissingWorker {
             generation,
@@ -88,7 +90,8 @@ mod tests {
         (0..count).map(one).collect()
     }
 
-    /// This encoding is persisted. Any change needs a new format byte.
+    /// The snapshot must encode to the same bytes as in the first format. Snapshots are persisted, so any
+    /// change to the encoding needs a new format byte.
     #[test]
     fn the_first_format_is_pinned() {
         let remembered = HostedSnapshot::new(300, hosted(1).iter());

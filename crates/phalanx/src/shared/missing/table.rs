@@ -14,7 +14,8 @@ use crate::shared::tables::Mirror;
 #[derive(Default)]
 pub(crate) struct MissingTable {
     workers: RwLock<Workers>,
-    /// The workers recorded since the last call to `written`. Bounded by the table's size.
+    /// The workers that were recorded as missing since the last call to `written`. The set cannot grow larger
+    /// than the table.
     written: Mutex<BTreeSet<NodeId>>,
     wake: Notify,
 }
@@ -68,7 +69,8 @@ impl MissingTable {
         workers.by_name.values().filter(|missing| is_kept(missing)).cloned().collect()
     }
 
-    /// Returns the time at which the oldest listed worker went missing, if the table is full.
+    /// If the table of missing workers is full, returns the earliest time at which one of its workers went
+    /// missing.
     pub(super) fn full_since(&self) -> Option<u64> {
         let workers = self.read();
         workers.by_age.first().filter(|_| workers.by_name.len() >= MISSING_MAX).map(|(since, _)| *since)
@@ -84,7 +86,8 @@ impl MissingTable {
         outdated.map(|(_, (_, worker))| worker.clone()).collect()
     }
 
-    /// Waits until any control node records missing workers, and returns their names. Cancellation safe.
+    /// Waits until some control node writes records of missing workers, and returns the names of those
+    /// workers. Cancellation safe.
     pub(super) async fn written(&self) -> BTreeSet<NodeId> {
         loop {
             let written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));

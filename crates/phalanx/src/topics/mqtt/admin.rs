@@ -14,8 +14,8 @@ use crate::topics::Topics;
 /// The maximum number of clients per page.
 const PAGE_MAX: usize = 1_000;
 
-/// How long a stopping node waits for its clients. They are disconnected within 25 seconds, and their
-/// sessions move as fast as other nodes accept them.
+/// How long a stopping node waits for its MQTT clients to move away. The clients are disconnected within 25
+/// seconds, and their sessions then move as fast as other nodes accept them.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl Topics {

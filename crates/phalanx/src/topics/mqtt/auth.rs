@@ -16,7 +16,7 @@ pub(super) enum AuthMethod {
     Password(Arc<dyn ClusterSeal>),
     /// A client certificate that TLS has verified.
     Certificate,
-    /// The link of the worker on which the given client runs.
+    /// The client runs on a worker, and is authenticated by that worker's link.
     Worker(WorkerClient),
 }
 

@@ -26,8 +26,8 @@ pub(in crate::topics) enum Input {
         from: Peer,
         connect: Box<Connect>,
         writer: Writer,
-        /// Signalled once the client's packets may be read. Its session may first have to be fetched from
-        /// another node.
+        /// Signalled once the client's packets may be read. Before that, the client's session may have to be
+        /// fetched from another node.
         admitted: oneshot::Sender<()>,
         alive: oneshot::Sender<()>,
     },
@@ -253,8 +253,8 @@ impl Broker {
         }
     }
 
-    /// Completes a pending stop once all clients are disconnected and their wills and sessions are handed
-    /// over.
+    /// Finishes a requested shutdown once all clients are disconnected, and their wills and sessions have
+    /// been handed over to other nodes.
     fn finish_stop(&mut self, exchange: &Exchange) {
         if self.stopping.is_some()
             && self.alive.is_empty()

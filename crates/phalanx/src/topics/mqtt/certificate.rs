@@ -42,7 +42,7 @@ impl MqttCertificate {
         Ok(())
     }
 
-    /// Sets the initial certificate, unless it has already been renewed.
+    /// Sets the initial certificate. Does nothing if a renewed certificate has already been set.
     fn init(&self, certified: Arc<CertifiedKey>) {
         self.0.0.write().unwrap_or_else(PoisonError::into_inner).get_or_insert(certified);
     }

@@ -21,7 +21,8 @@ thread_local! {
     static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BUFFER_BYTES].into());
 }
 
-/// The maximum number of packets sent to the service at once. The rest wait here, and then at the client.
+/// The maximum number of MQTT packets passed to the topics service at once. Further packets stay buffered in
+/// this connection, which eventually makes the client wait.
 const PACKETS_MAX: usize = 256;
 
 /// The minimum interval between reports to the service that a packet is still arriving.
@@ -100,7 +101,8 @@ impl Incoming {
         Ok(packets)
     }
 
-    /// Returns whether to report a partial packet now, and if so restarts the interval.
+    /// Returns whether it is time to report that part of a packet has arrived. If so, restarts the interval
+    /// between such reports.
     fn should_report_progress(&mut self) -> bool {
         let now = Instant::now();
         let is_due = self.progress_reported_at + PROGRESS_INTERVAL <= now;

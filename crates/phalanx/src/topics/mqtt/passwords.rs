@@ -90,7 +90,7 @@ pub(super) mod tests {
         }
     }
 
-    /// A fake seal for a cluster that is rotating from secret 1 to secret 2.
+    /// A fake `ClusterSeal` signer for a cluster that is rotating from secret 1 to secret 2.
     struct RotatingSeal;
 
     impl ClusterSeal for RotatingSeal {

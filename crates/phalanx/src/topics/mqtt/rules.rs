@@ -21,7 +21,7 @@ pub(crate) const TABLE: TableSpec = ("topic-rules", MergeRule::LastWriter);
 /// The format version of a stored rule.
 const FORMAT: u8 = 1;
 
-/// How long clients are held back while this node fetches the rules from other control nodes.
+/// How long MQTT clients are made to wait while this node fetches the access rules from other control nodes.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An error saving a change to the access rules. Nothing has changed.
@@ -86,8 +86,8 @@ impl RuleTable {
     }
 }
 
-/// Starts forwarding the rules to the service on the first call. Returns once the rules have synced, or after
-/// [`SYNC_TIMEOUT`].
+/// On the first call, starts forwarding the MQTT access rules to the topics service. Returns once the rules
+/// have synced from the other control nodes, or after [`SYNC_TIMEOUT`].
 pub(super) async fn follow(inbox: &Inbox) {
     let begin = || async {
         let table = RuleTable::new(inbox.context().metadata.clone());

@@ -15,9 +15,9 @@ const SPARE_FILES: usize = 256;
 /// The maximum number of concurrent handshakes.
 const HANDSHAKES_MAX: usize = 1_024;
 
-/// How long a handshake is protected from eviction, however many clients are waiting. Without this
-/// protection, a busy machine would abort the handshakes that it has started when all clients reconnect after
-/// an outage.
+/// How long a new handshake cannot be aborted to make space for waiting clients, however many there are.
+/// Without this protection, a busy machine would keep aborting handshakes when all clients reconnect at once
+/// after an outage.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// The interval at which a new client checks for a free handshake slot.

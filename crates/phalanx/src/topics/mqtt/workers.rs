@@ -35,7 +35,8 @@ const CHUNKS_MAX: usize = 8;
 /// The placeholder address for a worker whose link has none.
 const UNKNOWN_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
-/// Separate, unlimited slots for workers' clients, which use no file descriptors.
+/// The connection slots for the MQTT clients that run on workers. They are separate from other clients'
+/// slots, and unlimited, because these clients use no file descriptors.
 static SLOTS: LazyLock<Arc<ConnectionSlots>> = LazyLock::new(|| Arc::new(ConnectionSlots::new(usize::MAX)));
 
 impl Topics {
@@ -69,11 +70,11 @@ struct WorkerClients {
     address: SocketAddr,
     inbox: Inbox,
     connections: BTreeMap<u32, Inbound>,
-    /// The channel for new connections whose output must be forwarded to the worker.
+    /// Hands each new connection to the task that forwards the connection's output to the worker.
     add: mpsc::Sender<Outbound>,
 }
 
-/// The inbound side of a worker client's connection.
+/// The receiving side of the connection of an MQTT client that runs on a worker.
 struct Inbound {
     pipe: WriteHalf<DuplexStream>,
     /// The client's flow-control credit: the number of additional bytes that it will accept.
@@ -159,7 +160,8 @@ async fn forward_all(mut added: mpsc::Receiver<Outbound>, chunks: mpsc::Sender<T
 }
 
 impl Outbound {
-    /// Forwards one connection's output within the client's credit, followed by an end marker.
+    /// Forwards one connection's output to the client, as far as the client's flow-control credit allows.
+    /// Sends an end marker when the output ends.
     async fn forward(mut self, chunks: mpsc::Sender<TopicsPiece>) {
         let client = self.client;
         while let Some(bytes) = self.next().await {

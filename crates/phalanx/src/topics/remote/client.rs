@@ -63,7 +63,8 @@ pub(super) enum Stage {
 pub(super) struct Subscriber {
     pub(super) id: SubscriberId,
     pub(super) queue: Arc<Queue>,
-    /// The reply channel and deadline, until the subscription is first confirmed.
+    /// The reply channel and deadline of the caller that waits for the subscription. It is `None` once the
+    /// subscription has been confirmed for the first time.
     pub(super) subscribing: Option<(SubscribeReply, Instant)>,
     /// Whether the application has dropped the subscriber, so that the control node must discard its session.
     pub(super) is_dropped: bool,

@@ -26,7 +26,8 @@ pub(super) struct Host {
     links: SharedLinks,
     view: watch::Receiver<WorkerView>,
     state: State,
-    /// Whether the state must be checked against the worker's current host again.
+    /// Whether the control node that hosts the worker may have changed, so that the connection state must be
+    /// checked again.
     has_changed: bool,
     retry_at: Option<Instant>,
 }
@@ -35,9 +36,10 @@ enum State {
     None,
     Opening(BoxFuture<'static, Result<HostStream, CarrierLost>>),
     Open(HostStream),
-    /// The worker has a new host, but the stream to the former one is still in use.
+    /// The worker has moved to another control node, but the stream to the previous control node is still in
+    /// use.
     Former(HostStream),
-    /// The host's version does not support topics on workers.
+    /// The control node that hosts this worker runs a version that does not support topics on workers.
     Unsupported(Link),
 }
 
@@ -50,7 +52,8 @@ pub(super) enum HostEvent {
     Written,
     /// The stream is lost, and with it all client connections.
     Lost,
-    /// The worker has a new host, so its clients must disconnect from the former one.
+    /// Another control node now hosts the worker, so the worker's MQTT clients must disconnect from the
+    /// former host.
     Moved,
     Unsupported,
 }
@@ -76,7 +79,8 @@ impl Host {
         }
     }
 
-    /// Detaches and returns the stream, so that a new one is opened to the current host.
+    /// Removes and returns the current stream. A new stream is then opened to the control node that now hosts
+    /// the worker.
     pub(super) fn leave(&mut self) -> Option<HostStream> {
         self.has_changed = true;
         match std::mem::replace(&mut self.state, State::None) {
@@ -113,8 +117,8 @@ impl Host {
         }
     }
 
-    /// Reconciles the stream with the worker's current host. While the worker has no host, the existing
-    /// stream is kept.
+    /// Makes sure that the stream leads to the control node that currently hosts the worker, and starts to
+    /// replace it otherwise. While no control node hosts the worker, the existing stream is kept.
     fn reconcile(&mut self) -> Option<HostEvent> {
         let owner = self.view.borrow_and_update().owner.clone()?;
         self.state = match std::mem::replace(&mut self.state, State::None) {

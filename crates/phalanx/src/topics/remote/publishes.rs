@@ -18,7 +18,7 @@ pub(super) struct PendingPublish {
     /// The publisher's reply channel, or `None` if it does not want the outcome.
     pub(super) done: Option<Done>,
     pub(super) until: Instant,
-    /// The message's share of the worker's limit on unconfirmed bytes.
+    /// Reserves this message's size within the worker's limit on the total bytes of unconfirmed messages.
     pub(super) _permit: OwnedSemaphorePermit,
 }
 

@@ -23,7 +23,7 @@ use crate::topics::queue::{Queue, QueuedMessage};
 /// The maximum number of application requests handled before the control node's stream is polled again.
 const BURST_MAX: usize = 32;
 
-/// How long the worker's former host may take to confirm in-flight messages.
+/// How long to wait for the control node that previously hosted the worker to confirm the messages in flight.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of the publishing client. All other clients are subscribers.
@@ -39,7 +39,8 @@ pub(super) struct Service {
     /// The clients that may have output.
     ready: VecDeque<u32>,
     publishes: Publishes,
-    /// The deadline for the former host to confirm in-flight messages.
+    /// The time by which the control node that previously hosted the worker must confirm the messages in
+    /// flight.
     leaving_until: Option<Instant>,
     /// The next timer deadline.
     due: Option<Instant>,
@@ -224,8 +225,8 @@ impl Service {
         }
     }
 
-    /// Moves from the former host to the current one. The sessions are kept, so that the new host can fetch
-    /// them.
+    /// Disconnects the worker's MQTT clients from the control node that hosted the worker before. Their
+    /// sessions are kept there, so that the worker's new control node can fetch them.
     fn leave(&mut self, now: Instant) {
         if let Some(stream) = self.disconnect_all(now, true) {
             self.context.spawn.spawn(Box::pin(stream.finish()));
@@ -277,8 +278,9 @@ impl Service {
         }
     }
 
-    /// Fails unsent messages and pending subscriptions, because the host does not support topics. In-flight
-    /// messages resume when the worker has another host.
+    /// Fails the unsent messages and pending subscriptions, because the control node that hosts this worker
+    /// does not support topics. Messages that were already sent are resumed when another control node hosts
+    /// the worker.
     fn handle_unsupported(&mut self) {
         let Some(host) = self.host.unsupported().cloned() else { return };
         for number in self.publishes.numbers() {

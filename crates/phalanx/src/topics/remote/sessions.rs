@@ -2,8 +2,8 @@
 
 use phalanx_base::Boot;
 
-/// The maximum number of control nodes remembered as holding a stale session. Stale sessions eventually
-/// expire on their own.
+/// The maximum number of control nodes that are remembered as still holding an outdated session of the
+/// client. Outdated sessions eventually expire on their own.
 const STALE_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -13,9 +13,9 @@ pub(super) struct SessionHosts {
 }
 
 impl SessionHosts {
-    /// Returns whether the client must connect to `host` with a clean start. This is needed if a session
-    /// there could date from before the worker restarted, or could hold messages that were already delivered
-    /// elsewhere.
+    /// Returns whether the client must connect to `host` with an MQTT clean start, which discards any session
+    /// there. This is needed if such a session could date from before the worker restarted, or could hold
+    /// messages that another control node has already delivered.
     pub(super) fn needs_clean_start(&self, host: &Boot) -> bool {
         self.current.is_none() || self.stale.contains(host)
     }
@@ -30,8 +30,8 @@ impl SessionHosts {
         self.current.is_none()
     }
 
-    /// Records that `host` accepted the client. If the session did not move there, the former host now holds
-    /// a stale one.
+    /// Records that the control node `host` accepted the client. If the client's session did not migrate to
+    /// `host`, the previous host is recorded as holding a stale session.
     pub(super) fn handle_accepted(&mut self, host: &Boot, session_present: bool) {
         self.stale.retain(|left| left != host);
         let former = self.current.replace(host.clone());

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 use crate::link::carrier::stream;
 
-/// The maximum number of bytes queued for the link. Further data stays with the clients, where it can still
-/// be cancelled.
+/// The maximum number of bytes queued for sending on the link. Further data waits in the clients' own queues,
+/// where it can still be cancelled.
 const WAITING_BYTES_MAX: usize = 256 << 10;
 
 /// How long the control node may take to read the remaining data when the stream is closed.

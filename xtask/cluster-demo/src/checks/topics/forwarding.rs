@@ -11,13 +11,15 @@ use serde::Serialize;
 /// How long nodes may keep forwarding messages to a departed control node.
 const FORWARDING_MAX: Duration = Duration::from_secs(5);
 
-/// The forwarding measurements for a control node that was killed or has left.
+/// Measurements of how long other nodes kept forwarding messages to a control node that was killed or has
+/// left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct GoneControl {
     pub(crate) node: String,
-    /// Milliseconds from the node's departure until messages were last seen being forwarded to it.
+    /// The time in milliseconds from the node's departure until the last moment at which other nodes were
+    /// seen forwarding messages to it.
     pub(crate) sent_until_ms: u64,
-    /// The number of messages published on the other nodes since the departure.
+    /// The number of messages that the other nodes have published since this control node was lost.
     pub(crate) published_since: u64,
 }
 
@@ -27,7 +29,8 @@ impl GoneControl {
     }
 }
 
-/// Detects forwarding to departed control nodes, from the nodes' message counters.
+/// Uses the nodes' message counters to detect whether messages are still being forwarded to control nodes
+/// that have left the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Forwarding {
     /// Each control node's latest counts of published and of forwarded messages.
@@ -41,8 +44,9 @@ impl Forwarding {
         self.gone.push((now, gone));
     }
 
-    /// Handles a control node's counters. If it forwarded more messages than `live_controls` nodes account
-    /// for, the excess is attributed to the most recently departed node.
+    /// Handles a control node's counts of published and forwarded messages. If the node forwarded more
+    /// messages than were needed to reach the other live control nodes, the excess is assumed to have gone to
+    /// the node that departed most recently.
     pub(super) fn handle(&mut self, now: Instant, node: &str, counted: (u64, u64), live_controls: usize) {
         let before = self.counted.insert(node.to_owned(), counted).unwrap_or_default();
         let (published, forwarded) = (counted.0.saturating_sub(before.0), counted.1.saturating_sub(before.1));

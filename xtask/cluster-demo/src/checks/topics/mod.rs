@@ -48,11 +48,11 @@ pub(crate) struct TopicsReport {
     /// lost. This is expected: a client whose messages wait too long for the lost node is disconnected, so
     /// that it resends them elsewhere.
     pub(crate) cut_off_by_loss: u64,
-    /// The number of messages that were never acknowledged, because their control node was lost or timed out
-    /// waiting for a lost one.
+    /// The number of messages that were never acknowledged, because the control node that they were published
+    /// on was lost, or timed out waiting for another control node that was lost.
     pub(crate) unacknowledged: u64,
-    /// The number of acknowledged messages that subscribers on lost control nodes had not reported by the
-    /// time of the loss.
+    /// The number of acknowledged messages that a subscriber had not yet reported as received when its
+    /// control node was lost.
     pub(crate) undelivered_by_loss: u64,
     /// The control nodes that were killed or have left.
     pub(crate) gone: Vec<GoneControl>,
@@ -72,7 +72,7 @@ impl TopicsReport {
     }
 }
 
-/// The state that the parent shares with the MQTT clients.
+/// The state that the demo's main process shares with its MQTT clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Fleet {
     pub(crate) plan: PublishPlan,
@@ -83,8 +83,8 @@ pub(crate) struct Fleet {
 #[derive(Debug)]
 struct Publisher {
     control: String,
-    /// For each round (see `PublishPlan::round`), the number that the publisher was about to publish when it
-    /// first reported that round.
+    /// Maps each round (see `PublishPlan::round`) to a message number. It is the number that the publisher
+    /// was about to publish when it first reported that round.
     rounds: BTreeMap<u64, u64>,
     next: u64,
     acknowledged: Numbers,
@@ -95,16 +95,16 @@ struct Publisher {
 struct Subscriber {
     control: String,
     is_program: bool,
-    /// The round (see `PublishPlan::round`) in which the subscriber joined. It must receive every message
-    /// published in this round or a later one.
+    /// The publishing round (see `PublishPlan::round`) in which the subscriber joined. The subscriber must
+    /// receive every message published in this round or a later one.
     round: u64,
     received: BTreeMap<String, Numbers>,
-    /// The last acknowledged number of each topic when the subscriber's connection or control node was lost.
-    /// `None` while it is connected.
+    /// For each topic, the number of the last message that had been acknowledged when this subscriber lost
+    /// its connection or its control node. `None` while the subscriber is connected.
     until: Option<BTreeMap<String, u64>>,
 }
 
-/// The parent's record of what each publisher sent and each subscriber received.
+/// The record, kept by the demo's main process, of what each publisher sent and each subscriber received.
 #[derive(Debug)]
 pub(crate) struct Topics {
     pub(crate) fleet: Fleet,
@@ -252,8 +252,8 @@ impl Topics {
         missing.sum()
     }
 
-    /// Returns the total number of missing messages of the lost subscribers if `are_lost`, or else of the
-    /// connected ones.
+    /// Returns the total number of messages that subscribers have missed. If `are_lost` is set, counts only
+    /// the subscribers that lost their connection. Otherwise, counts only the connected ones.
     fn missing_of(&self, are_lost: bool) -> u64 {
         let subscribers = self.subscribers.values();
         let subscribers = subscribers.filter(|subscriber| subscriber.until.is_some() == are_lost);

@@ -9,7 +9,7 @@ use crate::protocol::Run;
 pub(super) struct Numbers(BTreeMap<u64, u64>);
 
 impl Numbers {
-    /// Adds a run. Returns how many of its numbers were already in the set.
+    /// Adds the inclusive range `first..=last`. Returns how many of its numbers were already in the set.
     pub(super) fn add(&mut self, (first, last): Run) -> u64 {
         let duplicates = self.common((first, last));
         let mut merged = (first, last);
@@ -39,7 +39,7 @@ impl Numbers {
         runs.map(|(start, end)| *end.min(&last) - *start.max(&first) + 1).sum()
     }
 
-    /// Returns how many numbers of the run are in this set but not in `other`.
+    /// Returns how many of the numbers from `first` to `last`, inclusive, are in this set but not in `other`.
     pub(super) fn lacking(&self, other: &Self, (first, last): Run) -> u64 {
         let runs = self.0.iter().map(|(start, end)| (*start.max(&first), *end.min(&last)));
         runs.filter(|(start, end)| start <= end).map(|run| run.1 - run.0 + 1 - other.common(run)).sum()

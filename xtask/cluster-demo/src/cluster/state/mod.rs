@@ -166,8 +166,8 @@ impl ClusterState {
         self.counts.not_connected += u64::from(is_lost && self.workers.contains(worker));
     }
 
-    /// Records that a control node was killed or frozen, so other nodes may handle its events again. Returns
-    /// the workers that it hosted.
+    /// Records that a control node was killed or frozen. Other nodes are then allowed to handle the same task
+    /// events again. Returns the workers that the node hosted.
     pub(crate) fn control_crashed(&mut self, control: &str) -> BTreeSet<String> {
         self.tally.crashed(control);
         // The node may have been reported down earlier and have recovered since.
@@ -289,8 +289,8 @@ impl ClusterState {
         self.controls.iter().all(|control| self.alive.get(control) == Some(expected))
     }
 
-    /// Returns whether every worker has exactly one host, and all control nodes agree that this host is its
-    /// acting owner.
+    /// Returns whether every worker is hosted by exactly one control node, and all control nodes agree that
+    /// this node should host it.
     pub(crate) fn is_settled(&self) -> bool {
         let placed = |worker: &String| {
             let Some(host) = self.host(worker) else { return false };
@@ -316,8 +316,8 @@ impl ClusterState {
         shares.iter().map(|(control, share)| (control.clone(), *share as f64 / all)).collect()
     }
 
-    /// Returns the largest count of moved partitions that a control node has reported. Skips `newcomer`,
-    /// whose count also includes discovering the other nodes.
+    /// Returns the largest number of moved partitions that any control node has reported. Ignores the node
+    /// `newcomer`, because its count also includes the moves that it saw while discovering the other nodes.
     pub(crate) fn moves(&self, newcomer: &str) -> Moves {
         let seen = self.moves.iter().filter(|(control, _)| *control != newcomer).map(|(_, moves)| *moves);
         seen.max_by_key(|moves| moves.partitions).unwrap_or_default()

@@ -31,7 +31,7 @@ pub(super) struct Model {
     pub(super) seconds: Vec<Second>,
     /// The most recent journal lines, newest last.
     pub(super) lines: Vec<Line>,
-    /// Whether the script controls the cluster, in which case the keys are disabled.
+    /// Whether a script drives the demo cluster. If so, the keyboard controls are disabled.
     pub(super) is_scripted: bool,
 }
 

@@ -47,8 +47,8 @@ impl Demo {
         self.run_until(STABLE_AFTER / 2, |_| false).await.map(drop)
     }
 
-    /// Waits for a final report that all instances are running. A single report may miss a worker that
-    /// responds slowly.
+    /// Waits at the end of the scenario for a report that shows all of the job's instances running. One
+    /// report is not always enough, because it can miss a worker that responds slowly.
     pub(crate) async fn end_job(&mut self, timeout: Duration) -> Result<(), AnyError> {
         let is_complete = |demo: &Demo| demo.job.as_ref().is_none_or(|job| job.is_complete(&demo.cluster));
         self.run_until(timeout, is_complete).await.map(drop)

@@ -19,7 +19,7 @@ const JOB: &str = "demo/post";
 /// How long a worker may be missing before its instances are replaced.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 
-/// The grace period for stopping a task. The tasks stop immediately.
+/// The grace period for stopping a task. The demo's tasks do not use it up, because they stop immediately.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
 /// The interval at which each control node reports the job's state to the parent.

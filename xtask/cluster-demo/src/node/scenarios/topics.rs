@@ -24,8 +24,8 @@ const FILTERS: [&str; 2] = ["fleet/#", "fleet/+/+/place"];
 /// The interval between a control node's messages.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The maximum number of unacknowledged messages. It exceeds the number that are published while a lost node
-/// is being detected.
+/// The maximum number of unacknowledged messages. It is larger than the number of messages that are published
+/// in the time it takes to detect a lost node.
 const IN_FLIGHT_MAX: usize = 1_000;
 
 /// The interval between reports to the parent.

@@ -10,8 +10,8 @@ use phalanx::NodeId;
 
 use crate::config::ProvisionLimits as Limits;
 
-/// Maximum number of machines started per survey, which limits the cost of a mistake in a job before an
-/// operator notices it.
+/// Maximum number of machines started in one round of provisioning. This limits what a misconfigured job can
+/// cost before an operator notices it.
 const STARTS_MAX: usize = 4;
 
 /// Maximum number of workers that are drained concurrently.
@@ -35,8 +35,8 @@ const STOP_MAX: Duration = Duration::from_secs(2 * 60);
 /// Backoff before another attempt to drain an idle worker whose replicas cannot move.
 const PINNED_RETRY: Duration = Duration::from_secs(30);
 
-/// How long a worker may be idle while job instances wait. After that, the instances are assumed to be unable
-/// to use this kind of worker, so no more workers are started for them.
+/// How long a worker may stay idle while job instances are waiting for a worker. After that, the provisioner
+/// assumes that those instances cannot use this kind of worker, and starts no more workers for them.
 const USED_WITHIN: Duration = Duration::from_secs(60);
 
 /// A snapshot of the cluster state that provisioning decisions are based on.
@@ -54,8 +54,8 @@ pub(super) struct Snapshot {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WorkerSnapshot {
-    /// Whether the worker runs only tasks of per-node jobs, and no task that failed on it is about to
-    /// restart.
+    /// Whether the worker is idle. An idle worker runs no tasks except those of per-node jobs, and is not
+    /// about to have one of its failed tasks restarted.
     pub(super) is_idle: bool,
     /// Whether an operator has made the worker refuse new tasks.
     pub(super) is_cordoned: bool,
@@ -112,8 +112,8 @@ impl Plan {
         }
     }
 
-    /// Restarts every timeout when this control node becomes the provisioner, because it has not been
-    /// watching the workers.
+    /// Restarts the timeout of every machine when this control node takes over provisioning. The node has not
+    /// been watching the workers until now, so the old timeouts are unreliable.
     pub(super) fn handle_takeover(&mut self, now: Instant) {
         for machine in self.machines.values_mut() {
             machine.state = match machine.state {
@@ -124,8 +124,8 @@ impl Plan {
         }
     }
 
-    /// Records a machine that another control node started. It is assumed to hold replicas, because it may
-    /// receive some without this node noticing.
+    /// Records a machine that another control node started. The machine is assumed to hold data replicas,
+    /// because it can receive replicas without this node noticing.
     pub(super) fn handle_started_elsewhere(&mut self, now: Instant, worker: NodeId) {
         if self.machines.len() < FOLLOWED_MAX {
             self.machines.entry(worker).or_insert(Machine::new(State::Starting { since: now }, true));
@@ -155,8 +155,8 @@ impl Plan {
         self.start_error = Some(format!("cannot start the worker {worker}: {error}"));
     }
 
-    /// Postpones a worker's drain because its replicas cannot move. Returns `true` the first time, so that
-    /// the caller logs it once.
+    /// Postpones a worker's drain because its replicas cannot move to other workers. Returns `true` only the
+    /// first time for this worker, so that the caller logs the postponement once.
     pub(super) fn handle_pinned(&mut self, now: Instant, worker: &NodeId) -> bool {
         let Some(machine) = self.machines.get_mut(worker) else { return false };
         machine.state = State::Serving { idle_since: Some(now) };
@@ -164,8 +164,8 @@ impl Plan {
         !std::mem::replace(&mut machine.is_pinned, true)
     }
 
-    /// Returns a worker to service after a failed drain. The next drain waits for the maximum backoff, so
-    /// that the worker accepts tasks most of the time.
+    /// Puts a worker back into service after a failed drain. The next drain is delayed by the maximum
+    /// backoff, so that the worker accepts tasks most of the time.
     pub(super) fn handle_drain_failed(&mut self, now: Instant, worker: &NodeId) {
         if let Some(machine) = self.machines.get_mut(worker) {
             machine.state = State::Serving { idle_since: None };
@@ -193,7 +193,8 @@ impl Plan {
         machine.error = Some(format!("cannot stop the worker {worker}: {error}"));
     }
 
-    /// Returns the orders to execute after a survey. `new_name` generates the names of new workers.
+    /// Returns the actions to take, such as starting or stopping machines, given a new snapshot of the
+    /// cluster. `new_name` generates the names of new workers.
     pub(super) fn handle_snapshot(
         &mut self,
         now: Instant,
@@ -217,7 +218,7 @@ impl Plan {
         self.machines.values().filter(|machine| is_counted(machine.state)).count()
     }
 
-    /// Returns the machines that an operator has not excluded from new tasks.
+    /// Returns the machines that are not cordoned. An operator cordons a machine to keep new tasks off it.
     fn usable(&self) -> impl Iterator<Item = &Machine> {
         self.machines.values().filter(|machine| !machine.is_cordoned)
     }
@@ -273,8 +274,8 @@ impl Plan {
         }
     }
 
-    /// Returns the orders for individual machines that do not depend on demand, and forgets machines that are
-    /// gone.
+    /// Returns the actions that individual machines need regardless of the demand for workers, such as
+    /// stopping a lost machine. Also forgets machines that are gone.
     fn maintain(&mut self, now: Instant, seen: &Snapshot) -> Vec<Order> {
         let mut orders = Vec::new();
         self.machines.retain(|worker, machine| {
@@ -359,7 +360,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// `start` has run, and the worker has not connected yet.
+    /// The provisioner's `start` program has run, and the worker has not connected yet.
     Starting { since: Instant },
     /// The worker takes tasks.
     Serving { idle_since: Option<Instant> },
@@ -367,8 +368,8 @@ enum State {
     Draining,
     /// The worker has disconnected, or never connected. The machine may still exist.
     Lost { stop_at: Instant },
-    /// `stop` has succeeded. The machine is tracked for a while longer, because its worker may linger in the
-    /// cluster's node lists.
+    /// The `stop` command for the machine has succeeded. The machine is tracked for a while longer, because
+    /// its worker may linger in the cluster's node lists.
     Stopped { since: Instant, is_connected: bool },
 }
 

@@ -17,12 +17,13 @@ struct World {
     machines: BTreeSet<NodeId>,
     started: usize,
     stops: usize,
-    /// Whether new workers connect. The next two fields are whether they take waiting instances and store
-    /// replicas.
+    /// Whether new workers connect. `takes_work` is whether they take waiting job instances, and `has_data`
+    /// is whether they store replicas.
     connects: bool,
     takes_work: bool,
     has_data: bool,
-    /// Whether drains finish immediately. `stop_works` is whether `stop` succeeds.
+    /// Whether drains finish immediately. The next field, `stop_works`, says whether stopping a machine
+    /// succeeds.
     drains_end: bool,
     stop_works: bool,
 }

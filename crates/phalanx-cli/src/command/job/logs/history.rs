@@ -24,15 +24,15 @@ fn runs(record: &InstanceRecord) -> impl DoubleEndedIterator<Item = &EndedAttemp
 /// Tracks which attempts have been shown.
 #[derive(Default)]
 pub(super) struct History {
-    /// The last attempt of each instance that was shown or skipped.
+    /// For each job instance, the latest attempt whose log has been shown or skipped.
     seen: BTreeMap<InstanceName, Attempt>,
     /// The ended tasks of each worker that was queried since the job was last polled, or the query's error.
     ended: BTreeMap<NodeId, Result<Vec<EndedTask>, String>>,
 }
 
 impl History {
-    /// Returns the attempts that started and ended since the last call. The first call returns the last
-    /// attempt of each instance that has no task.
+    /// Returns the attempts that both started and ended since the previous call. The first call instead
+    /// returns the latest attempt of each instance that currently has no task.
     pub(super) fn unread<'d>(&mut self, details: &'d JobDetails) -> Attempts<'d> {
         self.ended.clear();
         let (seen, mut unread) = (std::mem::take(&mut self.seen), Vec::new());

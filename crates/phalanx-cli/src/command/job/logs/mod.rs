@@ -154,8 +154,8 @@ async fn follow(
 struct Tails {
     kind: Kind,
     should_follow: bool,
-    /// The offset at which to resume each current task's log. `None` while the log is being read, and after
-    /// it has ended.
+    /// For each current task, the offset at which reading its log resumes. The offset is `None` while the log
+    /// is being read, and after the log has ended.
     offsets: BTreeMap<(NodeId, TaskId), Option<u64>>,
     readers: JoinSet<Tail>,
     sender: mpsc::Sender<LogEntry>,

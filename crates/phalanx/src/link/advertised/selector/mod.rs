@@ -27,7 +27,8 @@ use super::observation::{Evidence, Observation, WorkerRoute};
 /// The maximum number of advertised addresses. Each dead one costs a dialler several seconds.
 const ADVERTISED_MAX: usize = 4;
 
-/// The maximum number of remembered addresses that other nodes also advertise: far more than a machine has.
+/// This node remembers addresses that other nodes advertise too, up to this many. The limit is far more than
+/// the number of addresses that one machine has.
 const SHARED_MAX: usize = 64;
 
 /// The addresses that a node advertises, and the evidence from which they were selected.
@@ -35,14 +36,15 @@ const SHARED_MAX: usize = 64;
 pub(super) struct AddressSelector {
     port: u16,
     advertised: Vec<SocketAddr>,
-    /// The last observation from each control node, and whether the machine had the observed address at that
-    /// time.
+    /// For each other control node, the address at which it last saw this node, and whether that address
+    /// belonged to this machine at the time.
     observations: BTreeMap<NodeId, (Observation, bool)>,
-    /// The addresses that another control node has also advertised. They are remembered because two nodes
-    /// that drop a shared address at the same time would otherwise both advertise it again.
+    /// The addresses that another control node has also advertised. They are remembered even after that node
+    /// stops advertising them. Otherwise, two nodes that drop a shared address at the same time would both
+    /// advertise it again.
     shared: BTreeSet<SocketAddr>,
-    /// The number of workers on other machines that reach the node at each local address. An entry stays at
-    /// zero when they have all left, because they may return.
+    /// For each local address, the number of workers on other machines that reach this node through it. An
+    /// address stays in the map when its count drops to zero, because the workers may return.
     workers: BTreeMap<IpAddr, usize>,
     /// The local addresses at which workers on this machine reach the node.
     used_here: BTreeSet<IpAddr>,
@@ -84,9 +86,10 @@ impl AddressSelector {
         }
     }
 
-    /// Selects the addresses again from the machine's state, the current links, and the addresses that
-    /// `others` advertise. Observations from lost links count while their peer is a member. Returns whether
-    /// the advertised addresses changed.
+    /// Selects the addresses to advertise again, based on the machine's state, on the addresses at which
+    /// peers see this node (`observations`), and on the addresses that other nodes advertise (`others`). An
+    /// observation from a lost link still counts while that peer is a member. Returns whether the advertised
+    /// addresses changed.
     pub(super) fn update(
         &mut self,
         machine: &Machine,

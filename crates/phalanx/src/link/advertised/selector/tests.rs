@@ -32,7 +32,7 @@ impl Fixture {
         Self { selector, machine, observations: BTreeMap::new(), others: BTreeSet::new(), links: 0 }
     }
 
-    /// Adds a link to `peer`, to which the machine sends from `source`.
+    /// Adds a link to `peer`. `source` is the local IP address from which the machine sends to that peer.
     fn link(mut self, peer: &str, source: &str, seen_at: Option<Seen>) -> Self {
         self.links += 1;
         let link = self.links;
@@ -46,8 +46,8 @@ impl Fixture {
         self
     }
 
-    /// Sets the linked workers. Each entry has the address that they dialled, their own address, and their
-    /// number.
+    /// Sets the workers that are linked to this node. Each entry describes a group of workers: the address
+    /// that they dialled, their source address, and how many there are.
     fn workers(&mut self, linked: &[(&str, &str, usize)]) {
         let routes = linked.iter().flat_map(|(at, from, count)| {
             let route = WorkerRoute { at: ip(at), from: ip(from) };

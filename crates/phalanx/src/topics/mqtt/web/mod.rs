@@ -30,8 +30,8 @@ const TLS_HANDSHAKE: u8 = 0x16;
 pub(super) struct Web {
     /// The origins whose pages may connect.
     pub(super) origins: Vec<WebOrigin>,
-    /// Whether clients need no password. If so, only the origin check keeps other sites' pages from
-    /// connecting.
+    /// Whether clients can connect without a password. If so, only the origin check stops web pages from
+    /// other sites from connecting.
     pub(super) is_open: bool,
 }
 
@@ -97,7 +97,7 @@ impl Web {
         refuse(stream, upgrade_refusal(refusal.status, refusal.message).as_bytes()).await
     }
 
-    /// Returns the refusal for a request that must not be upgraded.
+    /// Returns the reason to refuse a WebSocket upgrade request, or `None` if the request is acceptable.
     fn objection(&self, request: &UpgradeRequest) -> Option<Refusal> {
         if !request.protocols.iter().any(|protocol| protocol == PROTOCOL) {
             return Some(NO_PROTOCOL);

@@ -5,8 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 /// The origin of a web page as browsers send it, such as `https://board.example.net`, or
-/// `http://localhost:5173` with a non-default port. The origin `null` matches all pages that hide their
-/// origin. These include local files, and a page of any site can hide its origin too.
+/// `http://localhost:5173` with a non-default port.
+///
+/// The origin `null` matches every page that hides its origin. Local files do that, but a page from any
+/// website can do so too.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct WebOrigin(String);
 
@@ -76,8 +78,9 @@ fn is_numeric(host: &str) -> bool {
     host.parse::<SocketAddr>().is_ok() || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
-/// Returns whether a page comes from the same host and port that it connects to, as behind a proxy that
-/// serves both. The scheme is ignored, because non-browser clients always send `https`.
+/// Returns whether a web page's `origin` has the same host and port as the server that it connects to,
+/// `host`. This is the case behind a proxy that serves both. The scheme is ignored, because non-browser
+/// clients always send `https`.
 pub(super) fn is_same_host(origin: &str, host: &str) -> bool {
     origin.split_once("://").is_some_and(|(_, page_host)| page_host.eq_ignore_ascii_case(host))
 }

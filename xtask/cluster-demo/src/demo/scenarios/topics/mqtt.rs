@@ -3,7 +3,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The maximum size of an incoming packet. Payloads are only numbers.
+/// The maximum size of an incoming packet. It can be small, because the demo's payloads contain only numbers.
 const PACKET_BYTES_MAX: usize = 4_096;
 
 /// A PINGREQ packet.
