@@ -8,6 +8,7 @@ mod discover;
 mod dns;
 #[cfg(feature = "etcd")]
 mod etcd;
+mod factory;
 #[cfg(all(feature = "file", unix))]
 mod file;
 #[cfg(feature = "dns")]

@@ -299,15 +299,18 @@ impl Service {
                     }
                     return Ok(Some(control));
                 }
-                Response::Leave => {
-                    send(channel, &Reply::Leaving).await?;
-                    self.leave.iter().for_each(CancellationToken::cancel);
-                    // Keep the connection open: closing it signals that the node has left.
-                    channel.receive().await?;
-                    return Ok(None);
-                }
+                Response::Leave => return self.leave_cluster(channel).await.map(|()| None),
             }
         }
+    }
+
+    /// Confirms a request to leave the cluster, and starts the shutdown.
+    async fn leave_cluster(&self, channel: &mut Channel) -> io::Result<()> {
+        send(channel, &Reply::Leaving).await?;
+        self.leave.iter().for_each(CancellationToken::cancel);
+        // Keep the connection open: closing it signals that the node has left.
+        channel.receive().await?;
+        Ok(())
     }
 }
 

@@ -206,10 +206,7 @@ impl Setup {
         }
         let listen: SocketAddr =
             self.listen.parse().map_err(|_| StartError::Listen { given: self.listen.clone() })?;
-        let environment = match self.environment {
-            Some(environment) => environment,
-            None => Environment::real().map_err(StartError::Runtime)?,
-        };
+        let environment = self.environment.map_or_else(Environment::real, Ok).map_err(StartError::Runtime)?;
         let (spawn, notices) =
             (Arc::new(NodeSpawn::new(environment.spawn.clone())), NoticeRegistry::default());
         let store_writer = StoreWriter::new(&environment, spawn.clone(), notices.clone());

@@ -342,20 +342,11 @@ impl WorkerBuilder {
         let (connected, is_connected) = watch::channel(false);
         let (discovery, found) =
             Discovery::new(base.strategies.clone(), base.discover_context(), is_connected);
-        let unreached = ConnectivityReporter::new(
-            Role::Worker,
-            base.notices.clone(),
-            base.environment.wall_clock.clone(),
-        );
-        let peers = WorkerPeers::new(
-            found,
-            connected,
-            &base.environment,
-            base.store_writer.clone(),
-            dial.dials(),
-            unreached,
-        );
-        let log = EventLog::new(base.boot.generation, base.environment.wall_clock.clone());
+        let wall_clock = &base.environment.wall_clock;
+        let reporter = ConnectivityReporter::new(Role::Worker, base.notices.clone(), wall_clock.clone());
+        let store = base.store_writer.clone();
+        let peers = WorkerPeers::new(found, connected, &base.environment, store, dial.dials(), reporter);
+        let log = EventLog::new(base.boot.generation, wall_clock.clone());
         let (news, _) = News::new(
             base.boot.clone(),
             Role::Worker,

@@ -275,21 +275,25 @@ fn answer(
         CopyQuestion::Hold { of: shard_id, name, since, number } => {
             CopyAnswer::Held(store.hold(now_ms, (&shard_id, &name), since, number)?)
         }
-        CopyQuestion::Report { after } => {
-            // Repair coordinators request a report in every polling round, so cleanup runs here.
-            match store.clean_up_at(now_ms, agreed_ms) {
-                Err(error) if !error.is_full() => return Err(error.into()),
-                // Ignore a full disk, because the worker must still report its replicas.
-                _ => {}
-            }
-            let replicas = store
-                .sizes()?
-                .into_iter()
-                .filter(|(shard_id, ..)| after.as_ref().is_none_or(|after| shard_id > after));
-            let report =
-                |(shard_id, shard_config, size)| CopyReport { of: shard_id, orders: shard_config, size };
-            let (bytes, bytes_max) = store.room();
-            CopyAnswer::Report { copies: replicas.take(NAMES_MAX).map(report).collect(), bytes, bytes_max }
-        }
+        CopyQuestion::Report { after } => report(store, (now_ms, agreed_ms), after.as_ref())?,
     })
+}
+
+/// Lists one page of the worker's replicas, starting after the given shard.
+fn report(
+    store: &ReplicaStore,
+    (now_ms, agreed_ms): (u64, u64),
+    after: Option<&PartOf>,
+) -> Result<CopyAnswer, CopyError> {
+    // Repair coordinators request a report in every polling round, so cleanup runs here.
+    match store.clean_up_at(now_ms, agreed_ms) {
+        Err(error) if !error.is_full() => return Err(error.into()),
+        // Ignore a full disk, because the worker must still report its replicas.
+        _ => {}
+    }
+    let replicas =
+        store.sizes()?.into_iter().filter(|(shard_id, ..)| after.is_none_or(|after| shard_id > after));
+    let report = |(shard_id, shard_config, size)| CopyReport { of: shard_id, orders: shard_config, size };
+    let (bytes, bytes_max) = store.room();
+    Ok(CopyAnswer::Report { copies: replicas.take(NAMES_MAX).map(report).collect(), bytes, bytes_max })
 }

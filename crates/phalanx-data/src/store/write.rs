@@ -478,8 +478,9 @@ impl IndexUpdate<'_, '_> {
         else {
             return Ok(false);
         };
-        let corrupted =
-            || redb::Error::Corrupted("a former version has an invalid set name or shard number".to_owned());
+        let corrupted = || {
+            redb::Error::Corrupted("an object's history has an invalid set name or shard number".to_owned())
+        };
         let shard_id = PartOf {
             set: SetName::new(&set).map_err(|_| corrupted())?,
             part: Part::try_from(shard).map_err(|_| corrupted())?,

@@ -118,7 +118,7 @@ pub enum Said {
     /// The container wrote output.
     Output(Chunk),
     /// This range of the container's output was not emitted, because it exceeded the rate limit for events.
-    /// The range is lost, except for the last lines.
+    /// The range cannot be read later. The task's result still has the last lines of the whole output.
     Skipped {
         /// The offset of the first skipped byte.
         from: u64,

@@ -128,7 +128,7 @@ impl BootLogs {
 
     fn warn_limit_exceeded(&mut self, excess: LimitExceeded) {
         if !std::mem::replace(&mut self.has_warned, true) {
-            tracing::warn!(worker = %self.worker, %excess, "worker exceeds its memory limit on the control node");
+            tracing::warn!(worker = %self.worker, %excess, "this control node has reached its limit for one worker's tasks and events");
         }
     }
 

@@ -64,9 +64,7 @@ impl Clients {
         match published {
             _ if qos == Qos::AtMostOnce => {}
             Ok(waiting) => {
-                if qos == Qos::ExactlyOnce
-                    && let Some(client) = self.registry.get_mut(subscriber)
-                {
+                if let Some(client) = self.registry.get_mut(subscriber).filter(|_| qos == Qos::ExactlyOnce) {
                     client.received.insert(id, Received { waiting, connection });
                 }
                 self.acknowledge(now, subscriber, kind, id, waiting);

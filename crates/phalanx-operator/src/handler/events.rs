@@ -33,7 +33,7 @@ impl Operated {
     }
 }
 
-/// An event page under construction.
+/// An event page that is being filled.
 struct Page {
     query: EventsAsked,
     /// The start of the requested time window. Earlier events are skipped.

@@ -84,11 +84,8 @@ pub(crate) fn place(job: &mut Job, pass: &mut Pass<'_>) {
             }
         }
         if instance.record.replaces_lost && !pass.may_replace {
-            waiting.count(|| {
-                Reason::transient(
-                    "replacement is suspended: too many workers are lost, or there is no majority",
-                )
-            });
+            let reason = "replacement is suspended: too many workers are lost, or there is no majority";
+            waiting.count(|| Reason::transient(reason));
             continue;
         }
         let is_current = job.stable_for(instance).is_none();

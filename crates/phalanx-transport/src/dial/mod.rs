@@ -88,8 +88,8 @@ impl Dialler {
         self.accepted_secrets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Dials `address` over the transport `over`, or over each in turn. If the peer rejects the current
-    /// secret, retries with each older secret.
+    /// Dials `address` with the given transport. If `over` is `None`, tries each transport in turn. If the
+    /// peer rejects the current secret, retries with each older secret.
     pub(crate) async fn dial(
         &self,
         address: SocketAddr,
@@ -130,14 +130,12 @@ impl Dialler {
         // A busy peer answers on one transport long before it authenticates. Trying the other transports too
         // would only add to its load.
         let (responded, mut has_responded) = (Notify::new(), false);
-        // Once a TCP connection is established, its handshake gets a full dial timeout, regardless of earlier
-        // attempts.
+        // The handshake on a new TCP connection gets a full dial timeout, regardless of earlier attempts.
         let connected = Notify::new();
         let on_connected = || connected.notify_one();
         let on_response = || {
             responded.notify_one();
-            // The result is ignored, because `set` fails only if the value is already set.
-            let _ = answered.set(());
+            let _ = answered.set(()); // Fails only if the value is already set.
         };
         let (mut attempts, mut next_at, mut failed) = (FuturesUnordered::new(), Instant::now(), None);
         loop {

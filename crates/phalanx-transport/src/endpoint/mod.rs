@@ -141,16 +141,10 @@ impl Endpoint {
         let tls = Tls::new(&seams.tls, &*authenticator.entropy)
             .map_err(|error| BindError::Tls(error.to_string()))?;
         let reset_key = authenticator.credential.reset_key(&authenticator.local);
-        let settings = Settings::new(
-            &config,
-            authenticator.local.role,
-            &tls,
-            &authenticator.entropy,
-            reset_key.as_slice(),
-        );
+        let (evidence, role) = (&authenticator.evidence, authenticator.local.role);
+        let settings = Settings::new(&config, role, &tls, &authenticator.entropy, reset_key.as_slice());
         let failed = |source| BindError::Socket { listen, source };
         let Sockets { udp, local_addr, listener } = Sockets::bind(&config, listen, seams.network)?;
-        let (evidence, role) = (&authenticator.evidence, authenticator.local.role);
         seams.spawn.spawn(evidence.ping_idle_peers(role, config.worker_keep_alive_interval));
         let adapter = Arc::new(Adapter::new(udp, evidence.clone()));
         let quinn = quinn::Endpoint::new_with_abstract_socket(
@@ -162,15 +156,8 @@ impl Endpoint {
         .map_err(failed)?;
         let tcp = seams.network.tcp().map(|tcp| {
             let links = TcpLinks::new(&config, seams.spawn.clone());
-            Arc::new(TcpSide::new(
-                tcp,
-                listener,
-                local_addr,
-                &tls.over_tcp,
-                &config,
-                seams.entropy.clone(),
-                links,
-            ))
+            let entropy = seams.entropy.clone();
+            Arc::new(TcpSide::new(tcp, listener, local_addr, &tls.over_tcp, &config, entropy, links))
         });
         authenticator.bulk_connector = tcp
             .as_ref()

@@ -77,7 +77,7 @@ impl TableMirrors {
         handlers: EventHandlers,
         gossip: Gossip,
         metadata: MetadataHandle,
-        initial_ownership: &Ownership,
+        initial: &Ownership,
         view: watch::Receiver<Arc<ClusterView>>,
     ) -> NodeInputs {
         NodeInputs {
@@ -87,7 +87,7 @@ impl TableMirrors {
             locations: self.locations.clone(),
             sets: self.sets.clone(),
             certificates: self.certificates.clone(),
-            owners: initial_ownership.owners(),
+            owners: initial.owners(),
             view,
         }
     }
@@ -109,22 +109,15 @@ impl TableMirrors {
 impl ControlComponents {
     /// Connects the components, starts their tasks, and returns the running control node.
     pub(crate) fn assemble(self, mut base: Base) -> Control {
-        let Self {
-            handlers, gossip, membership, announcement, advertised, expected_controls, forming, ..
-        } = self;
-        let initial_ownership = Ownership::empty(&membership.view().borrow());
+        let Self { handlers, gossip, membership, announcement, advertised, forming, .. } = self;
+        let initial = Ownership::empty(&membership.view().borrow());
         let cluster = Arc::new((base.cluster.clone(), base.cluster_id));
         let (context, strategies) = (base.discover_context(), std::mem::take(&mut base.strategies));
         let (environment, metrics) = (base.environment.clone(), base.metrics.clone());
         let mirrors = TableMirrors::new(&environment, self.refuses_shared_key);
         let (metadata, metadata_task) = metadata::start(&base, membership.view(), mirrors.tables());
-        let inputs = mirrors.node_inputs(
-            handlers,
-            gossip.clone(),
-            metadata.clone(),
-            &initial_ownership,
-            membership.view(),
-        );
+        let view = membership.view();
+        let inputs = mirrors.node_inputs(handlers, gossip.clone(), metadata.clone(), &initial, view);
         let (node, outputs) = inputs.build(base);
         let NodeOutputs { log, service, operators, topics, data, forgotten, lost_workers } = outputs;
         let background = BackgroundTasks { node, environment, membership, service, metadata };
@@ -139,21 +132,16 @@ impl ControlComponents {
         let (discovery, shutdown) =
             peer_discovery.start(&background.node, &background.environment, &background.membership);
         let (ownership, formation) =
-            background.start_ownership(forming, expected_controls, initial_ownership, gossip);
+            background.start_ownership(forming, self.expected_controls, initial, gossip);
         topics.set_formation(formation.clone());
-        let supervisor_context = background.supervisor_context(ownership.clone(), log.clone(), data.clone());
-        background.follow_data(&data, &supervisor_context);
-        let (missing_table, locations, closing) =
-            (mirrors.missing, mirrors.locations, shutdown.stop_dialling.clone());
+        let supervision = background.supervisor_context(ownership.clone(), log.clone(), data.clone());
+        background.follow_data(&data, &supervision);
+        let (locations, closing) = (mirrors.locations, shutdown.stop_dialling.clone());
         let missing =
-            background.follow_missing(&supervisor_context, hosted, missing_table, locations.clone(), closing);
-        let jobs = background.follow_jobs(
-            supervisor_context,
-            forgotten,
-            missing.clone(),
-            mirrors.certificates.clone(),
-        );
-        let certificates = background.issue_certificates(&cluster.0, mirrors.certificates);
+            background.follow_missing(&supervision, hosted, mirrors.missing, locations.clone(), closing);
+        let registry = mirrors.certificates;
+        let jobs = background.follow_jobs(supervision, forgotten, missing.clone(), registry.clone());
+        let certificates = background.issue_certificates(&cluster.0, registry);
         let BackgroundTasks { node, environment, membership, service, metadata } = background;
         let handles = Handles {
             service,

@@ -416,10 +416,9 @@ impl Control {
     /// Sets a worker's labels persistently. The labels are replicated to all control nodes and persisted. Of
     /// two concurrent changes, the later one wins.
     ///
-    /// The worker's owner applies the labels shortly afterwards, or when a disconnected worker next connects.
-    /// It applies them again whenever the worker attaches with different labels. As a result, they override
-    /// the worker's configured labels shortly after each start, and they replace any labels set by the worker
-    /// or through a handle when the worker next attaches.
+    /// The worker's owner applies the labels shortly afterwards, and again each time the worker connects with
+    /// different ones. They therefore override the worker's configured labels. Labels that were set in any
+    /// other way last only until the worker's next connection.
     ///
     /// Returns once this node has recorded the labels. They reach the other control nodes shortly afterwards.
     /// If the future is dropped, the change may or may not be applied.

@@ -105,7 +105,7 @@ impl DiscoveryResults {
     }
 
     /// Returns the dial targets from each strategy's last successful lookup, in the order of the strategies.
-    /// A socket with several transports is one target, for which a dial tries them in turn.
+    /// An address that offers several transports is one target, and a dial tries the transports in turn.
     pub(crate) fn targets(&self) -> &[DialTarget] {
         &self.targets
     }

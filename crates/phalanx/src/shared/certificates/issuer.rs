@@ -139,11 +139,8 @@ impl Certificates {
         // responded. Also try the recorded certificate, because the real worker may hold a newer one than it
         // presented.
         let later = former.as_ref().and_then(|record| record.certificate.as_ref());
-        if !later
-            .into_iter()
-            .chain([&**presented])
-            .any(|certificate| certificate.has_chosen(&key, &signature))
-        {
+        let mut candidates = later.into_iter().chain([&**presented]);
+        if !candidates.any(|certificate| certificate.has_chosen(&key, &signature)) {
             return Err("a different worker with the same name responded".to_owned());
         }
         let issued = Record::next_after(former.as_ref(), now).max(presented.issued_unix_ms.saturating_add(1));
