@@ -4,13 +4,13 @@ use std::fmt;
 use std::io;
 use std::process::ExitCode;
 
-use phalanx::CallError;
 #[cfg(any(feature = "process", feature = "docker"))]
 use phalanx::TaskError;
+use phalanx::{CallError, OperatorRole, Reason};
 #[cfg(any(feature = "process", feature = "docker"))]
 use phalanx_operator::forms::code_of;
 use phalanx_operator::forms::{Code, Trouble};
-use phalanx_operator::{AskError, ConnectError};
+use phalanx_operator::{AskError, ConnectError, Denied};
 
 #[cfg(any(feature = "kv", feature = "wasm"))]
 use crate::size::Size;
@@ -112,6 +112,36 @@ impl fmt::Display for Failure {
     }
 }
 
+/// Rewords a line that reports a missing permission, and returns any other line unchanged. Nodes cannot send
+/// this wording, because released clients parse the original.
+pub(crate) fn reword_denial(line: &str) -> String {
+    let Some(Denied { who, needs, class, .. }) = Denied::of(line) else { return line.to_owned() };
+    // `who` includes any context that precedes the operator's name.
+    let name = who.rsplit(' ').next().unwrap_or_default();
+    let rest = line.rsplit('`').next().unwrap_or_default();
+    let lacks = match &class {
+        Some(class) => format!("permission to run the job class {class}"),
+        None => format!("the {needs} role"),
+    };
+    // Without `--classes`, the `run` role allows every class.
+    let (classes, note) = match (needs, class) {
+        (OperatorRole::Run, Some(class)) => {
+            (format!(" --classes {class}"), format!(", adding any other classes that {name} needs"))
+        }
+        (OperatorRole::Run, None) => (" --classes CLASS".to_owned(), String::new()),
+        _ => Default::default(),
+    };
+    format!(
+        "{who} lacks {lacks}; ask an operator with the admin role to run `phalanx invite operator {name} \
+         --role {needs}{classes} --out FILE`{note}{rest}"
+    )
+}
+
+/// Returns the message for a worker that lacks a driver. `key` is the configuration key that enables it.
+pub(crate) fn driver_disabled(key: &str) -> String {
+    format!("the worker does not run this job class: set {key} in the worker's configuration")
+}
+
 impl From<Code> for Exit {
     fn from(code: Code) -> Self {
         match code {
@@ -157,6 +187,9 @@ impl From<AskError> for Failure {
 
 /// A job class's error type that can be formatted for the CLI's users.
 pub(crate) trait ClassError: fmt::Debug {
+    /// The configuration key that enables the class, if the class is a driver.
+    const ENABLED_BY: Option<&'static str> = None;
+
     /// Returns the error message, with a suggested fix if there is one.
     fn message(&self) -> String;
 }
@@ -169,6 +202,8 @@ impl ClassError for phalanx::Nothing {
 
 #[cfg(feature = "kv")]
 impl ClassError for phalanx_drivers::kv::KvError {
+    const ENABLED_BY: Option<&'static str> = Some("drivers.kv.enabled");
+
     fn message(&self) -> String {
         let raise = |key: &str| format!("raise drivers.kv.{key} in the worker's configuration");
         match self {
@@ -198,6 +233,8 @@ impl ClassError for phalanx_drivers::kv::KvError {
 
 #[cfg(feature = "process")]
 impl ClassError for phalanx_drivers::process::ProcessError {
+    const ENABLED_BY: Option<&'static str> = Some("drivers.process.programs");
+
     fn message(&self) -> String {
         self.to_string()
     }
@@ -205,6 +242,8 @@ impl ClassError for phalanx_drivers::process::ProcessError {
 
 #[cfg(feature = "docker")]
 impl ClassError for phalanx_drivers::docker::DockerError {
+    const ENABLED_BY: Option<&'static str> = Some("drivers.docker.images");
+
     fn message(&self) -> String {
         self.to_string()
     }
@@ -212,6 +251,8 @@ impl ClassError for phalanx_drivers::docker::DockerError {
 
 #[cfg(feature = "wasm")]
 impl ClassError for phalanx_drivers::wasm::WasmError {
+    const ENABLED_BY: Option<&'static str> = Some("drivers.wasm.signers");
+
     fn message(&self) -> String {
         match self {
             Self::TooLarge { bytes, bytes_max } => format!(
@@ -227,7 +268,12 @@ impl ClassError for phalanx_drivers::wasm::WasmError {
 
 impl<E: ClassError> From<CallError<E>> for Failure {
     fn from(error: CallError<E>) -> Self {
-        Trouble::of_call(&error, ClassError::message).into()
+        match (&error, E::ENABLED_BY) {
+            (CallError::NotExecuted(Reason::NoSuchClass), Some(key)) => {
+                Self::failed(format!("the call was not executed: {}", driver_disabled(key)))
+            }
+            _ => Trouble::of_call(&error, ClassError::message).into(),
+        }
     }
 }
 
@@ -267,7 +313,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn denial_suggests_a_complete_command() {
+        let sent = "w1: ns lacks the right run for the class docker; an operator who may admin can give it: \
+                    `phalanx invite operator ns --role run`";
+        assert_eq!(
+            reword_denial(sent),
+            "w1: ns lacks permission to run the job class docker; ask an operator with the admin role to run \
+             `phalanx invite operator ns --role run --classes docker --out FILE`, adding any other classes \
+             that ns needs"
+        );
+    }
+
+    #[test]
     fn kv_limit_errors_name_the_configuration_key() {
+        let disabled = Failure::from(CallError::<KvError>::NotExecuted(Reason::NoSuchClass));
+        assert!(disabled.message.contains("drivers.kv.enabled"), "{disabled}");
         for (error, fragments) in [
             (
                 KvError::Value { bytes: 10 << 20, bytes_max: 64 << 10 },

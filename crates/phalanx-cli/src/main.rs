@@ -51,7 +51,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             for line in failure.to_string().lines() {
-                errln!("phalanx: {}", escape::line(line));
+                errln!("phalanx: {}", escape::line(&exit::reword_denial(line)));
             }
             failure.code()
         }

@@ -91,8 +91,8 @@ impl Caller {
         match required {
             Requirement::Invitation if is_invited => Ok(()),
             Requirement::Invitation => {
-                let message =
-                    "cannot log in without an invitation: create one with `phalanx invite operator NAME`";
+                let message = "cannot log in without an invitation: create one with `phalanx invite operator NAME \
+                     --role ROLE --out FILE`";
                 Err(Failure::new(FailureKind::Refused, message))
             }
             _ if is_invited => {

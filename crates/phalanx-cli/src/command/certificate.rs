@@ -66,15 +66,17 @@ impl Login {
         let path = prepared.save(&login)?;
         let certificate = login.passport();
         let until = forms::time(certificate.until_unix_ms);
-        let permissions = certificate.rights.as_ref();
+        let (may, classes) = role_and_classes(certificate.rights.as_ref());
         errln!(
-            "logged in to {} as {} with role {}, valid until {until}; saved to {}",
+            "logged in to {} as {} with role {}{}, valid until {until}; saved to {}",
             login.cluster(),
             certificate.name,
-            permissions.map_or_else(String::new, ToString::to_string),
+            may.unwrap_or_default(),
+            classes
+                .as_ref()
+                .map_or_else(String::new, |classes| format!(" (classes: {})", classes.join(", "))),
             path.display()
         );
-        let (may, classes) = role_and_classes(permissions);
         let view = json!({
             "cluster": login.cluster(),
             "name": certificate.name.as_str(),

@@ -89,8 +89,8 @@ pub(crate) const KEYS: &[Key] = &[
         "worker-key",
         "POLICY",
         Some("accept"),
-        "Whether to admit workers that use the shared credential: accept, or refuse to admit only \
-         invited workers",
+        "Policy for workers that use the shared credential: accept or refuse. With refuse, only invited \
+         workers can join",
     ),
     one("data-dir", "PATH", None, "Directory for persistent state; without it, nothing survives a restart"),
     one(

@@ -115,7 +115,16 @@ impl Layers {
             .map_err(|(line, message)| vec![ConfigError { source: format!("{source}:{line}"), message }])?;
         self.file = Some(path.to_owned());
         let mut errors = Vec::new();
-        for (name, value) in flatten(table) {
+        let entries = flatten(table);
+        let is_set = |wanted: &str| entries.iter().any(|(name, _)| name == wanted);
+        for key in KEYS.iter().filter(|key| is_set(key.name)) {
+            if let Some(alias) = key.alias().filter(|alias| is_set(alias)) {
+                let message =
+                    format!("{alias:?} and {:?} are the same setting: remove one of them", key.name);
+                errors.push(ConfigError { source: source.clone(), message });
+            }
+        }
+        for (name, value) in entries {
             match find_key(&name).and_then(|key| Ok((key, values(key, value)?))) {
                 Ok((key, values)) => self.set(key, values, Origin::File(path.to_owned())),
                 Err(message) => errors.push(ConfigError { source: source.clone(), message }),
@@ -187,7 +196,8 @@ fn find_key(name: &str) -> Result<&'static Key, String> {
              \"secret-file\", or set PHALANX_SECRET"
         ));
     }
-    let nearest = key::nearest(name, KEYS.iter().map(|key| key.name)).unwrap_or_default();
+    let names = KEYS.iter().map(|key| key.name).chain(KEYS.iter().filter_map(Key::alias));
+    let nearest = key::nearest(name, names).unwrap_or_default();
     Err(format!("unknown key {name:?}: did you mean {nearest:?}?"))
 }
 
@@ -241,6 +251,8 @@ mod tests {
         layers.read_environment(|name| (name == "PHALANX_DRIVERS_WASM_DIRECTORY").then(|| "/b".to_owned()));
         assert_eq!(layers.given("drivers.data.folder").unwrap().values, ["/a"]);
         assert_eq!(layers.given("drivers.wasm.folder").unwrap().values, ["/b"]);
+        assert!(error_text("[drivers.data]\ndirectory = '/a'\nfolder = '/b'").contains("the same setting"));
+        assert!(error_text("[drivers.data]\ndirectry = '/a'").contains("mean \"drivers.data.directory\""));
     }
 
     #[test]

@@ -152,7 +152,7 @@ fn worker_without_the_object_does_not_run_the_task() {
     let refused = cluster.run(&[&[node][..], &near].concat(), cat).exits_with(1);
     assert!(refused.err.contains("the worker no longer has it"), "{refused:?}");
     let none = cluster.run(&["--near", "films/dog.jpg"], cat).exits_with(3);
-    assert!(none.err.contains("there is no object dog.jpg"), "{none:?}");
+    assert!(none.err.contains("there is no object \"dog.jpg\""), "{none:?}");
     cluster.run(&["--near", "films"], cat).exits_with(2);
 }
 

@@ -40,7 +40,7 @@ fn operator_logs_in_is_limited_by_role_and_is_revoked() {
     assert_eq!(laptop.run(&["status", "-o", "json"]).json()["cluster"], "media");
     laptop.run(&["node", "ls"]).exits_with(0);
     let refused = laptop.run(&["publish", "hello"]).exits_with(5);
-    assert!(refused.err.contains("night lacks the right admin"), "{refused:?}");
+    assert!(refused.err.contains("night lacks the admin role"), "{refused:?}");
     laptop.run(&["task", "ls"]).exits_with(0);
     laptop.run(&["audit"]).exits_with(5);
     let used = laptop.run(&["login", "invitation"]);

@@ -71,7 +71,7 @@ pub enum DataError {
         waited_s: u64,
     },
     /// A read quorum confirms that there is no such object.
-    #[error("there is no object {0}")]
+    #[error("there is no object \"{0}\"")]
     NotFound(ObjectName),
     /// The replicas that answer do not have the object, but they are too few to confirm that it does not exist.
     #[error("cannot tell whether the object {name} exists: too few in-sync replicas answer ({}); retry later", FailureList(.silent))]

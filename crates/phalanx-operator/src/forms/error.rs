@@ -189,8 +189,8 @@ impl From<DataError> for Trouble {
 pub fn told(reason: &Reason) -> String {
     match reason {
         Reason::NoSuchClass => {
-            "the worker does not run this job class: enable it in the worker's configuration with a \
-             table such as [drivers.process]"
+            "the worker does not run this job class: if it is a built-in driver, enable it under \
+             [drivers] in the worker's configuration"
                 .to_owned()
         }
         Reason::TooLarge { bytes, bytes_max } => {
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn messages_refer_to_configuration_and_use_readable_sizes() {
         let refused = Trouble::from(CallError::<Nothing>::NotExecuted(Reason::NoSuchClass));
-        assert!(refused.message.contains("[drivers.process]"), "{refused}");
+        assert!(refused.message.contains("[drivers]"), "{refused}");
         let large = told(&Reason::TooLarge { bytes: 10 << 20, bytes_max: 1 << 20 });
         assert!(large.contains("10.0 MiB") && large.contains("1.0 MiB"), "{large}");
     }

@@ -10,14 +10,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use clap::Args;
-use phalanx::NodeId;
+use phalanx::{NodeId, Reason};
 use phalanx_drivers::files::{FanOut, FilesClient, FilesClientError, FilesError, Receipt};
 use phalanx_operator::forms::{code_of, reason_told};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::command::progress::{Bar, Bars};
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, driver_disabled};
 use crate::output::{Format, FormatArguments, escape, json as forms, print_json};
 use crate::size::Size;
 use crate::target::Target;
@@ -220,6 +220,9 @@ fn exit(error: &FilesClientError) -> Exit {
 /// Formats a copy error for the user.
 fn error_message(error: &FilesClientError) -> String {
     match error {
+        FilesClientError::Call(Reason::NoSuchClass) => {
+            driver_disabled("drivers.files.read or drivers.files.write")
+        }
         FilesClientError::Call(reason) => reason_told(reason),
         FilesClientError::Worker(FilesError::TooLarge { path, bytes, bytes_max }) => format!(
             "{path:?} is {}, but the worker's limit is {}: raise drivers.files.file-bytes-max in its \
@@ -227,6 +230,8 @@ fn error_message(error: &FilesClientError) -> String {
             Size(*bytes),
             Size(*bytes_max)
         ),
+        // The caller prefixes the message with the worker's name.
+        FilesClientError::Worker(error) => error.to_string(),
         error => error.to_string(),
     }
 }

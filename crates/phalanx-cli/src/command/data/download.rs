@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use phalanx_data::{DataSet, Entry, ObjectDigest, ObjectInfo, Reading};
+use phalanx_data::{DataError, DataSet, Entry, ObjectDigest, ObjectInfo, Reading};
 use serde_json::json;
 
 use super::connect;
@@ -173,7 +173,10 @@ async fn copy(set: &DataSet, listed: &ObjectInfo, path: &Path) -> Result<(Entry,
 
 /// Opens an object for reading, and warns if it may be stale.
 async fn open(set: &DataSet, name: &str, version: Option<ObjectDigest>) -> Result<Reading, Failure> {
-    let reading = set.open_version(name, version).await?;
+    let reading = set.open_version(name, version).await.map_err(|error| match error {
+        DataError::NotFound(_) => Failure::new(Exit::NotFound, format!("{error} in the set {}", set.name())),
+        error => error.into(),
+    })?;
     if reading.may_be_stale() {
         let set = set.name();
         errln!(

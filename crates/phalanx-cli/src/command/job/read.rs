@@ -152,6 +152,8 @@ mod tests {
 
     #[test]
     fn every_error_names_its_key() {
+        let both = read("name = 'a'\ncount = 1\n[process]\nprogram = 'sh'\ndirectory = '/a'\nfolder = '/b'");
+        assert!(format!("{:?}", both.unwrap_err()).contains("process.folder: this is an alias"));
         let errors = read(
             r#"
             name = "a b"

@@ -24,7 +24,14 @@ impl Show {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let spec = self.target.connect().await?.job(self.job).await?.spec;
         let file = file_of(&spec);
-        if !file.is_whole {
+        // The node removes the body for a caller who may not run the class. These classes always have one.
+        if spec.body.is_empty() && matches!(spec.class.name.as_str(), "process" | "docker") {
+            errln!(
+                "phalanx: the job's task definition is hidden, because you lack permission to run the job \
+                 class {}: do not apply this output",
+                spec.class.name
+            );
+        } else if !file.is_whole {
             errln!(
                 "phalanx: this job was created through the API and cannot be fully expressed as a job \
                  file: do not apply this output"

@@ -219,22 +219,24 @@ impl Kv {
 fn data(reader: &mut Reader<'_>) -> Option<Data> {
     let directory = reader.one::<AbsolutePath>("drivers.data.folder").map(|path| path.0);
     let bytes_max = reader.one::<Size>("drivers.data.bytes-max").map(|size| size.0);
+    // A key that is set but invalid already has an error, and must not be reported as missing.
+    let is_unset = |name| reader.layers.given(name).is_none();
     match (directory, bytes_max) {
         (Some(directory), Some(bytes_max)) => Some(Data { directory, bytes_max }),
-        (Some(_), None) => {
+        (Some(_), None) if is_unset("drivers.data.bytes-max") => {
             let message = "drivers.data.bytes-max is not set: specify how much disk space replicas may use, such \
                  as 100GiB";
             reader.add_error("drivers.data.bytes-max", message.to_owned());
             None
         }
-        (None, Some(_)) => {
+        (None, Some(_)) if is_unset("drivers.data.folder") => {
             reader.add_error(
                 "drivers.data.folder",
-                "drivers.data.bytes-max is set without drivers.data.folder".to_owned(),
+                "drivers.data.bytes-max is set without drivers.data.directory".to_owned(),
             );
             None
         }
-        (None, None) => None,
+        _ => None,
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn run(section: &mut Section) -> Run {
     run.entrypoint = arguments(section, "entrypoint");
     run.command = arguments(section, "command");
     run.environment.extend(section.named::<String>("environment"));
-    run.folder = section.one("directory").or(section.one("folder"));
+    run.folder = section.directory();
     run.user = section.one("user");
     run.network = section.one("network").unwrap_or(run.network);
     run.ports = section.all::<PortWord>("ports").into_iter().map(|parsed| parsed.0).collect();

@@ -19,7 +19,7 @@ pub(super) fn run(section: &mut Section) -> Run {
         .must_succeed()
         .without_output_events();
     run.environment.extend(section.named::<String>("environment"));
-    run.folder = section.one("directory").or(section.one("folder"));
+    run.folder = section.directory();
     if section.one("keep").unwrap_or(false) { run.keep() } else { run }
 }
 

@@ -55,6 +55,18 @@ impl Section {
         self.read(key, &value)
     }
 
+    /// Parses the key `directory` or its alias `folder`. Records an error if both are set.
+    #[cfg(any(feature = "process", feature = "docker"))]
+    pub(super) fn directory<T: FromStr<Err: Display + 'static>>(&mut self) -> Option<T> {
+        if self.unread.contains_key("directory") && self.unread.contains_key("folder") {
+            self.add_error(
+                "folder",
+                "this is an alias of \"directory\", which is also set: remove one of them",
+            );
+        }
+        self.one("directory").or(self.one("folder"))
+    }
+
     /// Parses a scalar value as `T`, or records an error for `key`.
     pub(super) fn read<T: FromStr<Err: Display + 'static>>(&mut self, key: &str, value: &Value) -> Option<T> {
         let text = match value {

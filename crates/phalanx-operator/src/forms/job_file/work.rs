@@ -115,10 +115,13 @@ pub(super) fn write(lines: &mut Lines, spec: &JobSpec) {
     if let Some(phalanx_drivers::docker::Work::Run(run)) = Jobs::body::<Docker>(spec) {
         return super::container::write(lines.table("docker"), &run);
     }
-    lines.comment(&format!(
-        "the job's tasks are of the class {}, which a job file cannot describe",
-        spec.class
-    ));
+    let class = &spec.class;
+    // A node removes the body for a caller who may not run the class. These classes always have one.
+    lines.comment(&if spec.body.is_empty() && matches!(class.name.as_str(), "process" | "docker") {
+        format!("the task definition is hidden: viewing it requires permission to run {class}")
+    } else {
+        format!("a job file cannot describe these tasks of {class}")
+    });
 }
 
 /// Writes the `[health]` table, if the job has a health check.

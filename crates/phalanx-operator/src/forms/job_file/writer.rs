@@ -361,5 +361,8 @@ cpu-percent = 50
             let file = file_of(&spec);
             assert!(!file.is_whole && file.text.starts_with("name = \"web\"\ncount = 1\n"), "{file:?}");
         }
+        let class = Class { name: "process".into(), version: 1 };
+        let redacted = file_of(&JobSpec::new(name(), class, Bytes::new(), Count::Exactly(1)));
+        assert!(redacted.text.contains("# the task definition is hidden"), "{redacted:?}");
     }
 }

@@ -58,9 +58,10 @@ impl InvalidReason {
     /// Returns a message for the certificate's holder that says what to do.
     pub(crate) fn explain(self, certificate: &Certificate) -> String {
         let (name, kind, role) = (&certificate.name, kind(certificate), certificate.role);
+        let options = if certificate.rights.is_some() { "--role ROLE --out FILE" } else { "--out FILE" };
         format!(
             "the {kind} of {name} {self}; ask an operator with the admin role to run `phalanx invite \
-             {role} {name}`"
+             {role} {name} {options}`"
         )
     }
 }

@@ -165,11 +165,11 @@ impl CertificateRegistry {
     fn check_shared_key(&self, name: &NodeId) -> Result<(), String> {
         if self.refuses_shared_key {
             return Err(format!(
-                "only workers with a certificate are admitted; run `phalanx invite worker {name}`"
+                "only workers with a certificate are admitted; run `phalanx invite worker {name} --out FILE`"
             ));
         }
         match self.state().records.get(name.as_str()).and_then(shared_key_refused) {
-            Some(why) => Err(format!("{name} {why}; run `phalanx invite worker {name}`")),
+            Some(why) => Err(format!("{name} {why}; run `phalanx invite worker {name} --out FILE`")),
             None => Ok(()),
         }
     }
