@@ -141,7 +141,8 @@ fn warn_if_expiring(login: &Login) {
     if remaining > 0 && remaining < WARN_DAYS * DAY_MS {
         let name = &login.passport().name;
         errln!(
-            "phalanx: the certificate of {name} expires soon (days left: {}): ask an admin to run `phalanx invite operator {name}`",
+            "phalanx: the certificate of {name} expires soon (days left: {}): ask an admin to run \
+             `phalanx invite operator {name} --role ROLE --out FILE`",
             remaining / DAY_MS
         );
     }
