@@ -263,13 +263,13 @@ pub enum CopyError {
     #[error("storage error: {0}")]
     Disk(String),
     /// The worker has no space for the data.
-    #[error("the worker has no space for {bytes} bytes")]
+    #[error("the worker has no space for {}", if *bytes == 0 { "the data".to_owned() } else { format!("{bytes} bytes") })]
     Full {
-        /// The declared size of the upload in bytes.
+        /// The declared size of the upload in bytes, or 0 if the size is not known.
         bytes: u64,
     },
     /// Another caller is uploading the same bytes, or the replica set changed during a repair.
-    #[error("another caller is uploading the same bytes")]
+    #[error("another caller is uploading the same bytes, or the replica set changed during a repair")]
     Busy,
     /// The worker no longer has this version of the object.
     #[error("the worker no longer has this object")]

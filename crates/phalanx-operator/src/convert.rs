@@ -103,7 +103,8 @@ fn job_event(event: JobEvent) -> EventKind {
         },
         JobEvent::JobChanged { job, status } => job_level(&job, job_status(status), String::new()),
         JobEvent::Waiting { job, instances, reason, .. } => {
-            job_level(&job, "waiting", format!("instances waiting: {instances}; {reason}"))
+            let noun = if instances == 1 { "instance" } else { "instances" };
+            job_level(&job, "waiting", format!("{instances} {noun} cannot be placed; {reason}"))
         }
         JobEvent::RolloutStarted { job, task_version } => {
             job_level(&job, "rollout-started", format!("version {task_version}"))

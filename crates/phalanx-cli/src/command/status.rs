@@ -85,8 +85,11 @@ fn text(status: &Status, width: Option<usize>) -> String {
         format!("node     {} ({role}, {})", status.node, status.version),
         format!("address  {}", status.listen),
         // Strip the leading `ready: `, because a worker's explanation begins with its own status, which is
-        // usually `ready`.
-        format!("state    {state}: {}", status.explanation.trim_start_matches("ready: ")),
+        // usually `ready`. A control node's `serving: ` is redundant too.
+        format!(
+            "state    {state}: {}",
+            status.explanation.trim_start_matches("ready: ").trim_start_matches("serving: ")
+        ),
     ];
     let tables = match &status.part {
         Part::Worker(worker) => {
@@ -128,8 +131,9 @@ fn tables(control: &ControlStatus, width: Option<usize>) -> String {
     if !control.discovery.is_empty() {
         text.push_str(&format!("\n{}", discovery.render_in(width, false)));
     }
-    let mut sockets =
-        Table::new(&["SOCKET", "NODE", "ERROR"]).key_columns(&["SOCKET", "NODE"]).reason_columns(&["ERROR"]);
+    let mut sockets = Table::new(&["ADDRESS", "NODE", "ERROR"])
+        .key_columns(&["ADDRESS", "NODE"])
+        .reason_columns(&["ERROR"]);
     for socket in &control.sockets {
         let node = socket.node.as_ref().map(ToString::to_string).unwrap_or_default();
         sockets.row([socket.socket.to_string(), node, socket.error.clone().unwrap_or_default()]);

@@ -20,7 +20,7 @@ fn worker_labels_and_state_can_be_changed() {
         let described = cluster.cli(&["node", "describe", "worker-1", "-o", "json"]).json();
         (described["worker"]["labels"] == "core,gpu,zone;zone=a").then_some(())
     });
-    assert_eq!(cluster.cli(&["node", "standby", "worker-1"]).exits_with(0).out, "worker-1 is standby\n");
+    assert_eq!(cluster.cli(&["node", "standby", "worker-1"]).exits_with(0).out, "worker-1 is on standby\n");
     let refused = env.run(&via_control(&["task", "run", "worker-1"], &["sh"])).exits_with(1);
     assert!(refused.err.contains("standby"), "{refused:?}");
     let ready = cluster.cli(&["node", "ready", "worker-1", "-o", "json"]).json();
@@ -86,7 +86,7 @@ fn drain_accounts_for_all_of_a_hundred_tasks() {
     assert_eq!(listed, names);
 
     let late = cluster.cli(&["node", "drain", "worker-1", "--deadline", "1s"]).exits_with(1);
-    assert!(late.err.contains("100 tasks are left") && late.err.contains("no stop requested"), "{late:?}");
+    assert!(late.err.contains("100 tasks are left") && late.err.contains("still running"), "{late:?}");
     assert_eq!(cluster.status(), "standby", "the drain must not stop any task");
 
     let drain = ["node", "drain", "worker-1", "--deadline", "1s", "--force", "--grace", "20s", "-o", "json"];

@@ -22,8 +22,8 @@ pub(super) fn unavailable(facts: &Facts) -> Vec<Finding> {
         "These data sets have unavailable shards, so lists fail and reads may be stale: {}.",
         name_list(&sets)
     );
-    let remedy = "Bring back the workers that `phalanx data show SET` lists as not responding. If their data is \
-         permanently lost, run `phalanx data accept-loss SET`.";
+    let remedy = "Bring back the workers for which `phalanx data show SET` shows `no` under REACHABLE. If \
+         their data is permanently lost, run `phalanx data accept-loss SET`.";
     vec![Finding::new("data-unavailable", sets, description, remedy)]
 }
 
@@ -51,7 +51,7 @@ pub(super) fn without_capacity(facts: &Facts) -> Vec<Finding> {
         name_list(&sets)
     );
     let remedy = "Start another worker with `[drivers.data]`, raise `bytes-max`, or remove data. `phalanx data \
-         show` lists the affected shards.";
+         show SET` reports how many shards are fully replicated.";
     vec![Finding::new("data-without-room", sets, description, remedy)]
 }
 

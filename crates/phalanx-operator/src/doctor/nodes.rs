@@ -6,10 +6,14 @@ use crate::Part;
 /// The usage ratio at which a disk counts as full.
 const DISK_FULL_RATIO: f64 = 0.95;
 
-/// Reports that the queried node is a worker that no control node hosts.
+/// Reports that the queried node is a worker that no control node hosts, unless a notice gives the cause.
 pub(super) fn disconnected(facts: &Facts) -> Vec<Finding> {
     let Some(status) = &facts.status else { return Vec::new() };
-    if !matches!(&status.part, Part::Worker(worker) if worker.owner.is_none()) {
+    let is_explained = facts
+        .notices
+        .iter()
+        .any(|notice| matches!(notice.kind.as_str(), "unreached" | "not-let-in" | "name-twice"));
+    if is_explained || !matches!(&status.part, Part::Worker(worker) if worker.owner.is_none()) {
         return Vec::new();
     }
     let description = format!("No control node hosts this worker: {}.", status.explanation);
@@ -34,9 +38,23 @@ pub(super) fn notices(facts: &Facts) -> Vec<Finding> {
             }
             "name-twice" => "Give each node a unique name.",
             "wrong-address" => "Set `advertise` to the address at which other nodes can reach this node.",
-            _ => "Follow the advice in the notice.",
+            "unreached" => {
+                "Check that a control node is running and reachable, and check this node's cluster name, \
+                 `discover` addresses and credential."
+            }
+            "not-let-in" => "Invite the worker again, so that it gets a new certificate.",
+            "secret-changes" => "Finish the secret rotation.",
+            "secrets-unread" => "Make the secret file readable and valid.",
+            _ => "See the node's log for details.",
         };
-        Finding::new(&notice.kind, about.clone(), notice.text.clone(), remedy)
+        let mut description = format!("{}.", notice.text.trim_end_matches('.'));
+        // These two kinds can begin with a node name, whose case must be kept.
+        if !matches!(notice.kind.as_str(), "wrong-address" | "provisioning")
+            && let Some(first) = description.get_mut(..1)
+        {
+            first.make_ascii_uppercase();
+        }
+        Finding::new(&notice.kind, about.clone(), description, remedy)
     };
     facts.notices.iter().map(finding).collect()
 }

@@ -163,6 +163,12 @@ fn control_node_problems_are_reported() {
         facts.status.as_mut().unwrap().part = Part::Worker(worker);
     };
     assert_eq!(fault(disconnected), expected("worker-disconnected", &["c1"]));
+    let explained = single_finding(|facts| {
+        disconnected(facts);
+        let text = "no control node was reached".into();
+        facts.notices.push(NodeNotice { kind: "unreached".into(), since_unix_ms: 1, text });
+    });
+    assert_eq!((&*explained.code, &*explained.words), ("unreached", "No control node was reached."));
     let unresponsive = |facts: &mut Facts| facts.silent.push(id("c2"));
     assert_eq!(fault(unresponsive), expected("control-node-silent", &["c2"]));
 }

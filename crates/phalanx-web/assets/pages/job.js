@@ -68,7 +68,7 @@ function EndedAttempts({ job, instances }) {
 function propertiesOf(job) {
   const { restart, on_lost: lost } = job;
   return [
-    ["Waiting for", job.waits && html`<strong>${escapeText(job.waits)}</strong>`],
+    ["Reason", job.waits && html`<strong>${escapeText(job.waits)}</strong>`],
     ["Count", job.count === "per-node" ? "one per matching node" : job.count],
     ["Program", job.program.length > 0 && html`<code>${escapeText(commandLine(job.program))}</code>`],
     ["Job class", job.class],

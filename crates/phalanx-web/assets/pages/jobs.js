@@ -19,7 +19,7 @@ const COLUMNS = [
   { name: "Running", numeric: true, cell: ({ running, desired }) => (desired === null ? `${number(running)} (per node)` : `${number(running)} of ${number(desired)}`) },
   { name: "Job class", wide: true, cell: ({ class: kind }) => kind },
   { name: "Version", wide: true, numeric: true, cell: ({ version }) => version },
-  { name: "Waiting for", wide: true, cell: ({ waits }) => waits && escapeText(waits) },
+  { name: "Reason", wide: true, cell: ({ waits }) => waits && escapeText(waits) },
 ];
 
 const EMPTY = html`<p>No jobs. Run <code>phalanx job apply FILE</code>, or apply a job file below.</p>`;

@@ -68,7 +68,7 @@ function Actions({ node, action }) {
 
 function blockingReason({ why: reason, ends_in_ms: remainingMs }) {
   if (reason) return reason;
-  if (remainingMs === null || remainingMs === undefined) return "still running, no stop requested";
+  if (remainingMs === null || remainingMs === undefined) return "still running";
   return remainingMs ? `stop requested, will be killed in ${duration(remainingMs)}` : "being killed";
 }
 

@@ -138,6 +138,8 @@ impl Put {
     fn report(&self, stored: &[(String, Kept)]) -> Result<(), Failure> {
         match self.format.output {
             Format::Json => print_json(&stored.iter().map(to_json).collect()),
+            // An unconfirmed upload may still have been stored, so "0 objects" could be false.
+            Format::Table if stored.is_empty() => Ok(()),
             Format::Table => {
                 let bytes = stored.iter().map(|(_, stored)| stored.entry.bytes()).sum();
                 let disks = stored.iter().map(|(_, stored)| stored.workers.len()).min().unwrap_or_default();

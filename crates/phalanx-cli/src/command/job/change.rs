@@ -150,7 +150,7 @@ impl Remove {
                 Ok(())
             }
             Format::Table => {
-                errln!("{}: stopping its tasks", self.job);
+                errln!("{} is being removed", self.job);
                 Ok(())
             }
         }

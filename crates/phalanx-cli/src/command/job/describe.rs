@@ -47,7 +47,7 @@ fn summary_lines(details: &JobDetails, wait_reason: Option<&str>) -> Vec<String>
     field("job", spec.name.to_string());
     field("status", details.status.clone());
     if let Some(wait_reason) = wait_reason {
-        field("waiting", wait_reason.to_owned());
+        field("reason", wait_reason.to_owned());
     }
     field("version", format!("{} (task version {})", spec.version, spec.task_version));
     field("class", format!("{}/{}", spec.class.name, spec.class.version));
@@ -82,7 +82,7 @@ fn summary_lines(details: &JobDetails, wait_reason: Option<&str>) -> Vec<String>
 fn restart(spec: &JobSpec) -> String {
     let restart = &spec.restart;
     let limit = restart.restarts_max.map_or(String::new(), |limit| {
-        format!(", at most {limit} times in {}", format_duration(restart.window))
+        format!(", at most {} in {}", crate::output::plural(limit, "time"), format_duration(restart.window))
     });
     let backoff =
         format!("{} to {}", format_duration(restart.pause_initial), format_duration(restart.pause_max));

@@ -255,7 +255,7 @@ fn report(
     last_report: &mut String,
 ) -> Result<(), Failure> {
     let updating = (details.status == "updating").then_some("the update is in progress");
-    let cause = wait_reason.or(updating).map_or_else(String::new, |cause| format!(": {cause}"));
+    let cause = wait_reason.or(updating).map_or_else(String::new, |cause| format!("; {cause}"));
     let message = format!("{}: {}{cause}", details.spec.name, state_counts(details));
     if *last_report == message {
         return Ok(());

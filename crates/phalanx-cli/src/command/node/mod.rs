@@ -79,6 +79,9 @@ impl WorkerArguments {
         let status = if takes_tasks { worker.take_tasks().await? } else { worker.standby().await? };
         match self.format.output {
             Format::Json => print_json(&json!({"node": self.node.as_str(), "status": json::word(status)})),
+            Format::Table if status == phalanx::NodeStatus::Standby => {
+                print(&format!("{} is on standby\n", self.node))
+            }
             Format::Table => print(&format!("{} is {status}\n", self.node)),
         }
     }

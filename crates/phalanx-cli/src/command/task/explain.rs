@@ -68,10 +68,10 @@ fn table(explanation: &Explanation<'_>) -> Table {
     table
 }
 
-/// Formats the jobs of this job class that are waiting to be scheduled, each with its reason. Whatever blocks
-/// these jobs would also block a new task.
+/// Formats the jobs of this job class that are waiting or have failed, each with its reason. Whatever blocks
+/// a waiting job would also block a new task.
 fn waiting(waits: &Waits) -> String {
-    escape::lines(waits.iter().map(|(job, reason)| format!("job {job} is waiting: {reason}")))
+    escape::lines(waits.iter().map(|(job, reason)| format!("job {job}: {reason}")))
 }
 
 #[cfg(test)]

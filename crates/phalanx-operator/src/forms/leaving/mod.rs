@@ -123,7 +123,7 @@ impl<L: Listener> Leaving<L> {
                 self.report_remaining(&progress).await?;
                 let left = blocking(&node, &progress);
                 format!(
-                    "{node} accepts no new tasks, but after {time}, {left}; wait for them, or drain it \
+                    "{node} accepts no new tasks, but after {time}, {left}; wait longer, or drain it \
                      with --force"
                 )
             }

@@ -28,7 +28,7 @@ fn reason(node: &NodeId, task: &StoppingTask) -> String {
     let why = match task.ends_in_ms {
         Some(0) => "being killed".to_owned(),
         Some(ms) => format!("stopping, will be killed in {} s", ms.div_ceil(1_000)),
-        None => "running, no stop requested".to_owned(),
+        None => "still running".to_owned(),
     };
     format!("{} ({}, {why})", shown(node, &task.task), class(&task.class))
 }
@@ -36,7 +36,8 @@ fn reason(node: &NodeId, task: &StoppingTask) -> String {
 /// Returns a one-line description of a worker's status and remaining tasks.
 #[must_use]
 pub fn words(node: &NodeId, progress: &StopProgress) -> String {
-    format!("{node} is {}: {}", progress.status, blocking(node, progress))
+    let on = if progress.status == phalanx::NodeStatus::Standby { "on " } else { "" };
+    format!("{node} is {on}{}: {}", progress.status, blocking(node, progress))
 }
 
 /// Returns the JSON view of a worker's status and remaining tasks.

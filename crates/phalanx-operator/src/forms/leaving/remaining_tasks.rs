@@ -95,7 +95,7 @@ fn reason(details: &JobDetails, instance: &Instance, workers: &Workers) -> Strin
     }
     let next = next_attempt(details, instance);
     if let Some(InstanceRecord { state: InstanceState::Running, place: Some(place), .. }) = next {
-        return format!("stops once its replacement on {} has run for long enough", place.node);
+        return format!("stops once its replacement on {} is healthy", place.node);
     }
     if let Some(full) = next.and_then(InstanceRecord::waits_for) {
         return format!("no other worker has capacity: {full}");
