@@ -60,15 +60,10 @@ fn dumped_dom(browser: Child) -> String {
 #[ignore = "downloads an npm package and needs chromium"]
 fn page_publishes_and_subscribes_only_from_an_allowed_origin() {
     let env = TestEnv::new();
-    let Some(browser) = BROWSERS.into_iter().find(|browser| is_installed(browser)) else {
-        return println!("skipped: chromium is not installed (Debian: apt-get install chromium)");
-    };
-    if !is_installed("npm") {
-        return println!("skipped: npm is not installed (Debian: apt-get install npm)");
-    }
-    let Some(library) = library(&env) else {
-        return println!("skipped: npm cannot download {LIBRARY}");
-    };
+    let browser = BROWSERS.into_iter().find(|browser| is_installed(browser));
+    let browser = browser.expect("this test needs a browser (Debian: apt-get install chromium)");
+    assert!(is_installed("npm"), "this test needs npm (Debian: apt-get install npm)");
+    let library = library(&env).unwrap_or_else(|| panic!("npm cannot download {LIBRARY}"));
     let site = Site::start(library);
     let key = KeyPair::generate().unwrap();
     let certificate =

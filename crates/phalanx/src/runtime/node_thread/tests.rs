@@ -109,7 +109,14 @@ fn woken_twice(node: &Arc<NodeThread>) -> [String; 2] {
 #[test]
 fn task_woken_by_another_thread_resumes_on_the_node_thread_once() {
     let node = Arc::new(NodeThread::start().unwrap());
-    while woken_twice(&node) != ["phalanx-node", "phalanx-user"] {}
+    let start = std::time::Instant::now();
+    loop {
+        let threads = woken_twice(&node);
+        if threads == ["phalanx-node", "phalanx-user"] {
+            break;
+        }
+        assert!(start.elapsed() < TIMEOUT, "the task keeps resuming on {threads:?}");
+    }
 }
 
 #[test]
