@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 /// identities and a record must fit into one datagram.
 pub(crate) const IDENTITY_ADDRESS_BYTES_MAX: usize = 96;
 
-/// A member's identity in gossip. Equality compares only the boot and the gossip epoch, not the address or
-/// role.
+/// A member's identity in gossip. Two identities are equal if they have the same node name, generation
+/// and gossip epoch. The address and the role are not compared.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Identity {
     boot: Boot,

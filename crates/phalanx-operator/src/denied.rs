@@ -16,7 +16,7 @@ const INVITATION: &str = "`phalanx invite operator ";
 
 /// An operator lacks the permission for a request. Nothing was done.
 ///
-/// The error is transmitted as its message. Use [`of`](Self::of) to parse it.
+/// A node sends this error as its `Display` text. Use [`of`](Self::of) to parse that text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{who}{LACKS}{needs}{}{REMEDY}{who} --role {needs}`", .class.as_ref().map_or(String::new(), |class| format!("{FOR_CLASS}{class}")))]
 #[non_exhaustive]

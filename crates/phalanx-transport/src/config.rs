@@ -41,9 +41,11 @@ pub struct EndpointConfig {
     /// The number of concurrent handshakes at which new diallers must first pass QUIC address validation.
     /// Defaults to 32.
     pub half_open_unchecked_max: usize,
-    /// Whether to accept links over TLS on the TCP port with the same number, for networks that block UDP.
-    /// Defaults to `true`. QUIC links also use this port for their bulk connections, which have higher
-    /// throughput for the same CPU time. If disabled, bulk streams stay on QUIC.
+    /// Whether to also accept links over TLS and TCP, for networks that block UDP. The TCP port has the same
+    /// number as the UDP port. Defaults to `true`.
+    ///
+    /// Peers that are linked over QUIC open an extra connection to this port for large transfers, because TCP
+    /// has higher throughput for the same CPU time. If this is `false`, large transfers stay on QUIC.
     pub listen_tls: bool,
     /// Whether to accept links over WebSocket with TLS on the same port, for networks that allow nothing
     /// else. Defaults to `true`.

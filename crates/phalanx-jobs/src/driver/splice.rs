@@ -26,8 +26,8 @@ pub(super) enum Direction {
 }
 
 impl Direction {
-    /// Creates the direction for a transfer that fetches data from a task. `note` describes the requested
-    /// data. Fails if it is too long.
+    /// Returns `Direction::From`, which makes a transfer fetch data from a task. `note` tells the task which
+    /// data to send. Fails if `note` is too long.
     pub(super) fn from(note: Bytes) -> Result<Self, TransferError> {
         if note.len() <= FETCH_NOTE_BYTES_MAX {
             return Ok(Self::From(note));

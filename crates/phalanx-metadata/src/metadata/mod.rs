@@ -50,8 +50,8 @@ pub struct Status {
     pub bytes: usize,
     /// The number of log deltas that were rejected.
     pub parts_refused: u64,
-    /// The number of records that this node could not add to its log because it had reached a size limit.
-    /// These are records from the logs of removed or restarted nodes, or from a restored snapshot.
+    /// The number of records that did not fit into this node's log. A node copies records into its own log
+    /// when their writer is removed or restarts, and when it restores a snapshot.
     pub records_without_room: u64,
 }
 
