@@ -10,6 +10,7 @@ mod cluster_demo;
 mod compat;
 mod fuzz;
 mod instructions;
+mod nemesis;
 mod release;
 mod sim;
 mod test;
@@ -38,6 +39,12 @@ const USAGE: &str = "cargo xtask TASK
   sim [ARGUMENT]…
       run simulated clusters with injected faults, each on one thread and in virtual time;
       cargo xtask sim --help lists its arguments
+  nemesis [--seed N] [--seconds N] [--workload NAME] [--program PATH]
+      inject faults into a cluster of real processes in network namespaces, and check its guarantees; needs root
+        --seed N         derive the fault schedule from this number (default: 1)
+        --seconds N      inject faults for this long (default: 20)
+        --workload NAME  run this workload: jobs (default)
+        --program PATH   use this prebuilt executable instead of building one
   bench [ARGUMENT]…
       compare the performance of Phalanx with alternatives (TCP, TLS, QUIC, gRPC, NATS, Erlang);
       cargo xtask bench --help lists its arguments
@@ -68,6 +75,7 @@ fn main() -> ExitCode {
         "tidy" => tidy::run(rest),
         "cluster-demo" => cluster_demo::run(rest),
         "sim" => sim::run(rest),
+        "nemesis" => nemesis::run(rest),
         "bench" => bench::run(rest),
         "fuzz" => fuzz::run(rest),
         "instructions" => instructions::run(rest),

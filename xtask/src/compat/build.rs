@@ -52,7 +52,7 @@ pub(super) fn old_program(source: &Source) -> Result<PathBuf, String> {
 }
 
 /// Builds the current `phalanx` executable, and returns its path.
-pub(super) fn current_program(workspace: &Workspace) -> Result<PathBuf, String> {
+pub(crate) fn current_program(workspace: &Workspace) -> Result<PathBuf, String> {
     build(&workspace.root, &workspace.target)
 }
 

@@ -13,6 +13,7 @@ use std::process::ExitCode;
 
 use crate::Workspace;
 use crate::cargo::cargo;
+pub(crate) use build::current_program;
 use upgrade::Order;
 
 /// The command-line options of `cargo xtask compat`.
@@ -42,7 +43,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         Some(program) => program.clone(),
         None => build::old_program(&source)?,
     };
-    let programs = Programs { old, new: build::current_program(&workspace)? };
+    let programs = Programs { old, new: current_program(&workspace)? };
     for order in [Order::ControlsFirst, Order::WorkersFirst] {
         println!("==> upgrading a cluster from {}, {order}", options.revision);
         upgrade::run(&programs, order)?;

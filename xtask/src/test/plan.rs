@@ -19,6 +19,8 @@ pub(super) struct Tools {
     deny: bool,
     semver_checks: bool,
     cxx: bool,
+    /// The reason why `cargo xtask nemesis` cannot run on this machine, if there is one.
+    nemesis_skip_reason: Option<&'static str>,
     /// The tests that cannot run on this machine.
     skipped: Vec<SkippedTests>,
 }
@@ -32,6 +34,7 @@ impl Tools {
             deny: succeeds(cargo(root).args(["deny", "--version"])),
             semver_checks: succeeds(cargo(root).args(["semver-checks", "--version"])),
             cxx: succeeds(Process::new(cxx).arg("--version")),
+            nemesis_skip_reason: crate::nemesis::missing_prerequisite(),
             skipped: skipped::find(),
         }
     }
@@ -62,6 +65,8 @@ pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
             .iter()
             .map(|skipped| step(&format!("test of {}", skipped.tests), Action::Skip(skipped.reason.clone()))),
     );
+    // This seed kills a worker before it separates control nodes, so the jobs that die there must not repeat.
+    steps.push(step("nemesis", nemesis(workspace, tools, "--seed 8 --seconds 20")));
     steps.push(step(
         "doctest",
         Action::Tests(Command::cargo("test --workspace --all-features --doc --no-fail-fast")),
@@ -112,9 +117,11 @@ pub(super) fn quick(packages: &[String], tools: &Tools) -> Vec<Step> {
 const RELEASED: [&str; 2] = ["1a76be2", "a87fc83"];
 
 /// Returns the steps of a full run. These are the standard steps, plus those too slow for every change:
-/// ignored tests, simulations, mutants, fuzzing and compatibility with each release.
+/// ten minutes of faults on real processes, ignored tests, simulations, mutants, fuzzing and compatibility
+/// with each release.
 pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     let mut steps = steps(workspace, tools);
+    steps.push(step("nemesis long", nemesis(workspace, tools, "--seed 1 --seconds 600")));
     steps.extend(alone(workspace));
     steps.push(step("semver", semver(tools)));
     let ignored = if tools.nextest {
@@ -158,6 +165,17 @@ fn tests(workspace: &Workspace, tools: &Tools) -> Command {
     } else {
         Command::cargo("test --workspace --all-targets --no-fail-fast")
     }
+}
+
+/// Returns the action that injects faults into a real cluster. It uses the executable that the `test` step
+/// built, because building `phalanx-cli` alone would compile another feature set.
+fn nemesis(workspace: &Workspace, tools: &Tools, arguments: &str) -> Action {
+    if let Some(reason) = tools.nemesis_skip_reason {
+        return Action::Skip(reason.to_owned());
+    }
+    let mut command = Command::cargo(&format!("xtask nemesis {arguments} --program"));
+    command.arguments.push(workspace.target.join("debug/phalanx").to_string_lossy().into_owned());
+    Action::Run(command)
 }
 
 /// Returns the steps that check each library on its own, with each distinct feature set, so that none relies on
@@ -235,10 +253,22 @@ mod tests {
     use super::*;
     use crate::workspace::tests::{package, workspace};
 
-    const ALL: Tools =
-        Tools { nextest: true, deny: true, semver_checks: true, cxx: true, skipped: Vec::new() };
-    const NONE: Tools =
-        Tools { nextest: false, deny: false, semver_checks: false, cxx: false, skipped: Vec::new() };
+    const ALL: Tools = Tools {
+        nextest: true,
+        deny: true,
+        semver_checks: true,
+        cxx: true,
+        nemesis_skip_reason: None,
+        skipped: Vec::new(),
+    };
+    const NONE: Tools = Tools {
+        nextest: false,
+        deny: false,
+        semver_checks: false,
+        cxx: false,
+        nemesis_skip_reason: Some("no iptables"),
+        skipped: Vec::new(),
+    };
 
     fn listed(tools: &Tools) -> Vec<String> {
         let mut jobs = package("phalanx-jobs", &["phalanx-base"]);
@@ -258,6 +288,7 @@ mod tests {
             "deny",
             "clippy",
             "test",
+            "nemesis",
             "doctest",
             "default phalanx",
             "default phalanx-cli",
@@ -277,6 +308,12 @@ mod tests {
                 .iter()
                 .any(|step| step.starts_with("doc: RUSTDOCFLAGS=\"-D warnings\" cargo doc --workspace"))
         );
+    }
+
+    #[test]
+    fn nemesis_uses_the_executable_of_the_test_step() {
+        let line = "nemesis: cargo xtask nemesis --seed 8 --seconds 20 --program /w/target/debug/phalanx";
+        assert!(listed(&ALL).contains(&line.to_owned()));
     }
 
     #[test]
@@ -310,14 +347,18 @@ mod tests {
         let (standard, full) = (steps(&workspace, &ALL), full(&workspace, &ALL));
         assert_eq!(full[..standard.len()], standard);
         let names: Vec<&str> = full[standard.len()..].iter().map(Step::first_word).collect();
-        assert_eq!(names, ["alone", "semver", "ignored", "sim", "mutants", "inputs", "compat", "compat"]);
+        assert_eq!(
+            names,
+            ["nemesis", "alone", "semver", "ignored", "sim", "mutants", "inputs", "compat", "compat"]
+        );
     }
 
     #[test]
     fn missing_tool_is_named() {
         let skipped: Vec<String> = listed(&NONE).into_iter().filter(|line| line.contains("SKIP")).collect();
-        assert_eq!(skipped.len(), 2);
-        assert!(skipped[0].contains("cargo-deny") && skipped[1].contains("C++"), "{skipped:?}");
+        assert_eq!(skipped.len(), 3);
+        assert_eq!(skipped[1], "nemesis: SKIP, no iptables");
+        assert!(skipped[0].contains("cargo-deny") && skipped[2].contains("C++"), "{skipped:?}");
         assert!(!listed(&ALL).iter().any(|line| line.contains("SKIP")));
     }
 }

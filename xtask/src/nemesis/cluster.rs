@@ -1,0 +1,205 @@
+//! A cluster of agent processes, each in its own network namespace, and the faults that act on it.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use serde::de::DeserializeOwned;
+
+use super::schedule::{CONTROLS, Fault, NODES, Node};
+
+/// How long to wait for a condition on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(180);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time limit of one CLI command, as an argument of `timeout`.
+const COMMAND_TIMEOUT: &str = "20s";
+
+/// A running cluster. It needs no `Drop`, because its processes and namespaces end with the sandbox.
+#[derive(Debug)]
+pub(super) struct Cluster {
+    program: PathBuf,
+    /// The directory with each node's configuration, data, socket and log, and with the workload's files.
+    pub(super) directory: PathBuf,
+    /// The agents that have not been killed.
+    agents: BTreeMap<Node, Child>,
+}
+
+impl Cluster {
+    /// Creates the network, starts all agents and waits until they are ready. Call it only in the sandbox.
+    pub(super) fn start(program: &Path, directory: &Path) -> Result<Self, String> {
+        let mut cluster =
+            Self { program: program.into(), directory: directory.into(), agents: BTreeMap::new() };
+        cluster.write("secret", &cluster.cli(CONTROLS[0], "secret generate")?)?;
+        cluster.write("credential", &cluster.cli(CONTROLS[0], "secret generate --worker secret")?)?;
+        for node in NODES {
+            run(&format!("ip netns add {node}"))?;
+            run(&format!("ip link add name {node} up master switch type veth peer name eth0 netns {node}"))?;
+            run(&format!("ip -n {node} address add {}/24 dev eth0", address(node)))?;
+            run(&format!("ip -n {node} link set eth0 up"))?;
+            run(&format!("ip -n {node} link set lo up"))?;
+            cluster.configure(node)?;
+            cluster.start_agent(node)?;
+        }
+        let ready = cluster.wait_until_ready();
+        cluster.check_agents().and(ready).map(|()| cluster)
+    }
+
+    fn configure(&self, node: Node) -> Result<(), String> {
+        let root = self.directory.display();
+        let controls = CONTROLS.map(|control| format!("{}:7000", address(control))).join(",");
+        let role = if CONTROLS.contains(&node) {
+            "secret-file = 'secret'\nexpected-controls = 3\nform-deadline = '30m'\n\
+             log = 'info,phalanx::jobs=debug'"
+                .to_owned()
+        } else {
+            // Tasks run in this directory, so its name identifies their worker.
+            fs::create_dir(self.directory.join(node))
+                .map_err(|error| format!("cannot create {root}/{node}: {error}"))?;
+            format!(
+                "role = 'worker'\nworker-credential-file = 'credential'\nlabels = 'host={node}'\n\
+                 [drivers.process]\nprograms = ['sh']\nroots = ['{root}/{node}']"
+            )
+        };
+        let text = format!(
+            "cluster = 'nemesis'\nnode = '{node}'\nlisten = '{}:7000'\ndiscover = ['phalanx://{controls}']\n\
+             data-dir = '{root}/{node}.data'\nsocket = '{root}/{node}.sock'\n{role}\n",
+            address(node)
+        );
+        self.write(&format!("{node}.toml"), &text)
+    }
+
+    fn start_agent(&mut self, node: Node) -> Result<(), String> {
+        let log = File::options().create(true).append(true).open(self.directory.join(format!("{node}.log")));
+        let log = log.map_err(|error| format!("cannot open the log of {node}: {error}"))?;
+        let mut command = self.command(&["ip", "netns", "exec", node]);
+        let agent = command.args(["agent", "--config", &format!("{node}.toml")]).stderr(log).spawn();
+        self.agents.insert(node, agent.map_err(|error| format!("cannot start {node}: {error}"))?);
+        Ok(())
+    }
+
+    /// Returns a command that runs `phalanx` under `wrapper`, without the user's `PHALANX_*` settings.
+    fn command(&self, wrapper: &[&str]) -> Command {
+        let mut command = Command::new(wrapper[0]);
+        command.args(&wrapper[1..]).arg(&self.program).current_dir(&self.directory);
+        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        command
+    }
+
+    /// Runs a CLI command with space-separated `arguments` against `node`, and returns its stdout.
+    pub(super) fn cli(&self, node: Node, arguments: &str) -> Result<String, String> {
+        let mut command = self.command(&["timeout", "--signal=KILL", COMMAND_TIMEOUT]);
+        command.args(arguments.split(' ')).env("PHALANX_SOCKET", format!("{node}.sock"));
+        output(&mut command).map_err(|error| format!("`phalanx {arguments}` on {node} failed: {error}"))
+    }
+
+    /// Runs a CLI command against `node`, and parses its JSON output.
+    pub(super) fn query<T: DeserializeOwned>(&self, node: Node, arguments: &str) -> Result<T, String> {
+        serde_json::from_str(&self.cli(node, &format!("{arguments} --output json"))?)
+            .map_err(|error| format!("cannot parse the output of `phalanx {arguments}` on {node}: {error}"))
+    }
+
+    /// Writes a file in the cluster's directory.
+    pub(super) fn write(&self, name: &str, text: &str) -> Result<(), String> {
+        let path = self.directory.join(name);
+        fs::write(&path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
+    }
+
+    pub(super) fn wait_until_ready(&self) -> Result<(), String> {
+        eventually("all nodes become ready", || {
+            NODES.into_iter().try_for_each(|node| self.cli(node, "status --ready").map(drop))
+        })
+    }
+
+    /// Fails if an agent has exited without being killed.
+    pub(super) fn check_agents(&mut self) -> Result<(), String> {
+        self.agents.iter_mut().try_for_each(|(node, agent)| match agent.try_wait() {
+            Ok(None) => Ok(()),
+            Ok(Some(status)) => {
+                Err(format!("the agent of {node} exited unexpectedly ({status}); see {node}.log"))
+            }
+            Err(error) => Err(format!("cannot check the agent of {node}: {error}")),
+        })
+    }
+
+    pub(super) fn inject(&mut self, fault: &Fault) -> Result<(), String> {
+        match fault {
+            Fault::Kill(node) => {
+                let mut agent = self.agents.remove(node).ok_or(format!("{node} is already down"))?;
+                let killed = agent.kill().and_then(|()| agent.wait());
+                killed.map(drop).map_err(|error| format!("cannot kill {node}: {error}"))
+            }
+            Fault::Freeze(node) => self.signal(node, "STOP"),
+            Fault::Partition(a, b) => drop_packets(a, b).and_then(|()| drop_packets(b, a)),
+            Fault::OneWay(from, to) => drop_packets(from, to),
+        }
+    }
+
+    pub(super) fn heal(&mut self, fault: &Fault) -> Result<(), String> {
+        match fault {
+            Fault::Kill(node) => self.start_agent(node),
+            Fault::Freeze(node) => self.signal(node, "CONT"),
+            Fault::Partition(..) | Fault::OneWay(..) => NODES
+                .iter()
+                .try_for_each(|node| run(&format!("ip netns exec {node} iptables --wait --flush"))),
+        }
+    }
+
+    fn signal(&self, node: Node, signal: &str) -> Result<(), String> {
+        // The shell's builtin is used, because minimal systems have no `kill` executable.
+        let line = format!("kill -{signal} {}", self.agents[node].id());
+        let sent = output(Command::new("sh").args(["-c", &line]));
+        sent.map(drop).map_err(|error| format!("cannot send SIG{signal} to {node}: {error}"))
+    }
+}
+
+fn address(node: Node) -> String {
+    format!("10.77.0.{}", 1 + NODES.iter().take_while(|other| **other != node).count())
+}
+
+/// Drops packets at the receiver, so that the sender gets no error, as on a real network.
+fn drop_packets(from: &[Node], to: &[Node]) -> Result<(), String> {
+    let sources = from.iter().copied().map(address).collect::<Vec<_>>().join(",");
+    let rule = format!("iptables --wait --append INPUT --source {sources} --jump DROP");
+    to.iter().try_for_each(|node| run(&format!("ip netns exec {node} {rule}")))
+}
+
+/// Runs a command line of space-separated words.
+fn run(line: &str) -> Result<(), String> {
+    let words: Vec<&str> = line.split(' ').collect();
+    output(Command::new(words[0]).args(&words[1..]))
+        .map(drop)
+        .map_err(|error| format!("`{line}` failed: {error}"))
+}
+
+fn output(command: &mut Command) -> Result<String, String> {
+    let output = command.output().map_err(|error| error.to_string())?;
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        false => Err(format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim())),
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "real processes run in real time")]
+pub(super) fn now() -> Instant {
+    Instant::now()
+}
+
+/// Polls `check` until it succeeds. After `TIMEOUT`, returns an error with `promise` and the last failure.
+pub(super) fn eventually<T>(
+    promise: &str,
+    mut check: impl FnMut() -> Result<T, String>,
+) -> Result<T, String> {
+    let deadline = now() + TIMEOUT;
+    loop {
+        match check() {
+            Ok(found) => return Ok(found),
+            Err(why) if now() >= deadline => {
+                return Err(format!("violated \"{promise}\": after {TIMEOUT:?}, {why}"));
+            }
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
+        }
+    }
+}
