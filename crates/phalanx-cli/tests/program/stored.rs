@@ -128,8 +128,11 @@ fn version_0_1_12_opens_with_everything_that_it_stored() {
         run(line).json().as_array().unwrap().iter().map(|row| row[key].clone()).collect()
     };
 
-    run("job wait shop/web").exits_with(0);
-    assert_eq!(run("job describe shop/web -o json").json()["count"], 2);
+    eventually("the job's instances are running again", || {
+        let job = run("job describe shop/web -o json").json();
+        let running = job["instances"].as_array()?.iter().filter(|one| one["state"] == "running");
+        (running.count() == 2).then_some(())
+    });
 
     eventually("the set is readable", || (run("data get notes/today").out == "second\n").then_some(()));
     let numbers: String = (1..=20_000).map(|number| format!("{number}\n")).collect();
