@@ -9,7 +9,7 @@ use crate::arguments::{Arguments, parse};
 #[allow(dead_code, reason = "only the integration tests use the code that runs examples")]
 mod page;
 
-use page::{Part, pages, parts};
+use page::{Block, blocks, pages};
 
 /// Splits a shell line into its commands, each as a list of words, without operators, comments or leading
 /// assignments.
@@ -55,8 +55,8 @@ fn is_built(name: &str) -> bool {
 fn every_command_in_the_manual_has_valid_arguments() {
     let mut checked = 0;
     for (name, text) in pages() {
-        for section in parts(&name, &text) {
-            let Part::Commands { steps, .. } = section else { continue };
+        for section in blocks(&name, &text) {
+            let Block::Commands { steps, .. } = section else { continue };
             for step in steps {
                 for words in commands(&step.command) {
                     if words[0] != "phalanx" || words.get(1).is_none_or(|name| !is_built(name)) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::agents::within;
-use crate::page::{Part, Step, When, is_as_shown, pages, parts};
+use crate::page::{Block, Step, When, blocks, is_as_shown, pages};
 
 /// The timeout for one command, long enough for a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,15 +28,15 @@ fn free_port() -> String {
 /// Builds a shell script that saves the manual's files and runs its commands in order, with the `run last`
 /// blocks at the end. Appends each command to `steps`.
 fn script(steps: &mut Vec<Step>) -> String {
-    let all: Vec<Part> = pages().iter().flat_map(|(name, text)| parts(name, text)).collect();
+    let all: Vec<Block> = pages().iter().flat_map(|(name, text)| blocks(name, text)).collect();
     let mut script = String::new();
     for now in [When::InTurn, When::Last] {
         for block_or_file in &all {
             match block_or_file {
-                Part::File { name, text } if now == When::InTurn => {
+                Block::File { name, text } if now == When::InTurn => {
                     writeln!(script, "cat >{name} <<'END OF FILE'\n{text}END OF FILE").unwrap();
                 }
-                Part::Commands { when, steps: block } if *when == now => {
+                Block::Commands { when, steps: block } if *when == now => {
                     for step in block {
                         let number = steps.len();
                         let command = &step.command;

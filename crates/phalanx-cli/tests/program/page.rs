@@ -1,4 +1,4 @@
-//! Parses the executable parts of the manual: commands, their expected output, and files that the reader
+//! Parses the executable blocks of the manual: commands, their expected output, and files that the reader
 //! saves.
 //!
 //! In a `console` block, a command starts with `$ `, continues on lines that start with `> `, and is followed
@@ -39,7 +39,7 @@ pub(crate) enum When {
 
 /// A code block of a page: either commands or a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum Block {
     Commands { when: When, steps: Vec<Step> },
     File { name: String, text: String },
 }
@@ -67,8 +67,8 @@ pub(crate) fn pages() -> Vec<(String, String)> {
 }
 
 /// Parses a page into its command blocks and files, in order.
-pub(crate) fn parts(page: &str, text: &str) -> Vec<Part> {
-    let mut parts = Vec::new();
+pub(crate) fn blocks(page: &str, text: &str) -> Vec<Block> {
+    let mut blocks = Vec::new();
     let mut when = When::InTurn;
     let mut lines = text.lines().enumerate();
     while let Some((_, line)) = lines.next() {
@@ -83,13 +83,13 @@ pub(crate) fn parts(page: &str, text: &str) -> Vec<Part> {
             let block: Vec<(usize, &str)> = lines.by_ref().take_while(|(_, line)| *line != "```").collect();
             let when = std::mem::replace(&mut when, When::InTurn);
             match (kind, file_name(&block)) {
-                ("console", _) => parts.push(Part::Commands { when, steps: steps(page, &block) }),
+                ("console", _) => blocks.push(Block::Commands { when, steps: steps(page, &block) }),
                 ("sh" | "bash" | "shell", _) => {
                     panic!("{page}: put commands in a `console` block")
                 }
                 ("toml", Some(name)) => {
                     let text = block.iter().map(|(_, line)| format!("{line}\n")).collect();
-                    parts.push(Part::File { name, text });
+                    blocks.push(Block::File { name, text });
                 }
                 _ => {}
             }
@@ -97,7 +97,7 @@ pub(crate) fn parts(page: &str, text: &str) -> Vec<Part> {
             when = When::InTurn;
         }
     }
-    parts
+    blocks
 }
 
 fn file_name(block: &[(usize, &str)]) -> Option<String> {
@@ -160,21 +160,24 @@ mod tests {
     fn page_is_parsed_into_commands_and_files() {
         let text = "# A page\n\n```console\n$ one\n1\n$ two <<EOF\n> 2\n> EOF\n```\n\n```toml\n# a.toml\nb = 1\n```\n\n\
                     <!-- not run: it needs a moon -->\n```console\n$ three\n```\n\n<!-- run last -->\n```console\n$ four\n```\n";
-        let parts = parts("p.md", text);
+        let blocks = blocks("p.md", text);
         let step = |line, command: &str, shown: &[&str]| Step {
             place: Location { page: "p.md".to_owned(), line },
             command: command.to_owned(),
             shown: shown.iter().map(|line| (*line).to_owned()).collect(),
         };
         let steps = vec![step(4, "one", &["1"]), step(6, "two <<EOF\n2\nEOF", &[])];
-        assert_eq!(parts[0], Part::Commands { when: When::InTurn, steps });
-        assert_eq!(parts[1], Part::File { name: "a.toml".to_owned(), text: "# a.toml\nb = 1\n".to_owned() });
-        let when = |part: &Part| match part {
-            Part::Commands { when, .. } => Some(when.clone()),
-            Part::File { .. } => None,
+        assert_eq!(blocks[0], Block::Commands { when: When::InTurn, steps });
+        assert_eq!(
+            blocks[1],
+            Block::File { name: "a.toml".to_owned(), text: "# a.toml\nb = 1\n".to_owned() }
+        );
+        let when = |block: &Block| match block {
+            Block::Commands { when, .. } => Some(when.clone()),
+            Block::File { .. } => None,
         };
         let never = When::Never("it needs a moon".to_owned());
-        assert_eq!(parts[2..].iter().map(when).collect::<Vec<_>>(), [Some(never), Some(When::Last)]);
+        assert_eq!(blocks[2..].iter().map(when).collect::<Vec<_>>(), [Some(never), Some(When::Last)]);
     }
 
     #[test]

@@ -357,7 +357,7 @@ impl Demo {
 impl Demo {
     async fn handle_message(&mut self, NodeMessage { node, notice }: NodeMessage) -> Result<(), AnyError> {
         match notice {
-            Some(Notice::Shipped { number, result }) => self.work.handle_shipped(number, &result),
+            Some(Notice::ModuleRan { number, result }) => self.work.handle_module_result(number, &result),
             Some(Notice::Done { number, result }) => self.operations.handle(number, result, &self.cluster),
             Some(Notice::JobApplied { result }) => {
                 if let Some(job) = &mut self.job {

@@ -116,10 +116,10 @@ async fn run_control(
                 let control = control.clone();
                 ships.spawn(async move {
                     let result = ship(&control, &worker, &path).await.map_err(|error| error.to_string());
-                    notify(&Notice::Shipped { number, result });
+                    notify(&Notice::ModuleRan { number, result });
                 });
             }
-            Order::Errand { number, worker, errand: operation } => {
+            Order::Operate { number, worker, operation } => {
                 ships.spawn(run_operation(control.clone(), number, worker, operation));
             }
             Order::Job { count } => apply_job(&control, count).await,

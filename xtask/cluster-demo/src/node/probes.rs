@@ -45,7 +45,7 @@ pub(crate) async fn probe_workers(control: Control, workers: watch::Receiver<Vec
         tokio::select! {
             biased;
             _ = reports.tick() => if !latencies_us.is_empty() {
-                notify(&Notice::Asked { latencies_us: std::mem::take(&mut latencies_us) });
+                notify(&Notice::Probed { latencies_us: std::mem::take(&mut latencies_us) });
             },
             Some(answer) = in_flight.join_next() => match answer {
                 Ok(Ok(latency_us)) => latencies_us.push(latency_us),

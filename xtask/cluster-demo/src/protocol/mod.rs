@@ -37,7 +37,7 @@ pub(crate) enum Order {
     /// Sends the file at `path` to a new task on `worker`.
     Ship { number: u64, worker: String, path: PathBuf },
     /// Runs a WebAssembly or container operation on `worker`.
-    Errand { number: u64, worker: String, errand: Operation },
+    Operate { number: u64, worker: String, operation: Operation },
     /// Applies the demo's job with `count` instances.
     Job { count: u32 },
     /// Updates the plan that tells the node which topic messages to publish.
@@ -66,7 +66,7 @@ pub(crate) enum Notice {
     /// partitions per control node, and the partitions that have moved since the last such notice.
     Owners { acting: BTreeMap<String, String>, shares: BTreeMap<String, usize>, moves: Moves },
     /// The result of sending a file to a worker.
-    Shipped { number: u64, result: Result<Summary, String> },
+    ModuleRan { number: u64, result: Result<Summary, String> },
     /// The control node that sends this notice has handled a task's event or the end of a task.
     Handled(Handled),
     /// A range of a task's events was lost because the worker's outbox was full.
@@ -74,7 +74,7 @@ pub(crate) enum Notice {
     /// The sender has received `count` events a second time, and dropped them.
     Redelivered { count: u64 },
     /// The latencies of the small requests that were answered since the last such notice.
-    Asked { latencies_us: Vec<u64> },
+    Probed { latencies_us: Vec<u64> },
     /// One of the demo's small test requests to `worker` has failed.
     Unanswered { worker: String, reason: String, not_connected: bool },
     /// The result of a WebAssembly or container operation.

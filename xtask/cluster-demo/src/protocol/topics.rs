@@ -37,7 +37,7 @@ pub(crate) enum TopicsNotice {
     Subscribed { who: String, is_program: bool },
     /// The message numbers that the subscriber `who` has received since its last report, by topic and in
     /// order of arrival.
-    Heard { who: String, topics: BTreeMap<String, Vec<Run>> },
+    Received { who: String, topics: BTreeMap<String, Vec<Run>> },
     /// The connection of the MQTT client `who` has ended.
     Disconnected { who: String, why: String },
     /// A publisher's progress.

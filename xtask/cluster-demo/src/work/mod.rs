@@ -118,7 +118,7 @@ impl Work {
 
     /// Handles the result that a control node reports for sending a file to a worker. `number` identifies the
     /// transfer.
-    pub(crate) fn handle_shipped(&mut self, number: u64, result: &Result<Summary, String>) {
+    pub(crate) fn handle_module_result(&mut self, number: u64, result: &Result<Summary, String>) {
         let Some(transfer) = self.in_flight.remove(&number) else { return };
         match result {
             Ok(summary) if *summary == self.files[transfer.file].summary => {

@@ -165,7 +165,7 @@ impl Topics {
             TopicsNotice::Listening { .. }
             | TopicsNotice::Subscribed { .. }
             | TopicsNotice::Forwarded { .. } => {}
-            TopicsNotice::Heard { who, topics } => self.handle_received(&who, topics),
+            TopicsNotice::Received { who, topics } => self.handle_received(&who, topics),
             TopicsNotice::Disconnected { who, why } => {
                 let acknowledged = self.acknowledged();
                 if let Some(subscriber) = self.subscribers.get_mut(&who)

@@ -15,7 +15,7 @@ fn published(topic: &str, round: u64, next: u64, acknowledged: &[Run]) -> Topics
 }
 
 fn received(who: &str, topic: &str, runs: &[Run]) -> TopicsNotice {
-    TopicsNotice::Heard { who: who.to_owned(), topics: [(topic.to_owned(), runs.to_vec())].into() }
+    TopicsNotice::Received { who: who.to_owned(), topics: [(topic.to_owned(), runs.to_vec())].into() }
 }
 
 fn subscribed(who: &str, is_program: bool) -> TopicsNotice {

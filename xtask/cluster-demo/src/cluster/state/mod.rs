@@ -127,7 +127,7 @@ impl ClusterState {
                 self.counts.gaps += through + 1 - from;
             }
             Notice::Redelivered { count } => self.counts.redelivered += count,
-            Notice::Asked { latencies_us } => self.samples.add(now - self.started_at, &latencies_us, 0),
+            Notice::Probed { latencies_us } => self.samples.add(now - self.started_at, &latencies_us, 0),
             Notice::Unanswered { worker, reason, not_connected } => {
                 self.samples.add(now - self.started_at, &[], 1);
                 if self.reasons.len() < REASONS_MAX || self.reasons.contains_key(&reason) {
@@ -142,7 +142,7 @@ impl ClusterState {
             }
             Notice::Leaving => drop(self.leaving.insert(node.to_owned(), now)),
             Notice::Gap { .. }
-            | Notice::Shipped { .. }
+            | Notice::ModuleRan { .. }
             | Notice::Done { .. }
             | Notice::JobApplied { .. }
             | Notice::Job(_)

@@ -16,10 +16,10 @@ impl Demo {
             return Ok(());
         }
         for assignment in self.operations.begin(&self.cluster, now()) {
-            let order = Order::Errand {
+            let order = Order::Operate {
                 number: assignment.number,
                 worker: assignment.worker,
-                errand: assignment.operation,
+                operation: assignment.operation,
             };
             self.processes.send(&assignment.control, &order).await?;
         }

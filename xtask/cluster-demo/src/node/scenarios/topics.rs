@@ -77,7 +77,7 @@ async fn listen(mut subscriber: TopicSubscriber<u64>, who: String) {
         tokio::select! {
             biased;
             _ = reports.tick() => if !received.is_empty() {
-                notify_topics(TopicsNotice::Heard { who: who.clone(), topics: std::mem::take(&mut received) });
+                notify_topics(TopicsNotice::Received { who: who.clone(), topics: std::mem::take(&mut received) });
             },
             message = subscriber.next() => {
                 let Some(message) = message else { return };

@@ -185,7 +185,7 @@ impl Journey {
     fn report(&mut self) {
         if !self.received.is_empty() {
             let topics = std::mem::take(&mut self.received);
-            self.notices.push(TopicsNotice::Heard { who: self.who.clone(), topics });
+            self.notices.push(TopicsNotice::Received { who: self.who.clone(), topics });
         }
         self.notices.push(TopicsNotice::Published(self.published.take()));
     }
