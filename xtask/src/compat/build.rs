@@ -7,6 +7,9 @@ use std::process::{Command, Stdio};
 use crate::Workspace;
 use crate::cargo::cargo;
 
+/// The example that serves until it is stopped. It is compiled, but not run.
+const SERVER_EXAMPLE: &str = "devices";
+
 /// The source and build directories of an earlier Phalanx version. Both are under the workspace's target
 /// directory.
 #[derive(Debug)]
@@ -82,7 +85,7 @@ pub(super) fn examples(workspace: &Workspace, source: &Source) -> Result<(), Str
     run(cargo(&directory)
         .args(["build", "--package", "examples", "--bins", "--target-dir"])
         .arg(&workspace.target))?;
-    for name in programs(&directory.join("examples"))? {
+    for name in programs(&directory.join("examples"))?.into_iter().filter(|name| name != SERVER_EXAMPLE) {
         println!("    {name}");
         let program = workspace.target.join("debug").join(&name);
         run(Command::new(program).stdin(Stdio::null()).stdout(Stdio::null()))?;
