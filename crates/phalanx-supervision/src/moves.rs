@@ -79,6 +79,8 @@ fn complete(job: &mut Job, pass: &mut Pass<'_>) -> usize {
             healthy_at.into_iter().for_each(|at| pass.wake(at));
         }
     }
+    // A move that ends frees a slot of the rolling update, whose turn in this pass is already over.
+    pass.is_unfinished |= !completed.is_empty() && job.rollout.is_some();
     for name in completed {
         job.instances.entry(name).and_modify(|instance| instance.change = None);
     }

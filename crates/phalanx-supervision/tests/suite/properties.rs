@@ -9,7 +9,7 @@ use phalanx_supervision::{
     Count, EndKind, InstanceState, LostPolicy, ROUND_MIN, RestartPolicy, RestartWhen, UpdatePolicy,
 };
 use proptest::prelude::*;
-use proptest::test_runner::{FileFailurePersistence, RngSeed};
+use proptest::test_runner::FileFailurePersistence;
 
 use crate::common::{Outcome, World, id, seconds, spec};
 
@@ -311,10 +311,9 @@ fn check_availability(
     }
 }
 
-/// A counterexample to `job_converges_to_its_count` that its fixed seed does not generate.
+/// The update waits for the slot of a move, and no other event arrives after that move ends.
 #[test]
-#[ignore = "known fault: an instance stays at an old version"]
-fn update_finishes_after_a_drain_whose_stop_was_ignored() {
+fn update_continues_when_a_move_ends() {
     let update = UpdatePolicy { max_parallel: 1, healthy_after: seconds(3), progress_deadline: seconds(60) };
     let restart = RestartPolicy {
         when: RestartWhen::Always,
@@ -335,7 +334,6 @@ fn update_finishes_after_a_drain_whose_stop_was_ignored() {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 400,
-        rng_seed: RngSeed::Fixed(1),
         max_shrink_iters: 20_000,
         failure_persistence: Some(Box::new(FileFailurePersistence::WithSource("regressions"))),
         ..ProptestConfig::default()
