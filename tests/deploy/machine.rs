@@ -7,10 +7,11 @@ use std::fmt::Write;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tempfile::TempDir;
+use test_kit::Process;
 use tests::{program, until};
 
 use crate::files::deploy;
@@ -58,7 +59,7 @@ static STARTED: AtomicU32 = AtomicU32::new(0);
 pub(crate) struct Machine {
     directory: TempDir,
     cgroup: PathBuf,
-    process: Child,
+    process: Process,
 }
 
 /// The configuration files and units of a machine that has not started yet.
@@ -129,15 +130,15 @@ impl MachineSetup {
         // Enter a new cgroup first. It becomes the root of the machine's cgroup namespace.
         let enter = "echo $$ > \"$GROUP/cgroup.procs\" && exec unshare --mount --pid --cgroup --uts --ipc --net \
                      --fork --kill-child --mount-proc sh -c \"$BOOT\"";
-        let process = Command::new("setpriv")
+        let mut command = Command::new("setpriv");
+        command
             .args(["--pdeathsig", "KILL", "sh", "-c", enter])
             .envs([("GROUP", cgroup.as_path()), ("FOLDER", self.0.path()), ("PROGRAM", &program())])
             .env("BOOT", BOOT)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+            .stderr(log);
+        let process = Process::spawn(&mut command).unwrap();
         Machine { directory: self.0, cgroup, process }
     }
 }
@@ -161,13 +162,12 @@ impl Machine {
 
     /// Waits until systemd reports that the machine and all its services have started.
     pub(crate) async fn wait_started(&self) {
-        let mut state = String::new();
-        let started = async || {
+        until("the machine has started", async || {
             // `is-system-running` exits with an error during boot.
-            state = self.run(&["sh", "-c", "systemctl is-system-running; true"]).unwrap_or_default();
-            state == "running"
-        };
-        until(&format!("the machine has started; {}", self.directory.path().display()), started).await;
+            let state = self.run(&["sh", "-c", "systemctl is-system-running; true"]).unwrap_or_default();
+            if state == "running" { Ok(()) } else { Err(state) }
+        })
+        .await;
     }
 
     /// Returns the machine's log and console output, for diagnosing a failure.
@@ -186,8 +186,7 @@ impl Drop for Machine {
         if std::thread::panicking() {
             println!("{}", self.logs());
         }
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        self.process.kill();
         // The kernel kills the rest of a PID namespace shortly after PID 1 exits, so the cgroup may still be
         // busy.
         while remove(&self.cgroup).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {

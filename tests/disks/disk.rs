@@ -3,12 +3,14 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
+
+use test_kit::Process;
 
 /// A tmpfs that only processes started with [`Disk::command`] can see. It is unmounted on drop.
 pub(crate) struct Disk {
     /// An idle process that keeps the mount namespace alive.
-    holder: Child,
+    holder: Process,
     /// The mount point as seen from outside the namespace, through `/proc`.
     directory: PathBuf,
 }
@@ -20,7 +22,7 @@ impl Disk {
         let script = r#"mount -t tmpfs -o "size=$2" tmpfs "$1" && echo mounted && exec sleep infinity"#;
         let mut holder = Command::new("unshare");
         holder.args(["--mount", "sh", "-c", script, "sh"]).arg(directory).arg(size);
-        let mut holder = holder.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut holder = Process::spawn(holder.stdin(Stdio::null()).stdout(Stdio::piped())).unwrap();
         let mut confirmation = [0; 8];
         std::io::Read::read_exact(holder.stdout.as_mut().unwrap(), &mut confirmation)
             .expect("the tmpfs should be mounted");
@@ -65,13 +67,5 @@ impl Disk {
     pub(crate) fn contains(&self, file: &str, text: &str) -> bool {
         let bytes = fs::read(self.directory.join(file)).unwrap_or_default();
         bytes.windows(text.len()).any(|window| window == text.as_bytes())
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        // `kill` may fail if the process has already exited.
-        let _ = self.holder.kill();
-        let _ = self.holder.wait();
     }
 }

@@ -13,17 +13,17 @@ use std::fs;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
+use test_kit::{Process, within};
 use tests::program;
 
 use disk::Disk;
 
 /// The timeout of every wait. It exceeds the store's longest retry backoff, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the spec of a job with no instances, padded with `bytes` bytes to control its stored size.
 fn job(name: &str, bytes: usize) -> String {
@@ -41,9 +41,9 @@ fn write_secret(directory: &Path, file: &str, arguments: &[&str]) {
 
 /// A control node whose store is on a small disk that survives agent restarts.
 struct Fixture {
-    directory: tempfile::TempDir,
+    agent: Option<Process>,
     disk: Disk,
-    agent: Option<Child>,
+    directory: tempfile::TempDir,
 }
 
 impl Fixture {
@@ -81,15 +81,12 @@ impl Fixture {
         ]);
         agent.arg("--secret-file").arg(self.path("secret")).arg("--socket").arg(self.path("c1.sock"));
         agent.arg("--data-dir").arg(self.path("disk").join("c1")).args(arguments);
-        let log = fs::OpenOptions::new().append(true).create(true).open(self.path("log")).unwrap();
-        self.agent = Some(agent.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap());
+        self.agent = Some(Process::logged(&mut agent, self.path("log")).unwrap());
         self.until("the node is ready", |fixture| fixture.status()["ready"] == true);
     }
 
     fn kill(&mut self) {
-        let mut agent = self.agent.take().unwrap();
-        agent.kill().unwrap();
-        agent.wait().unwrap();
+        self.agent = None;
     }
 
     /// Runs a CLI command against the node and returns its stdout, ignoring the exit status.
@@ -121,23 +118,7 @@ impl Fixture {
     }
 
     fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        for _ in 0..TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
-            if holds(self) {
-                return;
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        panic!("timed out after {TIMEOUT:?} waiting until {what}; {}", self.log());
-    }
-}
-
-impl Drop for Fixture {
-    fn drop(&mut self) {
-        if let Some(agent) = &mut self.agent {
-            // `kill` may fail if the process has already exited.
-            let _ = agent.kill();
-            let _ = agent.wait();
-        }
+        within(TIMEOUT, what, || holds(self));
     }
 }
 

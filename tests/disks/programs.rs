@@ -2,12 +2,13 @@
 //! stored.
 
 use std::fs;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
+use test_kit::{Process, within};
 use tests::program;
 
 use crate::disk::Disk;
-use crate::{POLL_INTERVAL, TIMEOUT, write_secret};
+use crate::{TIMEOUT, write_secret};
 
 /// The worker's configuration, with placeholders for the test directory and the control node's address.
 const WORKER: &str = r#"
@@ -28,9 +29,9 @@ roots = ["ROOT"]
 
 /// A control node on the host's disk, and a worker on a small disk that the test fills.
 struct Fixture {
-    directory: tempfile::TempDir,
+    agents: Vec<Process>,
     disk: Disk,
-    agents: Vec<Child>,
+    directory: tempfile::TempDir,
 }
 
 impl Fixture {
@@ -64,9 +65,8 @@ impl Fixture {
     }
 
     fn run(&mut self, mut agent: Command, log: &str) {
-        let log = fs::File::create(self.directory.path().join(log)).unwrap();
-        agent.current_dir(self.directory.path()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        self.agents.push(agent.spawn().unwrap());
+        let directory = self.directory.path();
+        self.agents.push(Process::logged(agent.current_dir(directory), directory.join(log)).unwrap());
     }
 
     fn run_cli(&self, arguments: &[&str]) -> Output {
@@ -76,24 +76,10 @@ impl Fixture {
     }
 
     fn until(&self, what: &str, arguments: &[&str], holds: impl Fn(&Output) -> bool) -> Output {
-        for _ in 0..TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
-            let output = self.run_cli(arguments);
-            if holds(&output) {
-                return output;
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        panic!("timed out after {TIMEOUT:?} waiting until {what}; {:?}", self.run_cli(arguments));
-    }
-}
-
-impl Drop for Fixture {
-    fn drop(&mut self) {
-        for agent in &mut self.agents {
-            // `kill` may fail if the process has already exited.
-            let _ = agent.kill();
-            let _ = agent.wait();
-        }
+        within(TIMEOUT, what, || match self.run_cli(arguments) {
+            output if holds(&output) => Ok(output),
+            output => Err(format!("{output:?}")),
+        })
     }
 }
 

@@ -3,19 +3,15 @@
 use std::fs::{self, OpenOptions};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 use tempfile::TempDir;
+use test_kit::{Process, eventually};
 use tests::program;
 
 use crate::archive::{IMAGE, archive, image};
-use crate::daemon::{Daemon, kill};
-
-/// The number of polls before a wait times out. This amounts to one minute.
-const POLLS_MAX: u32 = 1_200;
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+use crate::daemon::Daemon;
 
 /// The name of the only worker.
 const WORKER: &str = "worker-1";
@@ -56,17 +52,8 @@ impl CliOutput {
 
 /// A control node process and a worker process, which are killed on drop.
 struct Agents {
+    processes: Vec<Process>,
     directory: TempDir,
-    processes: Vec<Child>,
-}
-
-impl Drop for Agents {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
 }
 
 impl Agents {
@@ -102,12 +89,11 @@ impl Agents {
     /// Starts an agent and waits until it is ready.
     fn agent(&mut self, socket: &str, arguments: &[&str]) {
         let mut command = self.command(&["agent", "--preset", "local", "--listen", "127.0.0.1:0"]);
-        let log = fs::File::create(self.directory.path().join("log")).unwrap();
-        command.args(["--socket", socket]).args(arguments).stdout(Stdio::null()).stderr(log);
-        self.processes.push(command.spawn().unwrap());
+        let log = self.directory.path().join(socket).with_extension("log");
+        self.processes
+            .push(Process::logged(command.args(["--socket", socket]).args(arguments), log).unwrap());
         let ready = self.run(&["status", "--wait", "60s", "--socket", socket]);
-        let log = fs::read_to_string(self.directory.path().join("log")).unwrap();
-        assert_eq!(ready.code, Some(0), "{ready:?} (phalanx must be built with --features docker): {log}");
+        assert_eq!(ready.code, Some(0), "{ready:?} (phalanx must be built with --features docker)");
     }
 
     fn run(&self, arguments: &[&str]) -> CliOutput {
@@ -135,17 +121,6 @@ impl Agents {
 fn shell<'a>(flags: &[&'a str], script: &'a str) -> Vec<&'a str> {
     let run = ["docker", "run", WORKER, IMAGE, "--socket", "c.sock"];
     [&run[..], flags, &["--", "sh", "-c", script]].concat()
-}
-
-/// Polls until `poll` returns a value, and panics on timeout.
-fn eventually<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    for _ in 0..POLLS_MAX {
-        if let Some(found) = poll() {
-            return found;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    panic!("timed out waiting until {what}");
 }
 
 /// Starts a daemon and the agents, and loads the test image.
@@ -192,11 +167,11 @@ async fn docker_run_forwards_output_exit_code_and_signals() {
     assert!(absent.err.contains("not found: pull it"), "{absent:?}");
 
     let script = "trap 'echo caught; exit 9' INT; echo ready; while :; do sleep 0.05; done";
-    let mut running = agents.command(&shell(&[], script)).stdout(Stdio::piped()).spawn().unwrap();
+    let mut running = Process::spawn(agents.command(&shell(&[], script)).stdout(Stdio::piped())).unwrap();
     let mut output = BufReader::new(running.stdout.take().unwrap());
     let mut line = String::new();
     output.read_line(&mut line).unwrap();
-    kill("INT", running.id());
+    running.signal("INT").unwrap();
     output.read_to_string(&mut line).unwrap();
     assert_eq!((line.as_str(), running.wait().unwrap().code()), ("ready\ncaught\n", Some(9)));
     assert_eq!(agents.containers(), Vec::<Value>::new());

@@ -1,12 +1,12 @@
 //! A private Docker or Podman daemon for one test.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::thread;
+use std::process::Command;
 use std::time::Duration;
 
 use tempfile::TempDir;
+use test_kit::Process;
 use tests::until;
 
 /// The advice shown if the daemon cannot start.
@@ -15,9 +15,6 @@ const REQUIREMENTS: &str = "these tests start Docker daemons: run them as root w
 
 /// How long the daemon may take to respond or to exit before it is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(40);
-
-/// How often to check whether the daemon has exited.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The maximum number of attempts to start the daemon.
 const STARTS_MAX: u32 = 3;
@@ -40,7 +37,7 @@ const PODMAN: &str = "[containers]\ndefault_ulimits = [\"nofile=1024:1024\", \"n
 /// A running daemon. It is stopped on drop, or by the kernel if the test process dies.
 pub(crate) struct Daemon {
     directory: TempDir,
-    process: Option<Child>,
+    process: Option<Process>,
     engine: Engine,
 }
 
@@ -79,7 +76,6 @@ impl Daemon {
     }
 
     fn spawn(&mut self, options: &[&str]) {
-        let log = File::options().create(true).append(true).open(self.path("log")).unwrap();
         // `--pdeathsig` makes the kernel stop the daemon when the test's thread exits.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]);
@@ -91,9 +87,8 @@ impl Daemon {
             }
             Engine::Podman => self.add_podman_args(&mut command),
         }
-        command.args(options).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        let process = command.spawn().unwrap_or_else(|error| panic!("setpriv: {error}; {REQUIREMENTS}"));
-        self.process = Some(process);
+        let process = Process::logged(command.args(options), self.path("log"));
+        self.process = Some(process.unwrap_or_else(|error| panic!("{error}; {REQUIREMENTS}")));
     }
 
     fn add_podman_args(&self, command: &mut Command) {
@@ -158,7 +153,7 @@ impl Daemon {
 
     async fn signal(&mut self, signal: &str) {
         let mut process = self.process.take().unwrap();
-        kill(signal, process.id());
+        process.signal(signal).unwrap();
         until("the daemon exits", async || process.try_wait().unwrap().is_some()).await;
     }
 
@@ -191,20 +186,6 @@ impl Daemon {
     }
 }
 
-/// Returns whether `process` exits within [`TIMEOUT`].
-fn exits_in_time(process: &mut Child) -> bool {
-    let polls = TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
-    (0..polls).any(|_| {
-        thread::sleep(POLL_INTERVAL);
-        !matches!(process.try_wait(), Ok(None))
-    })
-}
-
-/// Sends a signal to a process.
-pub(crate) fn kill(signal: &str, process: u32) {
-    let _ = Command::new("kill").args(["-s", signal, &process.to_string()]).status();
-}
-
 impl Drop for Daemon {
     fn drop(&mut self) {
         let Some(mut process) = self.process.take() else { return };
@@ -215,12 +196,10 @@ impl Drop for Daemon {
         if !containers.is_empty() {
             let _ = self.client(&["rm", "--force"]).args(containers).output();
         }
-        kill("TERM", process.id());
-        if !exits_in_time(&mut process) {
-            eprintln!("the daemon did not exit; killing it. Its log:\n{}", self.log());
-            let _ = process.kill();
+        if let Err(error) = process.signal("TERM").and_then(|()| process.wait_for_exit(TIMEOUT)) {
+            eprintln!("killing the daemon: {error}. Its log:\n{}", self.log());
         }
-        let _ = process.wait();
+        drop(process);
         // The daemon leaves the host's network namespace mounted, which would prevent deleting the directory.
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
         let directory = self.directory.path().to_string_lossy();

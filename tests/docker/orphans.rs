@@ -1,47 +1,26 @@
 //! Containers left behind by a killed worker.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use phalanx::{CallError, TaskError};
 use phalanx_drivers::docker::{Container, DockerError, Orphan, load_bytes, orphans, remove, run};
+use test_kit::Process;
 use tests::{first, known_result, soon, until};
 
 use crate::archive::{IMAGE, archive, image};
 use crate::fixture::{Fixture, IGNORES_SIGTERM, WORKER, shell};
 
-/// A worker in a separate process, which is killed on drop.
-struct WorkerProcess(Child);
-
-impl WorkerProcess {
-    fn start(fixture: &Fixture, on_orphans: &str) -> Self {
-        let arguments = [
-            fixture.cluster.secret.expose().to_string(),
-            fixture.cluster.addresses()[0].to_string(),
-            WORKER.to_owned(),
-            fixture.daemon.socket().display().to_string(),
-            on_orphans.to_owned(),
-        ];
-        let mut command = Command::new(env!("CARGO_BIN_EXE_container-worker"));
-        Self(command.args(arguments).stdin(Stdio::null()).spawn().unwrap())
-    }
-
-    fn kill(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
-    }
-}
-
-impl Drop for WorkerProcess {
-    fn drop(&mut self) {
-        // The process may have been killed already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts a worker in a separate process.
+fn start_worker(fixture: &Fixture, on_orphans: &str) -> Process {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_container-worker"));
+    command.arg(fixture.cluster.secret.expose()).arg(fixture.cluster.addresses()[0].to_string());
+    command.arg(WORKER).arg(fixture.daemon.socket()).arg(on_orphans);
+    Process::spawn(command.stdin(Stdio::null())).unwrap()
 }
 
 /// Starts a container and then kills its worker.
 async fn make_orphan(fixture: &Fixture, on_orphans: &str) -> Container {
-    let mut worker = WorkerProcess::start(fixture, on_orphans);
+    let mut worker = start_worker(fixture, on_orphans);
     let archive = archive(&image("first"), &[IMAGE]);
     first("the worker loads the image", async || load_bytes(&fixture.worker(), archive.clone()).await.ok())
         .await;
@@ -60,7 +39,7 @@ async fn restarted_worker_removes_its_orphans() {
     // Containers that Phalanx did not create must be left alone.
     let foreign = ["run", "--detach", "--network=none", "--name=foreign", IMAGE, "sleep", "1000"];
     fixture.daemon.docker(&foreign);
-    let _again = WorkerProcess::start(&fixture, "remove");
+    let _again = start_worker(&fixture, "remove");
     until("the orphan is removed", async || fixture.daemon.containers() == ["foreign"]).await;
     assert_eq!(
         known_result("the orphan's task is reported as lost", async || container.finished().await).await,
@@ -76,7 +55,7 @@ async fn restarted_worker_removes_its_orphans() {
 async fn report_policy_lists_orphans_and_removes_them_on_request() {
     let fixture = Fixture::without_worker().await;
     let container = make_orphan(&fixture, "report").await;
-    let _again = WorkerProcess::start(&fixture, "report");
+    let _again = start_worker(&fixture, "report");
     let left = first("the orphan is listed", async || orphans(&fixture.worker()).await.ok()).await;
     let [Orphan { container: id, task, is_running: true, is_kept: false, .. }] = &left[..] else {
         panic!("{left:?}")

@@ -205,6 +205,7 @@ impl JobHandler<Probe> for ProbeHandler {
             }
             ProbeRequest::Block(number, milliseconds) => {
                 let unfinished = self.ledger.begin(number);
+                // Blocking the thread is the fault under test.
                 std::thread::sleep(Duration::from_millis(milliseconds));
                 unfinished.finish();
                 answer(String::new())

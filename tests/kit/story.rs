@@ -82,6 +82,7 @@ impl JobHandler<Story> for StoryHandler {
             StoryRequest::Fail(text) => Err(text),
             StoryRequest::Panic(text) => panic!("{text}"),
             StoryRequest::Block(milliseconds) => {
+                // Blocking the thread is the fault under test.
                 std::thread::sleep(Duration::from_millis(milliseconds));
                 Ok(milliseconds)
             }

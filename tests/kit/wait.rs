@@ -4,15 +4,13 @@ use std::future::Future;
 use std::time::Duration;
 
 use phalanx::TaskError;
-use tokio::time::{sleep, timeout};
+use test_kit::{Outcome, poll_async};
+use tokio::time::timeout;
 
 use crate::logs::Logs;
 
 /// The default timeout. It is far longer than a loaded machine needs, so it only catches hangs.
 pub const DEADLINE: Duration = Duration::from_secs(40);
-
-/// How often to poll a condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(15);
 
 /// The number of recent log lines shown on a timeout.
 const LINES_SHOWN: usize = 30;
@@ -31,44 +29,29 @@ pub fn soon<T>(what: &str, work: impl Future<Output = T>) -> impl Future<Output 
 /// # Panics
 /// Panics with the most recent log lines if `work` does not finish within `deadline`.
 pub async fn within<T>(deadline: Duration, what: &str, work: impl Future<Output = T>) -> T {
-    match timeout(deadline, work).await {
-        Ok(done) => done,
-        Err(_) => {
-            let lines = Logs::get().lines();
-            let from = lines.len().saturating_sub(LINES_SHOWN);
-            panic!(
-                "timed out after {deadline:?} waiting for: {what}; recent warnings:\n{}",
-                lines[from..].join("\n")
-            );
-        }
-    }
+    let outcome = timeout(deadline, work).await;
+    outcome.unwrap_or_else(|_| fail(&format!("timed out after {deadline:?} waiting for: {what}")))
 }
 
-/// Polls `holds` until it returns `true`.
+fn fail(error: &str) -> ! {
+    let lines = Logs::get().lines();
+    panic!("{error}; recent warnings:\n{}", lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"));
+}
+
+/// Polls `check` until it succeeds.
 ///
 /// # Panics
 /// Panics if the condition does not hold within [`DEADLINE`].
-pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let polling = async {
-        while !holds().await {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    soon(what, polling).await;
+pub async fn until<O: Outcome>(what: &str, check: impl AsyncFnMut() -> O) -> O::Value {
+    poll_async(DEADLINE, what, check).await.unwrap_or_else(|error| fail(&error))
 }
 
 /// Repeats `attempt` until it returns `Some`, and returns the value.
 ///
 /// # Panics
 /// Panics if no attempt succeeds within [`DEADLINE`].
-pub async fn first<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
-    let mut value = None;
-    until(what, async || {
-        value = attempt().await;
-        value.is_some()
-    })
-    .await;
-    value.expect("the wait only ends with a value")
+pub async fn first<T>(what: &str, attempt: impl AsyncFnMut() -> Option<T>) -> T {
+    until(what, attempt).await
 }
 
 /// Repeats `query` until a task's result is known. A single query returns [`TaskError::Unknown`] instead of

@@ -1,21 +1,19 @@
 //! Runs one `phalanx agent` in a namespace and queries it with the CLI.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use serde::de::DeserializeOwned;
+use test_kit::Process;
 
 use crate::cli_output::{Event, Listing, Status};
 use crate::net::Host;
 
 /// The timeout of one CLI command, in seconds.
 const CLI_TIMEOUT_SECONDS: &str = "15";
-
-/// The number of recent log lines shown on a failure.
-const LINES_SHOWN: usize = 12;
 
 /// The role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,8 +29,7 @@ pub(crate) struct Agent {
     pub(crate) host: Host,
     program: PathBuf,
     socket: PathBuf,
-    log: PathBuf,
-    process: Child,
+    process: Process,
 }
 
 /// The settings that all nodes of a cluster share.
@@ -94,20 +91,13 @@ impl Agent {
             lines.push(format!("advertise = [\"phalanx://{}:7000;transport={transport}\"]", host.ip));
         }
         fs::write(path(".toml"), lines.join("\n")).unwrap();
-        let log = File::create(path(".log")).unwrap();
         // `ip` and `setpriv` both use `exec`, so the child process is the agent itself.
-        let process = command("ip")
-            .args(["netns", "exec", &host.namespace, "setpriv", "--pdeathsig", "KILL"])
-            .arg(&settings.program)
-            .args(["agent", "--config"])
-            .arg(path(".toml"))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+        let mut agent = command("ip");
+        agent.args(["netns", "exec", &host.namespace, "setpriv", "--pdeathsig", "KILL"]);
+        agent.arg(&settings.program).args(["agent", "--config"]).arg(path(".toml"));
+        let process = Process::logged(&mut agent, path(".log")).unwrap();
         let (name, program) = (name.to_owned(), settings.program.clone());
-        Self { socket: path(".sock"), log: path(".log"), name, role, host, program, process }
+        Self { socket: path(".sock"), name, role, host, program, process }
     }
 
     /// Runs a CLI command and parses its JSON output. Returns `None` if the agent does not respond.
@@ -150,13 +140,6 @@ impl Agent {
     pub(crate) fn is_running(&mut self) -> bool {
         self.process.try_wait().unwrap().is_none()
     }
-
-    /// Returns the last lines of the agent's log.
-    pub(crate) fn last_lines(&self) -> String {
-        let text = fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n")
-    }
 }
 
 /// Returns a command whose environment has no Phalanx settings except `PHALANX_LOG`.
@@ -165,11 +148,4 @@ fn command(program: &str) -> Command {
     let kept = ["PATH", "PHALANX_LOG"].into_iter().filter_map(|name| Some((name, std::env::var_os(name)?)));
     command.env_clear().env("NO_COLOR", "1").envs(kept);
     command
-}
-
-impl Drop for Agent {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }

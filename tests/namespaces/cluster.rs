@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::thread::sleep;
 use std::time::Duration;
 
 use tempfile::TempDir;
+use test_kit::within;
 use tests::program;
 use tokio::time::Instant;
 
@@ -22,9 +22,6 @@ pub(crate) const AGREED_IN: Duration = Duration::from_secs(30);
 /// The time within which every worker is guaranteed to have exactly one owner, counted from when the control
 /// nodes agree on the membership. It applies only if few workers need a new owner.
 pub(crate) const SERVED_IN: Duration = Duration::from_secs(60);
-
-/// How often to poll a condition. Each poll starts a CLI process.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The agents and their network. The field order makes the agents stop before the network is removed.
 pub(crate) struct Cluster {
@@ -152,18 +149,8 @@ impl Cluster {
         holds: impl Fn(&Self) -> Result<(), String>,
     ) -> Duration {
         let started = Instant::now();
-        loop {
-            let Err(reason) = holds(self) else { return Instant::now() - started };
-            if Instant::now() - started > timeout {
-                panic!("timed out after {timeout:?} waiting until {what}: {reason}\n{}", self.logs());
-            }
-            sleep(POLL_INTERVAL);
-        }
-    }
-
-    fn logs(&self) -> String {
-        let logs = self.agents.iter().map(|agent| format!("--- {}\n{}", agent.name, agent.last_lines()));
-        logs.collect::<Vec<_>>().join("\n")
+        within(timeout, what, || holds(self));
+        Instant::now() - started
     }
 
     fn statuses(&self) -> Result<Vec<(&Agent, Status)>, String> {
@@ -294,7 +281,7 @@ impl Cluster {
     /// Asserts that no node has exited or restarted since `before`.
     pub(crate) fn assert_no_restarts(&mut self, before: &Snapshot) {
         for agent in &mut self.agents {
-            assert!(agent.is_running(), "{} has exited:\n{}", agent.name, agent.last_lines());
+            assert!(agent.is_running(), "{} has exited", agent.name);
             let generation = agent.status().unwrap().generation;
             assert_eq!(
                 generation, before.generations[&agent.name],

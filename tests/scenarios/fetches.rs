@@ -80,7 +80,8 @@ async fn slow_reader_slows_only_its_task() {
         let task = listen(shared(), &control, WORKER).await;
         let length = 64 * MEGABYTE;
         let mut fetch = fetch(&task, &FetchMode::Complete(length)).await;
-        // The task sends until all buffers are full, and then blocks.
+        // The task sends until all buffers are full, and then blocks. Only two equal readings some time apart
+        // show that.
         let mut before = 0;
         let given = first("the task stops sending", async || {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;

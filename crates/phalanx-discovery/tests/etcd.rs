@@ -20,8 +20,9 @@ use phalanx_discovery::{
     ResolveError, Resolver, StrategyAddress,
 };
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose};
-use real_etcd::{RealEtcd, free_port, strategy};
+use real_etcd::{RealEtcd, strategy};
 use serde_json::json;
+use test_kit::{free_port, poll_async};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -82,19 +83,11 @@ fn sockets(found: &Candidates) -> Vec<String> {
 
 /// Repeats the lookup until it returns exactly `expected`.
 async fn wait_for(strategy: &Etcd, context: &DiscoverContext, expected: &[&str]) {
-    let mut last = None;
-    let polling = async {
-        loop {
-            let found = strategy.find(context).await;
-            if found.as_ref().is_ok_and(|found| sockets(found) == expected) {
-                return;
-            }
-            last = Some(found);
-            sleep(Duration::from_millis(20)).await;
-        }
+    let lookup = async || match strategy.find(context).await {
+        Ok(found) if sockets(&found) == expected => Ok(()),
+        other => Err(format!("{other:?}")),
     };
-    let found = timeout(Duration::from_secs(20), polling).await;
-    found.unwrap_or_else(|_| panic!("expected {expected:?}, but the last lookup returned {last:?}"));
+    poll_async(Duration::from_secs(20), &format!("a lookup returns {expected:?}"), lookup).await.unwrap();
 }
 
 /// A node that stays announced in etcd until it is stopped or crashed.
@@ -191,7 +184,7 @@ async fn crashed_node_disappears_after_its_ttl() {
     );
     let found = etcd.strategy();
     wait_for(&found, &member_of("abc"), &["10.0.0.1:1"]).await;
-    // Lease renewals keep the record present at every lookup.
+    // Lease renewals keep the record present at every lookup. The sleeps add up to more than the TTL.
     for _ in 0..30 {
         sleep(Duration::from_millis(200)).await;
         assert_eq!(found.find(&member_of("abc")).await.unwrap().len(), 1);

@@ -56,7 +56,7 @@ async fn addresses_in_the_file_are_found() {
     assert_eq!(fixture.find().await, Ok(vec![]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_kind_of_file_change_is_detected() {
     let fixture = Fixture::new();
     fixture.write("10.0.0.1:1\n");
@@ -81,7 +81,7 @@ async fn every_kind_of_file_change_is_detected() {
     assert!(timeout(Duration::from_millis(2_500), fixture.strategy.changed(&fixture.context)).await.is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn change_is_reported_once_without_a_lookup() {
     let fixture = Fixture::new();
     fixture.find().await.unwrap_err();

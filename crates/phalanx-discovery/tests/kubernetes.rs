@@ -17,6 +17,7 @@ use phalanx_discovery::{
     ResolveError, Resolver, StrategyAddress,
 };
 use serde_json::{Value, json};
+use test_kit::poll_async;
 use tokio::time::timeout;
 
 /// A resolver that knows only `fake.example`.
@@ -344,15 +345,8 @@ async fn watch_wakes_only_when_candidates_change() {
 }
 
 /// Polls until `condition` is true, and panics after 20 s.
-async fn until(what: &str, condition: impl AsyncFn() -> bool) {
-    let waiting = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(Duration::from_secs(20), waiting)
-        .await
-        .unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+async fn until(what: &str, condition: impl AsyncFnMut() -> bool) {
+    poll_async(Duration::from_secs(20), what, condition).await.unwrap();
 }
 
 /// Repeats a node's usual cycle (look up, wait for a change, look up again) and checks that the server sees

@@ -12,20 +12,14 @@ use std::time::Duration;
 
 use beacons::{Cluster, OURS, TIMEOUT, announcement, strategy};
 use phalanx_discovery::{Discover, DiscoverContext, DynDiscover, Journal};
+use test_kit::{free_port, poll_async};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-/// The delay between polls for an expected result.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Returns a multicast discovery address that no other test uses. It has a port that was free a moment ago.
+/// Returns a multicast discovery address that no other test uses.
 fn group() -> String {
     format!("phalanx://239.255.7.7:{};discover=multicast;interface=lo", free_port())
-}
-
-fn free_port() -> u16 {
-    UdpSocket::bind("0.0.0.0:0").unwrap().local_addr().unwrap().port()
 }
 
 /// A node that announces itself until it is withdrawn.
@@ -67,15 +61,11 @@ async fn sockets(strategy: &DynDiscover, context: &DiscoverContext) -> Vec<Strin
 
 /// Repeats the lookup until it returns exactly `expected`.
 async fn until(strategy: &DynDiscover, context: &DiscoverContext, expected: &[&str]) {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let found = sockets(strategy, context).await;
-        if found == expected {
-            return;
-        }
-        assert!(Instant::now() < deadline, "found {found:?}, expected {expected:?}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let lookup = async || match sockets(strategy, context).await {
+        found if found == expected => Ok(()),
+        found => Err(format!("{found:?}")),
+    };
+    poll_async(TIMEOUT, &format!("a lookup returns {expected:?}"), lookup).await.unwrap();
 }
 
 #[tokio::test]
@@ -100,7 +90,8 @@ async fn first_lookup_sends_a_query_and_gets_a_response() {
     let (text, context) = (format!("{};interval=60s", group()), OURS.context(false));
     let _node = Node::new(&text, &context, "c1", "10.0.0.1:1");
     until(&strategy(&text), &context, &["10.0.0.1:1"]).await;
-    // Let the responses to the earlier queries finish.
+    // Let the responses to the earlier queries finish. They are delayed at random, and the API does not
+    // show whether one is pending.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     let late = strategy(&text);
     timeout(Duration::from_secs(5), until(&late, &context, &["10.0.0.1:1"])).await.unwrap();
@@ -135,8 +126,7 @@ async fn foreign_and_forged_beacons_are_counted_and_ignored() {
     let _forger = Node::new(&text, &Cluster { seed: 3, ..OURS }.context(false), "f1", "10.0.0.9:1");
     let _node = Node::new(&text, &context, "c1", "10.0.0.1:1");
     let listener = strategy(&text);
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    let lookup = async || {
         let journal = Journal::default();
         let found = sockets(&listener, &context.clone().with_journal(journal.clone())).await;
         assert!(found.is_empty() || found == ["10.0.0.1:1"], "{found:?}");
@@ -148,12 +138,9 @@ async fn foreign_and_forged_beacons_are_counted_and_ignored() {
             "239.255.7.7",
             "on lo",
         ];
-        if fragments.iter().all(|fragment| seen.contains(fragment)) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{seen}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        if fragments.iter().all(|fragment| seen.contains(fragment)) { Ok(()) } else { Err(seen) }
+    };
+    poll_async(TIMEOUT, "the journal reports every beacon", lookup).await.unwrap();
 }
 
 #[tokio::test]

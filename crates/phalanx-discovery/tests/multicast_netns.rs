@@ -6,12 +6,13 @@
 mod beacons;
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use beacons::{Cluster, OURS, TIMEOUT, announcement, strategy};
 use phalanx_discovery::{Announcement, Discover, DiscoverContext, DynDiscover, Journal};
+use test_kit::Process;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -83,7 +84,7 @@ impl Drop for Network {
 
 /// A node in a child process, which prints what it finds. It is killed on drop.
 struct Peer {
-    process: Child,
+    _process: Process,
     commands: ChildStdin,
     lines: Receiver<String>,
 }
@@ -91,22 +92,22 @@ struct Peer {
 impl Peer {
     fn start(namespace: &str, text: &str, cluster: Cluster, role: &str) -> Self {
         let binary = std::env::current_exe().unwrap();
-        let mut process = Command::new("ip")
+        let mut command = Command::new("ip");
+        command
             .args(["netns", "exec", namespace])
             .arg(binary)
             .args(["--exact", "be_a_peer", "--nocapture"])
             .env(PEER, format!("{text} {} {role}", cluster.seed))
             .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+            .stdout(Stdio::piped());
+        let mut process = Process::spawn(&mut command).unwrap();
         let output = BufReader::new(process.stdout.take().unwrap());
         let (sender, lines) = sync_channel(LINES_MAX);
         std::thread::spawn(move || {
             output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
         let commands = process.stdin.take().unwrap();
-        Self { process, commands, lines }
+        Self { _process: process, commands, lines }
     }
 
     /// Makes the peer announce `node`, replacing its previous announcement. An empty name only withdraws the
@@ -131,13 +132,6 @@ impl Peer {
 
     fn until_found(&self, expected: &str) {
         self.until(expected, |line| line == format!("found {expected}"));
-    }
-}
-
-impl Drop for Peer {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

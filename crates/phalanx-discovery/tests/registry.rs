@@ -8,7 +8,7 @@ mod beacons;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +16,10 @@ use beacons::{Cluster, OURS, TIMEOUT, announcement, strategy};
 use phalanx_base::Generation;
 use phalanx_discovery::{Discover, DiscoverContext, DynDiscover, Journal, Registry};
 use tempfile::TempDir;
+use test_kit::{Process, poll_async};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
-
-/// The delay between polls for an expected result.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The environment variable that makes this test binary run as a node. Its value holds the address of the
 /// discovery strategy, and the node's name, generation and address.
@@ -43,11 +41,11 @@ async fn be_a_peer() {
 }
 
 /// A node in a child process, which is killed on drop.
-struct Peer(Child);
+struct Peer(Process);
 
 impl Peer {
     fn start(text: &str, node: &str, generation: u64, address: &str) -> Self {
-        Self(Self::command(text, node, generation, address).spawn().unwrap())
+        Self(Process::spawn(&mut Self::command(text, node, generation, address)).unwrap())
     }
 
     fn command(text: &str, node: &str, generation: u64, address: &str) -> Command {
@@ -61,15 +59,7 @@ impl Peer {
 
     /// Kills the process with SIGKILL, so that it cannot clean up.
     fn kill(mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
-    }
-}
-
-impl Drop for Peer {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        self.0.kill();
     }
 }
 
@@ -88,15 +78,12 @@ async fn sockets(strategy: &impl Discover, context: &DiscoverContext) -> Vec<Str
 
 /// Repeats the lookup until it returns exactly `expected`.
 async fn until(strategy: &impl Discover, expected: &[&str]) {
-    let (deadline, context) = (Instant::now() + TIMEOUT, OURS.context(true));
-    loop {
-        let found = sockets(strategy, &context).await;
-        if found == expected {
-            return;
-        }
-        assert!(Instant::now() < deadline, "found {found:?}, expected {expected:?}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let context = OURS.context(true);
+    let lookup = async || match sockets(strategy, &context).await {
+        found if found == expected => Ok(()),
+        found => Err(format!("{found:?}")),
+    };
+    poll_async(TIMEOUT, &format!("a lookup returns {expected:?}"), lookup).await.unwrap();
 }
 
 fn names(directory: &Path) -> Vec<String> {
@@ -312,7 +299,10 @@ async fn change_is_reported_once() {
     let directory = directory();
     let (registry, context) = (Registry::at(directory.path()), OURS.context(true));
     assert_eq!(sockets(&registry, &context).await, [""; 0]);
+    // No other process runs yet, so the polls can happen in virtual time.
+    tokio::time::pause();
     assert!(timeout(Duration::from_millis(1_500), registry.changed(&context)).await.is_err());
+    tokio::time::resume();
     let _node = Peer::start(&text(&directory), "c1", 1, "10.0.0.1:1");
     timeout(TIMEOUT, registry.changed(&context)).await.unwrap();
     until(&registry, &["10.0.0.1:1"]).await;
@@ -324,7 +314,7 @@ async fn runtime_directory_is_the_default() {
     let runtime = directory();
     let text = "phalanx://;discover=registry";
     let mut command = Peer::command(text, "c1", 1, "10.0.0.1:1");
-    let _node = Peer(command.env("XDG_RUNTIME_DIR", runtime.path()).spawn().unwrap());
+    let _node = Peer(Process::spawn(command.env("XDG_RUNTIME_DIR", runtime.path())).unwrap());
     let directory = runtime.path().join("phalanx");
     until(&Registry::at(&directory), &["10.0.0.1:1"]).await;
     assert_eq!(fs::metadata(&directory).unwrap().permissions().mode() & 0o777, 0o700);

@@ -10,6 +10,7 @@ use std::time::Duration;
 use opentelemetry::trace::{Tracer as _, TracerProvider as _};
 use phalanx_base::Entropy;
 use phalanx_telemetry::Otlp;
+use test_kit::{free_port, poll_async};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -58,19 +59,14 @@ async fn collector(answer: Option<&'static str>) -> u16 {
 
 #[tokio::test]
 async fn rejected_spans_are_dropped_and_counted() {
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
     let refusing =
         collector(Some("HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")).await;
-    for port in [closed, refusing] {
+    for port in [free_port(), refusing] {
         let otlp = start(port, &[("OTEL_EXPORTER_OTLP_TIMEOUT", "200")]);
         emit_spans(&otlp, 3);
-        timeout(Duration::from_secs(20), async {
-            while otlp.dropped() < 3 {
-                tokio::task::yield_now().await;
-            }
-        })
-        .await
-        .unwrap();
+        poll_async(Duration::from_secs(20), "the spans are dropped", async || otlp.dropped() >= 3)
+            .await
+            .unwrap();
         otlp.close(Duration::from_secs(1)).await;
     }
 }

@@ -6,7 +6,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use phalanx_transport::{
     AdmitAll, CloseReason, DialError, Endpoint, EndpointConfig, LinkLost, LocalNode, Seams, Secret,
     SystemEntropy,
 };
+use test_kit::Process;
 use tokio::time::Instant;
 
 /// The environment variable that makes this binary act as the peer. Its value is the secret.
@@ -50,35 +51,21 @@ async fn peer() {
 
 /// The peer's child process, which is killed on drop.
 struct Peer {
-    child: Child,
+    process: Process,
     address: SocketAddr,
 }
 
 impl Peer {
     fn start(secret: &Secret) -> Self {
-        let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["peer", "--exact", "--nocapture"])
-            .env(PEER_SECRET_ENV, secret.expose())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["peer", "--exact", "--nocapture"]).env(PEER_SECRET_ENV, secret.expose());
+        let mut process = Process::spawn(command.stdout(Stdio::piped())).unwrap();
+        let lines = BufReader::new(process.stdout.take().unwrap()).lines();
         let address = lines
             .map_while(Result::ok)
             .find_map(|line| line.strip_prefix("listening ").and_then(|address| address.parse().ok()))
             .unwrap();
-        Self { child, address }
-    }
-
-    fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-}
-
-impl Drop for Peer {
-    fn drop(&mut self) {
-        self.kill();
+        Self { process, address }
     }
 }
 
@@ -92,7 +79,7 @@ async fn killed_process_is_detected_on_idle_links() {
     }
     // Stay idle for a while, so that no packet in flight can reveal the kill.
     assert!(tokio::time::timeout(Duration::from_millis(1500), links[0].closed()).await.is_err());
-    peer.kill();
+    peer.process.kill();
     let killed = Instant::now();
     for link in &links {
         assert_eq!(link.closed().await, LinkLost::ProcessGone);
@@ -115,7 +102,7 @@ async fn restarted_process_on_the_same_port_resets_old_links() {
     let secret = Secret::generate(&SystemEntropy::new());
     let (node, mut peer) = (bind("a", &secret, "127.0.0.1:0"), Peer::start(&secret));
     let link = node.dial(peer.address).await.unwrap();
-    peer.kill();
+    peer.process.kill();
     let _restarted = bind("b", &secret, &peer.address.to_string());
     let killed = Instant::now();
     let lost = link.closed().await;

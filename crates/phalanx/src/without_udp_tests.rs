@@ -12,8 +12,9 @@ use phalanx_jobs::{
     EventContext, EventHandler, JobClass, JobHandler, RequestContext, TaskContext, TaskError,
 };
 use phalanx_transport::{Network, Received, Tcp, TokioNetwork, Transmit, UdpSocket, Writable};
+use test_kit::until;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::{Config, Control, Environment, Nothing, Secret, StaticPeers, SystemEntropy, Worker};
 
@@ -130,12 +131,8 @@ async fn assert_cluster_works_over(transport: TransportKind) {
     };
     let first = control("c0", Vec::new()).await;
     let second = control("c1", vec![first.local_addr()]).await;
-    let formed = async {
-        while [&first, &second].iter().any(|node| node.cluster().borrow().roster.active().count() < 2) {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, formed).await.expect("the cluster should form");
+    let sees_both = |node: &Control| node.cluster().borrow().roster.active().count() >= 2;
+    until("the cluster forms", async || sees_both(&first) && sees_both(&second)).await;
     let worker = Worker::builder("walled", secret.worker_credential()).id("w").listen("127.0.0.1:0");
     let worker = worker.environment(environment()).job::<Gauge>(GaugeHandler).config(config.clone());
     let peers = StaticPeers::new([first.local_addr(), second.local_addr()]);

@@ -144,7 +144,7 @@ async fn processes_and_cgroups_of_dead_supervisor_are_removed() {
     let start_worker =
         || WorkerProcess::start_in_cgroup(&fixture, "cleared-w", directory.path(), "keep", Some(&parent.0));
     let mut worker = start_worker();
-    let [sleeps, leads] = [71, 72].map(marker);
+    let [sleeps, leads] = [marker(), marker()];
     let limits = Limits { processes: Some(50), memory_bytes: Some(64 << 20), ..Limits::default() };
     // The first `sleep` leaves the process group, so only its cgroup links it to the task.
     let script = format!("setsid sleep {sleeps} & echo parent $PPID; sleep {sleeps}");

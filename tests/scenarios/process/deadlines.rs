@@ -81,7 +81,7 @@ async fn deadlines_are_enforced_while_worker_is_frozen_or_dead() {
     let stop_after = OnDisconnect::StopAfter { milliseconds: 1_000 };
     let [at_frozen, at_killed] =
         ["lease-frozen", "lease-killed"].map(|name| fixture.worker(name).on_disconnect(stop_after));
-    let running = marker(61);
+    let running = marker();
     // The script prints `ready` only after its first lease would have expired, and exits with 0 on SIGTERM.
     let script = format!(
         "trap 'exit 0' TERM; sleep 4; echo ready; while test -d {}; do sleep 0.05; done",
@@ -99,10 +99,10 @@ async fn deadlines_are_enforced_while_worker_is_frozen_or_dead() {
     let timed = start(&fixture.worker("lease-killed"), &timed).await;
     fixture.event_log.wait(&timed, "the program starts", |events| !events.is_empty()).await;
 
-    frozen.signal("-STOP");
+    frozen.signal("STOP");
     killed.kill();
     until("the supervisors stop all three programs", async || processes(&running).is_empty()).await;
-    frozen.signal("-CONT");
+    frozen.signal("CONT");
     let _again = spawn_worker("lease-killed", 1);
     for (worker, program) in &programs {
         let (state, reason) = exit_status(worker, program).await;

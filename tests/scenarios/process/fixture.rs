@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::sync_channel;
 
 use phalanx::{Config, EventContext, EventHandler, NodeId, TaskId, WorkerHandle};
@@ -218,8 +219,9 @@ pub(crate) fn fixture() -> &'static Fixture {
 }
 
 /// Returns a unique `sleep` duration, which identifies a test's processes by their command line.
-pub(crate) fn marker(number: u32) -> String {
-    format!("4000.{}{number:03}", std::process::id())
+pub(crate) fn marker() -> String {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    format!("4000.{}{:03}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Returns the PIDs of the live processes that have `marker` as an argument.

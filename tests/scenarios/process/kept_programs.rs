@@ -82,7 +82,7 @@ async fn kept_programs_survive_worker_restart_and_others_are_killed() {
     let real = fs::canonicalize(directory.path()).unwrap();
     let fixture = Fixture::start("again-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "again-w", directory.path(), "keep");
-    let [kept_marker, short_marker, killed_marker] = [21, 22, 23].map(marker);
+    let [kept_marker, short_marker, killed_marker] = [marker(), marker(), marker()];
     let go = directory.path().join("go");
     let keeps =
         |script: &str, marker: &str| shell(&guarded(directory.path(), script)).argument(marker).keep();
@@ -170,7 +170,7 @@ async fn graceful_shutdown_leaves_kept_programs_and_stops_the_rest() {
     let directory = tempfile::tempdir().unwrap();
     let fixture = Fixture::start("order-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "order-w", directory.path(), "keep");
-    let [keeps, stops] = [31, 32].map(marker);
+    let [keeps, stops] = [marker(), marker()];
     let script = "echo ready; while read x; do echo got $x; done; exit 5";
     let kept = start(&fixture, "order-w", &shell(script).argument(&keeps).open_stdin().keep()).await;
     let script =
@@ -201,7 +201,7 @@ async fn program_is_not_kept_after_stop_or_if_policy_forbids_it() {
     let directory = tempfile::tempdir().unwrap();
     let fixture = Fixture::start("told-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "told-w", directory.path(), "keep");
-    let [stopping, left, killed] = [41, 42, 43].map(marker);
+    let [stopping, left, killed] = [marker(), marker(), marker()];
     let ignoring_term = |marker: &str| {
         let script = format!("trap '' TERM; echo ready; while here; do sleep 0.05; done; : {marker}");
         shell(&guarded(directory.path(), &script)).argument(marker).keep()
@@ -238,7 +238,7 @@ async fn supervisor_that_dies_while_worker_is_down_ends_its_program() {
     let directory = tempfile::tempdir().unwrap();
     let fixture = Fixture::start("alone-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "alone-w", directory.path(), "keep");
-    let sleeps = marker(51);
+    let sleeps = marker();
     let program =
         start(&fixture, "alone-w", &shell(&format!("echo parent $PPID; exec sleep {sleeps}")).keep()).await;
     wait_for_output(&fixture, &program, "\n").await;

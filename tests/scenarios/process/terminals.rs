@@ -45,7 +45,7 @@ async fn interactive_shell_handles_input_resize_and_interrupt() {
     program.write("stty size\n").await.unwrap();
     wait_for_output(&program, "40 132\r\n").await;
     // Ctrl-C interrupts the foreground process, not the shell.
-    let sleeps = marker(61);
+    let sleeps = marker();
     program.write(format!("sleep {sleeps}\n")).await.unwrap();
     until("the `sleep` process runs", async || !processes(&sleeps).is_empty()).await;
     program.write(vec![3]).await.unwrap();
@@ -61,7 +61,7 @@ async fn interactive_shell_handles_input_resize_and_interrupt() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stop_hangs_up_terminal_and_leaves_no_process() {
-    let sleeps = marker(62);
+    let sleeps = marker();
     let program = fixture().run(WORKER, shell("PS1='> ' exec sh -i").terminal(24, 80)).await;
     wait_for_output(&program, "> ").await;
     // Stopping the shell must also end a background job, even though the job has its own process group and

@@ -83,7 +83,7 @@ async fn wait_until_none_left(marker: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn program_that_ignores_stop_is_killed_with_descendants_after_grace() {
-    let sleeps = marker(1);
+    let sleeps = marker();
     let program = fixture().shell(WORKER, &ignoring_script(&sleeps)).await;
     wait_until_all_running(&sleeps).await;
     program.stop(Duration::from_millis(300)).await.unwrap();
@@ -94,7 +94,7 @@ async fn program_that_ignores_stop_is_killed_with_descendants_after_grace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn program_exit_kills_remaining_descendants() {
-    let sleeps = marker(2);
+    let sleeps = marker();
     let script =
         format!("sleep {sleeps} & setsid sleep {sleeps} & while test -z \"$x\"; do read x; done; exit 4");
     let program = fixture().run(WORKER, super::fixture::shell(&script).open_stdin()).await;
@@ -119,7 +119,7 @@ async fn exited_orphans_are_reaped_while_program_runs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_task_leaves_no_process() {
-    let sleeps = marker(3);
+    let sleeps = marker();
     let program = fixture().shell(WORKER, &ignoring_script(&sleeps)).await;
     wait_until_all_running(&sleeps).await;
     // With no grace period, the worker drops the task.

@@ -30,7 +30,7 @@ async fn killed_worker_leaves_no_process() {
     let directory = tempfile::tempdir().unwrap();
     let fixture = Fixture::start("killed-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "killed-w", directory.path(), "kill");
-    let sleeps = marker(11);
+    let sleeps = marker();
     let _program = start(&fixture, "killed-w", &sleeps).await;
     worker.kill();
     until("no process is left", async || processes(&sleeps).is_empty()).await;
@@ -42,7 +42,7 @@ async fn dropped_worker_leaves_no_process_even_if_policy_allows_keeping() {
     let directory = tempfile::tempdir().unwrap();
     let keeps = policy(directory.path()).allow_keeping();
     let mut fixture = Fixture::start("stops-c", directory.path().to_owned(), [("stops-w", keeps)]).await;
-    let sleeps = marker(13);
+    let sleeps = marker();
     let _program = start(&fixture, "stops-w", &sleeps).await;
     drop(fixture.cluster.take_worker("stops-w"));
     until("no process is left", async || processes(&sleeps).is_empty()).await;
@@ -54,7 +54,7 @@ async fn killed_supervisor_ends_its_program_and_fails_the_task() {
     let directory = tempfile::tempdir().unwrap();
     let policy = policy(directory.path());
     let fixture = Fixture::start("super-c", directory.path().to_owned(), [("super-w", policy)]).await;
-    let sleeps = marker(14);
+    let sleeps = marker();
     let program =
         fixture.shell("super-w", &format!("echo $PPID; setsid sleep {sleeps} & sleep {sleeps}")).await;
     until("both processes are running", async || processes(&sleeps).len() == 2).await;
@@ -81,7 +81,7 @@ async fn restarted_worker_kills_orphans_of_dead_supervisor() {
     let directory = tempfile::tempdir().unwrap();
     let fixture = Fixture::start("orphans-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "orphans-w", directory.path(), "keep");
-    let (handle, [orphans, kept]) = (fixture.worker("orphans-w"), [15, 16].map(marker));
+    let (handle, [orphans, kept]) = (fixture.worker("orphans-w"), [marker(), marker()]);
     let start = async |run: Run| {
         first("the program starts", async || phalanx_drivers::process::run(&handle, run.clone()).await.ok())
             .await
@@ -100,7 +100,7 @@ async fn restarted_worker_kills_orphans_of_dead_supervisor() {
     })
     .await;
 
-    worker.signal("-STOP");
+    worker.signal("STOP");
     let supervisor = super::fixture::text(&events, phalanx_drivers::process::Stream::Stdout);
     assert!(Command::new("kill").args(["-KILL", supervisor.trim()]).status().unwrap().success());
     worker.kill();

@@ -2,12 +2,14 @@
 
 use std::io::Write;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
+
+use test_kit::Process;
 
 use super::fixture::Fixture;
 
 /// A worker in a separate process, which is killed on drop.
-pub(crate) struct WorkerProcess(Child);
+pub(crate) struct WorkerProcess(Process);
 
 impl WorkerProcess {
     /// Starts a worker that runs programs in `directory`. With an `exit_mode` of `keep`, the programs keep
@@ -64,31 +66,22 @@ impl WorkerProcess {
             directory.display().to_string(),
             exit_mode.into(),
         ];
-        Self(command.args(arguments).args(group).stdin(Stdio::piped()).spawn().unwrap())
+        Self(Process::spawn(command.args(arguments).args(group).stdin(Stdio::piped())).unwrap())
     }
 
     /// Kills the worker with SIGKILL and waits for it to exit.
     pub(crate) fn kill(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
+        self.0.kill();
     }
 
-    /// Sends the worker a signal, given as an option of `kill` such as `-STOP`.
+    /// Sends the worker a signal, given as a name such as `STOP`.
     pub(crate) fn signal(&self, signal: &str) {
-        assert!(Command::new("kill").args([signal, &self.0.id().to_string()]).status().unwrap().success());
+        self.0.signal(signal).unwrap();
     }
 
     /// Shuts the worker down gracefully and waits for it to exit.
     pub(crate) fn stop(&mut self) {
         self.0.stdin.take().unwrap().write_all(b"stop\n").unwrap();
         assert!(self.0.wait().unwrap().success());
-    }
-}
-
-impl Drop for WorkerProcess {
-    fn drop(&mut self) {
-        // The worker may already have exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }

@@ -1,16 +1,16 @@
 //! Runs agents of either version as child processes, and CLI commands of either version against them.
 
 use std::fmt;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
+use test_kit::{Process, poll};
 
 /// How long to wait for a condition on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A cluster's directory. It holds the secret, and each node's data directory, socket and log.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ pub(super) struct Node {
     pub(super) name: &'static str,
     /// Whether the node runs the current version.
     pub(super) is_new: bool,
-    process: Child,
+    process: Process,
 }
 
 impl Node {
@@ -75,47 +75,23 @@ impl Node {
         is_new: bool,
     ) -> Result<Self, String> {
         let configuration = format!("{name}.toml");
-        let log = File::options().create(true).append(true).open(directory.0.join(format!("{name}.log")));
-        let log = log.map_err(|error| format!("cannot open the log of {name}: {error}"))?;
         let mut command = directory.command(program, &["agent", "--config", &configuration]);
-        let process = command.stdout(Stdio::null()).stderr(log).spawn();
-        let process = process.map_err(|error| format!("cannot run {}: {error}", program.display()))?;
+        let process = Process::logged(&mut command, directory.0.join(format!("{name}.log")))?;
         Ok(Self { name, is_new, process })
     }
 
     /// Stops the agent with `SIGTERM`, as a service manager does, and waits for it to exit.
     pub(super) fn stop(&mut self) -> Result<(), String> {
-        let pid = self.process.id().to_string();
-        let signalled = Command::new("kill").args(["-TERM", &pid]).status();
-        signalled.map_err(|error| format!("cannot run kill: {error}"))?;
-        eventually(&format!("{} stops", self.name), || match self.process.try_wait() {
-            Ok(Some(status)) if status.success() => Ok(()),
-            Ok(Some(status)) => Err(format!("the agent failed: {status}")),
-            Ok(None) => Err("the agent is still running".to_owned()),
-            Err(error) => Err(error.to_string()),
-        })
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // This fails if the process has already exited.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        self.process.signal("TERM")?;
+        match self.process.wait_for_exit(TIMEOUT) {
+            Ok(status) if status.success() => Ok(()),
+            Ok(status) => Err(format!("{} failed while stopping: {status}", self.name)),
+            Err(error) => Err(format!("{} did not stop: {error}", self.name)),
+        }
     }
 }
 
 /// Polls `check` until it succeeds. After `TIMEOUT`, returns an error with `what` and the last failure.
-#[expect(clippy::disallowed_methods, reason = "waits for real processes in real time")]
-pub(super) fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> Result<T, String> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match check() {
-            Ok(found) => return Ok(found),
-            Err(why) if Instant::now() >= deadline => {
-                return Err(format!("check \"{what}\" did not pass within {TIMEOUT:?}: {why}"));
-            }
-            Err(_) => std::thread::sleep(POLL_INTERVAL),
-        }
-    }
+pub(super) fn eventually<T>(what: &str, check: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+    poll(TIMEOUT, what, check)
 }

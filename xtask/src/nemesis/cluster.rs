@@ -1,30 +1,30 @@
 //! A cluster of agent processes, each in its own network namespace, and the faults that act on it.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
+use test_kit::{Process, poll};
 
 use super::schedule::{CONTROLS, Fault, NODES, Node};
 
 /// How long to wait for a condition on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The time limit of one CLI command, as an argument of `timeout`.
 const COMMAND_TIMEOUT: &str = "20s";
 
-/// A running cluster. It needs no `Drop`, because its processes and namespaces end with the sandbox.
+/// A running cluster. Its namespaces end with the sandbox.
 #[derive(Debug)]
 pub(super) struct Cluster {
     program: PathBuf,
     /// The directory with each node's configuration, data, socket and log, and with the workload's files.
     pub(super) directory: PathBuf,
-    /// The agents that have not been killed.
-    agents: BTreeMap<Node, Child>,
+    /// The agents that have not been killed. Removing one kills it.
+    agents: BTreeMap<Node, Process>,
 }
 
 impl Cluster {
@@ -72,11 +72,9 @@ impl Cluster {
     }
 
     fn start_agent(&mut self, node: Node) -> Result<(), String> {
-        let log = File::options().create(true).append(true).open(self.directory.join(format!("{node}.log")));
-        let log = log.map_err(|error| format!("cannot open the log of {node}: {error}"))?;
         let mut command = self.command(&["ip", "netns", "exec", node]);
-        let agent = command.args(["agent", "--config", &format!("{node}.toml")]).stderr(log).spawn();
-        self.agents.insert(node, agent.map_err(|error| format!("cannot start {node}: {error}"))?);
+        command.args(["agent", "--config", &format!("{node}.toml")]);
+        self.agents.insert(node, Process::logged(&mut command, self.directory.join(format!("{node}.log")))?);
         Ok(())
     }
 
@@ -126,12 +124,8 @@ impl Cluster {
 
     pub(super) fn inject(&mut self, fault: &Fault) -> Result<(), String> {
         match fault {
-            Fault::Kill(node) => {
-                let mut agent = self.agents.remove(node).ok_or(format!("{node} is already down"))?;
-                let killed = agent.kill().and_then(|()| agent.wait());
-                killed.map(drop).map_err(|error| format!("cannot kill {node}: {error}"))
-            }
-            Fault::Freeze(node) => self.signal(node, "STOP"),
+            Fault::Kill(node) => self.agents.remove(node).map(drop).ok_or(format!("{node} is already down")),
+            Fault::Freeze(node) => self.agents[node].signal("STOP"),
             Fault::Partition(a, b) => drop_packets(a, b).and_then(|()| drop_packets(b, a)),
             Fault::OneWay(from, to) => drop_packets(from, to),
         }
@@ -140,18 +134,11 @@ impl Cluster {
     pub(super) fn heal(&mut self, fault: &Fault) -> Result<(), String> {
         match fault {
             Fault::Kill(node) => self.start_agent(node),
-            Fault::Freeze(node) => self.signal(node, "CONT"),
+            Fault::Freeze(node) => self.agents[node].signal("CONT"),
             Fault::Partition(..) | Fault::OneWay(..) => NODES
                 .iter()
                 .try_for_each(|node| run(&format!("ip netns exec {node} iptables --wait --flush"))),
         }
-    }
-
-    fn signal(&self, node: Node, signal: &str) -> Result<(), String> {
-        // The shell's builtin is used, because minimal systems have no `kill` executable.
-        let line = format!("kill -{signal} {}", self.agents[node].id());
-        let sent = output(Command::new("sh").args(["-c", &line]));
-        sent.map(drop).map_err(|error| format!("cannot send SIG{signal} to {node}: {error}"))
     }
 }
 
@@ -188,18 +175,6 @@ pub(super) fn now() -> Instant {
 }
 
 /// Polls `check` until it succeeds. After `TIMEOUT`, returns an error with `promise` and the last failure.
-pub(super) fn eventually<T>(
-    promise: &str,
-    mut check: impl FnMut() -> Result<T, String>,
-) -> Result<T, String> {
-    let deadline = now() + TIMEOUT;
-    loop {
-        match check() {
-            Ok(found) => return Ok(found),
-            Err(why) if now() >= deadline => {
-                return Err(format!("violated \"{promise}\": after {TIMEOUT:?}, {why}"));
-            }
-            Err(_) => std::thread::sleep(POLL_INTERVAL),
-        }
-    }
+pub(super) fn eventually<T>(promise: &str, check: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+    poll(TIMEOUT, promise, check).map_err(|error| format!("violated a guarantee: {error}"))
 }

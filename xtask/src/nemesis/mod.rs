@@ -15,10 +15,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::Workspace;
-use cluster::{Cluster, POLL_INTERVAL, now};
+use cluster::{Cluster, now};
 pub(crate) use sandbox::missing_prerequisite;
 use schedule::{Episode, Fault};
 use workload::Workload;
+
+/// The delay between two steps of the workload.
+const STEP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The command-line options of `cargo xtask nemesis`.
 #[derive(Debug, PartialEq, Eq)]
@@ -87,7 +90,7 @@ fn round(
             if now() >= end {
                 return Ok::<(), String>(());
             }
-            std::thread::sleep(POLL_INTERVAL);
+            std::thread::sleep(STEP_INTERVAL);
         }
     };
     let mut previous_end = 0;

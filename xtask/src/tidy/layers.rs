@@ -76,6 +76,9 @@ const ALONE: &str = "facade";
 /// The package of the development tasks, which must build even when nothing else does.
 const CHECKS: &str = "xtask";
 
+/// The test helpers, which depend on no other package. Released crates may use them only in tests.
+const TEST_KIT: &str = "test-kit";
+
 /// Reports dependencies on a higher or sibling layer, and packages that have no layer.
 pub(super) fn check(workspace: &Workspace) -> Vec<Violation> {
     let names: Vec<&str> = workspace.packages.iter().map(|package| package.name.as_str()).collect();
@@ -98,7 +101,10 @@ fn check_package(package: &Package, workspace: &[&str]) -> Vec<String> {
     }
     let internal =
         package.dependencies.iter().filter(|dependency| workspace.contains(&dependency.name.as_str()));
-    let wrong = internal.filter(|dependency| !may_use(&package.name, &dependency.name));
+    let wrong = internal.filter(|dependency| match dependency.name.as_str() {
+        TEST_KIT => package.name.starts_with(FACADE) && dependency.kind.as_deref() != Some("dev"),
+        name => !may_use(&package.name, name),
+    });
     wrong.map(|dependency| message(&package.name, dependency)).collect()
 }
 
@@ -126,6 +132,7 @@ fn is_known(name: &str) -> bool {
             PAGES,
             ALONE,
             CHECKS,
+            TEST_KIT,
         ]
         .contains(&name)
 }
@@ -141,7 +148,7 @@ fn may_use(from: &str, to: &str) -> bool {
         return true;
     }
     match from {
-        CHECKS | BASE => false,
+        CHECKS | BASE | TEST_KIT => false,
         FACADE => is_library_below_facade(to),
         SUPERVISION => BELOW_SUPERVISION.contains(&to),
         MQTT => BELOW_MQTT.contains(&to),
@@ -194,6 +201,7 @@ mod tests {
             ("tests", "phalanx-transport"),
             ("pages", "phalanx-sim"),
             ("facade", "phalanx"),
+            ("xtask", "test-kit"),
         ] {
             assert_eq!(found(from, to), [], "{from} → {to}");
         }
@@ -218,6 +226,8 @@ mod tests {
             ("examples", "phalanx-jobs"),
             ("cluster-demo", "phalanx-base"),
             ("xtask", "phalanx-base"),
+            ("test-kit", "phalanx-base"),
+            ("phalanx", "test-kit"),
         ] {
             assert_eq!(found(from, to).len(), 1, "{from} → {to}");
         }

@@ -4,10 +4,11 @@
 //! to it.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use test_kit::Process;
 
 use crate::agents::eventually;
 
@@ -33,7 +34,7 @@ const NAMED_ROLES: [&str; 10] =
 
 /// A browser process, which is killed on drop.
 pub(crate) struct Browser {
-    child: Child,
+    _process: Process,
     requests: ChildStdin,
     responses: BufReader<ChildStdout>,
     request_id: u64,
@@ -60,12 +61,12 @@ impl Browser {
         command.arg(format!("--user-data-dir={}", profile.path().display()));
         command.args(["--remote-debugging-pipe", "about:blank"]);
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = piped.spawn().unwrap();
+        let mut child = Process::spawn(piped).unwrap();
         let requests = child.stdin.take().unwrap();
         let responses = BufReader::new(child.stdout.take().unwrap());
         let (session, errors) = (None, Vec::new());
         let mut browser =
-            Self { child, requests, responses, request_id: 0, session, errors, _profile: profile };
+            Self { _process: child, requests, responses, request_id: 0, session, errors, _profile: profile };
         let page = browser.call("Target.createTarget", &json!({"url": "about:blank"}));
         let attach = json!({"targetId": page["targetId"], "flatten": true});
         let session = browser.call("Target.attachToTarget", &attach)["sessionId"].as_str().map(str::to_owned);
@@ -220,8 +221,5 @@ impl Drop for Browser {
         if std::thread::panicking() {
             eprintln!("---- browser errors ----\n{}", self.errors.join("\n"));
         }
-        // Killing fails if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -10,26 +10,19 @@ mod shared;
 mod websocket;
 
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use agents::{Agent, TestEnv, eventually, within};
 use rustix::process::Signal;
 use serde_json::Value;
+use test_kit::{Process, free_port};
 
 /// How long the other nodes may keep routes to a node that has stopped or died.
 const ROUTE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The system's Python interpreter, for which Debian installs the Paho MQTT package.
 const PYTHON: &str = "/usr/bin/python3";
-
-/// Returns TCP ports that are currently free. If another process takes one first, the test fails and the
-/// agent's log shows why.
-fn free_ports<const N: usize>() -> [u16; N] {
-    let held = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    held.map(|socket| socket.local_addr().unwrap().port())
-}
 
 fn control<'a>(env: &'a TestEnv, node: &str, port: u16) -> Agent<'a> {
     let registry = format!("phalanx://{};discover=registry", env.path("nodes").display());
@@ -40,7 +33,7 @@ fn control<'a>(env: &'a TestEnv, node: &str, port: u16) -> Agent<'a> {
 
 /// A Python process that runs many MQTT clients and takes commands on standard input.
 struct Fleet {
-    child: Child,
+    _process: Process,
     commands: ChildStdin,
     replies: BufReader<ChildStdout>,
 }
@@ -50,9 +43,9 @@ impl Fleet {
         let script = format!("{}/tests/clients/{script}", env!("CARGO_MANIFEST_DIR"));
         let mut command = Command::new(PYTHON);
         command.arg(script).args(ports.iter().map(u16::to_string));
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).unwrap();
         let (commands, replies) = (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()));
-        let mut fleet = Self { child, commands, replies };
+        let mut fleet = Self { _process: child, commands, replies };
         assert_eq!(fleet.read_reply()["ready"], ready);
         fleet
     }
@@ -69,21 +62,13 @@ impl Fleet {
     }
 }
 
-impl Drop for Fleet {
-    fn drop(&mut self) {
-        // Killing fails if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Starts ten `mosquitto_sub` processes, each of which exits after `count` messages.
-fn start_subscribers(ports: &[u16], count: usize) -> Vec<Child> {
+fn start_subscribers(ports: &[u16], count: usize) -> Vec<Process> {
     let start = |at: usize| {
         let port = ports[at % ports.len()].to_string();
         let mut command = Command::new("mosquitto_sub");
         command.args(["-p", &port, "-q", "1", "-t", "fleet/+/1", "-C", &count.to_string(), "-W", "120"]);
-        command.stdout(Stdio::piped()).spawn().unwrap()
+        Process::spawn(command.stdout(Stdio::piped())).unwrap()
     };
     (0..10).map(start).collect()
 }
@@ -109,7 +94,7 @@ fn clients(agent: &Agent<'_>) -> usize {
 #[test]
 fn clients_receive_all_acknowledged_messages_and_routes_to_dead_nodes_are_removed() {
     let env = TestEnv::new();
-    let ports = free_ports::<3>();
+    let ports = [(); 3].map(|()| free_port());
     let names = ["control-1", "control-2", "control-3"];
     let mut agents: Vec<Agent<'_>> =
         names.iter().zip(ports).map(|(node, port)| control(&env, node, port)).collect();
@@ -122,7 +107,7 @@ fn clients_receive_all_acknowledged_messages_and_routes_to_dead_nodes_are_remove
     let got = fleet.request("check");
     assert_eq!((&got["subscribers"], &got["lacking"], &got["twice"]), (&50.into(), &0.into(), &0.into()));
     for subscriber in subscribers {
-        let output = subscriber.wait_with_output().unwrap();
+        let output = subscriber.output().unwrap();
         let mut lines: Vec<&[u8]> = output.stdout.trim_ascii().split(|byte| *byte == b'\n').collect();
         lines.sort_unstable();
         lines.dedup();
@@ -149,7 +134,7 @@ fn clients_receive_all_acknowledged_messages_and_routes_to_dead_nodes_are_remove
 #[test]
 fn sessions_follow_their_clients_when_one_node_dies_and_one_leaves() {
     let env = TestEnv::new();
-    let ports = free_ports::<3>();
+    let ports = [(); 3].map(|()| free_port());
     let names = ["control-1", "control-2", "control-3"];
     let mut agents: Vec<Agent<'_>> =
         names.iter().zip(ports).map(|(node, port)| control(&env, node, port)).collect();

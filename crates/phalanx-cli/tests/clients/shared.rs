@@ -5,18 +5,19 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
+use test_kit::{Process, free_port};
 
 use crate::agents::{Agent, TestEnv, eventually};
-use crate::{PYTHON, clients, control, free_ports};
+use crate::{PYTHON, clients, control};
 
 const GROUP: &str = "$share/press/orders/#";
 
 /// An MQTT client process that writes each received message as a line to a file.
 struct Consumer {
-    child: Child,
+    _process: Process,
     output: PathBuf,
 }
 
@@ -24,8 +25,8 @@ impl Consumer {
     fn start(env: &TestEnv, name: &str, program: &str, arguments: &[&str]) -> Self {
         let output = env.path(name);
         let mut command = Command::new(program);
-        let child = command.args(arguments).stdout(File::create(&output).unwrap()).spawn().unwrap();
-        Self { child, output }
+        let process = Process::spawn(command.args(arguments).stdout(File::create(&output).unwrap())).unwrap();
+        Self { _process: process, output }
     }
 
     fn mosquitto(env: &TestEnv, name: &str, port: u16) -> Self {
@@ -41,14 +42,6 @@ impl Consumer {
 
     fn received(&self) -> Vec<String> {
         fs::read_to_string(&self.output).unwrap().lines().map(str::to_owned).collect()
-    }
-}
-
-impl Drop for Consumer {
-    fn drop(&mut self) {
-        // Killing fails if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -91,7 +84,7 @@ fn wait_for_orders(consumers: &[Consumer], count: usize) {
 #[test]
 fn each_order_is_delivered_once_despite_a_stalled_client_and_a_killed_agent() {
     let env = TestEnv::new();
-    let ports = free_ports::<3>();
+    let ports = [(); 3].map(|()| free_port());
     let names = ["control-1", "control-2", "control-3"];
     let agents: Vec<Agent<'_>> =
         names.iter().zip(ports).map(|(node, port)| control(&env, node, port)).collect();

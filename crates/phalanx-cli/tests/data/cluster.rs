@@ -9,16 +9,12 @@ use std::time::Duration;
 use phalanx_data::SetName;
 use rustix::process::Signal;
 use serde_json::Value;
-use tokio::time::Instant;
 
-use crate::agents::{Agent, TestEnv};
+use crate::agents::{Agent, TestEnv, within};
 use crate::ledger::{Ledger, connect};
 
 /// How long the set may take to become fully replicated again.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// How often the set's replication state is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const WORKERS: usize = 6;
 const WRITERS: usize = 4;
@@ -98,6 +94,7 @@ impl Cluster {
                 runtime.spawn(ledger.clone().write(writer, sockets, set.clone(), objects))
             })
             .collect();
+        // The sleeps are the fault schedule: nodes fail whether or not the last repair has finished.
         for number in 0..failures.count {
             std::thread::sleep(failures.every - failures.downtime);
             let lost = number % (WORKERS - 1);
@@ -131,17 +128,12 @@ impl Cluster {
 
     /// Waits until every shard is fully replicated and no worker still holds a replica that is moving away.
     fn wait_until_replicated(&self) -> Value {
-        let begun = Instant::now();
-        loop {
+        within(REPAIR_TIMEOUT, "the set is fully replicated", || {
             let shown = self.controls[0].cli(&["data", "show", "photos", "-o", "json"]);
             let shown: Value = serde_json::from_str(&shown.out).unwrap_or_default();
             let workers = shown["workers"].as_array().map(Vec::as_slice).unwrap_or_default();
             let is_leaving = workers.iter().any(|worker| worker["leaving"] != 0);
-            if shown["parts_whole"] == 64 && !is_leaving {
-                return shown;
-            }
-            assert!(Instant::now() - begun < REPAIR_TIMEOUT, "{shown:#}");
-            std::thread::sleep(POLL_INTERVAL);
-        }
+            if shown["parts_whole"] == 64 && !is_leaving { Ok(shown) } else { Err(format!("{shown:#}")) }
+        })
     }
 }

@@ -1,36 +1,18 @@
 //! Helpers that run agents and CLI commands as child processes.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
+use test_kit::Process;
+pub(crate) use test_kit::{eventually, within};
 
-/// The default timeout for a condition, long enough for a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How often a condition is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Polls until the closure returns a value. Panics with the description `what` after `TIMEOUT`.
-pub(crate) fn eventually<T>(what: &str, poll: impl FnMut() -> Option<T>) -> T {
-    within(TIMEOUT, what, poll)
-}
-
-/// Polls like [`eventually`] with a custom timeout, such as a time limit that the manual promises.
-pub(crate) fn within<T>(timeout: Duration, what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let tries = timeout.as_millis() / POLL_INTERVAL.as_millis();
-    for _ in 0..tries {
-        if let Some(found) = poll() {
-            return found;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    panic!("timed out after {timeout:?} waiting for this condition: {what}");
-}
+/// How long an agent may take to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The exit code, standard output and standard error of a finished command.
 #[derive(Debug)]
@@ -41,6 +23,11 @@ pub(crate) struct CommandOutput {
 }
 
 impl CommandOutput {
+    fn new(output: Output) -> Self {
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        Self { code: output.status.code().unwrap_or(-1), out: text(output.stdout), err: text(output.stderr) }
+    }
+
     pub(crate) fn json(&self) -> Value {
         assert_eq!(self.code, 0, "{self:?}");
         serde_json::from_str(&self.out).expect(&self.out)
@@ -102,12 +89,12 @@ impl TestEnv {
 
     /// Runs a command to completion.
     pub(crate) fn run(&self, arguments: &[&str]) -> CommandOutput {
-        capture(&mut self.command(arguments))
+        CommandOutput::new(self.command(arguments).output().unwrap())
     }
 
     /// Runs a command to completion with an additional environment variable.
     pub(crate) fn run_with(&self, variable: (&str, &str), arguments: &[&str]) -> CommandOutput {
-        capture(self.command(arguments).env(variable.0, variable.1))
+        CommandOutput::new(self.command(arguments).env(variable.0, variable.1).output().unwrap())
     }
 
     /// Starts a command in the background, with its output piped.
@@ -133,7 +120,7 @@ impl TestEnv {
             };
         }
         command.current_dir(self.dir.path()).stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Running { child: Some(command.spawn().unwrap()) }
+        Running(Process::spawn(&mut command).unwrap())
     }
 
     /// Starts a command in the background with the given standard streams.
@@ -144,9 +131,7 @@ impl TestEnv {
         output: Stdio,
         errors: Stdio,
     ) -> Running {
-        let mut command = self.command(arguments);
-        let child = command.stdin(input).stdout(output).stderr(errors).spawn().unwrap();
-        Running { child: Some(child) }
+        Running(Process::spawn(self.command(arguments).stdin(input).stdout(output).stderr(errors)).unwrap())
     }
 
     /// Starts an agent that listens on a free loopback port.
@@ -187,54 +172,27 @@ impl TestEnv {
         if let Some(manager) = manager {
             command.env("NOTIFY_SOCKET", manager);
         }
-        let log = File::create(self.path(&format!("{node}.log"))).unwrap();
-        let child =
-            command.args(cluster_args).args(arguments).stdout(Stdio::null()).stderr(log).spawn().unwrap();
-        Agent { env: self, node: node.to_owned(), child }
-    }
-}
-
-fn capture(command: &mut Command) -> CommandOutput {
-    let output = command.output().unwrap();
-    CommandOutput {
-        code: output.status.code().unwrap_or(-1),
-        out: String::from_utf8(output.stdout).unwrap(),
-        err: String::from_utf8(output.stderr).unwrap(),
+        command.args(cluster_args).args(arguments);
+        let process = Process::logged(&mut command, self.path(&format!("{node}.log"))).unwrap();
+        Agent { env: self, node: node.to_owned(), process }
     }
 }
 
 /// A command that runs in the background. It is killed on drop.
-pub(crate) struct Running {
-    child: Option<Child>,
-}
+pub(crate) struct Running(Process);
 
 impl Running {
     pub(crate) fn child(&mut self) -> &mut Child {
-        self.child.as_mut().unwrap()
+        &mut self.0
     }
 
     pub(crate) fn signal(&mut self, signal: Signal) {
-        kill_process(Pid::from_child(self.child()), signal).unwrap();
+        self.0.signal(signal.as_raw()).unwrap();
     }
 
     /// Waits for the command to exit, and returns the output that has not been read yet.
-    pub(crate) fn wait(mut self) -> CommandOutput {
-        let output = self.child.take().unwrap().wait_with_output().unwrap();
-        CommandOutput {
-            code: output.status.code().unwrap_or(-1),
-            out: String::from_utf8(output.stdout).unwrap(),
-            err: String::from_utf8(output.stderr).unwrap(),
-        }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            // Killing fails if the process has already exited.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+    pub(crate) fn wait(self) -> CommandOutput {
+        CommandOutput::new(self.0.output().unwrap())
     }
 }
 
@@ -242,7 +200,7 @@ impl Drop for Running {
 pub(crate) struct Agent<'a> {
     env: &'a TestEnv,
     node: String,
-    child: Child,
+    process: Process,
 }
 
 impl Agent<'_> {
@@ -254,16 +212,16 @@ impl Agent<'_> {
 
     /// Waits until the agent responds, and returns its status as JSON.
     pub(crate) fn status(&self) -> Value {
-        eventually(&format!("{} responds; its log: {}", self.node, self.log()), || {
+        eventually(&format!("{} responds", self.node), || {
             let output = self.cli(&["status", "-o", "json"]);
-            (output.code == 0).then(|| output.json())
+            if output.code == 0 { Ok(output.json()) } else { Err(output.err) }
         })
     }
 
     /// Waits until the agent reports that it is ready.
     pub(crate) fn wait_until_ready(&self) {
         let output = self.cli(&["status", "--wait", "30s"]);
-        assert_eq!(output.code, 0, "{output:?}; its log: {}", self.log());
+        assert_eq!(output.code, 0, "{}: {output:?}", self.node);
     }
 
     /// Returns the address on which the node listens.
@@ -286,43 +244,32 @@ impl Agent<'_> {
     /// Waits until the agent's log contains this text. The line may appear after a peer has already seen the
     /// effect.
     pub(crate) fn wait_until_logged(&self, text: &str) {
-        eventually(&format!("{} logs {text:?}", self.node), || self.log().contains(text).then_some(()));
+        self.process.wait_until_logged(text);
     }
 
     pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.env.path(&format!("{}.log", self.node))).unwrap_or_default()
+        self.process.log()
     }
 
     /// Returns the agent's process ID.
     pub(crate) fn id(&self) -> u32 {
-        self.child.id()
+        self.process.id()
     }
 
     /// Sends a signal to the agent's process.
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        self.process.signal(signal.as_raw()).unwrap();
     }
 
     /// Waits for the agent to exit.
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        eventually(&format!("{} exits", self.node), || self.child.try_wait().unwrap())
+        self.process.wait_for_exit(EXIT_TIMEOUT).expect(&self.node)
     }
 
     /// Waits for the agent to exit, and asserts that it exited with this code.
     pub(crate) fn exits_with(&mut self, code: i32) {
         let status = self.wait();
-        assert_eq!(status.code(), Some(code), "{}: {}", self.node, self.log());
-    }
-}
-
-impl Drop for Agent<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("---- the log of {} ----\n{}", self.node, self.log());
-        }
-        // Killing fails if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        assert_eq!(status.code(), Some(code), "{}", self.node);
     }
 }
 

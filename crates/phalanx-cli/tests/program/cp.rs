@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::agents::{TestEnv, eventually};
+use crate::agents::{TestEnv, eventually, within};
 use crate::workers::{Cluster, via_control};
+
+/// How long copying part of a large file may take on a busy machine.
+const COPY_TIMEOUT: Duration = Duration::from_secs(200);
 
 /// Writes a file of pseudorandom bytes.
 fn noise(path: &Path, bytes: usize) {
@@ -107,13 +110,10 @@ fn killed_at_half(env: &TestEnv, bytes: usize) -> serde_json::Value {
     noise(&env.path("big"), bytes);
     let copy = via_control(&["cp", "big", "worker-1:box/"], &[]);
     let mut first = env.start(&copy, Stdio::null());
-    // Poll for a few minutes at most, at an interval that is short compared with the copy.
-    let is_half = (0..200_000).any(|_| {
+    within(COPY_TIMEOUT, "half of the file is copied", || {
         assert_eq!(first.child().try_wait().unwrap(), None, "the copy finished before it could be killed");
-        std::thread::sleep(Duration::from_millis(1));
         bytes_in(&env.path("box/.phalanx-partials")) >= bytes as u64 / 2
     });
-    assert!(is_half, "the copy never reached the halfway point");
     first.signal(Signal::KILL);
     first.wait().exits_with(-1);
     assert!(!env.path("box/big").exists(), "an incomplete file must not be visible");
@@ -149,16 +149,14 @@ fn copy_fails_over_when_its_control_node_is_killed() {
         ["--address", &listen, "--address", &cluster.listen, "--cluster", "media", "--secret-file", "secret"];
     let copy = [&["cp", "big", "worker-1:box/", "-o", "json"], &access[..]].concat();
     let mut copying = env.start(&copy, Stdio::null());
-    let has_begun = (0..200_000).any(|_| {
+    within(COPY_TIMEOUT, "a quarter of the file is copied", || {
         assert_eq!(copying.child().try_wait().unwrap(), None, "the copy finished too early");
-        std::thread::sleep(Duration::from_millis(1));
         bytes_in(&env.path("box/.phalanx-partials")) >= bytes as u64 / 4
     });
-    assert!(has_begun, "the copy never transferred a quarter of the file");
     second.signal(Signal::KILL);
     // This wait times out in half the time that a copy waits for an unreachable worker, so the copy must fail
     // over without that wait.
-    eventually("the copy finishes", || copying.child().try_wait().unwrap());
+    within(Duration::from_secs(30), "the copy finishes", || copying.child().try_wait().unwrap());
     let output = copying.wait();
     assert_eq!(output.err.matches(RESUMING).count(), 1, "{output:?}");
     let copied = output.json();

@@ -3,13 +3,13 @@
 
 use std::fmt::Write;
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
+use test_kit::{Process, free_port};
 
 use crate::agents::within;
 use crate::page::{Block, Step, When, blocks, is_as_shown, pages};
@@ -19,11 +19,6 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The MQTT port that the manual uses. The test substitutes a free port, because this one may be in use.
 const MQTT_PORT: &str = "1883";
-
-fn free_port() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port().to_string()
-}
 
 /// Builds a shell script that saves the manual's files and runs its commands in order, with the `run last`
 /// blocks at the end. Appends each command to `steps`.
@@ -57,7 +52,7 @@ fn script(steps: &mut Vec<Step>) -> String {
 }
 
 /// The shell that runs the script. Its whole process group is killed on drop.
-struct Shell(Child);
+struct Shell(Process);
 
 impl Shell {
     fn start(dir: &Path, script: &str) -> Self {
@@ -72,7 +67,7 @@ impl Shell {
         command.arg("script").current_dir(dir).env("PATH", path).env("XDG_RUNTIME_DIR", dir);
         command.env("XDG_CONFIG_HOME", dir.join("settings"));
         command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).process_group(0);
-        Self(command.spawn().unwrap())
+        Self(Process::spawn(&mut command).unwrap())
     }
 }
 
@@ -80,7 +75,6 @@ impl Drop for Shell {
     fn drop(&mut self) {
         // Killing fails if the manual's commands have already stopped all agents.
         let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
-        let _ = self.0.wait();
     }
 }
 
@@ -88,7 +82,7 @@ impl Drop for Shell {
 fn the_commands_of_the_pages_print_what_they_show() {
     let dir = tempfile::tempdir().unwrap();
     let mut steps = Vec::new();
-    let script = script(&mut steps).replace(MQTT_PORT, &free_port());
+    let script = script(&mut steps).replace(MQTT_PORT, &free_port().to_string());
     let _shell = Shell::start(dir.path(), &script);
     let read_output =
         |name: String| fs::read_to_string(dir.path().join("step-output").join(name)).unwrap_or_default();

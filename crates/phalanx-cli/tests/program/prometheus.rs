@@ -1,29 +1,29 @@
 //! Tests that a real Prometheus scrapes agents through one control node and fires the alerts in `deploy`.
 //! Skipped if Prometheus is not installed.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::Value;
+use test_kit::{Process, free_port};
 
 use crate::agents::{TestEnv, eventually};
 use crate::cluster::probe_address;
 
 /// A Prometheus process, which is killed on drop.
-struct Server<'a> {
-    env: &'a TestEnv,
+struct Server {
     address: String,
-    child: Child,
+    _process: Process,
 }
 
-impl<'a> Server<'a> {
+impl Server {
     /// Starts a Prometheus that discovers all nodes through the control node's probe address, and scrapes
     /// them every second.
-    fn start(env: &'a TestEnv, probe: &str) -> Self {
+    fn start(env: &TestEnv, probe: &str) -> Self {
         let alerts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/prometheus/alerts.yaml");
         // Remove the `for:` delays, so that alerts fire immediately.
         let alerts = fs::read_to_string(alerts).unwrap();
@@ -37,27 +37,13 @@ impl<'a> Server<'a> {
              http_sd_configs: [{{ url: 'http://{probe}/v1/prometheus/targets', refresh_interval: 1s }}]\n"
         );
         fs::write(env.path("prometheus.yaml"), config).unwrap();
-        // The listener is dropped immediately, which frees the port for Prometheus.
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let log = File::create(env.path("prometheus.log")).unwrap();
-        let child = Command::new("prometheus")
-            .args(["--config.file=prometheus.yaml", "--storage.tsdb.path=tsdb"])
-            .arg(format!("--web.listen-address={address}"))
-            .current_dir(env.path(""))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let server = Self { env, address, child };
-        eventually("Prometheus is listening", || {
-            server.log().contains("ready to receive web requests").then_some(())
-        });
-        server
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.env.path("prometheus.log")).unwrap()
+        let address = format!("127.0.0.1:{}", free_port());
+        let mut command = Command::new("prometheus");
+        command.args(["--config.file=prometheus.yaml", "--storage.tsdb.path=tsdb"]);
+        command.arg(format!("--web.listen-address={address}")).current_dir(env.path(""));
+        let process = Process::logged(&mut command, env.path("prometheus.log")).unwrap();
+        process.wait_until_logged("ready to receive web requests");
+        Self { address, _process: process }
     }
 
     fn query(&self, path: &str) -> Value {
@@ -85,17 +71,6 @@ impl<'a> Server<'a> {
         let alerts = self.query("/api/v1/alerts");
         let firing = alerts["alerts"].as_array().unwrap().iter().filter(|alert| alert["state"] == "firing");
         firing.map(|alert| alert["labels"]["alertname"].as_str().unwrap().to_owned()).collect()
-    }
-}
-
-impl Drop for Server<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("---- the log of Prometheus ----\n{}", self.log());
-        }
-        // Killing fails if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

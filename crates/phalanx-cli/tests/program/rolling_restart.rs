@@ -65,6 +65,7 @@ impl ProcessCounter {
             let (seconds, fewest, should_stop) = watched;
             while !should_stop.load(Ordering::Relaxed) {
                 fewest.fetch_min(programs(&seconds), Ordering::Relaxed);
+                // The sampling interval.
                 sleep(Duration::from_millis(20));
             }
         });

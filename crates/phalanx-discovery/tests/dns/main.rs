@@ -16,7 +16,8 @@ use phalanx_discovery::{
     Resolver, StaticPeers, StrategyAddress, SystemResolver,
 };
 use server::{NameServer, free_address};
-use tokio::time::{Instant, sleep};
+use test_kit::poll_async;
+use tokio::time::Instant;
 
 /// A deterministic pseudorandom generator: SplitMix64 (Steele, Lea and Flood, 2014).
 struct Seeded(AtomicU64);
@@ -306,33 +307,23 @@ async fn change_is_seen_only_after_the_ttl() {
     assert_eq!(printed(&find(text, &context).await.unwrap()), ["quic 10.3.0.1:7001"]);
     assert_eq!(journal.attempts()[0].outcome, Ok(vec!["10 50 7001 moving.mesh.test.".to_owned()]));
     server.set_hosts("10.3.0.2 moving.mesh.test\n10.3.0.3 changed.mesh.test");
-    while !server.answers("changed.mesh.test").await {
-        assert!(begin.elapsed() < Duration::from_secs(20), "dnsmasq did not reload its hosts file");
-    }
-    let mut lookups = 0;
-    loop {
+    let limit = Duration::from_secs(20);
+    poll_async(limit, "dnsmasq reloads", async || server.answers("changed.mesh.test").await).await.unwrap();
+    let has_changed = async || {
         let found = printed(&find(text, &context).await.unwrap());
-        if found == ["quic 10.3.0.2:7001"] {
-            break;
-        }
-        lookups += 1;
-        assert_eq!(found, ["quic 10.3.0.1:7001"]);
-        assert!(begin.elapsed() < Duration::from_secs(20), "the change was never seen");
-        sleep(Duration::from_millis(50)).await;
-    }
-    assert!(begin.elapsed() >= TTL, "seen after {:?}; lookups: {lookups}", begin.elapsed());
+        assert!(found == ["quic 10.3.0.1:7001"] || found == ["quic 10.3.0.2:7001"], "{found:?}");
+        found == ["quic 10.3.0.2:7001"]
+    };
+    poll_async(limit, "the change is seen", has_changed).await.unwrap();
+    assert!(begin.elapsed() >= TTL, "seen after {:?}", begin.elapsed());
     // A negative answer is cached for at most a second, whatever its TTL.
     let late = "late.mesh.test;discover=dns";
     assert!(find(late, &context).await.is_err());
     server.set_hosts("10.3.0.4 late.mesh.test");
-    let begin = Instant::now();
-    while find(late, &context).await.is_err() {
-        assert!(begin.elapsed() < Duration::from_secs(20), "the new name was never resolved");
-        sleep(Duration::from_millis(50)).await;
-    }
+    poll_async(limit, "the new name resolves", async || find(late, &context).await.is_ok()).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unreachable_name_server_fails_names_but_keeps_ip_addresses() {
     let (context, _) = context(free_address());
     let begin = Instant::now();

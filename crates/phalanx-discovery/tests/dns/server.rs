@@ -1,25 +1,20 @@
 //! Real name servers for tests: knotd for zones with all record types, and dnsmasq for records that change.
 
-use std::fs::{File, read_to_string, write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::fs::write;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use phalanx_base::DnsName;
 use phalanx_discovery::{Resolver, SystemResolver};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep, timeout};
-
-/// The startup timeout of a name server, with a margin for a machine that is busy with other tests.
-const START_TIME_MAX: Duration = Duration::from_secs(20);
-
-/// The number of ports to try. Another process may take a free port before the server binds it.
-const PORTS_MAX: usize = 5;
+use test_kit::{Process, free_port, until};
+use tokio::time::timeout;
 
 /// A name server process, which is killed on drop.
 pub(crate) struct NameServer {
-    child: Child,
+    process: Process,
     directory: TempDir,
     pub(crate) address: SocketAddr,
 }
@@ -66,34 +61,15 @@ impl NameServer {
     }
 
     async fn start(ready: &str, command: impl Fn(PathBuf, u16) -> (Command, &'static str)) -> Self {
-        let deadline = Instant::now() + START_TIME_MAX;
-        let mut logs = String::new();
-        for _ in 0..PORTS_MAX {
-            let directory = tempfile::tempdir().expect("a temporary directory can be created");
-            let address = free_address();
-            let (mut command, package) = command(directory.path().into(), address.port());
-            let log =
-                File::create(directory.path().join("log")).expect("the temporary directory is writable");
-            let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
-            let child = child.unwrap_or_else(|error| {
-                panic!(
-                    "{command:?}: {error}; install the Debian package {package}, or run `cargo xtask test`"
-                )
-            });
-            let mut server = Self { child, directory, address };
-            while Instant::now() < deadline {
-                if server.answers(ready).await {
-                    return server;
-                }
-                if server.child.try_wait().expect("the child process can be polled").is_some() {
-                    break;
-                }
-                sleep(Duration::from_millis(20)).await;
-            }
-            logs +=
-                &read_to_string(server.directory.path().join("log")).expect("the log file was created above");
-        }
-        panic!("no name server started within {START_TIME_MAX:?}: {logs}");
+        let directory = tempfile::tempdir().expect("a temporary directory can be created");
+        let address = free_address();
+        let (mut command, package) = command(directory.path().into(), address.port());
+        let process = Process::logged(&mut command, directory.path().join("log")).unwrap_or_else(|error| {
+            panic!("{error}; install the Debian package {package}, or run `cargo xtask test`")
+        });
+        let server = Self { process, directory, address };
+        until("the name server responds", async || server.answers(ready).await).await;
+        server
     }
 
     /// Returns whether the server resolves `name`, bypassing any cache.
@@ -107,27 +83,11 @@ impl NameServer {
     /// Replaces dnsmasq's hosts file and makes it reload.
     pub(crate) fn set_hosts(&self, hosts: &str) {
         write(self.directory.path().join("hosts"), hosts).expect("the temporary directory is writable");
-        let id = self.child.id().to_string();
-        let done = Command::new("kill").args(["-HUP", &id]).status().expect("the kill command is installed");
-        assert!(done.success());
-    }
-}
-
-impl Drop for NameServer {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.process.signal("HUP").expect("dnsmasq is running");
     }
 }
 
 /// Returns a loopback address whose port is free for both UDP and TCP.
 pub(crate) fn free_address() -> SocketAddr {
-    loop {
-        let udp = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("there are free ports");
-        let address = udp.local_addr().expect("the socket is bound");
-        if TcpListener::bind(address).is_ok() {
-            return address;
-        }
-    }
+    (Ipv4Addr::LOCALHOST, free_port()).into()
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use phalanx_discovery::Kubernetes;
 use serde_json::Value;
 use tempfile::TempDir;
+use test_kit::poll_async;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -205,14 +206,12 @@ impl FakeKubernetes {
 
     /// Waits until the server has received `count` requests of type `verb`.
     pub(crate) async fn wait_for(&self, verb: Verb, count: usize) {
-        let waiting = async {
-            while self.requests(verb).len() < count {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
+        let check = async || match self.requests(verb) {
+            requests if requests.len() >= count => Ok(()),
+            requests => Err(format!("{requests:?}")),
         };
-        let result = tokio::time::timeout(Duration::from_secs(20), waiting).await;
-        result.unwrap_or_else(|_| {
-            panic!("expected {count} {verb:?} requests, but got {:?}", self.requests(verb))
-        });
+        poll_async(Duration::from_secs(20), &format!("{count} {verb:?} requests arrive"), check)
+            .await
+            .unwrap();
     }
 }

@@ -1,48 +1,23 @@
 //! Runs a real etcd as a child process of a test, on free ports and in a temporary directory.
 
-use std::collections::BTreeSet;
-use std::fs::File;
-use std::net::TcpListener;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::sync::Mutex;
+use std::process::Command;
 use std::time::Duration;
 
 use phalanx_base::Host;
 use phalanx_discovery::Etcd;
 use serde_json::Value;
 use tempfile::TempDir;
+use test_kit::{Process, free_port, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
-
-/// The startup timeout of an etcd member, including leader election on a busy machine.
-const START_TIME_MAX: Duration = Duration::from_secs(30);
+use tokio::time::timeout;
 
 /// One etcd member process, which is killed on drop.
 pub(crate) struct RealEtcd {
     pub(crate) port: u16,
+    process: Option<Process>,
     pub(crate) directory: TempDir,
     arguments: Vec<String>,
-    child: Option<Child>,
-}
-
-impl Drop for RealEtcd {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
-/// Returns a TCP port that was free a moment ago, and that no earlier call has returned. The kernel may pick a
-/// released port again, which would give two members of a cluster the same one.
-pub(crate) fn free_port() -> u16 {
-    static USED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    loop {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        if USED.lock().unwrap().insert(port) {
-            return port;
-        }
-    }
 }
 
 impl RealEtcd {
@@ -77,13 +52,7 @@ impl RealEtcd {
     }
 
     async fn wait_until_listening(&self) {
-        let is_listening = async {
-            while TcpStream::connect(("127.0.0.1", self.port)).await.is_err() {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        let listening = timeout(START_TIME_MAX, is_listening).await;
-        listening.unwrap_or_else(|_| panic!("etcd did not start listening: {}", self.log()));
+        until("etcd listens", async || TcpStream::connect(("127.0.0.1", self.port)).await.is_ok()).await;
     }
 
     /// Returns the value of the etcd metric `name`.
@@ -129,55 +98,28 @@ impl RealEtcd {
             arguments.extend([format!("--{flag}"), value.to_owned()]);
         }
         arguments.extend_from_slice(flags);
-        let mut member = Self { port, directory, arguments, child: None };
+        let mut member = Self { port, directory, arguments, process: None };
         member.run();
         member
     }
 
     fn run(&mut self) {
-        let log = File::options().create(true).append(true).open(self.log_path()).unwrap();
-        let child = Command::new("etcd")
-            .args(&self.arguments)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn();
-        self.child = Some(child.unwrap_or_else(|error| {
-            panic!(
-                "cannot run etcd ({error}): install the Debian package etcd-server, as `cargo xtask \
-                 test` does"
-            )
-        }));
-    }
-
-    fn log_path(&self) -> PathBuf {
-        self.directory.path().join("log")
-    }
-
-    fn log(&self) -> String {
-        std::fs::read_to_string(self.log_path()).unwrap_or_default()
+        let process =
+            Process::logged(Command::new("etcd").args(&self.arguments), self.directory.path().join("log"));
+        self.process = Some(process.expect("the Debian package etcd-server should be installed"));
     }
 
     /// Waits until the member serves requests.
     pub(crate) async fn wait(&mut self) {
-        let serves = async {
-            while !matches!(
-                self.try_post("/v3/kv/range", r#"{"key":"YQ=="}"#).await,
-                Some((200 | 400 | 401, _))
-            ) {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        let served = timeout(START_TIME_MAX, serves).await;
-        served.unwrap_or_else(|_| panic!("etcd did not start serving: {}", self.log()));
+        until("etcd serves requests", async || {
+            matches!(self.try_post("/v3/kv/range", r#"{"key":"YQ=="}"#).await, Some((200 | 400 | 401, _)))
+        })
+        .await;
     }
 
     /// Kills the member to simulate a crash.
     pub(crate) fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.process = None;
     }
 
     /// Restarts the member with its data after [`Self::kill`].

@@ -8,6 +8,7 @@ use phalanx::{
     TransferError, Worker,
 };
 use phalanx_operator::{AskError, Calls, Client, FailureKind, Operated, Server, Socket};
+use test_kit::until;
 use tokio::time::timeout;
 
 /// The timeout for any step, generous enough for a busy machine.
@@ -227,27 +228,15 @@ async fn job_is_created_inspected_and_removed() {
     let spec = Jobs::spec::<Sum>(name.clone(), &7, Count::PerNode).unwrap();
     let applied = client.apply_job(spec.clone()).await.unwrap();
     assert_eq!(client.apply_job(spec).await.unwrap().version, applied.version + 1);
-    let runs = async {
-        loop {
-            let details = client.job(name.clone()).await.unwrap();
-            if details.status == "placed" && details.instances.len() == 1 {
-                return (details, client.jobs().await.unwrap());
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let (details, listed) = timeout(TIMEOUT, runs).await.unwrap();
+    let details = until("the job is placed", async || {
+        let details = client.job(name.clone()).await.unwrap();
+        (details.status == "placed" && details.instances.len() == 1).then_some(details)
+    })
+    .await;
+    let listed = client.jobs().await.unwrap();
     assert_eq!(details.instances[0].place.as_ref().unwrap().node, worker());
     assert_eq!((listed[0].running, listed[0].desired, listed[0].class.as_str()), (1, None, "sum/1"));
     client.remove_job(name.clone()).await.unwrap();
-    let gone = async {
-        loop {
-            match client.job(name.clone()).await {
-                Ok(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-                Err(error) => return error,
-            }
-        }
-    };
-    let gone = timeout(TIMEOUT, gone).await.unwrap();
+    let gone = until("the job is gone", async || client.job(name.clone()).await.err()).await;
     assert!(matches!(gone, AskError::Failed(failure) if failure.kind == FailureKind::NotFound));
 }

@@ -11,6 +11,7 @@ use phalanx::{
     TaskContext, WallClock, Worker,
 };
 use phalanx_operator::{AskError, AuditLog, AuditResult, Client, Denied, Server};
+use test_kit::until;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The timeout for any step, generous enough for a busy machine.
@@ -139,10 +140,7 @@ async fn revoked_operator_is_disconnected_everywhere_within_seconds() {
     admin.revoke(NodeId::new("night").unwrap()).await.unwrap();
     for (calls, client) in clients {
         timeout(TIMEOUT, client.closed()).await.unwrap();
-        while !calls.is_lost() {
-            assert!(revoked.elapsed() < TIMEOUT);
-            sleep(Duration::from_millis(10)).await;
-        }
+        until("the calls are lost", async || calls.is_lost()).await;
     }
     assert!(revoked.elapsed() < DISCONNECT_DEADLINE, "{:?}", revoked.elapsed());
     for control in &cluster.controls {
@@ -187,6 +185,7 @@ async fn invitation_is_single_use_and_a_new_certificate_replaces_the_old() {
     Client::connect_as(&second, &[]).await.unwrap().status().await.unwrap();
     let late =
         admin.invite(name, Permissions::new(OperatorRole::Read), Duration::from_millis(1)).await.unwrap();
+    // Outlast the invitation.
     sleep(Duration::from_millis(2)).await;
     let refused = match Client::connect_as(&late, &[]).await {
         Ok(mut client) => failure_message(client.enrol(&late).await.unwrap_err()),
@@ -321,11 +320,6 @@ async fn clock_skew_does_not_lock_operators_out() {
     }
     admin.revoke(name.clone()).await.unwrap();
     let certificates = cluster.controls[2].certificates();
-    let is_revoked = async {
-        while !certificates.list()[0].is_revoked {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, is_revoked).await.unwrap();
+    until("the revocation is replicated", async || certificates.list()[0].is_revoked).await;
     cluster.stop().await;
 }

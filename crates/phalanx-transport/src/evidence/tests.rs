@@ -2,6 +2,7 @@
 //! packets.
 
 use phalanx_base::{Boot, Generation, Lane, NodeId, Role};
+use test_kit::{free_port, poll_async};
 use tokio::time::timeout;
 
 use super::table::COOLDOWN;
@@ -47,12 +48,7 @@ impl Fixture {
 
 /// Polls `condition` until it holds. Panics after [`TIMEOUT`].
 async fn wait_until(condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(TIMEOUT, wait).await.expect("the condition did not hold in time");
+    poll_async(TIMEOUT, "the link has reacted to the hint", async || condition()).await.unwrap();
 }
 
 #[tokio::test]
@@ -76,6 +72,7 @@ async fn hints_are_handled_again_after_cooldown() {
     let fixture = Fixture::new().await;
     fixture.network.inject_unreachable(fixture.peer.local_addr());
     wait_until(|| fixture.pings() == 1).await;
+    // The cooldown is what this test is about, and the transport does not expose its end.
     tokio::time::sleep(PING_TIME + COOLDOWN).await;
     fixture.network.inject_unreachable(fixture.peer.local_addr());
     wait_until(|| fixture.pings() == 2).await;
@@ -135,7 +132,7 @@ async fn packet_loss_and_unrelated_hints_do_not_close_the_link() {
 async fn dial_fails_fast_on_closed_port_but_survives_forged_hints() {
     let secret = Secret::generate(&SystemEntropy::new());
     let node = bind("a", &secret, &TokioNetwork);
-    let dead = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let dead = std::net::SocketAddr::from(([127, 0, 0, 1], free_port()));
     let error = node.dial(dead).await.unwrap_err();
     assert!(matches!(error, DialError::Unreachable { address, .. } if address == dead), "{error}");
     assert_eq!(node.evidence().table().lengths(), (0, 0), "the failed dial leaves no table entry");

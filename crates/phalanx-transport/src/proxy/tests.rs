@@ -3,14 +3,15 @@
 use std::fs;
 use std::future::pending;
 use std::net::IpAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use phalanx_base::{Boot, Generation, NodeId, Role, TransportKind};
+use test_kit::{Process, free_port, until};
 use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener as TokioListener, TcpStream};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_rustls::LazyConfigAcceptor;
 
 use super::*;
@@ -22,9 +23,6 @@ use crate::tls::{ALPN_HTTP, Tls};
 use crate::{
     AdmitAll, DialError, Endpoint, EndpointConfig, Link, LocalNode, Seams, Secret, SystemEntropy, TlsProvider,
 };
-
-/// How long a server may take to start on a machine that is busy with other tests.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A network that blocks UDP, together with its proxy settings.
 #[derive(Clone)]
@@ -131,24 +129,16 @@ async fn listen() -> (TokioListener, u16) {
 
 /// A Squid process started by a test, which is killed on drop.
 struct Squid {
-    child: Child,
+    _process: Process,
     port: u16,
     _directory: tempfile::TempDir,
-}
-
-impl Drop for Squid {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Squid {
     /// Starts a Squid that allows the user `aladdin` to connect to the port `open`.
     async fn start(open: u16) -> Self {
         let directory = tempfile::Builder::new().permissions(world_readable()).tempdir().unwrap();
-        let (_, port) = listen().await;
+        let port = free_port();
         let path = |name: &str| directory.path().join(name).display().to_string();
         fs::write(path("hosts"), "127.0.0.1 stack_control.test\n").unwrap();
         // The password is `open sesame`.
@@ -164,20 +154,11 @@ impl Squid {
         );
         fs::write(path("squid.conf"), configuration).unwrap();
         let mut command = Command::new("/usr/sbin/squid");
-        command.args(["-N", "-f", &path("squid.conf")]).stdin(Stdio::null()).stdout(Stdio::null());
-        let child = command.stderr(Stdio::null()).spawn().unwrap_or_else(|error| {
-            panic!(
-                "cannot start squid: {error}; install the Debian package squid, as `cargo xtask test` does"
-            )
-        });
-        let squid = Self { child, port, _directory: directory };
-        let listens = async {
-            while TcpStream::connect(("127.0.0.1", port)).await.is_err() {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(STARTUP_TIMEOUT, listens).await.expect("squid starts listening");
-        squid
+        command.args(["-N", "-f", &path("squid.conf")]);
+        let process = Process::logged(&mut command, path("log").into());
+        let process = process.expect("the Debian package squid should be installed");
+        until("Squid listens", async || TcpStream::connect(("127.0.0.1", port)).await.is_ok()).await;
+        Self { _process: process, port, _directory: directory }
     }
 }
 

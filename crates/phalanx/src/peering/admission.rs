@@ -190,6 +190,7 @@ fn describe_remote(remote: Option<SocketAddr>) -> String {
 #[cfg(test)]
 mod tests {
     use phalanx_base::Generation;
+    use test_kit::until;
 
     use super::*;
     use crate::{
@@ -219,12 +220,7 @@ mod tests {
         let worker = worker.config(Config::local()).discover(StaticPeers::new([control.local_addr()]));
         let worker = worker.start().await.unwrap();
         let other_boot = Boot { node: worker.id().clone(), generation: Generation::from_u64(1) };
-        let is_hosted = async {
-            while !control.node.has_live_holder(&other_boot).await {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(TIMEOUT, is_hosted).await.expect("the worker responds as the holder of its name");
+        until("the worker holds its name", async || control.node.has_live_holder(&other_boot).await).await;
         assert!(!control.node.has_live_holder(worker.boot()).await);
         worker.shutdown().await;
         control.shutdown().await;

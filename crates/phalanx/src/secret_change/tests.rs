@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use phalanx_base::NodeId;
 use phalanx_transport::{CertificateKey, Login, Secret, Secrets, SystemEntropy};
+use test_kit::until;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -19,15 +20,6 @@ const NAMES: [&str; 3] = ["c1", "c2", "c3"];
 const HEAT: Topic<u32> = Topic::json("plant/+/heat");
 
 job_class! { struct Doubling = "doubling", version 1 { request: u64 => u64, error: AnyError } }
-
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let polling = async {
-        while !condition() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, polling).await.expect(what);
-}
 
 async fn control(name: &str, secrets: &Secrets, listen: &str, peers: &[SocketAddr]) -> Control {
     let builder = Control::builder("changing", secrets).id(name).listen(listen).peers(peers.to_vec());
@@ -92,7 +84,7 @@ impl Calls {
     async fn wait_for_progress(&self) {
         let before = self.answered.load(Ordering::Relaxed);
         let enough = before + 20 * self.tasks.len() as u64;
-        until("the calls should make progress", || self.answered.load(Ordering::Relaxed) >= enough).await;
+        until("the calls make progress", async || self.answered.load(Ordering::Relaxed) >= enough).await;
         assert!(self.tasks.iter().all(|task| !task.is_finished()), "a call has failed");
     }
 
@@ -134,7 +126,7 @@ async fn no_call_fails_during_secret_rotation() {
         control.change_secrets(&new).unwrap();
         calls.wait_for_progress().await;
     }
-    until("the links should reconnect", || links_use_current_secret(&controls)).await;
+    until("the links reconnect", async || links_use_current_secret(&controls)).await;
     calls.wait_for_progress().await;
     calls.end().await;
     let ids: Vec<_> = controls.iter().map(Control::cluster_id).collect();
@@ -198,13 +190,13 @@ async fn secrets_that_would_disconnect_the_node_are_rejected() {
     control.note_unread_secrets("line 2: a typing error");
     assert!(has(|notice| matches!(notice, Notice::SecretsUnread { .. })));
     control.change_secrets(&both).unwrap();
-    until("the rotation notice should be raised", || {
+    until("the rotation notice is raised", async || {
         has(|notice| matches!(notice, Notice::SecretChanges { .. }))
     })
     .await;
     assert!(!has(|notice| matches!(notice, Notice::SecretsUnread { .. })));
     control.change_secrets(both.without_older()).unwrap();
-    until("the notices should be cleared", || notices.borrow().is_empty()).await;
+    until("the notices are cleared", async || notices.borrow().is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -227,13 +219,13 @@ async fn worker_certificate_is_reissued_under_the_new_secret() {
         control.change_secrets(&both).unwrap();
     }
     let has_new_key =
-        || worker[0].node.endpoint.credential().present_public() == certificates.control_public();
-    until("the worker should get a certificate from the new secret", has_new_key).await;
+        async || worker[0].node.endpoint.credential().present_public() == certificates.control_public();
+    until("the worker has a certificate from the new secret", has_new_key).await;
     calls.wait_for_progress().await;
     for control in &controls {
         control.change_secrets(both.without_older()).unwrap();
     }
-    until("the links should reconnect", || links_use_current_secret(&controls)).await;
+    until("the links reconnect", async || links_use_current_secret(&controls)).await;
     calls.wait_for_progress().await;
     calls.end().await;
 }

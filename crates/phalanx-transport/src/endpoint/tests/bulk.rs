@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
 
 use futures_util::task::AtomicWaker;
+use test_kit::until;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -270,11 +271,7 @@ async fn losing_a_bulk_connection_pings_the_peer() {
     };
     let pings_before = pings();
     fixture.tcp_control.cut_all();
-    let pinged = async {
-        while pings() == pings_before {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
+    let pinged = until("the worker sends a ping", async || pings() != pings_before);
     let either = async {
         tokio::select! {
             biased;

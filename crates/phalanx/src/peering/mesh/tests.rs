@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 
 use phalanx_transport::{CloseReason, Link};
-use tokio::time::{sleep, timeout};
+use test_kit::until;
+use tokio::time::timeout;
 
 use super::*;
 use crate::{Config, Control, Secret, SystemEntropy};
@@ -20,15 +21,8 @@ async fn start_with_wrong_address(secret: &Secret, name: &str, port: u16) -> Con
 /// Waits until `control` has a link to another control node, and the link's ID is greater than `former`.
 async fn link_after(control: &Control, former: u64) -> Link {
     let gossip = &control.node.control.as_ref().unwrap().gossip;
-    let wait = async {
-        loop {
-            if let Some(link) = gossip.links().into_iter().find(|link| link.id().as_u64() > former) {
-                return link;
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, wait).await.expect("a link is established")
+    let find = async || gossip.links().into_iter().find(|link| link.id().as_u64() > former);
+    until("a link is established", find).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,10 +3,9 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use test_kit::until;
 
 use super::*;
-use super::{BlockDetector, CHECK_INTERVAL};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -42,14 +41,10 @@ async fn tasks_run_on_spare_threads_while_all_threads_block() {
         let last = tokio::time::timeout(TIMEOUT, ended.recv()).await.unwrap();
         assert_eq!(last.unwrap(), "blocked");
     }
-    let free = async {
-        while threads.shared.queue().active_index > 0 || threads.shared.is_watched.load(Ordering::Relaxed) {
-            sleep(CHECK_INTERVAL).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, free)
-        .await
-        .expect("the primary pool should become active again, and the watchdog should stop");
+    until("the primary pool is active again and the watchdog has stopped", async || {
+        threads.shared.queue().active_index == 0 && !threads.shared.is_watched.load(Ordering::Relaxed)
+    })
+    .await;
 }
 
 /// Simulates an overloaded machine: the threads do not reach the queued tasks, but are not running user code
@@ -100,11 +95,6 @@ async fn watchdog_stops_when_idle() {
     let (done, ended) = async_channel::bounded(1);
     threads.spawn(Box::pin(async move { done.try_send(()).unwrap() }));
     ended.recv().await.unwrap();
-    let idle = async {
-        while threads.shared.is_watched.load(Ordering::Relaxed) {
-            sleep(CHECK_INTERVAL).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, idle).await.unwrap();
+    until("the watchdog stops", async || !threads.shared.is_watched.load(Ordering::Relaxed)).await;
     assert_eq!(threads.shared.pools().len(), 1, "no spare thread must be started");
 }

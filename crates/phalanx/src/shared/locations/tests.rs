@@ -5,19 +5,11 @@ use crate::{Config, Control, Secret, StaticPeers, SystemEntropy, Worker};
 use futures_util::FutureExt;
 use phalanx_base::{Labels, NodeStatus, Usage};
 use phalanx_jobs::NodeSummary;
-use tokio::time::{Duration, sleep, timeout};
+use test_kit::until;
+use tokio::time::{Duration, timeout};
 
 /// A timeout that is long enough for any step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(40);
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let polling = async {
-        while !holds().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, polling).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
-}
 
 fn id(name: &str) -> NodeId {
     name.parse().unwrap()

@@ -1,0 +1,108 @@
+//! A long-running child process, such as an agent or a server.
+
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::io;
+use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::time::Duration;
+
+use crate::wait::{eventually, poll};
+
+/// A child process that is killed and reaped on drop. A wrapper such as `ip netns exec` must `exec` the
+/// program, so that signals reach it.
+#[derive(Debug)]
+pub struct Process {
+    /// `None` only after [`Self::output`] has consumed the value.
+    child: Option<Child>,
+    /// The log file, and the offset at which this process's output starts.
+    log: Option<(PathBuf, usize)>,
+}
+
+impl Process {
+    /// Starts `command` with the standard streams that it specifies.
+    pub fn spawn(command: &mut Command) -> Result<Self, String> {
+        let child = command.spawn();
+        let child =
+            child.map_err(|error| format!("cannot run {}: {error}", command.get_program().display()))?;
+        Ok(Self { child: Some(child), log: None })
+    }
+
+    /// Starts `command` without stdin and stdout, and appends its stderr to the file `log`. A test that
+    /// panics prints the log, provided that it drops the process before the log's directory.
+    pub fn logged(command: &mut Command, log: PathBuf) -> Result<Self, String> {
+        let file = File::options().create(true).append(true).open(&log);
+        let file = file.map_err(|error| format!("cannot open {}: {error}", log.display()))?;
+        let offset = file.metadata().map_or(0, |metadata| metadata.len() as usize);
+        let mut process = Self::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(file))?;
+        process.log = Some((log, offset));
+        Ok(process)
+    }
+
+    /// Returns the log, without the lines that earlier processes wrote to the same file.
+    pub fn log(&self) -> String {
+        let Some((path, offset)) = &self.log else { return String::new() };
+        let bytes = fs::read(path).unwrap_or_default();
+        String::from_utf8_lossy(bytes.get(*offset..).unwrap_or_default()).into_owned()
+    }
+
+    /// Waits until the log contains `text`, and panics on a timeout.
+    #[track_caller]
+    pub fn wait_until_logged(&self, text: &str) {
+        eventually(&format!("the log contains {text:?}"), || self.log().contains(text));
+    }
+
+    /// Sends a signal, given as a number or a name such as `TERM`.
+    pub fn signal(&self, signal: impl Display) -> Result<(), String> {
+        // The shell's builtin is used, because minimal systems have no `kill` executable.
+        let line = format!("kill -{signal} {}", self.id());
+        match Command::new("sh").args(["-c", &line]).status() {
+            Ok(status) if status.success() => Ok(()),
+            outcome => Err(format!("`{line}` failed: {outcome:?}")),
+        }
+    }
+
+    /// Waits for the process to exit.
+    pub fn wait_for_exit(&mut self, timeout: Duration) -> Result<ExitStatus, String> {
+        poll(timeout, &format!("process {} exits", self.id()), || {
+            self.try_wait().map_err(|error| error.to_string())?.ok_or_else(|| "running".to_owned())
+        })
+    }
+
+    /// Waits for the process to exit, and returns the piped output that has not been read yet.
+    pub fn output(mut self) -> io::Result<Output> {
+        self.child.take().expect("the child is present").wait_with_output()
+    }
+
+    /// Kills the process with SIGKILL, unless it has already exited, and reaps it.
+    pub fn kill(&mut self) {
+        if let Some(child) = &mut self.child {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+impl Deref for Process {
+    type Target = Child;
+
+    fn deref(&self) -> &Child {
+        self.child.as_ref().expect("the child is present")
+    }
+}
+
+impl DerefMut for Process {
+    fn deref_mut(&mut self) -> &mut Child {
+        self.child.as_mut().expect("the child is present")
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.kill();
+        if let Some((path, _)) = self.log.as_ref().filter(|_| std::thread::panicking()) {
+            eprintln!("---- {} ----\n{}", path.display(), self.log());
+        }
+    }
+}

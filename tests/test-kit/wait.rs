@@ -1,0 +1,122 @@
+//! Polls a condition until it holds or a timeout expires.
+
+use std::time::{Duration, Instant};
+
+/// The default timeout. It is far longer than a busy machine needs, so it only catches hangs.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The result of checking a condition: a `bool`, an `Option`, or a `Result` whose error describes the state
+/// that was observed instead.
+pub trait Outcome {
+    /// The value that a successful wait returns.
+    type Value;
+
+    /// Returns the value if the condition holds, or else the observed state.
+    fn into_result(self) -> Result<Self::Value, String>;
+}
+
+impl Outcome for bool {
+    type Value = ();
+
+    fn into_result(self) -> Result<(), String> {
+        self.then_some(()).into_result()
+    }
+}
+
+impl<T> Outcome for Option<T> {
+    type Value = T;
+
+    fn into_result(self) -> Result<T, String> {
+        self.ok_or_else(|| "the condition does not hold".to_owned())
+    }
+}
+
+impl<T> Outcome for Result<T, String> {
+    type Value = T;
+
+    fn into_result(self) -> Self {
+        self
+    }
+}
+
+/// Returns the delay after a check that took `cost`. Expensive checks, such as those that start a process,
+/// run less often, so that they do not slow down the system under test.
+fn delay(cost: Duration) -> Duration {
+    (2 * cost).clamp(Duration::from_millis(10), Duration::from_millis(200))
+}
+
+fn timed_out(timeout: Duration, what: &str, state: &str) -> String {
+    format!("timed out after {timeout:?} waiting until {what}; last state: {state}")
+}
+
+/// Repeats `check` until it succeeds. After `timeout`, returns an error with `what` and the last state.
+#[expect(clippy::disallowed_methods, reason = "waits for real processes in real time")]
+pub fn poll<O: Outcome>(
+    timeout: Duration,
+    what: &str,
+    mut check: impl FnMut() -> O,
+) -> Result<O::Value, String> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let started = Instant::now();
+        match check().into_result() {
+            Ok(value) => return Ok(value),
+            Err(state) if started >= deadline => return Err(timed_out(timeout, what, &state)),
+            Err(_) => std::thread::sleep(delay(started.elapsed())),
+        }
+    }
+}
+
+/// Like [`poll`], but panics on a timeout.
+#[track_caller]
+pub fn within<O: Outcome>(timeout: Duration, what: &str, check: impl FnMut() -> O) -> O::Value {
+    match poll(timeout, what, check) {
+        Ok(value) => value,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// Like [`within`], with a timeout that only catches hangs.
+#[track_caller]
+pub fn eventually<O: Outcome>(what: &str, check: impl FnMut() -> O) -> O::Value {
+    within(TIMEOUT, what, check)
+}
+
+/// Like [`poll`], on tokio's clock. The timeout also cancels a check that hangs.
+#[cfg(feature = "tokio")]
+pub async fn poll_async<O: Outcome>(
+    timeout: Duration,
+    what: &str,
+    mut check: impl AsyncFnMut() -> O,
+) -> Result<O::Value, String> {
+    let mut last = "the first check did not finish".to_owned();
+    let polling = async {
+        loop {
+            let started = tokio::time::Instant::now();
+            match check().await.into_result() {
+                Ok(value) => return value,
+                Err(state) => last = state,
+            }
+            tokio::time::sleep(delay(started.elapsed())).await;
+        }
+    };
+    let outcome = tokio::time::timeout(timeout, polling).await;
+    outcome.map_err(|_| timed_out(timeout, what, &last))
+}
+
+/// Like [`poll_async`], but panics after a timeout that only catches hangs.
+#[cfg(feature = "tokio")]
+pub async fn until<O: Outcome>(what: &str, check: impl AsyncFnMut() -> O) -> O::Value {
+    poll_async(TIMEOUT, what, check).await.unwrap_or_else(|error| panic!("{error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_reports_the_condition_and_the_last_state() {
+        let error = poll(Duration::ZERO, "3 nodes run", || Err::<(), _>("2 run".to_owned())).unwrap_err();
+        assert_eq!(error, "timed out after 0ns waiting until 3 nodes run; last state: 2 run");
+    }
+}
