@@ -114,6 +114,11 @@ impl BootLogs {
         self.tasks.len()
     }
 
+    #[cfg(test)]
+    pub(super) fn ended_capacity(&self) -> usize {
+        self.ended.capacity()
+    }
+
     /// Reduces the memory available for event handler states by `states_bytes`, which is what the states of
     /// the worker's earlier incarnations use.
     pub(super) fn reserve_for_earlier_boots(&mut self, states_bytes: usize) {
@@ -469,10 +474,11 @@ impl BootLogs {
         let handled = PendingAck { task: task.clone(), through, checkpoint, closes };
         if closes {
             self.remove(task);
-            self.ended.push_back(PendingAck { checkpoint: None, ..handled.clone() });
-            if self.ended.len() > ENDED_MAX {
+            // Evict first: one entry beyond the limit would double the queue's capacity for good.
+            if self.ended.len() >= ENDED_MAX {
                 self.ended.pop_front();
             }
+            self.ended.push_back(PendingAck { checkpoint: None, ..handled.clone() });
         } else if !log.confirmed && self.expected == 0 {
             self.remove(task);
         }

@@ -120,6 +120,7 @@ fn ended_tasks_are_remembered_while_their_ack_may_be_lost() {
         assert!(logs.handled(&task(number), 1, Some(Bytes::from_static(b"state"))).is_some());
         assert!(!logs.contains(&task(number)), "the ended task's log is removed");
     }
+    assert!(logs.ended_capacity() < 2 * EVENTS_IN_FLIGHT_MAX, "the full queue does not grow");
     logs.lose();
     logs.begin(2).unwrap();
     let again = logs.resume(snapshot(&task(last), 0)).unwrap().unwrap();

@@ -108,11 +108,12 @@ impl EventLog {
             let number = ring.last;
             ring.payload_bytes += event.payload_bytes();
             ring.counts.note(&event);
-            ring.events.push_back(NumberedEvent { number, unix_ms, event });
-            while ring.events.len() > EVENTS_MAX || ring.payload_bytes > PAYLOAD_BYTES_MAX {
+            // Evict first: one event beyond the limit would double the buffer's capacity for good.
+            while ring.events.len() >= EVENTS_MAX || ring.payload_bytes > PAYLOAD_BYTES_MAX {
                 let Some(oldest) = ring.events.pop_front() else { break };
                 ring.payload_bytes -= oldest.event.payload_bytes();
             }
+            ring.events.push_back(NumberedEvent { number, unix_ms, event });
             number
         };
         self.0.last.send_replace(number);
@@ -232,6 +233,16 @@ mod tests {
             "bytes are bounded too"
         );
         assert!(log.ring().payload_bytes <= PAYLOAD_BYTES_MAX);
+    }
+
+    #[test]
+    fn full_log_does_not_grow_its_buffer() {
+        let log = log(5);
+        (0..EVENTS_MAX).for_each(|_| log.push(user(0)));
+        let capacity = log.ring().events.capacity();
+        log.push(user(0));
+        let ring = log.ring();
+        assert_eq!((ring.events.len(), ring.events.capacity()), (EVENTS_MAX, capacity));
     }
 
     #[tokio::test]
