@@ -120,10 +120,7 @@ impl Fixture {
         let (owner, _) = self.owner(worker).await;
         match fault {
             Fault::None => return,
-            Fault::OwnerKilled => {
-                let control = *self.controls.keys().find(|name| **name == owner).unwrap();
-                self.controls.remove(control).unwrap().kill();
-            }
+            Fault::OwnerKilled => drop(self.controls.remove(owner.as_str()).unwrap()),
             Fault::LinkCut => self.relays[owner.as_str()].cut(self.workers[worker].address),
         }
         until("another control node hosts the worker", async || self.owner(worker).await.0 != owner).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tests::{Story, StoryRequest, until, within};
+use tests::{Story, StoryRequest, until};
 
 use crate::{Fault, Fixture, WORKER};
 
@@ -23,11 +23,9 @@ async fn worker_fails_over_from_unreachable_owner_and_back() {
         assert_eq!(worker.request::<Story>(StoryRequest::Add(2, 40 + round)).await, Ok(42 + round));
     }
     fixture.repair().await;
-    let failback = async {
-        while !is_home(&fixture).await {
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-    };
-    within(FAILBACK_TIMEOUT, "the worker returns to its assigned owner", failback).await;
+    let failback = async || is_home(&fixture).await;
+    test_kit::poll_async(FAILBACK_TIMEOUT, "the worker returns to its assigned owner", failback)
+        .await
+        .unwrap();
     assert_eq!(worker.request::<Story>(StoryRequest::Add(20, 22)).await, Ok(42));
 }

@@ -5,6 +5,7 @@
 //! These variables are therefore removed.
 
 use std::env;
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
@@ -14,15 +15,30 @@ const PACKAGE_VARIABLES: [&str; 6] =
 
 /// Returns a command that runs the current toolchain's cargo in `directory`.
 pub(crate) fn cargo(directory: &Path) -> Command {
-    let program = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(program);
-    command.current_dir(directory);
+    let mut command = Command::new(cargo_program());
+    without_package_variables(&mut command).current_dir(directory);
+    command
+}
+
+/// Returns the path of the current toolchain's cargo.
+pub(crate) fn cargo_program() -> OsString {
+    env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
+}
+
+/// Removes the environment variables that describe xtask's own package from `command`.
+pub(crate) fn without_package_variables(command: &mut Command) -> &mut Command {
     for (name, _) in env::vars_os() {
         if name.to_str().is_some_and(is_package_variable) {
             command.env_remove(name);
         }
     }
     command
+}
+
+/// Runs a command that must succeed.
+pub(crate) fn run(command: &mut Command) -> Result<(), String> {
+    let status = command.status().map_err(|error| format!("cannot run {command:?}: {error}"))?;
+    if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
 }
 
 /// Replaces this process with `command`, which then owns the standard streams, signals and exit code. Returns

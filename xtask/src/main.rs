@@ -12,6 +12,7 @@ mod fuzz;
 mod instructions;
 mod nemesis;
 mod release;
+mod semver;
 mod sim;
 mod test;
 mod tidy;
@@ -58,6 +59,8 @@ const USAGE: &str = "cargo xtask TASK
       check that the nodes, CLI and examples of an earlier version work with this one; takes minutes
         --program PATH      use this prebuilt executable of the earlier version
         --without-examples  skip the examples
+  semver REVISION
+      compare every published crate with a release; needs cargo-semver-checks
   record-api REVISION
       record the public API of a release, which `cargo xtask test` then checks for breaking changes
   help
@@ -81,6 +84,7 @@ fn main() -> ExitCode {
         "instructions" => instructions::run(rest),
         "release" => release::run(rest),
         "compat" => compat::run(rest),
+        "semver" => semver::run(rest),
         "record-api" => api::record(rest),
         "help" | "--help" | "-h" => {
             print!("{USAGE}");

@@ -1,7 +1,7 @@
 //! `cargo xtask sim`: builds the simulator in release mode, and replaces this process with it.
 //!
-//! The simulator has its own target directory, because it needs a build in which tokio's random choices are
-//! seeded. Mutants use a third directory, so that no other build ever contains one.
+//! The build contains the mutants, which are inactive unless one is selected. It has its own target directory,
+//! so that no other build ever contains one.
 
 use std::io::{IsTerminal, stderr};
 use std::path::Path;
@@ -10,10 +10,7 @@ use std::process::{Command, ExitCode};
 use crate::Workspace;
 use crate::cargo::{cargo, exec};
 
-/// The extra compiler flags that allow seeding tokio's random number generator.
-const SEEDED: &str = "--cfg tokio_unstable";
-
-/// The extra compiler flags for a seeded build that also contains the mutants.
+/// The compiler flags for a build with mutants. They replace those of `.cargo/config.toml`.
 const WITH_MUTANTS: &str = "--cfg tokio_unstable --cfg phalanx_planted";
 
 /// The mutants (injected bugs) in code that the simulator does not run. Each is paired with the test that
@@ -35,8 +32,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     if !stderr().is_terminal() {
         command.arg("--quiet");
     }
+    build_with_mutants(&mut command, &root);
     if arguments.iter().any(|argument| argument == "--mutants" || argument == "--mutant") {
-        build_with_mutants(&mut command, &root);
         let named: Vec<&str> =
             arguments.windows(2).filter(|pair| pair[0] == "--mutant").map(|pair| &*pair[1]).collect();
         for (name, test) in IN_TESTS.iter().filter(|(name, _)| named.is_empty() || named.contains(name)) {
@@ -45,21 +42,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         if !named.is_empty() && named.iter().all(|name| IN_TESTS.iter().any(|(other, _)| other == name)) {
             return Ok(ExitCode::SUCCESS);
         }
-    } else {
-        build_with(&mut command, SEEDED, &root.join("target/seeded"));
     }
     exec(command.arg("--").args(arguments))
 }
 
 /// Configures a cargo command to build with the mutants.
 fn build_with_mutants(command: &mut Command, root: &Path) {
-    build_with(command, WITH_MUTANTS, &root.join("target/planted"));
-}
-
-/// Configures a cargo command to build with extra compiler flags, in a separate target directory.
-fn build_with(command: &mut Command, added: &str, directory: &Path) {
-    let flags = std::env::var("RUSTFLAGS").map_or(added.to_owned(), |flags| format!("{flags} {added}"));
-    command.env("RUSTFLAGS", flags).arg("--target-dir").arg(directory);
+    let flags = format!("{} {WITH_MUTANTS}", std::env::var("RUSTFLAGS").unwrap_or_default());
+    command.env("RUSTFLAGS", flags).arg("--target-dir").arg(root.join("target/planted"));
 }
 
 /// Checks that `test` passes without the mutant `name`, and fails with it.

@@ -10,6 +10,7 @@ use common::{assert_has_findings, assert_passed, demo, input, page};
 use serde_json::Value;
 
 #[test]
+#[ignore = "keeps a core busy for up to a minute"]
 fn small_cluster_processes_every_file() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
@@ -32,6 +33,7 @@ fn cluster_survives_a_killed_control_node_and_worker() {
 }
 
 #[test]
+#[ignore = "keeps a core busy for up to a minute"]
 fn control_node_and_worker_join_under_load() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
@@ -77,6 +79,7 @@ fn graceful_leave_appears_in_the_report() {
 
 #[cfg(unix)]
 #[test]
+#[ignore = "keeps a core busy for up to a minute"]
 fn frozen_control_node_rejoins_the_same_cluster() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
@@ -87,6 +90,7 @@ fn frozen_control_node_rejoins_the_same_cluster() {
 }
 
 #[test]
+#[ignore = "keeps a core busy for up to a minute"]
 fn job_keeps_its_instance_count() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
@@ -99,6 +103,7 @@ fn job_keeps_its_instance_count() {
 }
 
 #[test]
+#[ignore = "keeps a core busy for up to a minute"]
 fn acknowledged_data_survives_a_killed_control_node_and_worker() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());

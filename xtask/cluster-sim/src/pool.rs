@@ -73,7 +73,7 @@ fn work(
 ///
 /// The limit applies to CPU time where the platform reports it, because other programs may compete for the
 /// cores.
-const MINUTE_TIME_MAX: Duration = Duration::from_secs(20);
+const MINUTE_TIME_MAX: Duration = Duration::from_secs(if cfg!(debug_assertions) { 100 } else { 20 });
 
 /// The interval at which a child's CPU time is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

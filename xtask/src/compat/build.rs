@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::Workspace;
-use crate::cargo::cargo;
+use crate::cargo::{cargo, run};
 
 /// The example that serves until it is stopped. It is compiled, but not run.
 const SERVER_EXAMPLE: &str = "devices";
@@ -133,11 +133,6 @@ fn output(command: &mut Command) -> Result<String, String> {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         false => Err(format!("{command:?} failed: {}", String::from_utf8_lossy(&output.stderr).trim())),
     }
-}
-
-pub(super) fn run(command: &mut Command) -> Result<(), String> {
-    let status = command.status().map_err(|error| format!("cannot run {command:?}: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
 }
 
 #[cfg(test)]

@@ -12,7 +12,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::Workspace;
-use crate::cargo::cargo;
 pub(crate) use build::current_program;
 use upgrade::Order;
 
@@ -56,10 +55,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs cargo on the files of `revision`, with this workspace's target directory.
-pub(crate) fn run_cargo_at(workspace: &Workspace, revision: &str, arguments: &str) -> Result<(), String> {
-    let source = build::source(workspace, revision)?;
-    build::run(cargo(&source.files).args(arguments.split(' ')).arg("--target-dir").arg(&workspace.target))
+/// Extracts the files of `revision`, and returns their directory.
+pub(crate) fn files(workspace: &Workspace, revision: &str) -> Result<PathBuf, String> {
+    build::source(workspace, revision).map(|source| source.files)
 }
 
 fn parse(arguments: &[String]) -> Result<Options, String> {

@@ -16,10 +16,12 @@ mod step;
 mod tally;
 
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::Workspace;
-use step::{Action, Step};
+use step::{Action, Lane, Step};
 use tally::Tally;
 
 /// The set of checks to run.
@@ -81,8 +83,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         steps.iter().for_each(|step| println!("{step}"));
         return Ok(ExitCode::SUCCESS);
     }
-    let finished = run_all(&steps, options.keep_going, |step| run_one(step, &workspace));
-    print!("{}", summary(&finished));
+    let (finished, time) = timed(|| run_all(&steps, options.keep_going, |step| run_one(step, &workspace)));
+    print!("{}", summary(&finished, time));
     let failed = finished.iter().any(|step| matches!(step.outcome, Outcome::Failed(..)));
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
@@ -117,41 +119,48 @@ fn chosen(mut steps: Vec<Step>, only: &[String]) -> Result<Vec<Step>, String> {
     Ok(steps)
 }
 
-/// Runs the steps in order. After a failure, the remaining steps run only if `keep_going` is set.
+/// Runs `work`, and returns its result and duration.
 #[expect(
     clippy::disallowed_methods,
     reason = "measures the real duration of a step, which no simulation replays"
 )]
-fn run_all<'a>(
-    steps: &'a [Step],
-    keep_going: bool,
-    mut run: impl FnMut(&Step) -> Outcome,
-) -> Vec<Finished<'a>> {
-    let mut stopped = false;
-    let mut finished = Vec::with_capacity(steps.len());
-    for step in steps {
-        let start = Instant::now();
-        let outcome = if stopped { Outcome::NotRun } else { run(step) };
-        stopped |= !keep_going && matches!(outcome, Outcome::Failed(..));
-        let ended = Finished { step, outcome, time: start.elapsed() };
-        if !matches!(ended.outcome, Outcome::NotRun) {
-            println!("<== {}\n", ended.line());
+fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let start = Instant::now();
+    (work(), start.elapsed())
+}
+
+/// Runs the steps, each in its lane. After a failure, further steps start only if `keep_going` is set.
+fn run_all(steps: &[Step], keep_going: bool, run: impl Fn(&Step) -> Outcome + Sync) -> Vec<Finished<'_>> {
+    let stopped = AtomicBool::new(false);
+    let run_step = |step| {
+        if stopped.load(Ordering::Relaxed) {
+            return Finished { step, outcome: Outcome::NotRun, time: Duration::ZERO };
         }
-        finished.push(ended);
-    }
+        let (outcome, time) = timed(|| run(step));
+        stopped.fetch_or(!keep_going && matches!(outcome, Outcome::Failed(..)), Ordering::Relaxed);
+        let finished = Finished { step, outcome, time };
+        println!("<== {}\n", finished.line());
+        finished
+    };
+    let run_lane = |lane| steps.iter().filter(|step| step.lane == lane).map(run_step).collect::<Vec<_>>();
+    let mut finished = run_lane(Lane::First);
+    thread::scope(|scope| {
+        let background = scope.spawn(|| run_lane(Lane::Background));
+        finished.extend(run_lane(Lane::Foreground));
+        finished.extend(background.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+    });
     finished
 }
 
 fn run_one(step: &Step, workspace: &Workspace) -> Outcome {
     println!("==> {step}");
+    let one = |result: Result<(), String>| result.map(|()| Tally::ONE_PASSED).map_err(Tally::one_failed);
     let result = match &step.action {
         Action::Skip(reason) => return Outcome::Skipped(reason.clone()),
-        Action::Tidy => crate::tidy::check(workspace).map(|()| Tally::ONE_PASSED).map_err(Tally::one_failed),
-        Action::Api => crate::api::check(workspace).map(|()| Tally::ONE_PASSED).map_err(Tally::one_failed),
-        Action::Run(command) => {
-            process::run(command, workspace).map(|()| Tally::ONE_PASSED).map_err(Tally::one_failed)
-        }
-        Action::Tests(command) => process::run_tests(command, workspace),
+        Action::Tidy => one(crate::tidy::check(workspace)),
+        Action::Api => one(crate::api::check(workspace)),
+        Action::Run(command) => one(process::run(command, step.lane, workspace).0),
+        Action::Tests(command) => process::evaluate(process::run(command, step.lane, workspace)),
     };
     match result {
         Ok(tally) => Outcome::Passed(tally),
@@ -185,9 +194,8 @@ impl Finished<'_> {
 }
 
 /// Returns the summary: one line per step, and the totals on the last line.
-fn summary(finished: &[Finished<'_>]) -> String {
+fn summary(finished: &[Finished<'_>], time: Duration) -> String {
     let lines: String = finished.iter().map(|step| step.line() + "\n").collect();
-    let time: Duration = finished.iter().map(|step| step.time).sum();
     let sum = finished.iter().map(Finished::tally).fold(Tally::default(), Tally::plus);
     format!("Summary, after {:.1} s\n{lines}{sum}\n", time.as_secs_f64())
 }

@@ -1,4 +1,4 @@
-//! Defines the steps and their order: the fastest first, then those that changes break most often.
+//! Defines the steps, their lanes and their order. The checks that fail soonest come first.
 
 use std::env;
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::process::{Command as Process, Stdio};
 use super::features::{FeatureSet, brings_compiler, distinct_sets};
 use super::nextest;
 use super::skipped::{self, SkippedTests};
+use super::step::Lane::{self, Background, First, Foreground};
 use super::step::{Action, Command, Step};
 use crate::Workspace;
 use crate::cargo::cargo;
@@ -50,52 +51,49 @@ fn succeeds(command: &mut Process) -> bool {
 /// feature sets crate by crate.
 const CLIPPY: &str = "clippy --workspace --all-targets --all-features -- -D warnings";
 
+/// Returns the steps that every run begins with.
+fn lints() -> Vec<Step> {
+    vec![
+        step(First, "fmt", run("fmt --all --check")),
+        step(First, "tidy", Action::Tidy),
+        step(First, "clippy", run(CLIPPY)),
+    ]
+}
+
 /// Returns the steps of a standard test run, such as the format check, the lints and the tests.
 pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
-    let mut steps = vec![
-        step("fmt", Action::Run(Command::cargo("fmt --all --check"))),
-        step("tidy", Action::Tidy),
-        step("deny", deny(tools)),
-        step("clippy", Action::Run(Command::cargo(CLIPPY))),
-        step("test", Action::Tests(tests(workspace, tools))),
-    ];
-    steps.extend(
-        tools
-            .skipped
-            .iter()
-            .map(|skipped| step(&format!("test of {}", skipped.tests), Action::Skip(skipped.reason.clone()))),
-    );
-    // This seed kills a worker before it separates control nodes, so the jobs that die there must not repeat.
-    steps.push(step("nemesis", nemesis(workspace, tools, "--seed 8 --seconds 20")));
-    steps.push(step(
-        "doctest",
-        Action::Tests(Command::cargo("test --workspace --all-features --doc --no-fail-fast")),
-    ));
-    // Users build these two with their default features, and without the rest of the workspace.
-    for package in ["phalanx", "phalanx-cli"] {
-        let command = Command::cargo(&format!("clippy --package {package} -- -D warnings"));
-        steps.push(step(&format!("default {package}"), Action::Run(command)));
+    let mut steps = lints();
+    steps.push(step(First, "deny", deny(tools)));
+    steps.push(step(Foreground, "test", Action::Tests(tests(workspace, tools))));
+    for SkippedTests { tests, reason } in &tools.skipped {
+        steps.push(step(Foreground, &format!("test of {tests}"), Action::Skip(reason.clone())));
     }
-    steps.push(step("doc", Action::Run(documentation())));
-    steps.push(step("api", Action::Api));
-    steps.push(step("fuzz", fuzz(workspace, tools)));
+    let doctests = Command::cargo("test --workspace --all-features --doc --no-fail-fast");
+    steps.extend([
+        // This seed kills a worker before it separates control nodes, so the jobs that die there must not repeat.
+        step(Foreground, "nemesis", nemesis(workspace, tools, "--seed 8 --seconds 20")),
+        step(Background, "doc", Action::Run(documentation())),
+        step(Background, "api", Action::Api),
+        step(Background, "doctest", Action::Tests(doctests)),
+        // Users build these two with their default features, and without the rest of the workspace.
+        step(Background, "default phalanx", run("clippy --package phalanx -- -D warnings")),
+        step(Background, "default phalanx-cli", run("clippy --package phalanx-cli -- -D warnings")),
+        step(Background, "fuzz", fuzz(workspace, tools)),
+    ]);
     steps
 }
 
 /// A nextest filter for the test binaries and suite modules that contain tests slower than five seconds.
-const LONG: &str = "binary(/^(clients|data|processes|program|scenarios|stories)$/) or binary(=suite) and \
+const LONG: &str = "binary(/^(clients|data|processes|program|scenarios|seeds|stories)$/) or binary(=suite) and \
                     test(/^(convergence|detection|endurance|evidence|failures|faults|forming|healing|jobs|losses|one_seed|probed|regressions|stories)::/)";
 
 /// Returns the steps of a quick run: formatting and lints for the whole workspace, and the tests of
 /// `packages` except the long ones.
 pub(super) fn quick(packages: &[String], tools: &Tools) -> Vec<Step> {
-    let mut steps = vec![
-        step("fmt", Action::Run(Command::cargo("fmt --all --check"))),
-        step("tidy", Action::Tidy),
-        step("clippy", Action::Run(Command::cargo(CLIPPY))),
-    ];
+    let mut steps = lints();
     let chosen: Vec<String> = packages.iter().map(|name| format!("--package {name}")).collect();
     steps.push(step(
+        Foreground,
         "test",
         match (packages.is_empty(), tools.nextest) {
             (true, _) => Action::Skip("no package has changed".to_owned()),
@@ -116,32 +114,44 @@ pub(super) fn quick(packages: &[String], tools: &Tools) -> Vec<Step> {
 /// The git revisions of the releases that the current version must be compatible with.
 const RELEASED: [&str; 2] = ["1a76be2", "a87fc83"];
 
+/// A nextest filter for the ignored tests that are run only by hand: measurements, the test that takes
+/// screenshots, and two that would use a large part of a full run's CPU time.
+const BY_HAND: &str = "test(/^(benchmarks|figures|pictures|scale)::/) or test(hundred_races) or \
+                       test(=move_survives_a_control_node_crash)";
+
+/// The packages whose ignored tests only compute, and are too slow without optimization.
+const MODELS: [&str; 2] = ["phalanx-jobs", "phalanx-membership"];
+
 /// Returns the steps of a full run. These are the standard steps, plus those too slow for every change:
 /// ten minutes of faults on real processes, ignored tests, simulations, mutants, fuzzing and compatibility
 /// with each release.
 pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     let mut steps = steps(workspace, tools);
-    steps.push(step("nemesis long", nemesis(workspace, tools, "--seed 1 --seconds 600")));
+    steps.push(step(Foreground, "nemesis long", nemesis(workspace, tools, "--seed 1 --seconds 600")));
+    let others = MODELS.map(|name| format!("package({name})")).join(" or ");
+    steps.push(step(Foreground, "ignored", ignored(workspace, tools, "--workspace --all-features", &others)));
+    // `compat` replaces the executable that the steps before it run.
+    for revision in RELEASED {
+        steps.push(step(Foreground, &format!("compat {revision}"), run(&format!("xtask compat {revision}"))));
+    }
+    let models = format!("--release --package {}", MODELS.join(" --package "));
+    steps.extend([
+        step(Foreground, "inputs", Action::Run(fuzz_briefly())),
+        step(Background, "sim", run("xtask sim --seeds 200 --minutes 5")),
+        step(Background, "mutants", run("xtask sim --mutants")),
+        step(Background, "ignored models", ignored(workspace, tools, &models, "none()")),
+        step(Background, "semver", semver(tools)),
+    ]);
     steps.extend(alone(workspace));
-    steps.push(step("semver", semver(tools)));
-    let ignored = if tools.nextest {
-        Action::Tests(Command::cargo(
-            "nextest run --workspace --all-features --release --no-fail-fast --run-ignored ignored-only",
-        ))
-    } else {
-        Action::Tests(Command::cargo("test --workspace --release --no-fail-fast -- --ignored"))
-    };
-    steps.push(step("ignored", ignored));
-    let task = |name, arguments: &str| step(name, Action::Run(Command::cargo(&format!("xtask {arguments}"))));
-    steps.push(task("sim", "sim --seeds 100"));
-    steps.push(task("mutants", "sim --mutants"));
-    steps.push(task("inputs", "fuzz --seconds 2"));
-    steps.extend(RELEASED.iter().map(|revision| task("compat", &format!("compat {revision}"))));
     steps
 }
 
-fn step(name: &str, action: Action) -> Step {
-    Step { name: name.to_owned(), action }
+fn step(lane: Lane, name: &str, action: Action) -> Step {
+    Step { name: name.to_owned(), action, lane }
+}
+
+fn run(arguments: &str) -> Action {
+    Action::Run(Command::cargo(arguments))
 }
 
 /// Returns the command that runs the tests, with all features so that optional code is tested too. It builds
@@ -150,21 +160,32 @@ fn step(name: &str, action: Action) -> Step {
 /// Skipping tests requires nextest. Without it, a test whose server is missing fails with advice on what to
 /// install.
 fn tests(workspace: &Workspace, tools: &Tools) -> Command {
-    if tools.nextest {
-        let mut command = Command::cargo(
-            "nextest run --workspace --all-features --tests --no-fail-fast --tool-config-file",
-        );
-        command.arguments.push(nextest::tool_configuration(&workspace.root));
-        command.arguments.push(format!("--test-threads={}", nextest::threads()));
-        if !tools.skipped.is_empty() {
-            let filters: Vec<String> = tools.skipped.iter().map(|skipped| skipped.tests.filter()).collect();
-            command.arguments.push("--filterset".to_owned());
-            command.arguments.push(format!("not ({})", filters.join(" or ")));
-        }
-        command
-    } else {
-        Command::cargo("test --workspace --all-targets --no-fail-fast")
+    match tools.nextest {
+        true => nextest_run(workspace, tools, "--workspace --all-features", "none()"),
+        false => Command::cargo("test --workspace --all-targets --no-fail-fast"),
     }
+}
+
+/// Returns the action that runs the ignored tests that `selection` builds, except those in the filter `except`.
+fn ignored(workspace: &Workspace, tools: &Tools, selection: &str, except: &str) -> Action {
+    if !tools.nextest {
+        return Action::Skip("cargo-nextest is not installed".to_owned());
+    }
+    let arguments = format!("{selection} --profile ignored --run-ignored ignored-only");
+    Action::Tests(nextest_run(workspace, tools, &arguments, &format!("{except} or {BY_HAND}")))
+}
+
+/// Returns a nextest command that leaves out the tests in the filter `except`, and those that cannot run here.
+fn nextest_run(workspace: &Workspace, tools: &Tools, arguments: &str, except: &str) -> Command {
+    let skipped: String =
+        tools.skipped.iter().map(|skipped| format!(" or {}", skipped.tests.filter())).collect();
+    let mut command = Command::cargo(&format!("nextest run {arguments} --tests --no-fail-fast"));
+    command.arguments.extend([
+        format!("--tool-config-file={}", nextest::tool_configuration(&workspace.root)),
+        format!("--test-threads={}", nextest::threads()),
+        format!("--filterset=not ({except}{skipped})"),
+    ]);
+    command
 }
 
 /// Returns the action that injects faults into a real cluster. It uses the executable that the `test` step
@@ -196,7 +217,14 @@ fn alone_with(package: &Package, features: FeatureSet) -> Step {
     let features = features.argument(package);
     let arguments = format!("clippy --package {} {features} -- -D warnings", package.name);
     let name = format!("alone {} {features}", package.name);
-    step(name.trim_end(), Action::Run(Command::cargo(&arguments)))
+    step(Background, name.trim_end(), run(&arguments))
+}
+
+/// Returns the command that runs each fuzz target briefly. Optimizing them would take longer than running them.
+fn fuzz_briefly() -> Command {
+    let mut command = Command::cargo("xtask fuzz --seconds 2");
+    command.env.extend([("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"), ("CARGO_PROFILE_RELEASE_DEBUG", "0")]);
+    command
 }
 
 /// Returns the command that builds the documentation.
@@ -230,9 +258,7 @@ fn fuzz(workspace: &Workspace, tools: &Tools) -> Action {
 fn semver(tools: &Tools) -> Action {
     let [.., latest] = RELEASED;
     if tools.semver_checks {
-        Action::Run(Command::cargo(&format!(
-            "semver-checks --workspace --all-features --baseline-rev {latest}"
-        )))
+        run(&format!("xtask semver {latest}"))
     } else {
         Action::Skip(
             "cargo-semver-checks is not installed (cargo install --locked cargo-semver-checks)".to_owned(),
@@ -242,7 +268,7 @@ fn semver(tools: &Tools) -> Action {
 
 fn deny(tools: &Tools) -> Action {
     if tools.deny {
-        Action::Run(Command::cargo("deny check licenses bans sources"))
+        run("deny check licenses bans sources")
     } else {
         Action::Skip("cargo-deny is not installed (cargo install --locked cargo-deny)".to_owned())
     }
@@ -285,15 +311,15 @@ mod tests {
         let expected = [
             "fmt",
             "tidy",
-            "deny",
             "clippy",
+            "deny",
             "test",
             "nemesis",
+            "doc",
+            "api",
             "doctest",
             "default phalanx",
             "default phalanx-cli",
-            "doc",
-            "api",
             "fuzz",
         ];
         assert_eq!(names, expected);
@@ -329,7 +355,10 @@ mod tests {
         let skipped = vec![SkippedTests { tests: etcd, reason: "etcd is missing".to_owned() }];
         let lines = listed(&Tools { skipped, ..ALL });
         assert!(lines.contains(&"test of etcd: SKIP, etcd is missing".to_owned()), "{lines:?}");
-        assert!(lines.iter().any(|line| line.contains("--filterset not (binary(=etcd))")), "{lines:?}");
+        assert!(
+            lines.iter().any(|line| line.contains("--filterset=not (none() or binary(=etcd))")),
+            "{lines:?}"
+        );
     }
 
     #[test]
@@ -349,7 +378,10 @@ mod tests {
         let names: Vec<&str> = full[standard.len()..].iter().map(Step::first_word).collect();
         assert_eq!(
             names,
-            ["nemesis", "alone", "semver", "ignored", "sim", "mutants", "inputs", "compat", "compat"]
+            [
+                "nemesis", "ignored", "compat", "compat", "inputs", "sim", "mutants", "ignored", "semver",
+                "alone"
+            ]
         );
     }
 

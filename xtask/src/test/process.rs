@@ -1,46 +1,55 @@
 //! Runs a step's command, passing its output through and counting the tests that it reports.
 
-use std::io::{BufRead, BufReader, IsTerminal, Read, Write, stderr, stdout};
+use std::env;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write, stderr, stdout};
 use std::process::{Command as Process, ExitStatus, Stdio};
-use std::thread;
 
-use super::step::Command;
+use super::step::{Command, Lane};
 use super::tally::Tally;
 use crate::Workspace;
-use crate::cargo::cargo;
+use crate::cargo::{cargo_program, without_package_variables};
 
-/// Runs a command that must succeed.
-pub(super) fn run(command: &Command, workspace: &Workspace) -> Result<(), String> {
-    let status = process(command, workspace).status();
-    succeeded(status.map_err(|error| format!("cannot run cargo: {error}"))?)
+/// The niceness of background steps. A higher one would starve them on a machine that has other work.
+const NICENESS: &str = "5";
+
+/// Runs a command. Returns whether it succeeded, and the counts of the test results in its output.
+pub(super) fn run(command: &Command, lane: Lane, workspace: &Workspace) -> (Result<(), String>, Tally) {
+    let mut held = Vec::new();
+    let result = process(command, lane, workspace).and_then(|process| match lane {
+        Lane::Background => run_counting(process, &mut held),
+        Lane::First | Lane::Foreground => run_counting(process, stdout()),
+    });
+    let _ = stdout().write_all(&held);
+    match result {
+        Ok((status, tally)) if status.success() => (Ok(()), tally),
+        Ok((status, tally)) => (Err(status.to_string()), tally),
+        Err(error) => (Err(format!("cannot run {command}: {error}")), Tally::default()),
+    }
 }
 
-/// Runs a test command and returns the counts of its test results. The command must succeed and run at least
-/// one test. The counts are returned with an error too.
-pub(super) fn run_tests(command: &Command, workspace: &Workspace) -> Result<Tally, (Tally, String)> {
-    let mut process = process(command, workspace);
+fn process(command: &Command, lane: Lane, workspace: &Workspace) -> io::Result<Process> {
+    let (program, arguments) = match command.arguments.split_first() {
+        // `cargo xtask` would wait for the other lane's build, which locks the target directory.
+        Some((first, rest)) if first == "xtask" => (env::current_exe()?.into(), rest),
+        _ => (cargo_program(), &command.arguments[..]),
+    };
+    let mut process = Process::new(&program);
+    if lane == Lane::Background && cfg!(unix) {
+        process = Process::new("nice");
+        process.args(["-n", NICENESS]).arg(program);
+    }
+    without_package_variables(&mut process).current_dir(&workspace.root).stdin(Stdio::null());
+    process.args(arguments).envs(command.env.iter().copied());
     if stderr().is_terminal() {
         // Force colours, because cargo sees only a pipe although its output ends up in a terminal.
         process.env("CARGO_TERM_COLOR", "always");
     }
-    let (status, tally) = run_counting(&mut process)
-        .map_err(|error| Tally::one_failed(format!("cannot run cargo: {error}")))?;
-    evaluate(succeeded(status), tally)
-}
-
-fn process(command: &Command, workspace: &Workspace) -> Process {
-    let mut process = cargo(&workspace.root);
-    process.args(&command.arguments).envs(command.env.iter().copied()).stdin(Stdio::null());
-    process
-}
-
-fn succeeded(status: ExitStatus) -> Result<(), String> {
-    if status.success() { Ok(()) } else { Err(status.to_string()) }
+    Ok(process)
 }
 
 /// Decides whether a test run passed. A run that failed without a failed test, for example on a compile
 /// error, counts as one failure.
-fn evaluate(status: Result<(), String>, tally: Tally) -> Result<Tally, (Tally, String)> {
+pub(super) fn evaluate((status, tally): (Result<(), String>, Tally)) -> Result<Tally, (Tally, String)> {
     match status {
         Ok(()) if tally.failed > 0 => Err((tally, "tests failed".to_owned())),
         Ok(()) if tally.passed == 0 => Err((Tally { failed: 1, ..tally }, "no test ran".to_owned())),
@@ -49,15 +58,13 @@ fn evaluate(status: Result<(), String>, tally: Tally) -> Result<Tally, (Tally, S
     }
 }
 
-/// Runs a process, forwarding its stdout and stderr while counting the test results in them.
-fn run_counting(process: &mut Process) -> std::io::Result<(ExitStatus, Tally)> {
-    let mut child = process.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let (out, err) = (child.stdout.take(), child.stderr.take());
-    let tally = thread::scope(|scope| {
-        let err = scope.spawn(|| err.map(|err| forward(err, stderr())).unwrap_or_default());
-        let out = out.map(|out| forward(out, stdout())).unwrap_or_default();
-        out.plus(err.join().unwrap_or_default())
-    });
+/// Runs a process, copying its stdout and stderr to `output` while counting the test results in them.
+fn run_counting(mut process: Process, output: impl Write) -> io::Result<(ExitStatus, Tally)> {
+    let (reader, writer) = io::pipe()?;
+    let mut child = process.stdout(writer.try_clone()?).stderr(writer).spawn()?;
+    // The command holds the pipe's write end, which would keep the reader from seeing the end of the output.
+    drop(process);
+    let tally = forward(reader, output);
     Ok((child.wait()?, tally))
 }
 
@@ -93,7 +100,7 @@ mod tests {
     #[test]
     fn run_without_tests_fails() {
         let ignored = Tally { skipped: 7, ..Tally::default() };
-        let (tally, reason) = evaluate(Ok(()), ignored).expect_err("nothing was tested");
+        let (tally, reason) = evaluate((Ok(()), ignored)).expect_err("nothing was tested");
         assert_eq!(tally, Tally { passed: 0, failed: 1, skipped: 7 });
         assert_eq!(reason, "no test ran");
     }
@@ -101,24 +108,27 @@ mod tests {
     #[test]
     fn compile_error_counts_as_a_failure() {
         let (tally, _) =
-            evaluate(Err("exit code 101".to_owned()), Tally::default()).expect_err("the run failed");
+            evaluate((Err("exit code 101".to_owned()), Tally::default())).expect_err("the run failed");
         assert_eq!(tally.failed, 1);
     }
 
     #[test]
     fn failed_tests_are_counted_once() {
         let both = Tally { passed: 5, failed: 2, skipped: 0 };
-        assert_eq!(evaluate(Err("exit code 100".to_owned()), both), Err((both, "exit code 100".to_owned())));
-        assert!(evaluate(Ok(()), both).is_err(), "a failed test fails the run, whatever the exit code");
-        assert!(evaluate(Ok(()), Tally::ONE_PASSED).is_ok());
+        assert_eq!(
+            evaluate((Err("exit code 100".to_owned()), both)),
+            Err((both, "exit code 100".to_owned()))
+        );
+        assert!(evaluate((Ok(()), both)).is_err(), "a failed test fails the run, whatever the exit code");
+        assert!(evaluate((Ok(()), Tally::ONE_PASSED)).is_ok());
     }
 
     #[test]
-    fn real_process_is_counted() {
+    fn exit_status_is_reported_in_every_lane() {
         let workspace = Workspace::load().expect("the tests run inside the workspace");
-        let mut process = process(&Command::cargo("--version"), &workspace);
-        let (status, tally) = run_counting(&mut process).expect("cargo is available");
-        assert!(status.success());
-        assert_eq!(tally, Tally::default());
+        for lane in [Lane::Foreground, Lane::Background] {
+            assert_eq!(run(&Command::cargo("--version"), lane, &workspace), (Ok(()), Tally::default()));
+            assert!(run(&Command::cargo("--no-such-flag"), lane, &workspace).0.is_err());
+        }
     }
 }

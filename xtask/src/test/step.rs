@@ -8,6 +8,19 @@ pub(super) struct Step {
     /// The step's name. `--only` matches its first word.
     pub(super) name: String,
     pub(super) action: Action,
+    pub(super) lane: Lane,
+}
+
+/// When a step runs. The steps of one lane run in order. The last two lanes run at the same time, so that
+/// compilers use the processors while tests wait for timeouts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// Before all other steps.
+    First,
+    /// Steps that run real clusters, and often wait.
+    Foreground,
+    /// Steps that only compute. They run at a lower priority, and print their output when they end.
+    Background,
 }
 
 /// The work that a step performs.
@@ -78,7 +91,7 @@ mod tests {
     fn command_displays_as_a_shell_line() {
         let mut command = Command::cargo("doc --no-deps");
         command.env.push(("RUSTDOCFLAGS", "-D warnings"));
-        let step = Step { name: "doc of fuzz".to_owned(), action: Action::Run(command) };
+        let step = Step { name: "doc of fuzz".to_owned(), action: Action::Run(command), lane: Lane::First };
         assert_eq!(step.to_string(), "doc of fuzz: RUSTDOCFLAGS=\"-D warnings\" cargo doc --no-deps");
         assert_eq!(step.first_word(), "doc");
     }

@@ -4,7 +4,7 @@ use super::*;
 use crate::test::step::Command;
 
 fn step(name: &str) -> Step {
-    Step { name: name.to_owned(), action: Action::Run(Command::cargo("check")) }
+    Step { name: name.to_owned(), action: Action::Run(Command::cargo("check")), lane: Lane::First }
 }
 
 fn passed() -> Outcome {
@@ -40,14 +40,12 @@ fn steps_are_chosen_by_their_first_word() {
 
 #[test]
 fn first_failure_ends_the_run() {
-    let steps = [step("a"), step("b"), step("c")];
-    let mut ran = Vec::new();
+    let steps = [step("a"), step("b"), Step { lane: Lane::Background, ..step("c") }];
     let finished = run_all(&steps, false, |step| {
-        ran.push(step.name.clone());
+        assert_ne!(step.name, "c");
         if step.name == "b" { failed() } else { passed() }
     });
-    assert_eq!(ran, ["a", "b"]);
-    let summary = summary(&finished);
+    let summary = summary(&finished, Duration::ZERO);
     assert!(summary.contains("FAILED") && summary.contains("b: exit code 1"), "{summary}");
     assert!(summary.ends_with("\n1 passed, 1 failed, 1 skipped\n"), "{summary}");
 }
@@ -56,22 +54,33 @@ fn first_failure_ends_the_run() {
 fn keep_going_runs_the_remaining_steps() {
     let steps = [step("a"), step("b")];
     let finished = run_all(&steps, true, |step| if step.name == "a" { failed() } else { passed() });
-    assert!(summary(&finished).ends_with("\n1 passed, 1 failed, 0 skipped\n"));
+    assert!(summary(&finished, Duration::ZERO).ends_with("\n1 passed, 1 failed, 0 skipped\n"));
 }
 
 #[test]
 fn each_test_and_each_other_step_counts_once() {
-    let tests = Step { name: "test".to_owned(), action: Action::Tests(Command::cargo("test")) };
+    let tests = Step { action: Action::Tests(Command::cargo("test")), ..step("test") };
     let steps = [step("fmt"), tests, step("deny")];
     let finished = run_all(&steps, false, |step| match step.name.as_str() {
         "test" => Outcome::Passed(Tally { passed: 40, failed: 0, skipped: 2 }),
         "deny" => Outcome::Skipped("cargo-deny is not installed".to_owned()),
         _ => passed(),
     });
-    let summary = summary(&finished);
+    let summary = summary(&finished, Duration::ZERO);
     assert!(
         summary.contains("SKIPPED") && summary.contains("deny: cargo-deny is not installed"),
         "{summary}"
     );
     assert!(summary.ends_with("\n41 passed, 0 failed, 3 skipped\n"), "{summary}");
+}
+
+#[test]
+fn foreground_and_background_run_at_the_same_time() {
+    let steps = [Lane::Background, Lane::Foreground].map(|lane| Step { lane, ..step("a") });
+    let both_started = std::sync::Barrier::new(2);
+    let finished = run_all(&steps, false, |step| {
+        both_started.wait();
+        if step.lane == Lane::Background { failed() } else { passed() }
+    });
+    assert!(summary(&finished, Duration::ZERO).ends_with("\n1 passed, 1 failed, 0 skipped\n"));
 }

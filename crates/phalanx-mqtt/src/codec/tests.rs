@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use phalanx_topics::{Message, Properties, Qos, TopicName};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::reply::{put_text, put_variable};
 use super::*;
@@ -247,7 +246,7 @@ fn properties() -> impl Strategy<Value = Properties> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn publish_round_trips_at_any_split_point(

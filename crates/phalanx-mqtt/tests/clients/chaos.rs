@@ -6,7 +6,6 @@ use phalanx_mqtt::{
 };
 use phalanx_topics::{Filter, Qos, TopicName};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use crate::kit::{Node, connect_v311, message, persistent};
 
@@ -81,7 +80,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 50, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 50, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn arbitrary_packets_never_break_the_node(steps in proptest::collection::vec(step(), 0..120)) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use phalanx_mqtt::{Connect, ConnectionId, Packet};
 use phalanx_topics::Qos;
 use proptest::prelude::*;
-use proptest::test_runner::{RngSeed, TestCaseError};
+use proptest::test_runner::TestCaseError;
 
 use crate::cluster::{Cluster, Device};
 use crate::kit::{numbered, persistent, transient};
@@ -316,7 +316,7 @@ fn message_after_failover_is_not_mistaken_for_a_duplicate() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn client_gets_no_duplicates_when_a_node_is_killed(story in any_scenario(Termination::Killed)) {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use phalanx_mqtt::{Connect, Packet, Subscribe, Will};
 use phalanx_topics::{Qos, TopicName};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use crate::cluster::{Cluster, Device};
 use crate::kit::{numbered, persistent, transient, wanted};
@@ -94,7 +93,7 @@ fn node_failure_during_migration_does_not_block_the_client() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 30, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 30, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn client_that_moves_between_nodes_gets_every_message(

@@ -5,7 +5,6 @@ use std::collections::{BTreeSet, VecDeque};
 use phalanx_mqtt::{ConnectionId, Packet, Publish};
 use phalanx_topics::Qos;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use crate::kit::{Node, ack, numbered, persistent, transient, wanted};
 use crate::packets::ServerPacket;
@@ -170,7 +169,7 @@ impl ModelClient {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn qos_2_messages_arrive_once_and_in_order_despite_disconnects(

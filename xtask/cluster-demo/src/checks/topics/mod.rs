@@ -239,17 +239,30 @@ impl Topics {
         self.publishers.iter().map(|(topic, publisher)| (topic.clone(), last(publisher))).collect()
     }
 
-    /// Returns the number of acknowledged messages that `subscriber` should have received but has not.
-    fn missing(&self, subscriber: &Subscriber) -> u64 {
-        let nothing = Numbers::default();
-        let missing = self.publishers.iter().map(|(topic, publisher)| {
-            let Some((_, first)) = publisher.rounds.range(subscriber.round..).next() else { return 0 };
+    /// Returns, for each topic, how many acknowledged messages `subscriber` should have received but has not.
+    fn missing<'a>(&'a self, subscriber: &'a Subscriber) -> impl Iterator<Item = (&'a String, u64)> {
+        self.publishers.iter().filter_map(|(topic, publisher)| {
+            let (_, first) = publisher.rounds.range(subscriber.round..).next()?;
             let until = subscriber.until.as_ref();
             let last = until.map_or(u64::MAX, |until| until.get(topic).copied().unwrap_or(0));
+            let nothing = Numbers::default();
             let received = subscriber.received.get(topic).unwrap_or(&nothing);
-            publisher.acknowledged.lacking(received, (*first, last))
-        });
-        missing.sum()
+            Some((topic, publisher.acknowledged.lacking(received, (*first, last))))
+        })
+    }
+
+    /// Describes each topic of which a connected subscriber has missed acknowledged messages.
+    pub(crate) fn losses(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (who, subscriber) in self.subscribers.iter().filter(|(_, subscriber)| subscriber.until.is_none())
+        {
+            let missing = self.missing(subscriber).filter(|(_, count)| *count > 0);
+            lines.extend(missing.map(|(topic, count)| {
+                let (control, received) = (&subscriber.control, subscriber.received.get(topic));
+                format!("{who} on {control} missed {count} messages of {topic}; it received {received:?}")
+            }));
+        }
+        lines
     }
 
     /// Returns the total number of messages that subscribers have missed. If `are_lost` is set, counts only
@@ -257,7 +270,7 @@ impl Topics {
     fn missing_of(&self, are_lost: bool) -> u64 {
         let subscribers = self.subscribers.values();
         let subscribers = subscribers.filter(|subscriber| subscriber.until.is_some() == are_lost);
-        subscribers.map(|subscriber| self.missing(subscriber)).sum()
+        subscribers.flat_map(|subscriber| self.missing(subscriber)).map(|(_, count)| count).sum()
     }
 
     /// Returns the number of connected application subscribers if `are_programs`, or else of connected MQTT

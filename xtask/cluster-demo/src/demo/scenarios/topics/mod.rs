@@ -80,6 +80,8 @@ impl Demo {
             "messages: {} published, {} acknowledged; deliveries: {} made, {} missing",
             report.published, report.acknowledged, report.delivered, report.missing
         ));
+        let losses = self.topics.as_ref().map(|topics| topics.losses()).unwrap_or_default();
+        losses.iter().for_each(|loss| self.log_error(loss));
         if !report.gone.is_empty() {
             self.log(&format!(
                 "expected losses from lost control nodes: {} unacknowledged messages, {} missed deliveries",
