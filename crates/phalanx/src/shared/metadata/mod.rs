@@ -95,15 +95,11 @@ impl MetadataHandle {
 
     /// Writes a value. Local readers see it when this returns, and other control nodes shortly afterwards.
     pub(crate) async fn set(&self, key: Key, value: Bytes) -> Result<(), SetError> {
-        let (reply, answer) = oneshot::channel();
-        self.submit(Input::Set(key, value, reply)).await;
-        Ok(answer.await.map_err(|_| SetError::Stopped)??)
+        Ok(self.request(|reply| Input::Set(key, value, reply)).await.ok_or(SetError::Stopped)??)
     }
 
     pub(crate) async fn remove(&self, key: Key) -> Result<(), SetError> {
-        let (reply, answer) = oneshot::channel();
-        self.submit(Input::Remove(key, reply)).await;
-        Ok(answer.await.map_err(|_| SetError::Stopped)??)
+        Ok(self.request(|reply| Input::Remove(key, reply)).await.ok_or(SetError::Stopped)??)
     }
 
     /// Applies the writes one after another. Skips a write if its key already has a record with a greater
@@ -112,38 +108,28 @@ impl MetadataHandle {
         if writes.is_empty() {
             return Ok(());
         }
-        let (reply, answer) = oneshot::channel();
-        self.submit(Input::Ordered(writes, reply)).await;
-        Ok(answer.await.map_err(|_| SetError::Stopped)??)
+        Ok(self.request(|reply| Input::Ordered(writes, reply)).await.ok_or(SetError::Stopped)??)
     }
 
     /// Returns the value of a key, or `None` if it has none or the node is stopping.
     pub(crate) async fn value(&self, key: Key) -> Option<Bytes> {
-        let (reply, answer) = oneshot::channel();
-        self.submit(Input::Value(key, reply)).await;
-        answer.await.ok().flatten()
+        self.request(|reply| Input::Value(key, reply)).await.flatten()
     }
 
     /// Returns a table's entries, sorted by name. The result is empty if the node is stopping.
     pub(crate) async fn table(&self, table: Table) -> Vec<(Key, Bytes)> {
-        let (reply, answer) = oneshot::channel();
-        self.submit(Input::Read(table, reply)).await;
-        answer.await.unwrap_or_default()
+        self.request(|reply| Input::Read(table, reply)).await.unwrap_or_default()
     }
 
     /// Writes all changes to this node's store now instead of a moment later. Returns whether the store has them.
     pub(crate) async fn store(&self) -> bool {
-        let (reply, answer) = oneshot::channel();
-        self.submit(Input::Store(reply)).await;
-        let Ok(stored) = answer.await else { return false };
+        let Some(stored) = self.request(Input::Store).await else { return false };
         stored.await
     }
 
     /// Returns statistics about the metadata that this node holds.
     pub(crate) async fn status(&self) -> Status {
-        let (reply, answer) = oneshot::channel();
-        self.submit(Input::Status(reply)).await;
-        answer.await.unwrap_or_default()
+        self.request(Input::Status).await.unwrap_or_default()
     }
 
     /// Returns a receiver that is notified whenever a metadata table changes. Tables that are mirrored
@@ -168,10 +154,25 @@ impl MetadataHandle {
     /// passes the current time to the metadata state machine, which then notices whether it needs to sync
     /// again.
     pub(crate) async fn wait_caught_up(&self) {
-        let (reply, answer) = oneshot::channel();
-        self.submit(Input::Time(reply)).await;
-        let _ = answer.await;
+        self.request(Input::Time).await;
         self.wait_synced().await;
+    }
+
+    /// Sends a request to the driver. Returns the response, or `None` if the driver has ended.
+    async fn request<T>(&self, input: impl FnOnce(oneshot::Sender<T>) -> Input) -> Option<T> {
+        let (reply, response) = oneshot::channel();
+        self.submit(input(reply)).await;
+        self.response(response).await
+    }
+
+    async fn response<T>(&self, mut response: oneshot::Receiver<T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            received = &mut response => received.ok(),
+            // A request that is sent while the driver drops its inbox stays in the channel as long as any
+            // handle exists, so its reply sender is not dropped.
+            () = self.inbox.closed() => response.try_recv().ok(),
+        }
     }
 
     async fn submit(&self, input: Input) {
@@ -201,7 +202,21 @@ async fn send(carrier: Arc<dyn Carrier>, mut waiting: mpsc::Receiver<Bytes>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
     use phalanx_jobs::wire::rule;
+
+    #[test]
+    fn request_that_races_with_the_end_of_the_driver_returns() {
+        let (inbox, driver) = mpsc::channel(1);
+        let (changes, sync_state) = (watch::channel(0).1, watch::channel(SyncState::default()).1);
+        let handle = MetadataHandle { inbox, changes, sync_state };
+        // `send` reserves a slot and then fills it. The driver ends between the two steps.
+        let slot = handle.inbox.try_reserve().unwrap();
+        drop(driver);
+        let (reply, response) = oneshot::channel();
+        slot.send(Input::Time(reply));
+        assert_eq!(handle.response(response).now_or_never(), Some(None));
+    }
 
     #[test]
     fn largest_message_fits_in_a_frame() {
