@@ -13,8 +13,10 @@ use serde_json::Value;
 use crate::agents::{Agent, TestEnv, within};
 use crate::ledger::{Ledger, connect};
 
-/// How long the set may take to become fully replicated again.
+/// How long the set may take to become fully replicated again, plus the time allowed for each write. Repair
+/// copies the objects of a replaced worker, so its duration grows with their number.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
+const REPAIR_TIME_PER_WRITE: Duration = Duration::from_millis(20);
 
 const WORKERS: usize = 6;
 const WRITERS: usize = 4;
@@ -118,7 +120,7 @@ impl Cluster {
         let acknowledged = ledger.acknowledged.load(Ordering::Relaxed);
         println!("{acknowledged} writes acknowledged, {} in doubt", ledger.in_doubt.load(Ordering::Relaxed));
         assert!(acknowledged >= failures.objects / 2);
-        let shown = self.wait_until_replicated();
+        let shown = self.wait_until_replicated(REPAIR_TIMEOUT + REPAIR_TIME_PER_WRITE * acknowledged as u32);
         let wrong = runtime.block_on(async {
             let data = connect(&self.sockets()[..1], &set).await;
             ledger.check(&data).await
@@ -127,8 +129,8 @@ impl Cluster {
     }
 
     /// Waits until every shard is fully replicated and no worker still holds a replica that is moving away.
-    fn wait_until_replicated(&self) -> Value {
-        within(REPAIR_TIMEOUT, "the set is fully replicated", || {
+    fn wait_until_replicated(&self, timeout: Duration) -> Value {
+        within(timeout, "the set is fully replicated", || {
             let shown = self.controls[0].cli(&["data", "show", "photos", "-o", "json"]);
             let shown: Value = serde_json::from_str(&shown.out).unwrap_or_default();
             let workers = shown["workers"].as_array().map(Vec::as_slice).unwrap_or_default();
