@@ -114,9 +114,9 @@ pub(super) fn quick(packages: &[String], tools: &Tools) -> Vec<Step> {
 /// The git revisions of the releases that the current version must be compatible with.
 const RELEASED: [&str; 2] = ["1a76be2", "a87fc83"];
 
-/// A nextest filter for the ignored tests that are run only by hand: measurements, the test that takes
-/// screenshots, and two that would use a large part of a full run's CPU time.
-const BY_HAND: &str = "test(/^(benchmarks|figures|pictures|scale)::/) or test(hundred_races) or \
+/// A nextest filter for the ignored tests that are run only by hand, with `--release`: measurements, the test
+/// that takes screenshots, and those that would use a large part of a full run's CPU time.
+const BY_HAND: &str = "test(/^(benchmarks|figures|pictures|scale)::/) or test(/gigabyte|hundred_races/) or \
                        test(=move_survives_a_control_node_crash)";
 
 /// The packages whose ignored tests only compute, and are too slow without optimization.
@@ -234,15 +234,15 @@ fn documentation() -> Command {
     command
 }
 
-/// Returns the action that type-checks the fuzz targets. It runs from the workspace root with the workspace's
+/// Returns the action that lints the fuzz targets. It runs from the workspace root with the workspace's
 /// profile, so that cargo can reuse most checked dependencies. For the same reason it omits the fuzzing
-/// flags, which do not affect type checking.
+/// flags, which do not affect the lints.
 fn fuzz(workspace: &Workspace, tools: &Tools) -> Action {
     if !tools.cxx {
         return Action::Skip("no C++ compiler found for libFuzzer (Debian: apt-get install g++)".to_owned());
     }
     let mut command = Command::cargo(
-        "check --manifest-path fuzz/Cargo.toml --locked --bins --config Cargo.toml --target-dir",
+        "clippy --manifest-path fuzz/Cargo.toml --locked --bins --config Cargo.toml --target-dir",
     );
     command.arguments.push(workspace.target.to_string_lossy().into_owned());
     // `--config` overrides the environment, so repeat this setting to keep the same profile as the other
@@ -250,6 +250,7 @@ fn fuzz(workspace: &Workspace, tools: &Tools) -> Action {
     if let Ok(debug) = env::var("CARGO_PROFILE_DEV_DEBUG") {
         command.arguments.extend(["--config".to_owned(), format!("profile.dev.debug={debug}")]);
     }
+    command.arguments.extend(["--", "-D", "warnings"].map(str::to_owned));
     Action::Run(command)
 }
 

@@ -1,6 +1,5 @@
 //! Runs a step's command, passing its output through and counting the tests that it reports.
 
-use std::env;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write, stderr, stdout};
 use std::process::{Command as Process, ExitStatus, Stdio};
 
@@ -15,10 +14,11 @@ const NICENESS: &str = "5";
 /// Runs a command. Returns whether it succeeded, and the counts of the test results in its output.
 pub(super) fn run(command: &Command, lane: Lane, workspace: &Workspace) -> (Result<(), String>, Tally) {
     let mut held = Vec::new();
-    let result = process(command, lane, workspace).and_then(|process| match lane {
+    let process = process(command, lane, workspace);
+    let result = match lane {
         Lane::Background => run_counting(process, &mut held),
         Lane::First | Lane::Foreground => run_counting(process, stdout()),
-    });
+    };
     let _ = stdout().write_all(&held);
     match result {
         Ok((status, tally)) if status.success() => (Ok(()), tally),
@@ -27,10 +27,10 @@ pub(super) fn run(command: &Command, lane: Lane, workspace: &Workspace) -> (Resu
     }
 }
 
-fn process(command: &Command, lane: Lane, workspace: &Workspace) -> io::Result<Process> {
+fn process(command: &Command, lane: Lane, workspace: &Workspace) -> Process {
     let (program, arguments) = match command.arguments.split_first() {
         // `cargo xtask` would wait for the other lane's build, which locks the target directory.
-        Some((first, rest)) if first == "xtask" => (env::current_exe()?.into(), rest),
+        Some((first, rest)) if first == "xtask" => (workspace.target.join("debug/xtask").into(), rest),
         _ => (cargo_program(), &command.arguments[..]),
     };
     let mut process = Process::new(&program);
@@ -44,7 +44,7 @@ fn process(command: &Command, lane: Lane, workspace: &Workspace) -> io::Result<P
         // Force colours, because cargo sees only a pipe although its output ends up in a terminal.
         process.env("CARGO_TERM_COLOR", "always");
     }
-    Ok(process)
+    process
 }
 
 /// Decides whether a test run passed. A run that failed without a failed test, for example on a compile
