@@ -2,6 +2,7 @@
 //! may panic either side of a session.
 
 #![no_main]
+#![expect(clippy::disallowed_methods, reason = "the state machines need some instant to count from")]
 
 use std::sync::OnceLock;
 use std::time::Instant;

@@ -2,6 +2,7 @@
 //! size limits.
 
 #![no_main]
+#![expect(clippy::disallowed_methods, reason = "the state machines need some instant to count from")]
 
 use std::time::{Duration, Instant};
 
