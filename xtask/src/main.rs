@@ -28,7 +28,7 @@ const USAGE: &str = "cargo xtask TASK
   test [--quick | --full] [--list] [--keep-going] [--only STEP]…
       run all checks that a change must pass, cheapest first; stops at the first failure
         --quick       compile everything, but test only the changed packages and skip long tests
-        --full        also run the slow checks (an hour): ignored tests, simulations, mutants, earlier releases
+        --full        also run the slow checks: ignored tests, simulations, mutants, earlier releases
         --list        print the steps and their commands without running them
         --keep-going  run the remaining steps after a failure
         --only STEP   run only the steps whose name starts with this word; may be repeated

@@ -32,7 +32,7 @@ enum Scope {
     /// The checks that continuous integration runs.
     #[default]
     Standard,
-    /// The standard checks, plus slow ones that take about an hour.
+    /// The standard checks, plus those that are too slow for every change.
     Full,
 }
 
