@@ -6,14 +6,11 @@ use std::process::ExitCode;
 
 #[cfg(any(feature = "process", feature = "docker"))]
 use phalanx::TaskError;
-use phalanx::{CallError, OperatorRole, Reason};
-#[cfg(any(feature = "process", feature = "docker"))]
-use phalanx_operator::forms::code_of;
+use phalanx::{CallError, OperatorRole};
+#[cfg(feature = "files")]
+pub(crate) use phalanx_operator::forms::driver_disabled;
 use phalanx_operator::forms::{Code, Trouble};
 use phalanx_operator::{AskError, ConnectError, Denied};
-
-#[cfg(any(feature = "kv", feature = "wasm"))]
-use crate::size::Size;
 
 /// The reason for the CLI's exit code. The numeric codes are stable, because scripts depend on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,11 +134,6 @@ pub(crate) fn reword_denial(line: &str) -> String {
     )
 }
 
-/// Returns the message for a worker that lacks a driver. `key` is the configuration key that enables it.
-pub(crate) fn driver_disabled(key: &str) -> String {
-    format!("the worker does not run this job class: set {key} in the worker's configuration")
-}
-
 impl From<Code> for Exit {
     fn from(code: Code) -> Self {
         match code {
@@ -185,118 +177,19 @@ impl From<AskError> for Failure {
     }
 }
 
-/// A job class's error type that can be formatted for the CLI's users.
-pub(crate) trait ClassError: fmt::Debug {
-    /// The configuration key that enables the class, if the class is a driver.
-    const ENABLED_BY: Option<&'static str> = None;
-
-    /// Returns the error message, with a suggested fix if there is one.
-    fn message(&self) -> String;
-}
-
-impl ClassError for phalanx::Nothing {
-    fn message(&self) -> String {
-        "the call failed".to_owned()
-    }
-}
-
-#[cfg(feature = "kv")]
-impl ClassError for phalanx_drivers::kv::KvError {
-    const ENABLED_BY: Option<&'static str> = Some("drivers.kv.enabled");
-
-    fn message(&self) -> String {
-        let raise = |key: &str| format!("raise drivers.kv.{key} in the worker's configuration");
-        match self {
-            Self::Value { bytes, bytes_max } => format!(
-                "the value is {}, but the worker's limit is {}: send it as a file, or {}",
-                Size(*bytes),
-                Size(*bytes_max),
-                raise("value-bytes-max")
-            ),
-            Self::BytesFull { bytes_max } => {
-                format!(
-                    "the key-value store is full ({}): remove some keys, or {}",
-                    Size(*bytes_max),
-                    raise("bytes-max")
-                )
-            }
-            Self::KeysFull { keys_max } => {
-                format!(
-                    "the key-value store is full ({keys_max} keys): remove some keys, or {}",
-                    raise("keys-max")
-                )
-            }
-            _ => self.to_string(),
-        }
-    }
-}
-
-#[cfg(feature = "process")]
-impl ClassError for phalanx_drivers::process::ProcessError {
-    const ENABLED_BY: Option<&'static str> = Some("drivers.process.programs");
-
-    fn message(&self) -> String {
-        self.to_string()
-    }
-}
-
-#[cfg(feature = "docker")]
-impl ClassError for phalanx_drivers::docker::DockerError {
-    const ENABLED_BY: Option<&'static str> = Some("drivers.docker.images");
-
-    fn message(&self) -> String {
-        self.to_string()
-    }
-}
-
-#[cfg(feature = "wasm")]
-impl ClassError for phalanx_drivers::wasm::WasmError {
-    const ENABLED_BY: Option<&'static str> = Some("drivers.wasm.signers");
-
-    fn message(&self) -> String {
-        match self {
-            Self::TooLarge { bytes, bytes_max } => format!(
-                "the module is {}, but the worker's limit is {}: strip it, or raise \
-                 drivers.wasm.module-bytes-max in the worker's configuration",
-                Size(*bytes),
-                Size(*bytes_max)
-            ),
-            _ => self.to_string(),
-        }
-    }
-}
-
-impl<E: ClassError> From<CallError<E>> for Failure {
+impl<E> From<CallError<E>> for Failure
+where
+    CallError<E>: Into<Trouble>,
+{
     fn from(error: CallError<E>) -> Self {
-        match (&error, E::ENABLED_BY) {
-            (CallError::NotExecuted(Reason::NoSuchClass), Some(key)) => {
-                Self::failed(format!("the call was not executed: {}", driver_disabled(key)))
-            }
-            _ => Trouble::of_call(&error, ClassError::message).into(),
-        }
-    }
-}
-
-#[cfg(feature = "docker")]
-impl From<phalanx_drivers::docker::ImageError> for Failure {
-    fn from(error: phalanx_drivers::docker::ImageError) -> Self {
-        match error {
-            phalanx_drivers::docker::ImageError::Start(error) => error.into(),
-            phalanx_drivers::docker::ImageError::Task(error) => error.into(),
-        }
+        Into::<Trouble>::into(error).into()
     }
 }
 
 #[cfg(any(feature = "process", feature = "docker"))]
-impl<E: ClassError> From<TaskError<E>> for Failure {
+impl<E: fmt::Debug + fmt::Display> From<TaskError<E>> for Failure {
     fn from(error: TaskError<E>) -> Self {
-        match &error {
-            TaskError::Failed(class_error) => Self::failed(class_error.message()),
-            TaskError::Aborted(reason) | TaskError::Unknown(reason) => {
-                Self::new(code_of(reason).into(), &error)
-            }
-            _ => Self::failed(error),
-        }
+        Trouble::of_task(&error).into()
     }
 }
 
@@ -306,10 +199,8 @@ impl From<io::Error> for Failure {
     }
 }
 
-#[cfg(all(test, feature = "kv"))]
+#[cfg(test)]
 mod tests {
-    use phalanx_drivers::kv::KvError;
-
     use super::*;
 
     #[test]
@@ -322,25 +213,5 @@ mod tests {
              `phalanx invite operator ns --role run --classes docker --out FILE`, adding any other classes \
              that ns needs"
         );
-    }
-
-    #[test]
-    fn kv_limit_errors_name_the_configuration_key() {
-        let disabled = Failure::from(CallError::<KvError>::NotExecuted(Reason::NoSuchClass));
-        assert!(disabled.message.contains("drivers.kv.enabled"), "{disabled}");
-        for (error, fragments) in [
-            (
-                KvError::Value { bytes: 10 << 20, bytes_max: 64 << 10 },
-                ["10.0 MiB", "drivers.kv.value-bytes-max"],
-            ),
-            (KvError::BytesFull { bytes_max: 16 << 20 }, ["16.0 MiB", "drivers.kv.bytes-max"]),
-            (KvError::KeysFull { keys_max: 7 }, ["7 keys", "drivers.kv.keys-max"]),
-        ] {
-            let message = error.message();
-            assert!(
-                fragments.iter().all(|fragment| message.contains(fragment)) && !message.contains('_'),
-                "{message}"
-            );
-        }
     }
 }

@@ -18,7 +18,6 @@ mod login;
 mod manual;
 mod size;
 mod target;
-mod toml_file;
 
 use std::process::ExitCode;
 

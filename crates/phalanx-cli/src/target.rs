@@ -3,9 +3,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::Args;
 use phalanx::{Address, Login, TraceParent};
+use phalanx_operator::api::{ApiOperation, Context, Notice};
 use phalanx_operator::{Calls, Client, default_socket};
 
 use crate::config::runtime_dir;
@@ -87,6 +89,21 @@ impl Target {
         Ok(Client::connect_by(cluster, secrets, &self.address).await?)
     }
 
+    /// Connects to the selected node, and returns a context for operations that prints their notices.
+    pub(crate) async fn context(&self) -> Result<Context, Failure> {
+        let cx = Context::new(self.connect().await?, Arc::default()).with_trace(trace());
+        Ok(cx.with_notices(|notice| match notice {
+            Notice::Warning(text) => errln!("phalanx: {text}"),
+            Notice::Progress { lines, .. } => lines.iter().for_each(|line| errln!("{line}")),
+            Notice::Page { .. } => {}
+        }))
+    }
+
+    /// Invokes one operation at the selected node.
+    pub(crate) async fn invoke<O: ApiOperation>(&self, operation: O) -> Result<O::Response, Failure> {
+        Ok(self.context().await?.invoke(operation).await?)
+    }
+
     /// Connects to a control node, through which any worker can be called.
     pub(crate) async fn calls(&self) -> Result<Calls, Failure> {
         Ok(in_trace(self.connect().await?.calls().await?))
@@ -112,14 +129,13 @@ impl Target {
     }
 }
 
-/// Makes `calls` part of the caller's trace if the environment has a trace parent. An invalid value is
-/// ignored, as in other programs.
+/// Returns the caller's trace parent from the environment. An invalid value is ignored, as in other programs.
+fn trace() -> Option<TraceParent> {
+    std::env::var(TraceParent::VARIABLE).ok()?.parse().ok()
+}
+
 fn in_trace(calls: Calls) -> Calls {
-    let trace = std::env::var(TraceParent::VARIABLE).ok().and_then(|text| text.parse().ok());
-    match trace {
-        None => calls,
-        Some(trace) => calls.in_trace(trace),
-    }
+    trace().into_iter().fold(calls, Calls::in_trace)
 }
 
 /// Returns the current user's login for `cluster`, or `None` if there is none.

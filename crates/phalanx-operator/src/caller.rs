@@ -23,15 +23,23 @@ pub(crate) struct Caller {
     certificate: Option<Arc<Certificate>>,
     /// The operator's permissions, or `None` if they are unrestricted.
     permissions: Option<Permissions>,
+    /// Whether the node itself makes the requests, while it runs an operation for the operator.
+    pub(crate) is_internal: bool,
+    /// Whether that operation has an audit entry, which then covers all of its requests.
+    pub(crate) is_recorded: bool,
 }
 
 impl Caller {
+    fn new(who: String, from: String, permissions: Option<Permissions>) -> Self {
+        Self { who, from, certificate: None, permissions, is_internal: false, is_recorded: false }
+    }
+
     pub(crate) fn from_channel(channel: &Channel) -> Self {
         match channel {
             Channel::Socket(framed) => {
                 let user = framed.get_ref().peer_cred().map(|user| user.uid().to_string());
                 let who = format!("uid:{}", user.as_deref().unwrap_or("unknown"));
-                Self { who, from: "socket".to_owned(), certificate: None, permissions: None }
+                Self::new(who, "socket".to_owned(), None)
             }
             Channel::Network(stream) => {
                 let certificate = stream.passport().cloned();
@@ -39,7 +47,7 @@ impl Caller {
                     certificate.as_ref().map_or(SECRET, |certificate| certificate.name.as_str()).to_owned();
                 let from = stream.remote().map_or_else(String::new, |remote| remote.to_string());
                 let permissions = certificate.as_ref().and_then(|certificate| certificate.rights.clone());
-                Self { who, from, certificate, permissions }
+                Self { certificate, ..Self::new(who, from, permissions) }
             }
         }
     }
@@ -47,7 +55,7 @@ impl Caller {
     /// Returns the caller for a user that the embedding application has authenticated.
     pub(crate) fn from_user(user: &Visitor) -> Self {
         let Visitor { name, permissions, from } = user.clone();
-        Self { who: name, from, certificate: None, permissions: Some(permissions) }
+        Self::new(name, from, Some(permissions))
     }
 
     /// Returns the certificate or invitation that the caller authenticated with, if any.
@@ -109,15 +117,14 @@ impl Caller {
         }
     }
 
-    /// Checks that the caller is permitted to make `request`.
+    /// Checks that the caller has the permission `required`.
     ///
     /// # Errors
     /// Returns a [`Failure`] if not. If a permission is missing, its message is that of [`Denied`].
-    pub(crate) async fn authorize(&self, node: &Operated, request: &AnyRequest) -> Result<(), Failure> {
-        let required = request.requirement();
-        self.check(&required)?;
+    pub(crate) async fn authorize(&self, node: &Operated, required: &Requirement) -> Result<(), Failure> {
+        self.check(required)?;
         let (Requirement::Job(name) | Requirement::JobAndClass(name, _), Operated::Control(control)) =
-            (&required, node)
+            (required, node)
         else {
             return Ok(());
         };
@@ -193,7 +200,7 @@ impl GatewayGuard for CallGuard {
         let is_read_only = required == Requirement::Role(OperatorRole::Read)
             || forwarded_action == Some(None)
             || is_optional(call);
-        if authorized.is_ok() && is_read_only {
+        if authorized.is_ok() && (is_read_only || self.caller.is_recorded) {
             return Ok(Box::new(|_| {}));
         }
         let (action, object) = forwarded_action.flatten().unwrap_or_else(|| describe_call(worker, call));

@@ -15,7 +15,7 @@ use crate::{AskError, Client, ConnectError, Nodes, Operated, Request, Visitor};
 /// An entry point to this process's node, for operators that the application has authenticated itself. Cheap
 /// to clone. The node keeps running while any clone exists.
 #[derive(Clone)]
-pub struct Door(Service);
+pub struct Door(pub(crate) Service);
 
 impl Door {
     /// Creates an entry point to `node` that refuses requests to leave the cluster. Use
@@ -40,20 +40,26 @@ impl Door {
     /// # Errors
     /// Returns a [`ConnectError`] if the operating system cannot create another socket.
     pub async fn client(&self, user: Visitor) -> Result<Client, ConnectError> {
-        Client::connect(Target::InProcess(self.clone(), user)).await
+        Client::connect(self.target(&user)).await
     }
 
-    /// Authorizes the user, and returns all workers of the cluster without encoding them.
-    pub(crate) async fn nodes(&self, user: &Visitor) -> Result<Nodes, AskError> {
+    pub(crate) fn target(&self, user: &Visitor) -> Target {
+        Target::InProcess(Box::new(self.0.clone()), Caller::from_user(user))
+    }
+}
+
+impl Service {
+    /// Authorizes the caller, and returns all workers of the cluster without encoding them.
+    pub(crate) async fn nodes(&self, caller: &Caller) -> Result<Nodes, AskError> {
         let request = Request::Nodes.encode()?;
-        self.0.admit(&Caller::from_user(user), &request).await?;
+        self.admit(caller, &request).await?;
         Ok(all_nodes(self.node()).await?)
     }
 
     /// Creates a socket pair, spawns a task that serves one end, and returns the operator's end.
-    pub(crate) fn open(&self, user: &Visitor) -> Result<Channel, ConnectError> {
+    pub(crate) fn open(&self, caller: &Caller) -> Result<Channel, ConnectError> {
         let (near, far) = UnixStream::pair().map_err(ConnectError::Lost)?;
-        let serving = self.0.clone().serve_as(Caller::from_user(user), Channel::node_end(far));
+        let serving = self.clone().serve_as(caller.clone(), Channel::node_end(far));
         // The task ends when the connection closes.
         drop(tokio::spawn(serving));
         Ok(Channel::operator_end(near))

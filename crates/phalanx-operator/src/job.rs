@@ -1,11 +1,12 @@
 //! The protocol types for job lists and job details.
 
 use phalanx::{
-    Attempt, InstanceName, InstanceRecord, InstanceState, Job as Known, JobName, JobSpec, JobState,
+    Attempt, InstanceName, InstanceRecord, InstanceState, Job, JobChangeError, JobName, JobSpec, JobState,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::limits::PAGE_BYTES_MAX;
+use crate::{Failure, FailureKind};
 
 /// The summary of a job in a job list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,18 +42,19 @@ fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-/// A request about one job, added in protocol version 2 because [`Request`](crate::Request) has no variant
-/// for it. The order of the variants is the wire format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum JobRequest {
-    UpdateState,
-    Retry,
-    Restart,
+/// Returns the failure that an operator receives for a rejected job change.
+pub(crate) fn change_failure(error: &JobChangeError) -> Failure {
+    match error {
+        JobChangeError::NotFound(_) => {
+            Failure::new(FailureKind::NotFound, format!("{error}: list the jobs with `phalanx job ls`"))
+        }
+        _ => Failure::new(FailureKind::Refused, error.to_string()),
+    }
 }
 
 /// Returns the job's state according to its records alone, ignoring any rolling update. The request handler
 /// later replaces this with a state that accounts for the update.
-fn status(job: &Known) -> String {
+fn status(job: &Job) -> String {
     let state =
         if job.is_being_removed { JobState::Removing } else { JobState::of(&job.spec, &job.instances, None) };
     state.to_string()
@@ -60,7 +62,7 @@ fn status(job: &Known) -> String {
 
 /// Adds a record in the state `Pending` for each of the job's numbered instances that has never been assigned
 /// to a worker.
-fn with_unplaced(job: &mut Known) {
+fn with_unplaced(job: &mut Job) {
     let is_recorded =
         |name: &InstanceName| job.instances.binary_search_by(|record| record.instance.cmp(name)).is_ok();
     let wanted = job.desired().filter(|_| !job.is_being_removed).unwrap_or(0);
@@ -82,8 +84,8 @@ fn with_unplaced(job: &mut Known) {
     job.instances.sort_by(|a, b| a.instance.cmp(&b.instance));
 }
 
-impl From<&Known> for JobLine {
-    fn from(job: &Known) -> Self {
+impl From<&Job> for JobLine {
+    fn from(job: &Job) -> Self {
         Self {
             name: job.spec.name.clone(),
             version: job.spec.version,
@@ -95,8 +97,8 @@ impl From<&Known> for JobLine {
     }
 }
 
-impl From<Known> for JobDetails {
-    fn from(mut job: Known) -> Self {
+impl From<Job> for JobDetails {
+    fn from(mut job: Job) -> Self {
         let status = status(&job);
         with_unplaced(&mut job);
         let all = job.instances.len();

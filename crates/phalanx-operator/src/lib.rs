@@ -1,5 +1,8 @@
 #![doc = include_str!("../README.md")]
 
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub mod api;
 mod audit;
 mod authenticated_user;
 mod caller;

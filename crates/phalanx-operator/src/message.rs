@@ -4,12 +4,11 @@
 //! are streamed. Any message from the operator ends an event stream.
 
 use bytes::Bytes;
-use phalanx::{Address, Boot, JobName, JobSpec, Labels, NodeId, UpdateState};
+use phalanx::{Address, Boot, JobName, JobSpec, Labels, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::{AuditPage, AuditQuery};
 use crate::certificates::{CertificateReply, CertificateRequest};
-use crate::job::JobRequest;
 use crate::mqtt::{MqttReply, MqttRequest};
 use crate::tokens::{TokenReply, TokenRequest};
 use crate::topics::{TopicReply, TopicRequest};
@@ -178,8 +177,18 @@ pub(crate) enum RequestV2 {
     Audit(AuditQuery),
     /// Create a token for the HTTP API.
     Tokens(TokenRequest),
-    /// A request about one job.
-    Job(JobName, JobRequest),
+    /// Run a typed operation. All later requests are operations, so this enum gains no more variants.
+    Operation(Envelope),
+}
+
+/// The request to run a typed operation in the node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Envelope {
+    pub(crate) name: String,
+    /// The operation's parameters, as a JSON object.
+    pub(crate) parameters: String,
+    /// The W3C trace parent of the operation's calls to workers.
+    pub(crate) trace: Option<String>,
 }
 
 impl RequestV2 {
@@ -191,7 +200,7 @@ impl RequestV2 {
             | Self::Events(_)
             | Self::Missing { .. }
             | Self::Audit(_)
-            | Self::Job(_, JobRequest::UpdateState)
+            | Self::Operation(_)
             | Self::Topics(
                 TopicRequest::Subscribe(_) | TopicRequest::Status { .. } | TopicRequest::Retained { .. },
             )
@@ -200,8 +209,6 @@ impl RequestV2 {
             Self::Topics(TopicRequest::Publish(publication)) => {
                 ("publish_topic", publication.topic.to_string())
             }
-            Self::Job(name, JobRequest::Retry) => ("retry_job", name.to_string()),
-            Self::Job(name, JobRequest::Restart) => ("restart_job", name.to_string()),
             Self::Mqtt(MqttRequest::Kick(client)) => ("kick_client", client.clone()),
             Self::Mqtt(MqttRequest::Password(client)) => ("show_password", client.clone()),
             Self::Mqtt(MqttRequest::UserPassword(user)) => ("show_user_password", user.clone()),
@@ -256,10 +263,8 @@ pub(crate) enum ReplyV2 {
     Audit(AuditPage),
     /// The reply to [`RequestV2::Tokens`].
     Tokens(TokenReply),
-    /// The reply to [`JobRequest::UpdateState`].
-    UpdateState(Option<UpdateState>),
-    /// The reply to [`JobRequest::Retry`] and [`JobRequest::Restart`]: the job's new spec.
-    JobChanged(Box<JobSpec>),
+    /// A chunk of the JSON lines that answer [`RequestV2::Operation`]. An empty chunk is a keep-alive.
+    Output(Bytes),
 }
 
 /// The outcome of [`Request::Join`] for one address.

@@ -19,7 +19,7 @@ use crate::channel::Channel;
 use crate::forwarded;
 use crate::handler::{RequestOrigin, Response};
 use crate::message::{ReplyV2, RequestV2};
-use crate::permissions::AnyRequest;
+use crate::permissions::{AnyRequest, Requirement};
 use crate::poll_now::poll_now;
 use crate::subscription::Subscription;
 use crate::wire::{VERSION, WireError};
@@ -110,11 +110,19 @@ pub(crate) struct Service {
     /// The token to cancel when an operator asks the node to leave, or `None` if operators are not allowed to
     /// ask for that.
     leave: Option<CancellationToken>,
+    #[cfg(feature = "json")]
+    pub(crate) state: Arc<crate::api::State>,
 }
 
 impl Service {
     pub(crate) fn new(node: Operated, audit: AuditLog, leave: Option<CancellationToken>) -> Self {
-        Self { node, audit, leave }
+        Self {
+            node,
+            audit,
+            leave,
+            #[cfg(feature = "json")]
+            state: Arc::default(),
+        }
     }
 
     pub(crate) fn node(&self) -> &Operated {
@@ -172,7 +180,7 @@ impl Service {
 
     /// Serves an operator until either end closes the connection.
     pub(crate) async fn serve_as(self, caller: Caller, mut channel: Channel) {
-        let _connected = self.node.operator_counts().connect();
+        let _connected = (!caller.is_internal).then(|| self.node.operator_counts().connect());
         match self.serve_requests(&caller, &mut channel).await {
             Ok(Some(control)) => {
                 let guard = Arc::new(CallGuard { caller, audit: self.audit.clone() });
@@ -193,8 +201,7 @@ impl Service {
         }
     }
 
-    /// Authorizes a request. If it changes anything, records it in the audit log first, and returns the
-    /// pending entry.
+    /// Authorizes an encoded request, as [`admit_change`](Self::admit_change) does.
     pub(crate) async fn admit(
         &self,
         caller: &Caller,
@@ -202,13 +209,24 @@ impl Service {
     ) -> Result<Option<PendingEntry>, Failure> {
         // The handler rejects a request that cannot be decoded.
         let Ok(request) = AnyRequest::decode(message) else { return Ok(None) };
-        let event = request.audit_action().map(|(action, object)| caller.audit_event(action, object, false));
-        if let Err(failure) = caller.authorize(&self.node, &request).await {
-            self.audit
-                .record_denied(&event.unwrap_or_else(|| caller.audit_event("ask", request.subject(), false)));
+        self.admit_change(caller, &request.requirement(), request.audit_action(), || request.subject()).await
+    }
+
+    /// Authorizes a request. If it makes a `change`, which is an action and its object, records that in the
+    /// audit log first, and returns the pending entry. A read is recorded only if it is denied, under `name`.
+    pub(crate) async fn admit_change(
+        &self,
+        caller: &Caller,
+        required: &Requirement,
+        change: Option<(&'static str, String)>,
+        name: impl FnOnce() -> String,
+    ) -> Result<Option<PendingEntry>, Failure> {
+        let event = change.map(|(action, object)| caller.audit_event(action, object, false));
+        if let Err(failure) = caller.authorize(&self.node, required).await {
+            self.audit.record_denied(&event.unwrap_or_else(|| caller.audit_event("ask", name(), false)));
             return Err(failure);
         }
-        let pending = event.map(|event| self.audit.begin(event)).transpose();
+        let pending = event.filter(|_| !caller.is_recorded).map(|event| self.audit.begin(event)).transpose();
         pending.map_err(|text| Failure::new(FailureKind::Refused, text))
     }
 
@@ -254,6 +272,10 @@ impl Service {
         loop {
             let received = timeout(IDLE_TIMEOUT, channel.receive()).await;
             let Some(bytes) = received.map_err(io::Error::other)?? else { return Ok(None) };
+            #[cfg(feature = "json")]
+            if crate::api::serve(self, caller, &bytes, channel).await? {
+                continue;
+            }
             let audit_entry = match self.admit(caller, &bytes).await {
                 Ok(audit_entry) => audit_entry,
                 Err(failure) => {
@@ -276,7 +298,7 @@ impl Service {
                     return send(channel, &failed).await.map(|()| None);
                 }
             };
-            let audited_action = request.action();
+            let audited_action = request.action().filter(|_| !caller.is_recorded);
             let response = self.handle(request).await;
             if let Some(action) = audited_action {
                 self.node.operator_counts().note(action, response.is_success());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use phalanx::{OperatorRole, Permissions};
+use phalanx_operator::api::{Context, State};
 use phalanx_operator::forms::Trouble;
 use phalanx_operator::{Client, Door, Visitor};
 
@@ -16,21 +16,15 @@ pub(crate) enum Connector {
     /// The node runs in this process, and authorizes each user individually.
     InProcess(Door),
     /// The node is in another process. Every request acts as the user who runs this one.
-    Remote(Arc<Connect>),
+    Remote(Arc<Connect>, Arc<State>),
 }
 
 impl Connector {
-    /// Opens a connection to the node for a user.
-    pub(crate) async fn client(&self, user: &Visitor) -> Result<Client, Trouble> {
+    /// Returns the context in which a user's requests run.
+    pub(crate) async fn context(&self, user: &Visitor) -> Result<Context, Trouble> {
         match self {
-            Self::InProcess(listener) => Ok(listener.client(user.clone()).await?),
-            Self::Remote(connect) => connect().await,
+            Self::InProcess(door) => Ok(door.context(user)),
+            Self::Remote(connect, state) => Ok(Context::new(connect().await?, state.clone())),
         }
-    }
-
-    /// Opens a read-only connection for fetching data that is cached for all users. Every user is permitted
-    /// to see that data.
-    pub(crate) async fn shared_client(&self) -> Result<Client, Trouble> {
-        self.client(&Visitor::new("http", Permissions::new(OperatorRole::Read))).await
     }
 }

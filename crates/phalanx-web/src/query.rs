@@ -1,9 +1,11 @@
-//! Parsing of URL query strings.
-
-use std::fmt::Display;
-use std::str::FromStr;
+//! Converts a URL's query string to the parameters of a request.
 
 use phalanx_operator::forms::{Trouble, value_of};
+use serde_json::{Map, Value};
+
+/// The default number of rows in a page. A query may ask for up to `ROWS_MAX`.
+const ROWS_DEFAULT: u64 = 100;
+const ROWS_MAX: u64 = 1_000;
 
 /// The parameters of a query string. A name may be repeated, and a parameter with an empty value is ignored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,28 +17,36 @@ impl Query {
         Self(pairs.filter(|(_, value)| !value.is_empty()).collect())
     }
 
-    /// Returns the first parameter name that is not in `known`.
-    pub(crate) fn unknown(&self, known: &[&str]) -> Option<&str> {
-        self.0.iter().map(|(name, _)| name.as_str()).find(|name| !known.contains(name))
+    /// Returns the query without the parameters that the schema `request` lacks.
+    pub(crate) fn known_to(&self, request: &Value) -> Self {
+        Self(self.0.iter().filter(|(name, _)| request["properties"].get(name).is_some()).cloned().collect())
     }
 
-    /// Parses all values of a parameter.
-    pub(crate) fn all<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<Vec<T>, Trouble> {
-        let values = self.0.iter().filter(|(own, _)| own == name);
-        values
-            .map(|(_, value)| value_of(value).map_err(|error| Trouble::usage(format!("{name}: {error}"))))
-            .collect()
-    }
-
-    /// Parses the last value of a parameter. Returns `None` if it is absent.
-    pub(crate) fn one<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<Option<T>, Trouble> {
-        Ok(self.all(name)?.pop())
-    }
-
-    /// Parses the last value of a required parameter.
-    pub(crate) fn required<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<T, Trouble> {
-        self.one(name)?
-            .ok_or_else(|| Trouble::usage(format!("the parameter {name} is missing: add ?{name}=")))
+    /// Returns the JSON object of the parameters, with the types that the schema `request` gives them. The last
+    /// value of a repeated parameter counts, unless it is a list. A list that has `limit` is always paged.
+    pub(crate) fn to_json(&self, path: &str, request: &Value) -> Result<Value, Trouble> {
+        let mut parameters = Map::new();
+        for (name, text) in &self.0 {
+            let Some(schema) = request["properties"].get(name) else {
+                return Err(unknown(name, path, request));
+            };
+            let value =
+                |schema| typed(text, schema).map_err(|error| Trouble::usage(format!("{name}: {error}")));
+            let slot = parameters.entry(name).or_insert_with(|| Value::Array(Vec::new()));
+            match (schema.get("items"), slot) {
+                (Some(item), Value::Array(list)) => list.push(value(item)?),
+                (_, slot) => *slot = value(schema)?,
+            }
+        }
+        let is_missing = |name: &&String| is_required(request, name) && !parameters.contains_key(*name);
+        if let Some(name) = properties(request).map(|(name, _)| name).find(is_missing) {
+            return Err(Trouble::usage(format!("the parameter {name} is missing: add ?{name}=")));
+        }
+        if request["properties"].get("limit").is_some() {
+            let limit = parameters.get("limit").and_then(Value::as_u64).unwrap_or(ROWS_DEFAULT);
+            parameters.insert("limit".to_owned(), limit.clamp(1, ROWS_MAX).into());
+        }
+        Ok(parameters.into())
     }
 
     /// Returns the encoded query string with one parameter set to a new value.
@@ -46,21 +56,76 @@ impl Query {
     }
 }
 
+/// Returns the name and schema of each parameter in the schema `request`.
+pub(crate) fn properties(request: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    request["properties"].as_object().into_iter().flatten()
+}
+
+pub(crate) fn is_required(request: &Value, name: &str) -> bool {
+    request["required"].as_array().is_some_and(|names| names.iter().any(|required| required == name))
+}
+
+fn typed(text: &str, schema: &Value) -> Result<Value, String> {
+    // An optional parameter has a list of types that ends with null.
+    match schema["type"].get(0).unwrap_or(&schema["type"]).as_str() {
+        Some("boolean") => value_of::<bool>(text).map(Value::from),
+        Some("integer") if schema["minimum"].is_u64() => value_of::<u64>(text).map(Value::from),
+        Some("integer") => value_of::<i64>(text).map(Value::from),
+        Some("number") => value_of::<f64>(text).map(Value::from),
+        _ => Ok(text.into()),
+    }
+}
+
+fn unknown(name: &str, path: &str, request: &Value) -> Trouble {
+    let known: Vec<&str> = properties(request).map(|(name, _)| name.as_str()).collect();
+    let known = if known.is_empty() { "no parameters".to_owned() } else { known.join(", ") };
+    Trouble::usage(format!("unknown parameter {name}: v1/{path} takes {known}"))
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::route::ROUTES;
+
+    fn parameters(path: &str, query: &Query) -> Result<Value, String> {
+        let (_, request) = ROUTES.iter().find(|(route, _)| route.spec.path == path).unwrap();
+        query.to_json(path, request).map_err(|error| error.message)
+    }
 
     #[test]
-    fn values_are_parsed_and_errors_name_the_parameter() {
-        let query = Query::new("where=gpu%20%26%26+zone%3Da&limit=7&limit=9&after=");
-        assert_eq!(query.one::<String>("where").unwrap().unwrap(), "gpu && zone=a");
-        assert_eq!((query.one("limit"), query.all("limit")), (Ok(Some(9)), Ok(vec![7, 9])));
-        assert_eq!(query.one::<String>("after"), Ok(None));
-        assert_eq!((query.unknown(&["where", "limit"]), query.unknown(&["where"])), (None, Some("limit")));
-        assert!(query.required::<u8>("name").unwrap_err().message.contains("?name="));
-        assert!(query.one::<u8>("where").unwrap_err().message.starts_with("where: "));
-        let next = Query::new(&query.with("after", "a/b#1"));
-        assert_eq!((next.one("after"), next.one("limit")), (Ok(Some("a/b#1".to_owned())), Ok(Some(9))));
+    fn values_get_the_types_of_the_schema() {
+        let query = Query::new("where=gpu%20%26%26+zone%3Da&limit=7&limit=9&after=&status=007");
+        let nodes = json!({"where": "gpu && zone=a", "limit": 9, "status": "007"});
+        assert_eq!(parameters("nodes", &query), Ok(nodes));
+        assert_eq!(
+            parameters("nodes", &Query::new(&query.with("after", "a/b#1"))).unwrap()["after"],
+            "a/b#1"
+        );
+        let label = json!({"name": "w", "change": ["a", "b-"], "reset": true});
+        assert_eq!(parameters("node/label", &Query::new("name=w&change=a&change=b-&reset=Yes")), Ok(label));
+    }
+
+    #[test]
+    fn lists_are_always_paged() {
+        for (query, limit) in [("", 100), ("limit=0", 1), ("limit=99999", 1_000)] {
+            assert_eq!(parameters("nodes", &Query::new(query)), Ok(json!({"limit": limit})));
+        }
+    }
+
+    #[test]
+    fn errors_name_the_parameter() {
+        for (path, query, start) in [
+            ("node", "", "the parameter name is missing: add ?name="),
+            ("node", "name=w&nmae=w", "unknown parameter nmae: v1/node takes name"),
+            ("status", "a=1", "unknown parameter a: v1/status takes no parameters"),
+            ("nodes", "limit=-1", "limit: use a whole number"),
+            ("node/label", "name=w&reset=maybe", "reset: use true or false"),
+        ] {
+            let error = parameters(path, &Query::new(query)).unwrap_err();
+            assert!(error.starts_with(start), "{error}");
+        }
     }
 }

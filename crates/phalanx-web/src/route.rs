@@ -1,131 +1,88 @@
-//! The definition of an API route: its method, path, parameters and handler.
+//! The route table: one route for each operation, and the endpoints that only HTTP has.
+
+use std::sync::LazyLock;
 
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use phalanx::OperatorRole;
+use phalanx_operator::api::{Entry, Schemas, Spec, operations, parse};
 use phalanx_operator::forms::Trouble;
+use schemars::JsonSchema;
+use schemars::generate::SchemaSettings;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
+use crate::api::ENDPOINTS;
 use crate::request::ApiRequest;
 
-/// The future that a route's handler returns.
-pub(crate) type HandlerFuture = BoxFuture<'static, Result<Response, Trouble>>;
+/// A route that is no operation, because it streams or uses the state of the web server. It is declared like
+/// an operation, and the node authorizes each request that it makes.
+pub(crate) trait Endpoint: DeserializeOwned + JsonSchema + Send + 'static {
+    const SPEC: Spec;
+    const MEDIA: Media;
+    /// The JSON response, or the data of one server-sent event.
+    type Response: JsonSchema;
 
-/// The HTTP method of a route.
+    fn respond(self, request: ApiRequest) -> impl Future<Output = Result<Response, Trouble>> + Send;
+}
+
+/// The form of a route's bodies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verb {
-    Get,
-    Post,
-    Put,
-    Delete,
+pub(crate) enum Media {
+    Json,
+    /// The response is a stream of server-sent events.
+    Events,
+    /// The response is an object's bytes, and the route also accepts `HEAD`.
+    Download,
+    /// The request body is an unlimited stream. The size in the route's [`Spec`] is what may be buffered.
+    Upload,
 }
 
-impl Verb {
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Get => "GET",
-            Self::Post => "POST",
-            Self::Put => "PUT",
-            Self::Delete => "DELETE",
-        }
-    }
+#[derive(Clone, Copy)]
+pub(crate) enum Handler {
+    Operation(&'static Entry),
+    Endpoint(fn(ApiRequest, Value) -> BoxFuture<'static, Result<Response, Trouble>>),
 }
 
-/// An API route, with its handler and its OpenAPI documentation.
+#[derive(Clone, Copy)]
 pub(crate) struct Route {
-    pub(crate) verb: Verb,
-    /// The route's path, relative to `v1/`.
-    pub(crate) path: &'static str,
-    /// A one-sentence summary for the OpenAPI document.
-    pub(crate) summary: &'static str,
-    /// The minimum role, for documentation only. The node enforces its own permission table.
-    pub(crate) role: OperatorRole,
-    pub(crate) parameters: &'static [Parameter],
-    /// The maximum number of body bytes that are held in memory, or 0 if the route takes no body.
-    pub(crate) body_max: usize,
-    /// Whether the route transfers an object's bytes. Its body is then an unlimited stream, and a `GET` route
-    /// also accepts `HEAD`.
-    pub(crate) is_transfer: bool,
-    /// An example response for the OpenAPI document.
-    pub(crate) sample: &'static str,
-    pub(crate) handler: fn(ApiRequest) -> HandlerFuture,
-}
-
-/// A query parameter of a route.
-pub(crate) struct Parameter {
-    pub(crate) name: &'static str,
-    pub(crate) description: &'static str,
-    pub(crate) is_required: bool,
-}
-
-pub(crate) const fn required(name: &'static str, description: &'static str) -> Parameter {
-    Parameter { name, description, is_required: true }
-}
-
-pub(crate) const fn optional(name: &'static str, description: &'static str) -> Parameter {
-    Parameter { name, description, is_required: false }
+    pub(crate) spec: Spec,
+    pub(crate) media: Media,
+    pub(crate) schemas: Schemas,
+    pub(crate) handler: Handler,
 }
 
 impl Route {
-    /// Creates a read-only `GET` route.
-    pub(crate) const fn get(
-        path: &'static str,
-        summary: &'static str,
-        parameters: &'static [Parameter],
-        sample: &'static str,
-        handler: fn(ApiRequest) -> HandlerFuture,
-    ) -> Self {
+    pub(crate) const fn of<E: Endpoint>() -> Self {
         Self {
-            verb: Verb::Get,
-            path,
-            summary,
-            role: OperatorRole::Read,
-            parameters,
-            body_max: 0,
-            is_transfer: false,
-            sample,
-            handler,
+            spec: E::SPEC,
+            media: E::MEDIA,
+            schemas: Schemas::of::<E, E::Response>(),
+            handler: Handler::Endpoint(|request, parameters| {
+                Box::pin(async move { parse::<E>(parameters)?.respond(request).await })
+            }),
         }
-    }
-
-    /// Creates a `POST` route that makes a change.
-    pub(crate) const fn post(
-        path: &'static str,
-        role: OperatorRole,
-        summary: &'static str,
-        parameters: &'static [Parameter],
-        sample: &'static str,
-        handler: fn(ApiRequest) -> HandlerFuture,
-    ) -> Self {
-        Self {
-            verb: Verb::Post,
-            path,
-            summary,
-            role,
-            parameters,
-            body_max: 0,
-            is_transfer: false,
-            sample,
-            handler,
-        }
-    }
-
-    /// Sets the route's method and its body size limit.
-    pub(crate) const fn with_body(self, verb: Verb, body_max: usize) -> Self {
-        Self { verb, body_max, ..self }
-    }
-
-    /// Marks the route as one that transfers an object's bytes.
-    pub(crate) const fn transfer(self) -> Self {
-        Self { is_transfer: true, ..self }
     }
 
     /// Returns whether the route accepts requests with this method.
     pub(crate) fn accepts(&self, method: &str) -> bool {
-        method == self.verb.as_str() || method == "HEAD" && self.verb == Verb::Get && self.is_transfer
+        method == self.spec.method.as_str() || method == "HEAD" && self.media == Media::Download
     }
+}
 
-    /// Returns whether the route makes a change, as every method but `GET` does.
-    pub(crate) fn is_change(&self) -> bool {
-        self.verb != Verb::Get
-    }
+/// All routes, each with the self-contained schema of its request.
+pub(crate) static ROUTES: LazyLock<Vec<(Route, Value)>> = LazyLock::new(|| {
+    let route = |entry: &'static Entry| Route {
+        spec: entry.spec,
+        media: Media::Json,
+        schemas: entry.schemas,
+        handler: Handler::Operation(entry),
+    };
+    let mut generator = SchemaSettings::default().with(|it| it.inline_subschemas = true).into_generator();
+    let all = operations().map(route).chain(ENDPOINTS.iter().copied());
+    all.map(|route| (route, (route.schemas.request)(&mut generator).to_value())).collect()
+});
+
+/// Returns the read-only route at `path`, and the schema of its request.
+pub(crate) fn read_route(path: &str) -> Option<&'static (Route, Value)> {
+    ROUTES.iter().find(|(route, _)| route.spec.path == path && !route.spec.is_change())
 }

@@ -11,18 +11,27 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use axum::routing::{any, get};
 use bytes::Bytes;
+use phalanx_operator::api::Input;
 use phalanx_operator::forms::{Code, Trouble};
+use serde_json::Value;
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
 use crate::auth::AuthSession;
+use crate::connector::Connector;
 use crate::query::Query;
-use crate::request::ApiRequest;
-use crate::response::{empty, error_response, error_with_status, json_response};
-use crate::route::Route;
+use crate::request::{ApiRequest, invoke};
+use crate::response::{empty, error_response, error_with_status, json_response, page_response};
+use crate::route::{Handler, Media, ROUTES, Route, read_route};
 use crate::shared::Shared;
 use crate::upload::Upload;
-use crate::{api, assets};
+use crate::{assets, openapi};
+
+/// The maximum age of the cached node list, unless a route allows more.
+const CACHE_AGE: Duration = Duration::from_secs(1);
+
+/// The maximum size of a body that holds a request's parameters.
+const JSON_BYTES_MAX: usize = 1 << 20;
 
 /// The timeout for reading a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,11 +42,6 @@ pub(crate) const BODIES_MIB_MAX: usize = 256;
 /// The response headers that cross-origin pages may read.
 const EXPOSED: HeaderValue =
     HeaderValue::from_static("link, total-count, etag, accept-ranges, content-range, phalanx-stale");
-
-/// Returns all routes of the API.
-pub(crate) fn all() -> impl Iterator<Item = &'static Route> {
-    api::ROUTES.iter().flat_map(|subject| subject.iter())
-}
 
 pub(crate) fn router(shared: Arc<Shared>) -> Router {
     Router::new()
@@ -90,14 +94,14 @@ async fn dispatch(shared: Arc<Shared>, request: Request) -> Response {
     };
     let path = parts.uri.path().trim_start_matches("/v1/");
     if path == "openapi.json" {
-        return json_response(&api::openapi());
+        return json_response(&openapi::document());
     }
-    let same_path: Vec<&Route> = all().filter(|route| route.path == path).collect();
+    let same_path: Vec<_> = ROUTES.iter().filter(|(route, _)| route.spec.path == path).collect();
     if same_path.is_empty() {
         let message = format!("no route v1/{path}: see v1/openapi.json for all routes");
         return error_with_status(StatusCode::NOT_FOUND, Code::NotFound, &message);
     }
-    let Some(route) = same_path.into_iter().find(|route| route.accepts(parts.method.as_str())) else {
+    let Some(route) = same_path.into_iter().find(|(route, _)| route.accepts(parts.method.as_str())) else {
         let message = format!("v1/{path} does not support {}: see v1/openapi.json", parts.method);
         return error_with_status(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, &message);
     };
@@ -125,60 +129,64 @@ pub(crate) async fn call_read_only(
     query: &str,
     session: AuthSession,
 ) -> Result<Response, Trouble> {
-    let route = all().find(|route| route.path == path && !route.is_change());
-    let route = route.ok_or_else(|| Trouble::new(Code::NotFound, format!("no route v1/{path}")))?;
+    let route =
+        read_route(path).ok_or_else(|| Trouble::new(Code::NotFound, format!("no route v1/{path}")))?;
     run(shared, route, query, session, Request::new(Body::empty())).await
 }
 
 async fn run(
     shared: Arc<Shared>,
-    route: &Route,
+    (route, schema): &(Route, Value),
     query: &str,
     session: AuthSession,
     request: Request,
 ) -> Result<Response, Trouble> {
-    let query = Query::new(query);
-    let known: Vec<&str> = route.parameters.iter().map(|parameter| parameter.name).collect();
-    if let Some(unknown) = query.unknown(&known) {
-        let message = match known.is_empty() {
-            true => format!("unknown parameter {unknown}: v1/{} takes no parameters", route.path),
-            false => format!("unknown parameter {unknown}: v1/{} takes {}", route.path, known.join(", ")),
-        };
-        return Err(Trouble::usage(message));
+    if route.spec.issues_credential && matches!(shared.connector, Connector::Remote(..)) {
+        let message = "`phalanx ui` issues no credentials, which would outlive it: use the CLI, or the API of a \
+                       control node";
+        return Err(Trouble::new(Code::Denied, message));
     }
+    let query = Query::new(query);
+    let (in_query, bytes_max) = match route.spec.input {
+        Input::Query => (schema, 0),
+        Input::Json => (&Value::Null, JSON_BYTES_MAX),
+        Input::Bytes(bytes_max) => (schema, bytes_max),
+    };
+    let mut parameters = query.to_json(route.spec.path, in_query)?;
     let (parts, body) = request.into_parts();
-    let (memory_bytes, upload, body) = match route.is_transfer && route.is_change() {
-        true => (Upload::memory_bytes(&body, route.body_max), Upload::new(body), Body::empty()),
-        false => (route.body_max, Upload::default(), body),
+    let (memory_bytes, upload, body) = match route.media {
+        Media::Upload => (Upload::memory_bytes(&body, bytes_max), Upload::new(body), Body::empty()),
+        _ => (Upload::memory_bytes(&body, bytes_max).min(bytes_max), Upload::default(), body),
     };
     // Hold the reservation until the handler returns, because the body lives that long.
     let _reservation = reserve_memory(&shared, memory_bytes)?;
-    let body = match route.body_max {
-        0 => Bytes::new(),
-        // The declared length already exceeds the limit.
-        bytes_max if body.size_hint().lower() > bytes_max as u64 => {
-            return Err(Trouble::usage(format!("the request body is larger than {bytes_max} bytes")));
-        }
-        bytes_max => {
-            let read = timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await;
-            let read = read.map_err(|_| Trouble::usage("timed out reading the request body"))?;
-            read.map_err(|_| {
-                Trouble::usage(format!("the request body is larger than {bytes_max} bytes, or was cut off"))
-            })?
-        }
-    };
-    let api_request = ApiRequest {
-        shared: shared.clone(),
-        query,
-        session,
-        method: parts.method,
-        headers: parts.headers,
-        body,
-        upload,
-    };
-    let result = (route.handler)(api_request).await;
-    if route.is_change() {
-        shared.node_cache.invalidate();
+    let body = read_body(body, bytes_max).await?;
+    if route.spec.input == Input::Json {
+        parameters = serde_json::from_slice(&body)
+            .map_err(|error| Trouble::usage(format!("the request body is not valid JSON: {error}")))?;
     }
-    result
+    let cx = shared.connector.context(&session.user).await?.with_cache_age(CACHE_AGE).with_body(body);
+    match route.handler {
+        Handler::Operation(entry) => {
+            let (response, page) = invoke(entry, cx, parameters).await?;
+            Ok(page_response(&query, &response, page))
+        }
+        Handler::Endpoint(respond) => {
+            let (shared, method, headers) = (shared.clone(), parts.method, parts.headers);
+            respond(ApiRequest { shared, cx, query, session, method, headers, upload }, parameters).await
+        }
+    }
+}
+
+async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Trouble> {
+    if bytes_max == 0 {
+        return Ok(Bytes::new());
+    }
+    let too_large = format!("the request body is larger than {bytes_max} bytes");
+    if body.size_hint().lower() > bytes_max as u64 {
+        return Err(Trouble::usage(too_large));
+    }
+    let read = timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await;
+    let read = read.map_err(|_| Trouble::usage("timed out reading the request body"))?;
+    read.map_err(|_| Trouble::usage(format!("{too_large}, or was cut off")))
 }

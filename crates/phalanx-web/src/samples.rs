@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx::{CallOptions, MetricFamily, MetricValue, NodeId, NodeMetrics};
+use phalanx_operator::api::{Context, Snapshot};
 use phalanx_operator::forms::Trouble;
 use phalanx_operator::{Liveness, Node};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::node_cache::Snapshot;
-use crate::shared::Shared;
 use crate::shares::Shares;
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -116,7 +116,7 @@ fn rates(before: Counts, now: Counts, seconds: f64) -> (f64, f64) {
 
 impl Samples {
     /// Returns the latest sample, or takes a new one if that is older than `INTERVAL`.
-    pub(crate) async fn latest(&self, shared: &Shared, snapshot: &Snapshot) -> Result<Arc<Sample>, Trouble> {
+    pub(crate) async fn latest(&self, cx: &Context, snapshot: &Snapshot) -> Result<Arc<Sample>, Trouble> {
         let mut history = self.0.lock().await;
         let age = history.last.as_ref().map(|(at, _)| at.elapsed());
         if let (Some(age), Some(Some(newest))) = (age, history.samples.back())
@@ -124,9 +124,8 @@ impl Samples {
         {
             return Ok(newest.clone());
         }
-        let counts = query_counts(shared, snapshot).await?;
-        let partitions =
-            history.shares.partitions(snapshot.control().map_or(&[], |control| &control.members));
+        let counts = query_counts(cx, snapshot).await?;
+        let partitions = history.shares.partitions(snapshot.members());
         let sample = history.sample(snapshot, &counts, partitions);
         // Mark the intervals since the last sample as missing.
         let steps = age.map_or(1, |age| age.as_secs() / INTERVAL.as_secs()).max(1);
@@ -139,9 +138,9 @@ impl Samples {
         Ok(sample)
     }
 
-    /// Returns the series of the whole cluster, or of one node, as JSON. A node's series starts when it is
+    /// Returns the series of the whole cluster, or of one node. A node's series starts when it is
     /// first requested.
-    pub(crate) async fn series_json(&self, node: Option<&NodeId>) -> Value {
+    pub(crate) async fn history(&self, node: Option<&NodeId>) -> MetricHistory {
         let mut history = self.0.lock().await;
         if let Some(node) = node {
             history.tracked.retain(|tracked| tracked != node);
@@ -156,21 +155,33 @@ impl Samples {
             (None, _) => None,
         };
         let points: Vec<Option<Point>> = history.samples.iter().map(point).collect();
-        let series = |value: fn(&Point) -> Value| -> Value {
-            points.iter().map(|point| point.as_ref().map_or(Value::Null, value)).collect()
+        let series = Series {
+            calls: points.iter().map(|&point| point?.calls).collect(),
+            failures: points.iter().map(|&point| point?.failures).collect(),
+            tasks: points.iter().map(|&point| Some(point?.tasks)).collect(),
+            workers: points.iter().map(|&point| Some(point?.workers)).collect(),
+            cpu_percent: points.iter().map(|&point| point?.cpu_percent).collect(),
+            memory_percent: points.iter().map(|&point| point?.memory_percent).collect(),
         };
-        json!({
-            "every_seconds": INTERVAL.as_secs(),
-            "series": {
-                "calls": series(|point| json!(point.calls)),
-                "failures": series(|point| json!(point.failures)),
-                "tasks": series(|point| json!(point.tasks)),
-                "workers": series(|point| json!(point.workers)),
-                "cpu_percent": series(|point| json!(point.cpu_percent)),
-                "memory_percent": series(|point| json!(point.memory_percent)),
-            },
-        })
+        MetricHistory { every_seconds: INTERVAL.as_secs(), series }
     }
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct MetricHistory {
+    every_seconds: u64,
+    series: Series,
+}
+
+/// The values of each metric, oldest first. An interval without a sample is null.
+#[derive(Serialize, JsonSchema)]
+struct Series {
+    calls: Vec<Option<f64>>,
+    failures: Vec<Option<f64>>,
+    tasks: Vec<Option<u64>>,
+    workers: Vec<Option<usize>>,
+    cpu_percent: Vec<Option<f64>>,
+    memory_percent: Vec<Option<f64>>,
 }
 
 impl History {
@@ -202,10 +213,10 @@ impl History {
 }
 
 /// Queries the call counters of the live control nodes. Omits those that do not respond.
-async fn query_counts(shared: &Shared, snapshot: &Snapshot) -> Result<BTreeMap<NodeId, Counts>, Trouble> {
-    let members = snapshot.control().map_or(&[][..], |control| &control.members);
+async fn query_counts(cx: &Context, snapshot: &Snapshot) -> Result<BTreeMap<NodeId, Counts>, Trouble> {
+    let members = snapshot.members();
     let is_live = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
-    let calls = shared.connector.shared_client().await?.calls().await?;
+    let calls = cx.calls().await?;
     let options = CallOptions { deadline: QUERY_TIMEOUT, patience: QUERY_TIMEOUT, idempotent: true };
     let queries = members.iter().filter(|member| is_live(member.liveness)).map(|member| {
         let (node, worker) =

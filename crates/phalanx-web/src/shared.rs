@@ -6,8 +6,6 @@ use tokio::sync::Semaphore;
 
 use crate::auth::Authenticator;
 use crate::connector::Connector;
-use crate::drains::Drains;
-use crate::node_cache::NodeCache;
 use crate::origin::AllowedOrigins;
 use crate::samples::Samples;
 
@@ -16,9 +14,7 @@ pub(crate) struct Shared {
     pub(crate) connector: Connector,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) origins: AllowedOrigins,
-    pub(crate) node_cache: NodeCache,
     pub(crate) samples: Samples,
-    pub(crate) drains: Drains,
     pub(crate) streams: Arc<Semaphore>,
     /// The memory budget for request bodies, with one permit per MiB.
     pub(crate) bodies: Semaphore,

@@ -15,6 +15,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use crate::auth::AuthSession;
+use crate::response::ErrorBody;
 
 /// The interval at which a stream authenticates its client again, and sends a keep-alive if it is idle.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,8 +29,8 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    pub(crate) fn new(data: Value) -> Self {
-        Self { event: None, data }
+    pub(crate) fn new(data: impl serde::Serialize) -> Self {
+        Self { event: None, data: json!(data) }
     }
 
     pub(crate) fn with_event(event: &'static str, data: Value) -> Self {
@@ -39,7 +40,10 @@ impl Message {
     /// Creates the final message of a stream that has failed.
     #[cfg_attr(not(feature = "process"), expect(dead_code, reason = "only program logs end with an error"))]
     pub(crate) fn error(error: &Trouble) -> Self {
-        Self::with_event("error", json!({"error": error.message, "code": error.code.number()}))
+        Self::with_event(
+            "error",
+            json!(ErrorBody { error: error.message.clone(), code: error.code.number() }),
+        )
     }
 
     fn text(&self) -> String {

@@ -12,8 +12,6 @@ use tokio::sync::Semaphore;
 
 use crate::auth::Authenticator;
 use crate::connector::Connector;
-use crate::drains::Drains;
-use crate::node_cache::NodeCache;
 use crate::origin::AllowedOrigins;
 use crate::record::Recorder;
 use crate::routes;
@@ -56,7 +54,7 @@ impl Web {
         connect: impl Fn() -> BoxFuture<'static, Result<Client, Trouble>> + Send + Sync + 'static,
     ) -> Self {
         Self {
-            connector: Connector::Remote(Arc::new(connect)),
+            connector: Connector::Remote(Arc::new(connect), Arc::default()),
             authenticator: Arc::new(|_: &Parts| None),
             origins: Vec::new(),
         }
@@ -94,19 +92,13 @@ impl Web {
 
     fn shared(self) -> Arc<Shared> {
         let Self { connector, authenticator, origins } = self;
-        let (allowed_origins, node_cache) = (AllowedOrigins::new(origins), NodeCache::new());
-        let streams = Arc::new(Semaphore::new(STREAMS_MAX));
-        let (samples, drains) = (Samples::default(), Drains::default());
-        let bodies = Semaphore::new(routes::BODIES_MIB_MAX);
         Arc::new(Shared {
             connector,
             authenticator,
-            origins: allowed_origins,
-            node_cache,
-            samples,
-            drains,
-            streams,
-            bodies,
+            origins: AllowedOrigins::new(origins),
+            samples: Samples::default(),
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            bodies: Semaphore::new(routes::BODIES_MIB_MAX),
         })
     }
 }

@@ -10,6 +10,7 @@ mod machine;
 mod nextest;
 mod plan;
 mod process;
+mod python;
 mod servers;
 mod skipped;
 mod step;
@@ -71,8 +72,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let runs_tests = options.only.is_empty() || options.only.iter().any(|only| only == "test");
     if !options.list && runs_tests && options.scope != Scope::Quick {
         servers::install();
+        python::install(&workspace.target);
     }
-    let tools = plan::Tools::find(&workspace.root);
+    let tools = plan::Tools::find(&workspace);
     let steps = match options.scope {
         Scope::Quick => plan::quick(&changed::packages(&workspace)?, &tools),
         Scope::Standard => plan::steps(&workspace, &tools),

@@ -1,7 +1,6 @@
 //! Defines the steps, their lanes and their order. The checks that fail soonest come first.
 
 use std::env;
-use std::path::Path;
 use std::process::{Command as Process, Stdio};
 
 use super::features::{FeatureSet, brings_compiler, distinct_sets};
@@ -28,7 +27,7 @@ pub(super) struct Tools {
 
 impl Tools {
     /// Probes for each tool, and for the tests that must be skipped.
-    pub(super) fn find(root: &Path) -> Self {
+    pub(super) fn find(Workspace { root, target, .. }: &Workspace) -> Self {
         let cxx = env::var_os("CXX").unwrap_or_else(|| "c++".into());
         Self {
             nextest: succeeds(cargo(root).args(["nextest", "--version"])),
@@ -36,7 +35,7 @@ impl Tools {
             semver_checks: succeeds(cargo(root).args(["semver-checks", "--version"])),
             cxx: succeeds(Process::new(cxx).arg("--version")),
             nemesis_skip_reason: crate::nemesis::missing_prerequisite(),
-            skipped: skipped::find(),
+            skipped: skipped::find(target),
         }
     }
 }

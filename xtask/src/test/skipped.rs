@@ -1,8 +1,9 @@
 //! Finds the tests that cannot run on this machine. The run skips them, and reports the reason for each.
 
 use std::fmt;
+use std::path::Path;
 
-use super::{machine, servers};
+use super::{machine, python, servers};
 
 /// A selection of tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,8 +41,10 @@ impl fmt::Display for Tests {
 }
 
 /// Returns the tests that cannot run here, because a server or a permission is missing.
-pub(super) fn find() -> Vec<SkippedTests> {
-    deduplicate(servers::without_server().chain(machine::unsupported_tests()))
+pub(super) fn find(target: &Path) -> Vec<SkippedTests> {
+    deduplicate(
+        servers::without_server().chain(machine::unsupported_tests()).chain(python::without_tool(target)),
+    )
 }
 
 /// Removes repeated entries for the same skipped tests. Each remaining entry has the first reason that was

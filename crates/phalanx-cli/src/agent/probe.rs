@@ -17,6 +17,7 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::serve::Listener;
 use phalanx_operator::Operated;
+use phalanx_operator::api::cluster::StatusView;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -24,7 +25,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::metrics;
 use crate::exit::Failure;
-use crate::output::{escape, json, json_text};
+use crate::output::{escape, json_text};
 
 /// Maximum number of concurrent probe connections: enough for an orchestrator and a few users.
 const CONNECTIONS_MAX: usize = 16;
@@ -77,7 +78,7 @@ async fn ready(State(node): State<Operated>) -> impl IntoResponse {
 }
 
 async fn status(State(node): State<Operated>) -> impl IntoResponse {
-    let body = json_text(&json::status(&node.status().await, &node.notices())) + "\n";
+    let body = json_text(&StatusView::new(&node.status().await, &node.notices())) + "\n";
     ([(header::CONTENT_TYPE, "application/json")], body)
 }
 

@@ -1,20 +1,13 @@
 //! `phalanx audit`: merges and shows the audit logs of all control nodes.
 
-use std::time::Duration;
-
 use clap::Args;
-use phalanx::{NodeId, SystemWallClock, WallClock};
-use phalanx_operator::{AuditEntry, Denied, FailureKind};
-use serde_json::{Value, json};
-
-use super::controls::Controls;
-use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, Table, json as forms, print_json, print_table};
-use crate::target::Target;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::access::{AuditEntryView, ListAuditEntries};
 use phalanx_operator::forms::{Since, since};
 
-/// The default for `--since`.
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+use crate::exit::Failure;
+use crate::output::{FormatArguments, Table, plural, print_table};
+use crate::target::Target;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -38,70 +31,29 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let since = self.since.unwrap_or(Since::Span(DAY));
-        let Some(since_unix_ms) = since.unix_ms(SystemWallClock.unix_ms()) else {
+        if let Some(Since::Number(_)) = self.since {
             return Err(Failure::usage("--since: expected a duration such as 1d, or a time"));
-        };
-        let controls = Controls::connect(&self.target).await?;
-        let who = self.who.as_deref();
-        let responses =
-            controls.query_each(async |calls, node| calls.audit_of(node, since_unix_ms, who).await).await;
-        let (mut entries, mut unreachable) = (Vec::new(), Vec::new());
-        for (node, response) in responses {
-            match response {
-                Ok(logged) => entries.extend(logged.into_iter().map(|entry| (node.clone(), entry))),
-                Err(refusal) if refusal.kind == FailureKind::NotUnderstood => {
-                    errln!("phalanx: {node} runs version 0.1.5 or older, which has no audit log");
-                }
-                Err(refusal) if Denied::is_told_by(&refusal.message) => {
-                    return Err(Failure::new(Exit::Denied, refusal));
-                }
-                Err(refusal) => {
-                    errln!("phalanx: cannot read the audit log of {node}: {refusal}");
-                    unreachable.push(node.to_string());
-                }
-            }
         }
-        entries.sort_by_key(|(_, entry)| entry.unix_ms);
-        match self.format.output {
-            Format::Json => print_json(&entries.iter().map(to_json).collect())?,
-            Format::Table => print_table(&table(&entries))?,
+        let request =
+            ListAuditEntries { since: self.since.map(Text), who: self.who, after: None, limit: None };
+        let list = self.target.invoke(request).await?;
+        self.format.print(&list.entries, |entries| print_table(&table(entries)))?;
+        if list.silent.is_empty() {
+            return Ok(());
         }
-        match unreachable.is_empty() {
-            true => Ok(()),
-            false => Err(Failure::new(
-                Exit::Failed,
-                format!("the audit logs of these control nodes are missing: {}", unreachable.join(", ")),
-            )),
-        }
+        Err(Failure::failed(format!(
+            "the audit logs of these control nodes are missing: {}",
+            list.silent.join(", ")
+        )))
     }
 }
 
-fn to_json((node, entry): &(NodeId, AuditEntry)) -> Value {
-    json!({
-        "time": forms::time(entry.unix_ms),
-        "node": node.as_str(),
-        "who": entry.who,
-        "from": entry.from,
-        "action": entry.action,
-        "object": entry.object,
-        "count": entry.count,
-        "result": entry.result.as_str(),
-    })
-}
-
-fn table(entries: &[(NodeId, AuditEntry)]) -> Table {
+fn table(entries: &[AuditEntryView]) -> Table {
     let mut table = Table::new(&["TIME", "NODE", "OPERATOR", "SOURCE", "ACTION", "OBJECT", "RESULT"])
         .key_columns(&["OPERATOR", "ACTION", "RESULT"])
         .reason_columns(&["OBJECT"]);
-    for (node, entry) in entries {
-        let object = match (&entry.object, entry.count) {
-            (Some(object), _) => object.clone(),
-            (None, count) => crate::output::plural(count, "time"),
-        };
-        let AuditEntry { who, from, action, .. } = entry.clone();
-        let (time, result) = (forms::time(entry.unix_ms), entry.result.as_str().to_owned());
-        table.row([time, node.to_string(), who, from, action, object, result]);
+    for AuditEntryView { time, node, who, from, action, object, count, result } in entries.iter().cloned() {
+        table.row([time, node, who, from, action, object.unwrap_or_else(|| plural(count, "time")), result]);
     }
     table
 }

@@ -3,26 +3,17 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use phalanx::{Address, CertificateKind, Login as SavedLogin, NodeId, Permissions, Role};
-use phalanx::{SystemWallClock, WallClock};
-use phalanx_operator::{AskError, Client, FailureKind, OperatorPassport};
-use serde_json::{Value, json};
+use phalanx::{Address, CertificateKind, Login as SavedLogin, NodeId, Role};
+use phalanx_operator::Client;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::access::{self, CertificateView, RevokeAccess, role_and_classes};
+use phalanx_operator::forms::time;
+use serde_json::json;
 
 use crate::exit::Failure;
 use crate::login::{Logins, read_text};
-use crate::output::{Format, FormatArguments, Table, json as forms, print_json, print_table};
+use crate::output::{FormatArguments, Table, print_table};
 use crate::target::Target;
-
-/// Converts a request's error, with a clearer message if the node is too old to support certificates.
-pub(super) fn explain_unsupported(error: AskError) -> Failure {
-    match error {
-        AskError::Failed(refusal) if refusal.kind == FailureKind::NotUnderstood => Failure::failed(
-            "this control node runs version 0.1.5 or older, which does not support certificates: \
-             connect to an upgraded one",
-        ),
-        error => error.into(),
-    }
-}
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -65,13 +56,13 @@ impl Login {
         let login = client.enrol(&invitation).await?;
         let path = prepared.save(&login)?;
         let certificate = login.passport();
-        let until = forms::time(certificate.until_unix_ms);
+        let until = time(certificate.until_unix_ms);
         let (may, classes) = role_and_classes(certificate.rights.as_ref());
         errln!(
             "logged in to {} as {} with role {}{}, valid until {until}; saved to {}",
             login.cluster(),
             certificate.name,
-            may.unwrap_or_default(),
+            may.as_deref().unwrap_or_default(),
             classes
                 .as_ref()
                 .map_or_else(String::new, |classes| format!(" (classes: {})", classes.join(", "))),
@@ -85,7 +76,7 @@ impl Login {
             "until": until,
             "file": path.display().to_string(),
         });
-        forms::done(self.format.output, &view)
+        self.format.done(&view)
     }
 }
 
@@ -99,14 +90,8 @@ pub(crate) struct ListCertificates {
 
 impl ListCertificates {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let certificates = self.target.connect().await?.passports().await.map_err(explain_unsupported)?;
-        let now = SystemWallClock.unix_ms();
-        match self.format.output {
-            Format::Json => {
-                print_json(&certificates.iter().map(|certificate| to_json(certificate, now)).collect())
-            }
-            Format::Table => print_table(&table(&certificates, now)),
-        }
+        let certificates = self.target.invoke(access::ListCertificates {}).await?;
+        self.format.print(&certificates, |certificates| print_table(&table(certificates)))
     }
 }
 
@@ -126,64 +111,21 @@ pub(crate) struct Revoke {
 
 impl Revoke {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        self.target.connect().await?.revoke(self.name.clone()).await.map_err(explain_unsupported)?;
-        forms::done(self.format.output, &json!({"name": self.name.as_str(), "revoked": true}))
+        self.format.done(&self.target.invoke(RevokeAccess { name: Text(self.name) }).await?)
     }
 }
 
-/// Returns an operator's role and the job classes that it is limited to, for output.
-pub(super) fn role_and_classes(
-    permissions: Option<&Permissions>,
-) -> (Option<&'static str>, Option<Vec<&str>>) {
-    let classes =
-        permissions.and_then(Permissions::classes).map(|all| all.iter().map(String::as_str).collect());
-    (permissions.map(|permissions| permissions.right().as_str()), classes)
-}
-
-fn state(certificate: &OperatorPassport, now: u64) -> &'static str {
-    match certificate {
-        _ if certificate.is_revoked => "revoked",
-        _ if certificate.until_unix_ms <= now => "ended",
-        _ => "valid",
-    }
-}
-
-/// Returns whether a certificate belongs to an operator or a worker. Returns `None` for a name that was
-/// revoked without ever having had a certificate.
-fn role(certificate: &OperatorPassport) -> Option<Role> {
-    match certificate.rights {
-        Some(_) => Some(Role::Operator),
-        None => (certificate.until_unix_ms > 0).then_some(Role::Worker),
-    }
-}
-
-fn to_json(certificate: &OperatorPassport, now: u64) -> Value {
-    let ((may, classes), role) = (role_and_classes(certificate.rights.as_ref()), role(certificate));
-    let time = |unix_ms| role.map(|_| forms::time(unix_ms));
-    json!({
-        "name": certificate.name.as_str(),
-        "role": role.map(|role| role.to_string()),
-        "may": may,
-        "classes": classes,
-        "issued": time(certificate.issued_unix_ms),
-        "until": time(certificate.until_unix_ms),
-        "state": state(certificate, now),
-    })
-}
-
-fn table(certificates: &[OperatorPassport], now: u64) -> Table {
+fn table(certificates: &[CertificateView]) -> Table {
     let mut table = Table::new(&["NAME", "TYPE", "ROLE", "CLASSES", "EXPIRES", "STATE"]);
-    for certificate in certificates {
-        let ((may, classes), role) = (role_and_classes(certificate.rights.as_ref()), role(certificate));
-        let classes = classes.map_or_else(String::new, |classes| classes.join(","));
-        let until = role.map_or_else(String::new, |_| forms::time(certificate.until_unix_ms));
+    for CertificateView { name, role, may, classes, until, state, .. } in certificates.iter().cloned() {
+        let classes = classes.unwrap_or_default().join(",");
         table.row([
-            certificate.name.to_string(),
-            role.map_or_else(String::new, |role| role.to_string()),
-            may.unwrap_or_default().to_owned(),
+            name,
+            role.unwrap_or_default(),
+            may.unwrap_or_default(),
             classes,
-            until,
-            state(certificate, now).to_owned(),
+            until.unwrap_or_default(),
+            state,
         ]);
     }
     table.key_columns(&["NAME", "STATE", "TYPE", "ROLE"])

@@ -1,22 +1,17 @@
 //! `phalanx join`, `leave`, `remove` and `publish`: simple requests that change the cluster.
 
 use std::io::Read;
-use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
 use phalanx::{Address, NodeId};
 use phalanx_operator::REQUEST_BYTES_MAX;
-use serde_json::json;
-use tokio::time::timeout;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::cluster::{Broadcast, JoinCluster, JoinOutcome, LeaveCluster, RemoveControlNode};
 
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, Table, json, print_json, print_table};
+use crate::output::{FormatArguments, Table, print_table};
 use crate::target::Target;
-
-/// Timeout for a node to leave. The node takes up to a minute to hand over its workers, and then waits for
-/// its tasks to end.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Debug, Args)]
 pub(crate) struct Join {
@@ -31,24 +26,18 @@ pub(crate) struct Join {
 
 impl Join {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let joined = self.target.connect().await?.join(self.addresses).await?;
-        match self.format.output {
-            Format::Json => print_json(&joined.iter().map(json::joined).collect())?,
-            Format::Table => {
-                let mut table = Table::new(&["ADDRESS", "NODE", "ERROR"])
-                    .key_columns(&["ADDRESS", "NODE"])
-                    .reason_columns(&["ERROR"]);
-                for joined in &joined {
-                    let (node, error) = match &joined.outcome {
-                        Ok(node) => (node.to_string(), String::new()),
-                        Err(error) => (String::new(), error.clone()),
-                    };
-                    table.row([joined.address.to_string(), node, error]);
-                }
-                print_table(&table)?;
+        let address = self.addresses.into_iter().map(Text).collect();
+        let joined = self.target.invoke(JoinCluster { address }).await?;
+        self.format.print(&joined, |joined| {
+            let mut table = Table::new(&["ADDRESS", "NODE", "ERROR"])
+                .key_columns(&["ADDRESS", "NODE"])
+                .reason_columns(&["ERROR"]);
+            for JoinOutcome { address, node, error } in joined.iter().cloned() {
+                table.row([address, node.unwrap_or_default(), error.unwrap_or_default()]);
             }
-        }
-        if joined.iter().any(|joined| joined.outcome.is_ok()) {
+            print_table(&table)
+        })?;
+        if joined.iter().any(|joined| joined.node.is_some()) {
             return Ok(());
         }
         Err(Failure::new(Exit::Unreachable, "cannot connect to any of these addresses: see the errors above"))
@@ -65,14 +54,7 @@ pub(crate) struct Leave {
 
 impl Leave {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let mut client = self.target.connect().await?;
-        let node = client.status().await?.node.node;
-        client.leave().await?;
-        errln!("{node} is leaving");
-        timeout(LEAVE_TIMEOUT, client.closed()).await.map_err(|_| {
-            Failure::failed("timed out waiting for the node to leave: see its log for the cause")
-        })?;
-        json::done(self.format.output, &json!({"node": node.as_str(), "left": true}))
+        self.format.done(&self.target.invoke(LeaveCluster { wait: true }).await?)
     }
 }
 
@@ -88,8 +70,7 @@ pub(crate) struct Remove {
 
 impl Remove {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        self.target.connect().await?.remove(self.node.clone()).await?;
-        json::done(self.format.output, &json!({"node": self.node.as_str(), "removed": true}))
+        self.format.done(&self.target.invoke(RemoveControlNode { name: Text(self.node) }).await?)
     }
 }
 
@@ -119,8 +100,7 @@ impl Publish {
             }
             _ => Bytes::from(self.payload),
         };
-        let summary = json!({"name": self.name, "payload_bytes": payload.len()});
-        self.target.connect().await?.publish(&self.name, payload).await?;
-        json::done(self.format.output, &summary)
+        let cx = self.target.context().await?.with_body(payload);
+        self.format.done(&cx.invoke(Broadcast { name: self.name }).await?)
     }
 }

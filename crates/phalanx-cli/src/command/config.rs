@@ -58,7 +58,7 @@ fn show(layers: &Layers, format: Format) -> Result<(), Failure> {
                 };
                 all.insert(key.name.to_owned(), value);
             }
-            print_json(&all.into())
+            print_json(&all)
         }
         Format::Table => print_table(&table(layers)),
     }

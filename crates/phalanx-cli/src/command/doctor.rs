@@ -1,11 +1,11 @@
 //! `phalanx doctor`: diagnoses problems in a cluster and suggests fixes.
 
 use clap::Args;
-use phalanx_operator::forms::{finding as form, gather};
-use phalanx_operator::{Facts, Finding, examine};
+use phalanx_operator::Facts;
+use phalanx_operator::api::cluster::{FindingView, gather};
 
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, print, print_json};
+use crate::output::{FormatArguments, print};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -19,13 +19,11 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
+        // The rules of this version diagnose the cluster, even if its nodes are older.
         let facts = gather(self.target.connect().await?).await?;
-        let findings = examine(&facts);
-        match self.format.output {
-            Format::Json => print_json(&findings.iter().map(form).collect())?,
-            Format::Table => print(&text(&findings, &facts))?,
-        }
-        match findings.iter().filter(|finding| !finding.is_past).count() {
+        let findings = FindingView::all(&facts);
+        self.format.print(&findings, |findings| print(&text(findings, &facts)))?;
+        match findings.iter().filter(|finding| !finding.past).count() {
             0 => Ok(()),
             1 => Err(Failure::new(Exit::Failed, "found 1 problem")),
             count => Err(Failure::new(Exit::Failed, format!("found {count} problems"))),
@@ -33,7 +31,7 @@ impl Arguments {
     }
 }
 
-fn text(findings: &[Finding], facts: &Facts) -> String {
+fn text(findings: &[FindingView], facts: &Facts) -> String {
     if findings.is_empty() {
         return format!(
             "No problems found: checked {} and {}.\n",
@@ -41,10 +39,9 @@ fn text(findings: &[Finding], facts: &Facts) -> String {
             crate::output::plural(facts.jobs.len(), "job")
         );
     }
-    let paragraph = |finding: &Finding| {
-        let past =
-            if finding.is_past { " (occurred since these nodes started; may be resolved)" } else { "" };
-        format!("{}{past}\n  {}\n  {}\n", finding.code, finding.words, finding.remedy)
+    let paragraph = |finding: &FindingView| {
+        let past = if finding.past { " (occurred since these nodes started; may be resolved)" } else { "" };
+        format!("{}{past}\n  {}\n  {}\n", finding.finding, finding.text, finding.remedy)
     };
     findings.iter().map(paragraph).collect::<Vec<_>>().join("\n")
 }
@@ -52,7 +49,6 @@ fn text(findings: &[Finding], facts: &Facts) -> String {
 #[cfg(test)]
 mod tests {
     use phalanx_operator::Part;
-    use serde_json::Value;
 
     use super::*;
     use crate::output::samples::control_status;
@@ -65,8 +61,8 @@ mod tests {
             control.majority = false;
         }
         facts.status = Some(status);
-        let findings = examine(&facts);
-        let views: Value = findings.iter().map(form).collect();
+        let findings = FindingView::all(&facts);
+        let views = serde_json::json!(findings);
         insta::assert_snapshot!(format!("{}\n{views:#}", text(&findings, &facts)));
         assert_eq!(text(&[], &Facts::default()), "No problems found: checked 0 nodes and 0 jobs.\n");
     }

@@ -55,7 +55,7 @@ impl Arguments {
     async fn execute(self) -> Result<ProgramExit, Failure> {
         let mut interrupts = Interrupts::listen()?;
         let worker = self.target.calls().await?.worker(&self.node);
-        let mut request = self.options.into_run(self.command);
+        let mut request = self.options.into_request(self.command).into_run();
         request.stdin_open = !self.no_stdin;
         let mut terminal =
             if self.terminal { Some(Terminal::enter_raw_mode(self.format.output)?) } else { None };

@@ -3,19 +3,20 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use phalanx::{Address, Certificates, Login, NodeId, OperatorRole, Permissions};
-use phalanx_operator::Client;
-use phalanx_operator::forms::TimeSpan;
-use serde_json::{Value, json};
+use phalanx::{Address, NodeId, OperatorRole};
+use phalanx_operator::api::access::{
+    InvitationView, InviteOperator, InviteWorker, invitation_lifetime, permissions,
+};
+use phalanx_operator::api::{ApiOperation, Text};
+use phalanx_operator::forms::{TimeSpan, add};
+use serde_json::json;
 use zeroize::Zeroizing;
 
-use super::certificate::{explain_unsupported, role_and_classes};
 use crate::exit::Failure;
 use crate::login::create;
-use crate::output::{FormatArguments, json as forms, print_unescaped};
+use crate::output::{FormatArguments, print_unescaped};
 use crate::target::Target;
 
 #[derive(Debug, Subcommand)]
@@ -40,8 +41,8 @@ pub(crate) struct Operator {
     /// Name of the operator, as it will appear in the audit log
     name: NodeId,
     /// Role of the operator: read, run or admin
-    #[arg(long = "role", alias = "may", value_name = "ROLE")]
-    may: OperatorRole,
+    #[arg(long, alias = "may", value_name = "ROLE")]
+    role: OperatorRole,
     /// Only allow running these job classes [default: all]
     #[arg(long, value_name = "CLASS", value_delimiter = ',')]
     classes: Vec<String>,
@@ -78,36 +79,22 @@ struct InvitationOptions {
 impl Invite {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Operator(operator) => operator.run().await,
-            Self::Worker(worker) => worker.run().await,
+            Self::Operator(Operator { name, role, classes, options }) => {
+                // Report invalid classes before creating the file.
+                permissions(role, &classes)?;
+                let recipient = format!("{name}, who runs `phalanx login FILE`");
+                let (name, role) = (Text(name), Text(role));
+                options
+                    .run(&recipient, |within, reach| InviteOperator { name, role, classes, within, reach })
+                    .await
+            }
+            Self::Worker(Worker { name, options }) => {
+                let recipient = format!("the machine of {name}, whose agent reads it with --invitation-file");
+                options
+                    .run(&recipient, |within, reach| InviteWorker { name: Text(name), within, reach })
+                    .await
+            }
         }
-    }
-}
-
-impl Operator {
-    async fn run(self) -> Result<(), Failure> {
-        let Self { name, may, classes, options } = self;
-        let permissions = match &classes[..] {
-            [] => Permissions::new(may),
-            classes => Permissions::for_classes(may, classes).map_err(Failure::usage)?,
-        };
-        let (mut client, lifetime, output_file) = options.prepare().await?;
-        let invitation =
-            client.invite(name.clone(), permissions, lifetime).await.map_err(explain_unsupported)?;
-        let recipient = format!("{name}, who runs `phalanx login FILE`");
-        let (may, classes) = role_and_classes(invitation.passport().rights.as_ref());
-        let about = json!({"name": name.as_str(), "may": may, "classes": classes});
-        options.finish(output_file, invitation, &recipient, about)
-    }
-}
-
-impl Worker {
-    async fn run(self) -> Result<(), Failure> {
-        let Self { name, options } = self;
-        let (mut client, lifetime, output_file) = options.prepare().await?;
-        let invitation = client.invite_worker(name.clone(), lifetime).await.map_err(explain_unsupported)?;
-        let recipient = format!("the machine of {name}, whose agent reads it with --invitation-file");
-        options.finish(output_file, invitation, &recipient, json!({"name": name.as_str()}))
     }
 }
 
@@ -127,43 +114,32 @@ impl Drop for InvitationFile {
     }
 }
 
-impl InvitationOptions {
-    /// Validates the options, creates the output file, and connects to the cluster.
-    async fn prepare(&self) -> Result<(Client, Duration, Option<InvitationFile>), Failure> {
-        let lifetime = Duration::from(self.within);
-        if lifetime.is_zero() || lifetime > Certificates::INVITATION_LIFE_MAX {
-            return Err(Failure::usage(format!("--within {}: must be between 1s and 24h", self.within)));
-        }
-        let output_file = match self.out == Path::new("-") {
-            true => None,
-            false => {
-                let create_error = |error| {
-                    Failure::usage(format!(
-                        "cannot create {}: {error}; specify a file that does not exist yet",
-                        self.out.display()
-                    ))
-                };
-                Some(InvitationFile {
-                    file: create(&self.out).map_err(create_error)?,
-                    path: self.out.clone(),
-                    is_written: false,
-                })
-            }
-        };
-        Ok((self.target.connect().await?, lifetime, output_file))
+impl InvitationFile {
+    fn create(path: PathBuf) -> Result<Self, Failure> {
+        let file = create(&path).map_err(|error| {
+            Failure::usage(format!(
+                "cannot create {}: {error}; specify a file that does not exist yet",
+                path.display()
+            ))
+        })?;
+        Ok(Self { file, path, is_written: false })
     }
+}
 
-    /// Writes the invitation, and tells the user who to give it to.
-    fn finish(
+impl InvitationOptions {
+    /// Creates the output file and then the invitation, and reports who to give it to.
+    async fn run<O: ApiOperation<Response = InvitationView>>(
         self,
-        output_file: Option<InvitationFile>,
-        invitation: Login,
         recipient: &str,
-        mut summary: Value,
+        operation: impl FnOnce(Option<Text<TimeSpan>>, Vec<Text<Address>>) -> O,
     ) -> Result<(), Failure> {
-        let until = forms::time(invitation.passport().until_unix_ms);
-        let invitation = if self.reach.is_empty() { invitation } else { invitation.reached_at(self.reach) };
-        let text = Zeroizing::new(invitation.expose() + "\n");
+        let within = Some(Text(self.within));
+        invitation_lifetime(within).map_err(|error| Failure::usage(format!("--{error}")))?;
+        let output_file =
+            (self.out != Path::new("-")).then(|| InvitationFile::create(self.out)).transpose()?;
+        let request = operation(within, self.reach.into_iter().map(Text).collect());
+        let InvitationView { invitation, name, may, classes, until } = self.target.invoke(request).await?;
+        let text = Zeroizing::new(invitation + "\n");
         let Some(mut output_file) = output_file else { return print_unescaped(&text) };
         let path = output_file.path.display().to_string();
         output_file
@@ -172,8 +148,10 @@ impl InvitationOptions {
             .map_err(|error| Failure::failed(format!("{path}: {error}")))?;
         output_file.is_written = true;
         errln!("wrote a single-use invitation to {path}, valid for {}; give it to {recipient}", self.within);
-        summary["until"] = until.into();
-        summary["file"] = path.into();
-        forms::done(self.format.output, &summary)
+        let mut summary = json!({"name": name, "until": until, "file": path});
+        if may.is_some() {
+            add(&mut summary, json!({"may": may, "classes": classes}));
+        }
+        self.format.done(&summary)
     }
 }

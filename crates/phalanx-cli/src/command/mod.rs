@@ -7,7 +7,6 @@ pub(crate) mod change;
 pub(crate) mod class;
 pub(crate) mod completion;
 pub(crate) mod config;
-mod controls;
 #[cfg(feature = "files")]
 pub(crate) mod cp;
 pub(crate) mod data;

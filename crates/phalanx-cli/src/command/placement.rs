@@ -1,11 +1,10 @@
 //! The command-line options for selecting a worker.
 
 use clap::{Args, ValueEnum};
-use phalanx::{Metric, Preferences, Requirements, Selector};
-use phalanx_operator::forms::{self, Choice, Object, Preferred};
-use phalanx_placement::Class;
-
-use crate::exit::Failure;
+use phalanx::{Metric, Selector};
+use phalanx_operator::api::Text;
+use phalanx_operator::api::tasks::ExplainPlacement;
+use phalanx_operator::forms::{self, Object, Preferred};
 
 /// The requirements and preferences for selecting a worker.
 #[derive(Debug, Args)]
@@ -14,12 +13,12 @@ pub(crate) struct PlacementArguments {
     #[arg(long = "where", value_name = "SELECTOR", help_heading = "Placement")]
     selector: Option<Selector>,
     /// Run on a worker that holds this object, given as SET/NAME; the task gets its path in $PHALANX_DATA
-    #[arg(long, value_name = "OBJECT", value_parser = object, help_heading = "Placement")]
-    near: Option<String>,
+    #[arg(long, value_name = "OBJECT", help_heading = "Placement")]
+    near: Option<Object>,
     /// Prefer or avoid workers that match a selector, such as 'zone=a:50' or 'spot:-100'. A weight of 100
     /// makes a match count as much as the worker's load; can be repeated
-    #[arg(long, value_name = "SELECTOR:WEIGHT", value_parser = preference, allow_hyphen_values = true, help_heading = "Placement")]
-    prefer: Vec<(Selector, i16)>,
+    #[arg(long, value_name = "SELECTOR:WEIGHT", allow_hyphen_values = true, help_heading = "Placement")]
+    prefer: Vec<Preferred>,
     /// Strategy for ranking the matching workers
     #[arg(long, value_enum, default_value_t, help_heading = "Placement")]
     rank: Rank,
@@ -59,59 +58,31 @@ enum By {
     Disk,
 }
 
-impl From<By> for Metric {
-    fn from(by: By) -> Self {
-        match by {
-            By::Mix => Self::Mix,
-            By::Memory => Self::Memory,
-            By::Cpu => Self::Cpu,
-            By::Load => Self::Load,
-            By::Disk => Self::Disk,
+impl From<PlacementArguments> for ExplainPlacement {
+    fn from(arguments: PlacementArguments) -> Self {
+        let PlacementArguments { selector, near, prefer, rank, by, tasks_max, used_max } = arguments;
+        let rank = match rank {
+            Rank::LeastLoaded => forms::Rank::LeastLoaded,
+            Rank::Pack => forms::Rank::Pack,
+            Rank::Weighted => forms::Rank::Weighted,
+            Rank::Random => forms::Rank::Random,
+        };
+        let metric = match by {
+            By::Mix => Metric::Mix,
+            By::Memory => Metric::Memory,
+            By::Cpu => Metric::Cpu,
+            By::Load => Metric::Load,
+            By::Disk => Metric::Disk,
+        };
+        Self {
+            class: None,
+            r#where: selector.map(Text),
+            near: near.map(Text),
+            prefer: prefer.into_iter().map(Text).collect(),
+            rank: Some(Text(rank)),
+            by: Some(Text(forms::By(metric))),
+            tasks_max,
+            used_max,
         }
-    }
-}
-
-/// Validates an object name of the form `SET/NAME`.
-fn object(text: &str) -> Result<String, String> {
-    text.parse::<Object>().map(|object| object.0)
-}
-
-fn preference(text: &str) -> Result<(Selector, i16), String> {
-    text.parse::<Preferred>().map(|Preferred(selector, weight)| (selector, weight))
-}
-
-impl PlacementArguments {
-    fn choice(&self) -> Choice {
-        Choice {
-            selector: self.selector.clone(),
-            near: self.near.clone(),
-            prefer: self.prefer.clone(),
-            rank: match self.rank {
-                Rank::LeastLoaded => forms::Rank::LeastLoaded,
-                Rank::Pack => forms::Rank::Pack,
-                Rank::Weighted => forms::Rank::Weighted,
-                Rank::Random => forms::Rank::Random,
-            },
-            by: self.by.into(),
-            tasks_max: self.tasks_max,
-            used_max: self.used_max,
-        }
-    }
-
-    /// Returns the object, given with `--near`, that the task's worker must hold.
-    pub(crate) fn object(&self) -> Option<&str> {
-        self.near.as_deref()
-    }
-
-    /// Returns the requirements that a worker must meet.
-    ///
-    /// # Errors
-    /// Fails if the selector and the object name are too long together.
-    pub(crate) fn requirements(&self, class: Option<Class>) -> Result<Requirements, Failure> {
-        Ok(self.choice().requirements(class)?)
-    }
-
-    pub(crate) fn preferences(&self) -> Result<Preferences, Failure> {
-        Ok(self.choice().preferences()?)
     }
 }

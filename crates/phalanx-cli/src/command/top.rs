@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx::{NodeId, NodeStatus, Usage};
-use phalanx_operator::forms::TimeSpan;
+use phalanx_operator::api::nodes::{LastSeen, UsageView};
+use phalanx_operator::forms::{self, TimeSpan};
 use phalanx_operator::{MissingNode, Node, Nodes};
 use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::node::{last_task_count, warn_outdated};
 use crate::exit::Failure;
-use crate::output::{Format, FormatArguments, Table, json as forms, print_json_while_read, print_page};
+use crate::output::{Format, FormatArguments, Table, print_json_while_read, print_page};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -59,7 +60,7 @@ impl Arguments {
                 None => {
                     // An older node closes the connection after a request that it does not know.
                     (client, is_outdated) = (client.another().await?, true);
-                    warn_outdated(&client.status().await?.node.node);
+                    warn_outdated(client.status().await?.node.node.as_str());
                     Vec::new()
                 }
             };
@@ -106,7 +107,8 @@ fn table(nodes: &Nodes, missing: &[MissingNode]) -> Table {
     let hosted = nodes.nodes.iter().map(|node| (&node.node, row(node)));
     let status = forms::word(NodeStatus::NotConnected);
     let missing_rows = missing.iter().map(|missing| {
-        let mut row = vec![missing.node.to_string(), status.clone(), String::new(), last_task_count(missing)];
+        let mut row =
+            vec![missing.node.to_string(), status.clone(), String::new(), last_task_count(missing.tasks)];
         row.resize(8, String::new());
         row.push(forms::time(missing.since_unix_ms));
         (&missing.node, row)
@@ -140,7 +142,7 @@ fn to_json(nodes: &Nodes, missing: &[MissingNode]) -> Value {
             "status": forms::word(node.status),
             "owner": node.owner.as_str(),
             "tasks": node.tasks,
-            "usage": forms::usage(&node.usage),
+            "usage": UsageView::from(&node.usage),
         })
     };
     let missing_view = |missing: &MissingNode| {
@@ -150,9 +152,9 @@ fn to_json(nodes: &Nodes, missing: &[MissingNode]) -> Value {
             "owner": missing.owner.as_str(),
             // No task is known to be running on a missing worker, so report 0 to keep sums correct.
             "tasks": 0,
-            "usage": forms::usage(&Usage::default()),
+            "usage": UsageView::from(&Usage::default()),
             "since": forms::time(missing.since_unix_ms),
-            "last_seen": forms::last_seen(missing),
+            "last_seen": LastSeen::from(missing),
         })
     };
     let hosted = nodes.nodes.iter().map(|listed| (&listed.node, node(listed)));

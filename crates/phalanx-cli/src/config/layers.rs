@@ -10,7 +10,6 @@ use super::ConfigError;
 use super::key::{self, Count, KEYS, Key};
 use super::syntax::list;
 use crate::size::Size;
-use crate::toml_file;
 
 /// Size limit of a configuration file, far above that of any real one.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -111,7 +110,7 @@ impl Layers {
 
     fn read_toml(&mut self, text: &str, path: &Path) -> Result<(), Vec<ConfigError>> {
         let source = path.display().to_string();
-        let table = toml_file::table(text)
+        let table = phalanx_operator::api::jobs::toml_table(text)
             .map_err(|(line, message)| vec![ConfigError { source: format!("{source}:{line}"), message }])?;
         self.file = Some(path.to_owned());
         let mut errors = Vec::new();

@@ -8,7 +8,6 @@
 pub(crate) mod errors;
 pub(crate) mod escape;
 pub(crate) mod events;
-pub(crate) mod json;
 mod raw;
 #[cfg(test)]
 pub(crate) mod samples;
@@ -19,7 +18,8 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use clap::ValueEnum;
 use rustix::termios::tcgetwinsize;
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::json;
 
 pub(crate) use phalanx_operator::forms::instance_name;
 pub(crate) use raw::RawOutput;
@@ -44,6 +44,25 @@ pub(crate) struct FormatArguments {
     /// Output format
     #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT")]
     pub(crate) output: Format,
+}
+
+impl FormatArguments {
+    /// Prints a response as JSON, or has `text` print it for people.
+    pub(crate) fn print<T: Serialize>(
+        self,
+        response: &T,
+        text: impl FnOnce(&T) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        match self.output {
+            Format::Json => print_json(response),
+            Format::Table => text(response),
+        }
+    }
+
+    /// Prints the response to a change as JSON. For people, a successful change prints nothing.
+    pub(crate) fn done(self, response: &impl Serialize) -> Result<(), Failure> {
+        self.print(response, |_| Ok(()))
+    }
 }
 
 /// Returns whether to color the output: only on a terminal, and unless `NO_COLOR` is set
@@ -82,18 +101,18 @@ pub(crate) fn print_value(value: &[u8], raw: RawArguments) -> Result<(), Failure
 }
 
 /// Writes a pretty-printed JSON value.
-pub(crate) fn print_json(value: &Value) -> Result<(), Failure> {
+pub(crate) fn print_json(value: &impl Serialize) -> Result<(), Failure> {
     ignore_broken_pipe(write_out(&format!("{}\n", json_text(value))))
 }
 
 /// Writes a JSON value as one line.
-pub(crate) fn print_json_line(value: &Value) -> Result<(), Failure> {
+pub(crate) fn print_json_line(value: &impl Serialize) -> Result<(), Failure> {
     ignore_broken_pipe(write_out(&json_line(value)))
 }
 
 /// Writes a JSON value as one line. Exits the process if the output pipe is closed, as [`print_while_read`]
 /// does.
-pub(crate) fn print_json_while_read(value: &Value) -> Result<(), Failure> {
+pub(crate) fn print_json_while_read(value: &impl Serialize) -> Result<(), Failure> {
     exit_on_broken_pipe(write_out(&json_line(value)))
 }
 
@@ -104,13 +123,13 @@ pub(crate) fn print_json_lines_while_read(lines: String) -> Result<(), Failure> 
 }
 
 /// Pretty-prints a JSON value, with terminal control characters escaped.
-pub(crate) fn json_text(value: &Value) -> String {
-    escape::json(format!("{value:#}"))
+pub(crate) fn json_text(value: &impl Serialize) -> String {
+    escape::json(format!("{:#}", json!(value)))
 }
 
 /// Formats a JSON value as one line, with terminal control characters escaped.
-pub(crate) fn json_line(value: &Value) -> String {
-    escape::json(format!("{value}\n"))
+pub(crate) fn json_line(value: &impl Serialize) -> String {
+    escape::json(format!("{}\n", json!(value)))
 }
 
 /// Formats a count followed by a noun whose plural ends in `s`, such as `1 object` or `2 objects`.

@@ -7,6 +7,11 @@ use phalanx_operator::{
     NodeDetails, Nodes, Part, SocketStatus, Status, StrategyStatus, Task, TaskTold, ToldEvent, WorkerStatus,
 };
 
+/// Returns a response after it has been serialized by a node and parsed by the CLI.
+pub(crate) fn received<T: serde::Serialize + serde::de::DeserializeOwned>(response: &T) -> T {
+    serde_json::from_str(&serde_json::to_string(response).unwrap()).unwrap()
+}
+
 pub(crate) fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
 }

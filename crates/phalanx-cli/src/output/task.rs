@@ -2,11 +2,6 @@
 
 pub(crate) use phalanx_operator::forms::Ending;
 
-/// Returns the text of an exit status as a single line, for a table cell.
-pub(crate) fn exit_status_cell(exit_status: &Ending) -> String {
-    single_line(&exit_status.words)
-}
-
 /// Formats a program and its arguments as a command line, with shell quoting.
 pub(crate) fn command_line(program: &[String]) -> String {
     let is_plain = |character: char| character.is_alphanumeric() || "-_=+,./:@%…".contains(character);
@@ -23,7 +18,7 @@ pub(crate) fn program_cell(program: &[String]) -> String {
 }
 
 /// Replaces newlines and tabs with spaces, which is shorter than escaping them.
-fn single_line(text: &str) -> String {
+pub(crate) fn single_line(text: &str) -> String {
     text.replace(['\n', '\t'], " ")
 }
 

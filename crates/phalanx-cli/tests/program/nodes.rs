@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Read;
 use std::process::Stdio;
 
 use rustix::process::Signal;
@@ -112,6 +113,33 @@ fn drain_accounts_for_all_of_a_hundred_tasks() {
     assert_eq!(none["tasks"], serde_json::json!([]));
     cluster.cli(&["node", "ready", "worker-1"]).exits_with(0);
     assert_eq!(sleepers(&env, 1, "0").len(), 1, "the worker must accept tasks again");
+}
+
+#[test]
+fn a_drain_keeps_its_deadline_after_the_cli_is_killed() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    sleepers(&env, 1, "1000");
+    let drain = |deadline| {
+        let arguments = ["node", "drain", "worker-1", "--force", "--deadline", deadline, "-o", "json"];
+        let mut running = env.start(&via_control(&arguments, &[]), Stdio::null());
+        // The first report shows that the node has started the drain.
+        running.child().stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        running
+    };
+    let waiting = drain("1h");
+    // The later drain replaces the deadline of the earlier one, whose command then reports the outcome.
+    drain("3s").signal(Signal::KILL);
+    let output = waiting.wait().exits_with(0);
+    assert!(output.out.contains("killed by SIGTERM"), "{output:?}");
+    eventually("the worker has stopped", || (cluster.status() == "stopped").then_some(()));
+
+    cluster.cli(&["node", "ready", "worker-1"]).exits_with(0);
+    sleepers(&env, 1, "1000");
+    drain("3s").signal(Signal::KILL);
+    eventually("the task is stopped without a client", || {
+        (cluster.cli(&["task", "ls", "-o", "json"]).json()["tasks"] == serde_json::json!([])).then_some(())
+    });
 }
 
 #[test]

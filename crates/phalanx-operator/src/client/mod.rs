@@ -22,10 +22,12 @@ use self::error::connect_error;
 pub use self::error::{AskError, ConnectError};
 pub use self::events::{EventStream, Told};
 pub use self::topics::MessageStream;
+use crate::caller::Caller;
 use crate::channel::Channel;
 use crate::message::{ReplyV2, RequestV2};
+use crate::server::Service;
 use crate::wire::WireError;
-use crate::{Calls, Door, Failure, FailureKind, NodeNotice, Reply, Request, Status, Visitor};
+use crate::{Calls, Failure, FailureKind, NodeNotice, Reply, Request, Status};
 
 /// The timeout for each message of a reply. It allows for listing a large cluster, or dialing an unreachable
 /// address.
@@ -38,7 +40,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// [`AskError::Broken`] or [`AskError::TimedOut`].
 pub struct Client {
     channel: Channel,
-    target: Target,
+    pub(crate) target: Target,
 }
 
 /// The node that a client connects to, and the transport that reaches it.
@@ -49,7 +51,7 @@ pub(crate) enum Target {
     /// A network link, which stays open as long as this value exists.
     Network(Operator),
     /// A node in this process, and the user to act as.
-    InProcess(Door, Visitor),
+    InProcess(Box<Service>, Caller),
 }
 
 impl Client {
@@ -102,7 +104,7 @@ impl Client {
                 })?;
                 Channel::Network(Box::new(stream))
             }
-            Target::InProcess(listener, user) => listener.open(user)?,
+            Target::InProcess(service, caller) => service.open(caller)?,
         };
         Ok(Self { channel, target })
     }
@@ -196,6 +198,10 @@ impl Client {
     /// and closes the connection.
     pub(crate) async fn request_v2(&mut self, request: &RequestV2) -> Result<ReplyV2, AskError> {
         self.send(request.encode()?).await?;
+        self.receive_reply_v2().await
+    }
+
+    pub(crate) async fn receive_reply_v2(&mut self) -> Result<ReplyV2, AskError> {
         timeout(REPLY_TIMEOUT, self.next_reply_v2()).await.map_err(|_| AskError::TimedOut)?
     }
 

@@ -14,8 +14,8 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn nodes(&mut self) -> Result<Nodes, AskError> {
-        if let Target::InProcess(listener, user) = &self.target {
-            return timeout(REPLY_TIMEOUT, listener.nodes(user)).await.map_err(|_| AskError::TimedOut)?;
+        if let Target::InProcess(service, caller) = &self.target {
+            return timeout(REPLY_TIMEOUT, service.nodes(caller)).await.map_err(|_| AskError::TimedOut)?;
         }
         let mut all = Nodes::default();
         let mut reply = self.request(Request::Nodes).await?;

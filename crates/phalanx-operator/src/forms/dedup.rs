@@ -19,7 +19,7 @@ const TRACKED_MAX: usize = 65_536;
 /// A filter that drops duplicates when several nodes report the same event. For each event, it counts how
 /// many times each node has reported it and how many times it has been shown.
 #[derive(Default)]
-pub struct Repeats {
+pub struct Deduplicator {
     events: BTreeMap<String, Occurrences>,
     order: VecDeque<String>,
 }
@@ -30,10 +30,10 @@ struct Occurrences {
     reports: Vec<(Boot, u32)>,
 }
 
-impl Repeats {
+impl Deduplicator {
     /// Records that the node `by` reported an event. Returns `true` if the report is a duplicate, because
     /// another node has already reported the same event.
-    pub fn is_repeat(&mut self, by: &Boot, kind: &EventKind) -> bool {
+    pub fn is_duplicate(&mut self, by: &Boot, kind: &EventKind) -> bool {
         let Some(event_key) = dedup_key(kind) else { return false };
         if !self.events.contains_key(&event_key) {
             self.order.push_back(event_key.clone());
@@ -50,9 +50,9 @@ impl Repeats {
         });
         let times = &mut occurrences.reports[at].1;
         *times += 1;
-        let is_repeat = *times <= occurrences.shown;
+        let is_duplicate = *times <= occurrences.shown;
         occurrences.shown = occurrences.shown.max(*times);
-        is_repeat
+        is_duplicate
     }
 }
 
@@ -104,8 +104,8 @@ mod tests {
 
     #[test]
     fn event_reported_by_several_nodes_is_shown_once_per_occurrence() {
-        let (mut repeats, down) = (Repeats::default(), EventKind::Down(boot("c", 1)));
-        let mut shown = |by: &str| !repeats.is_repeat(&boot(by, 1), &down);
+        let (mut deduplicator, down) = (Deduplicator::default(), EventKind::Down(boot("c", 1)));
+        let mut shown = |by: &str| !deduplicator.is_duplicate(&boot(by, 1), &down);
         assert!(shown("a") && !shown("b"));
         assert!(shown("b"), "the node went down again");
         assert!(!shown("a") && !shown("d") && !shown("d"));
@@ -113,17 +113,17 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_event_is_a_repeat() {
-        let mut repeats = Repeats::default();
-        let mut is_repeat = |by: Boot, kind: EventKind| repeats.is_repeat(&by, &kind);
-        assert!(!is_repeat(boot("a", 1), EventKind::Joined { node: boot("c", 1), address: None }));
-        assert!(!is_repeat(boot("b", 1), EventKind::Joined { node: boot("c", 2), address: None }));
-        assert!(!is_repeat(boot("b", 1), EventKind::Up(boot("c", 1))));
+    fn only_the_same_event_is_a_duplicate() {
+        let mut deduplicator = Deduplicator::default();
+        let mut is_duplicate = |by: Boot, kind: EventKind| deduplicator.is_duplicate(&by, &kind);
+        assert!(!is_duplicate(boot("a", 1), EventKind::Joined { node: boot("c", 1), address: None }));
+        assert!(!is_duplicate(boot("b", 1), EventKind::Joined { node: boot("c", 2), address: None }));
+        assert!(!is_duplicate(boot("b", 1), EventKind::Up(boot("c", 1))));
         let address = Some("10.0.0.2:7000".parse().unwrap());
-        assert!(is_repeat(boot("b", 2), EventKind::Joined { node: boot("c", 1), address }));
+        assert!(is_duplicate(boot("b", 2), EventKind::Joined { node: boot("c", 1), address }));
         for by in ["a", "b"] {
             assert!(
-                !is_repeat(boot(by, 1), EventKind::PartitionOccurred),
+                !is_duplicate(boot(by, 1), EventKind::PartitionOccurred),
                 "each node reports its own loss of majority"
             );
         }
@@ -131,10 +131,10 @@ mod tests {
 
     #[test]
     fn tracked_events_are_bounded() {
-        let mut repeats = Repeats::default();
+        let mut deduplicator = Deduplicator::default();
         for version in 0..TRACKED_MAX as u64 + 5 {
-            repeats.is_repeat(&boot("a", 1), &EventKind::RosterUpdated { version });
+            deduplicator.is_duplicate(&boot("a", 1), &EventKind::RosterUpdated { version });
         }
-        assert_eq!((repeats.events.len(), repeats.order.len()), (TRACKED_MAX, TRACKED_MAX));
+        assert_eq!((deduplicator.events.len(), deduplicator.order.len()), (TRACKED_MAX, TRACKED_MAX));
     }
 }

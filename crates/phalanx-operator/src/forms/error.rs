@@ -5,15 +5,15 @@ use std::fmt;
 use phalanx::{CallError, Nothing, OperatorError, Reason};
 use phalanx_data::DataError;
 use phalanx_transport::{CloseReason, DialError};
+use serde::{Deserialize, Serialize};
 
 use super::Size;
 use crate::{AskError, ConnectError, Denied, Failure, FailureKind};
 
 /// The category of a [`Trouble`]. Scripts rely on the corresponding exit codes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Code {
-    /// The operation failed.
-    Failed,
     /// The request is invalid, so nothing was attempted.
     Usage,
     /// The requested item does not exist.
@@ -22,6 +22,9 @@ pub enum Code {
     Unreachable,
     /// The operator is not authenticated, or lacks the permission.
     Denied,
+    /// The operation failed. A category that only a later version knows also counts as this one.
+    #[serde(other)]
+    Failed,
 }
 
 impl Code {
@@ -39,7 +42,7 @@ impl Code {
 }
 
 /// An error of a CLI command or an HTTP API request.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trouble {
     /// The category of the error.
     pub code: Code,

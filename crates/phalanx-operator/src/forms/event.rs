@@ -1,23 +1,64 @@
 //! JSON views of cluster events.
 
 use phalanx::Boot;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::exit_status::{Ending, exit_told_in};
-use super::node::instance;
 use super::{add, hex, time, word};
+use crate::api::nodes::InstanceView;
 use crate::{EventKind, TaskTold, ToldEvent};
 
-/// Returns the JSON view of an event.
+/// A cluster event. Its other keys depend on its type, and usually include `node`.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+pub struct EventView {
+    /// The event's sequence number on the reporting node.
+    number: u64,
+    time: String,
+    /// The type of the event, such as `task-started`.
+    event: &'static str,
+    /// The node that reported the event.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    told_by: Option<String>,
+    #[serde(flatten)]
+    details: Map<String, Value>,
+}
+
+impl From<&ToldEvent> for EventView {
+    fn from(event: &ToldEvent) -> Self {
+        let details = if let Value::Object(details) = details(&event.kind) { details } else { Map::new() };
+        let (number, time) = (event.number, time(event.unix_ms));
+        Self { number, time, event: event_name(&event.kind), told_by: None, details }
+    }
+}
+
+impl EventView {
+    /// Returns the view of an event that `reporter` has reported.
+    ///
+    /// Set `is_merged` when events from several nodes are shown together. A `node` key is then added if the
+    /// view has none. It names the sender for a user event, and the reporting node for any other.
+    #[must_use]
+    pub fn reported(reporter: &Boot, event: &ToldEvent, is_merged: bool) -> Self {
+        let mut view = Self { told_by: Some(reporter.node.to_string()), ..event.into() };
+        if is_merged {
+            let node = if let EventKind::User { from, .. } = &event.kind { from } else { &reporter.node };
+            view.details.entry("node").or_insert_with(|| node.as_str().into());
+        }
+        view
+    }
+}
+
+/// Returns the JSON view of an event, without its reporting node.
 pub fn event(event: &ToldEvent) -> Value {
-    let mut value = json!({
-        "number": event.number,
-        "time": time(event.unix_ms),
-        "event": event_name(&event.kind),
-    });
+    json!(EventView::from(event))
+}
+
+/// Returns the keys that depend on an event's type.
+fn details(kind: &EventKind) -> Value {
     let boot =
         |boot: &phalanx::Boot| json!({"node": boot.node.as_str(), "generation": boot.generation.to_string()});
-    let more = match &event.kind {
+    match kind {
         EventKind::Joined { node, address } => {
             let mut joined = boot(node);
             add(&mut joined, json!({"address": address.as_ref().map(ToString::to_string)}));
@@ -63,9 +104,7 @@ pub fn event(event: &ToldEvent) -> Value {
         | EventKind::PartitionHealed
         | EventKind::PartitionEnded
         | EventKind::MassFailureEnded => Value::Object(Map::new()),
-    };
-    add(&mut value, more);
-    value
+    }
 }
 
 /// Adds the exit code and signal that `description` contains to a JSON view.
@@ -79,7 +118,7 @@ fn task_json(task: &TaskTold) -> Value {
         "node": task.node.as_str(),
         "task": task.task,
         "class": task.class,
-        "instance": instance(task.instance.as_ref()),
+        "instance": task.instance.as_ref().map(InstanceView::from),
     })
 }
 
@@ -110,18 +149,4 @@ pub fn event_name(kind: &EventKind) -> &'static str {
         EventKind::TaskStarted(_) => "task-started",
         EventKind::TaskStopped { .. } => "task-stopped",
     }
-}
-
-/// Returns the JSON view of an event. The key `told_by` names `by`, the node that reported the event.
-///
-/// Set `is_merged` when events from several nodes are shown together. A `node` key is then added if the view
-/// has none. It names the sender for a user event, and the reporting node for any other.
-pub fn told_event(by: &Boot, event: &ToldEvent, is_merged: bool) -> Value {
-    let mut view = self::event(event);
-    if is_merged && view.get("node").is_none() {
-        let about = if let EventKind::User { from, .. } = &event.kind { from } else { &by.node };
-        add(&mut view, json!({"node": about.as_str()}));
-    }
-    add(&mut view, json!({"told_by": by.node.as_str()}));
-    view
 }

@@ -3,6 +3,8 @@
 use phalanx::{EndSummary, ProgramExit, TaskEnding, TaskState};
 use serde_json::{Value, json};
 
+use crate::api::tasks::ProgramExitView;
+
 /// The classes whose tasks run a program. Such a task completes with an output, not an error, even if its
 /// program fails.
 const PROGRAM_CLASSES: [&str; 2] = ["process", "docker"];
@@ -49,26 +51,15 @@ impl Ending {
 
     /// Returns the JSON keys for the exit code and signal. They are null if the task has no program exit, or
     /// none was reported.
-    pub fn exit_form(status: Option<&Self>) -> Value {
-        exit_json(status.and_then(|status| status.exit))
+    pub fn exit_form(status: Option<&Self>) -> ProgramExitView {
+        status.and_then(|status| status.exit).into()
     }
 }
 
 /// Parses the exit code or signal from the text that describes how a task ended, and returns a JSON object
 /// with that information.
 pub fn exit_told_in(description: &str) -> Value {
-    exit_json(ProgramExit::told_in(description))
-}
-
-/// Returns the JSON keys for a program's exit code and signal.
-fn exit_json(exit: Option<ProgramExit>) -> Value {
-    let (code, signal) = match exit {
-        Some(ProgramExit::Code(code)) => (Some(code), None),
-        Some(ProgramExit::Signal(signal)) => (None, Some(signal)),
-        _ => (None, None),
-    };
-    let name = exit.and_then(ProgramExit::signal_name);
-    json!({"exit_code": code, "exit_signal": signal, "exit_signal_name": name})
+    json!(ProgramExitView::from(ProgramExit::told_in(description)))
 }
 
 #[cfg(test)]
@@ -93,6 +84,6 @@ mod tests {
         }
         let failed = Ending::told("process/1", TaskState::Failed, "killed by SIGKILL (out of memory)");
         let expected = json!({"exit_code": null, "exit_signal": 9, "exit_signal_name": "SIGKILL"});
-        assert_eq!((failed.state, Ending::exit_form(Some(&failed))), ("failed", expected));
+        assert_eq!((failed.state, json!(Ending::exit_form(Some(&failed)))), ("failed", expected));
     }
 }

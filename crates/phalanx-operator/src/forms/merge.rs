@@ -1,8 +1,15 @@
 //! Merges the events of several nodes by time, while preserving each node's own order.
 
 use std::collections::VecDeque;
+use std::time::Duration;
+
+use phalanx::Boot;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::{EventKind, ToldEvent};
+
+/// How long live events are buffered so that they can be sorted.
+const REORDER_WINDOW: Duration = Duration::from_millis(100);
 
 /// A streaming merge of the events of several nodes into time order.
 #[derive(Default)]
@@ -54,6 +61,49 @@ impl Merge {
 impl Source {
     fn head_unix_ms(&self) -> Option<u64> {
         Some(self.waiting.front()?.unix_ms.max(self.unix_ms))
+    }
+}
+
+/// A buffer that holds the live events of several nodes briefly, and then yields them in time order.
+#[derive(Default)]
+pub struct ReorderBuffer {
+    merge: Merge,
+    /// The node of each source of the merge.
+    reporters: Vec<Boot>,
+    flush_at: Option<Instant>,
+}
+
+impl ReorderBuffer {
+    /// Appends events that one node has reported.
+    pub fn add(&mut self, reporter: &Boot, events: Vec<ToldEvent>) {
+        if events.is_empty() {
+            return;
+        }
+        self.flush_at.get_or_insert_with(|| Instant::now() + REORDER_WINDOW);
+        let source = self.reporters.iter().position(|known| known == reporter).unwrap_or_else(|| {
+            self.reporters.push(reporter.clone());
+            self.merge.source()
+        });
+        self.merge.add(source, events);
+        self.merge.end(source);
+    }
+
+    /// Returns whether no event is buffered.
+    pub fn is_empty(&self) -> bool {
+        self.flush_at.is_none()
+    }
+
+    /// Waits until the buffered events are due. Completes at once if there are none.
+    pub fn due(&self) -> Sleep {
+        sleep_until(self.flush_at.unwrap_or_else(Instant::now))
+    }
+
+    /// Removes all events, and returns them in time order with their reporting nodes.
+    pub fn drain(&mut self) -> impl Iterator<Item = (Boot, ToldEvent)> + use<> {
+        let Self { mut merge, reporters, .. } = std::mem::take(self);
+        std::iter::from_fn(move || {
+            merge.take_next().map(|(source, event)| (reporters[source].clone(), event))
+        })
     }
 }
 

@@ -1,23 +1,17 @@
-//! The JSON views that the CLI prints with `-o json` and the HTTP API returns, and the queries that collect
-//! their data.
+//! The parsers, formats and queries that several [operations](crate::api) and their front ends share.
 //!
-//! This module is only for crates of this workspace at the same version. The JSON is stable across versions,
-//! but the Rust API is not.
+//! This module is only for crates of this workspace at the same version. Its API is not stable.
 
-pub mod data;
 mod dedup;
+mod driver_error;
 mod error;
 mod event;
 mod exit_status;
-mod explanation;
-mod findings;
 mod health;
 mod job;
 mod job_file;
-mod label_change;
 pub mod leaving;
 mod merge;
-mod node;
 #[cfg(any(feature = "process", feature = "docker"))]
 mod output;
 mod parse;
@@ -28,13 +22,10 @@ mod samples;
 mod signal_number;
 mod since;
 mod size;
-mod status;
 mod suggestion;
-mod task;
 mod task_lookup;
 mod task_name;
 mod task_row;
-mod topics;
 mod wait_reason;
 mod workers;
 
@@ -45,38 +36,31 @@ use serde_json::Value;
 
 pub use phalanx_base::{TimeSpan, TimeSpanError};
 
-pub use self::task::{ended_form, until_ended};
-pub use dedup::Repeats;
+pub use dedup::Deduplicator;
+pub use driver_error::driver_disabled;
 pub use error::{Code, Trouble, code_of, told as reason_told};
-pub use event::{event, event_name, told_event};
+pub use event::{EventView, event, event_name};
 pub use exit_status::{Ending, UNJUDGED, exit_told_in};
-pub use explanation::{explanation, ordered, place};
-pub use findings::{finding, gather};
-pub use health::{health, health_words};
-pub use job::{Ages, ages, job, job_row, jobs, when};
+pub use health::health;
+pub use job::{is_redacted, when};
 pub use job_file::{JobFile, file_of, job_of};
 #[cfg(feature = "docker")]
 pub use job_file::{MountWord, PortWord, PullWord};
-pub use label_change::{ChangeError, LabelChange};
-pub use merge::{Merge, Window};
-pub use node::{Known, Rows, details, joined, last_seen, node, role, rows, usage};
+pub use merge::{Merge, ReorderBuffer, Window};
 #[cfg(any(feature = "process", feature = "docker"))]
-pub use output::{Why, chunk_form, exit_form, gap_form};
+pub use output::{TaskLogEvent, Why};
 pub use parse::value_of;
 pub use placement::{By, Choice, Object, Percent, Preferred, Rank};
 pub use program::program;
 pub use signal_number::signal_number;
 pub use since::{Since, since};
 pub use size::{Size, SizeError};
-pub use status::status;
 pub use suggestion::{distance, nearest};
-pub use task::{more, state, task};
-pub use task_lookup::{ASKED_AT_ONCE_MAX, Listed, Which, asked, find, list, rows_of};
+pub use task_lookup::{ASKED_AT_ONCE_MAX, WorkerTasks, asked, find, query_workers, unlisted};
 #[doc(hidden)]
 pub use task_name::instance_name;
 pub use task_name::{TaskName, TaskNameError, shown};
-pub use task_row::{Row, task_row, tasks};
-pub use topics::{Filters, filters, message, qos_number, topics};
+pub use task_row::Row;
 pub use wait_reason::{Waits, reason, reasons};
 pub use workers::{Workers, class_of};
 

@@ -1,5 +1,6 @@
 //! The scheduling options that users write, and their conversion to requirements and preferences.
 
+use std::fmt;
 use std::str::FromStr;
 
 use phalanx::{Metric, Preferences, Ranking, Requirements, Selector};
@@ -55,6 +56,17 @@ impl FromStr for Rank {
     }
 }
 
+impl fmt::Display for Rank {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::LeastLoaded => "least-loaded",
+            Self::Pack => "pack",
+            Self::Weighted => "weighted",
+            Self::Random => "random",
+        })
+    }
+}
+
 /// The resource that measures a worker's usage, parsed from `mix`, `memory`, `cpu`, `load` or `disk`.
 #[derive(Debug, Clone, Copy)]
 pub struct By(pub Metric);
@@ -73,6 +85,12 @@ impl FromStr for By {
     }
 }
 
+impl fmt::Display for By {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 /// A label selector with its preference weight, parsed from a text such as `zone=a:50`.
 #[derive(Debug, Clone)]
 pub struct Preferred(pub Selector, pub i16);
@@ -87,6 +105,12 @@ impl FromStr for Preferred {
     }
 }
 
+impl fmt::Display for Preferred {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.0, self.1)
+    }
+}
+
 /// A reference to a data object, validated as `SET/NAME`.
 #[derive(Debug, Clone)]
 pub struct Object(pub String);
@@ -97,6 +121,12 @@ impl FromStr for Object {
         object_of(text).map_err(|error| format!("use SET/NAME, such as photos/cat.jpg: {error}"))?;
         Requirements::default().near(text).map_err(|error| error.to_string())?;
         Ok(Self(text.to_owned()))
+    }
+}
+
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
     }
 }
 
@@ -155,6 +185,19 @@ impl Choice {
 mod tests {
     use super::*;
     use crate::forms::class_of;
+
+    #[test]
+    fn options_are_displayed_as_they_are_parsed() {
+        fn check<T: FromStr<Err: fmt::Debug> + fmt::Display>(texts: &[&str]) {
+            for text in texts {
+                assert_eq!(text.parse::<T>().unwrap().to_string(), *text);
+            }
+        }
+        check::<Rank>(&["least-loaded", "pack", "weighted", "random"]);
+        check::<By>(&["mix", "memory", "cpu", "load", "disk"]);
+        check::<Preferred>(&["zone=a:50", "zone in (a, b):-100"]);
+        check::<Object>(&["photos/2026/cat.jpg"]);
+    }
 
     #[test]
     fn preferences_and_classes_are_parsed() {

@@ -1,9 +1,10 @@
 //! The starting point of an event query.
 
+use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::{TimeSpan, TimeSpanError};
+use super::{TimeSpan, TimeSpanError, time};
 
 /// The point from which events are requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +24,16 @@ impl Since {
             Self::Number(_) => None,
             Self::Span(span) => Some(now.saturating_sub(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))),
             Self::Time(unix_ms) => Some(unix_ms),
+        }
+    }
+}
+
+impl fmt::Display for Since {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Number(number) => number.fmt(f),
+            Self::Span(span) => TimeSpan(span).fmt(f),
+            Self::Time(unix_ms) => time(unix_ms).fmt(f),
         }
     }
 }
@@ -71,5 +82,13 @@ mod tests {
         );
         assert!(since("soon").is_err() && since("-1").is_err());
         assert!(since("10M").unwrap_err().contains("10m for minutes"));
+    }
+
+    #[test]
+    fn display_round_trips() {
+        let spans = [0, 1_500, 90 * 86_400_000].map(|ms| Since::Span(Duration::from_millis(ms)));
+        for value in spans.into_iter().chain([Since::Number(0), Since::Time(1_700_000_000_123)]) {
+            assert_eq!(since(&value.to_string()), Ok(value));
+        }
     }
 }

@@ -1,14 +1,18 @@
 //! Listing the tasks of a cluster, and resolving a task name.
 
-use futures_util::{StreamExt, stream};
-use phalanx::{CallOptions, NodeId, OperationError, TaskId, TaskNote, WorkerHandle};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt, stream};
+use phalanx::{CallOptions, NodeId, OperationError, TaskId, TaskNote, WorkerHandle};
 
 use super::error::{Code, Trouble};
 use super::task_name::{Fit, TaskName, shown};
 use super::task_row::Row;
-use crate::{Calls, Client};
+use crate::{Calls, Client, Nodes};
 
 /// The maximum number of workers that are queried concurrently. It covers thousands of workers in a few
 /// seconds without loading the nodes.
@@ -24,31 +28,26 @@ const EXIT_QUERIES_MAX: usize = 32;
 /// The maximum number of matches that the error for an ambiguous task name lists.
 const NAMED_MAX: usize = 5;
 
-/// The result of listing the tasks of one or more workers.
-pub struct Listed {
-    /// Each task with its worker, sorted by worker and task ID.
-    pub tasks: Vec<(NodeId, Row)>,
-    /// The nodes that did not respond, each with the error.
-    pub silent: Vec<(NodeId, String)>,
+/// A worker, and its tasks or the reason why it did not list them.
+pub type WorkerTasks = (NodeId, Result<Vec<Row>, OperationError>);
+
+/// Returns a query for the tasks of each worker. With `all`, the finished tasks that are on record are included.
+pub fn query_workers(
+    calls: Calls,
+    workers: Vec<NodeId>,
+    all: bool,
+) -> BoxStream<'static, BoxFuture<'static, WorkerTasks>> {
+    let queries = workers.into_iter().map(move |node| {
+        let worker = asked(&calls, &node);
+        async move { (node, rows_of(&worker, all).await) }.boxed()
+    });
+    stream::iter(queries).boxed()
 }
 
-/// A filter for task lists that includes or excludes finished tasks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Which {
-    /// Only the tasks that have not ended.
-    Running,
-    /// Running tasks, and the finished tasks that their workers still have a record of.
-    All,
-}
-
-/// Returns the tasks of one worker.
-///
-/// # Errors
-/// Fails if the worker does not respond.
-pub async fn rows_of(worker: &WorkerHandle, which: Which) -> Result<Vec<Row>, OperationError> {
+async fn rows_of(worker: &WorkerHandle, all: bool) -> Result<Vec<Row>, OperationError> {
     let mut rows: Vec<Row> = worker.tasks().await?.into_iter().map(Row::from).collect();
     let mut notes = worker.task_notes(false).await?;
-    if which == Which::All {
+    if all {
         let ended = worker.ended_tasks().await?.into_iter().map(Row::from);
         // A task that ended between the two requests is in both replies.
         let ended: Vec<Row> = ended.collect();
@@ -90,48 +89,13 @@ pub fn asked(calls: &Calls, worker: &NodeId) -> WorkerHandle {
     calls.worker(worker).with(options)
 }
 
-/// Returns the workers to query (`only`, or all that accept requests), and the control nodes that did not
-/// respond.
-async fn workers(client: &mut Client, only: Option<&NodeId>) -> Result<(Vec<NodeId>, Vec<NodeId>), Trouble> {
-    match only {
-        Some(worker) => Ok((vec![worker.clone()], Vec::new())),
-        None => {
-            let nodes = client.nodes().await?;
-            let workers =
-                nodes.nodes.into_iter().filter(|node| node.status.runs_requests()).map(|node| node.node);
-            Ok((workers.collect(), nodes.silent))
-        }
-    }
-}
-
-/// Lists the tasks of the worker `only`, or of all workers.
-pub async fn list(
-    client: &mut Client,
-    calls: &Calls,
-    only: Option<&NodeId>,
-    which: Which,
-) -> Result<Listed, Trouble> {
-    let (workers, unreachable) = workers(client, only).await?;
-    let queries = workers.into_iter().map(|worker| {
-        let handle = asked(calls, &worker);
-        async move { (worker, rows_of(&handle, which).await) }
-    });
-    let mut responses = stream::iter(queries).buffer_unordered(ASKED_AT_ONCE_MAX);
-    let mut listed = Listed { tasks: Vec::new(), silent: Vec::new() };
-    listed.silent.extend(
-        unreachable.into_iter().map(|node| (node, "the control node did not list its workers".to_owned())),
-    );
-    while let Some((worker, response)) = responses.next().await {
-        match response {
-            Ok(tasks) => listed.tasks.extend(tasks.into_iter().map(|task| (worker.clone(), task))),
-            // If the user named a single worker, its failure is an error.
-            Err(error) if only.is_some() => return Err(Trouble::from(error)),
-            Err(error) => listed.silent.push((worker, error.to_string())),
-        }
-    }
-    listed.tasks.sort_by(|one, other| (&one.0, &one.1.task).cmp(&(&other.0, &other.1.task)));
-    listed.silent.sort();
-    Ok(listed)
+/// Returns the control nodes whose workers are absent from `nodes`, each with an error message.
+pub fn unlisted(nodes: &Nodes) -> Vec<(NodeId, String)> {
+    nodes
+        .silent
+        .iter()
+        .map(|node| (node.clone(), "the control node did not list its workers".into()))
+        .collect()
 }
 
 /// Resolves a task name to a single task and its worker.
@@ -139,9 +103,30 @@ pub async fn find(client: &mut Client, calls: &Calls, name: &TaskName) -> Result
     if let Some(resolved) = name.whole() {
         return Ok(resolved);
     }
-    let listed = list(client, calls, name.worker.as_ref(), Which::All).await?;
-    let tasks = listed.tasks.into_iter().map(|(worker, task)| (worker, task.task));
-    unique_match(name, tasks.collect(), &listed.silent)
+    let (workers, mut unreachable) = match &name.worker {
+        Some(worker) => (vec![worker.clone()], Vec::new()),
+        None => {
+            let nodes = client.nodes().await?;
+            let workers = nodes.nodes.iter().filter(|node| node.status.runs_requests());
+            (workers.map(|node| node.node.clone()).collect(), unlisted(&nodes))
+        }
+    };
+    let mut responses = query_workers(calls.clone(), workers, true).buffer_unordered(ASKED_AT_ONCE_MAX);
+    let mut best = Vec::new();
+    while let Some((worker, response)) = responses.next().await {
+        match response {
+            Ok(rows) => best.extend(rows.into_iter().map(|row| (worker.clone(), row.task))),
+            Err(error) if name.worker.is_some() => return Err(error.into()),
+            Err(error) => unreachable.push((worker, error.to_string())),
+        }
+        // Keep only as many matches as an error needs, because this may run in a node.
+        best.sort_by_cached_key(|(worker, task)| {
+            (Reverse(name.fits(worker, task)), worker.clone(), task.clone())
+        });
+        best.truncate(NAMED_MAX + 1);
+    }
+    unreachable.sort();
+    unique_match(name, best, &unreachable)
 }
 
 /// Returns the task that best matches `name`. Fails if none matches, or if the best match is ambiguous.

@@ -1,12 +1,8 @@
 //! The rows of a task list, for running tasks and for finished ones that are still on record.
 
-use phalanx::{ClassId, EndSummary, EndedTask, NodeId, ProgramExit, TaskEnding, TaskId, TaskInfo, TaskNote};
-use serde_json::{Value, json};
+use phalanx::{ClassId, EndSummary, EndedTask, ProgramExit, TaskEnding, TaskId, TaskInfo, TaskNote};
 
 use super::exit_status::{Ending, UNJUDGED};
-use super::task_lookup::Listed;
-use super::task_name::shown;
-use super::{add, class};
 
 /// One task in a task list.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,28 +70,4 @@ impl From<EndedTask> for Row {
             ended: Some((status, task.ended_ms_ago)),
         }
     }
-}
-
-/// Returns the JSON view of a task list, with the nodes that did not respond.
-pub fn tasks(listed: &Listed) -> Value {
-    let unreachable: Vec<&str> = listed.silent.iter().map(|(node, _)| node.as_str()).collect();
-    let tasks: Vec<Value> = listed.tasks.iter().map(|(worker, row)| task_row(worker, row)).collect();
-    json!({"tasks": tasks, "silent": unreachable})
-}
-
-/// Returns the JSON view of one task in a list.
-pub fn task_row(worker: &NodeId, row: &Row) -> Value {
-    let status = row.ended.as_ref().map(|(status, _)| status);
-    let mut view = json!({
-        "task": shown(worker, &row.task),
-        "node": worker.as_str(),
-        "class": class(&row.class),
-        "state": row.state,
-        "instance": row.instance,
-        "program": row.program,
-        "end": status.map(|status| &status.words),
-        "ended_ms_ago": row.ended.as_ref().map(|(_, ago)| ago),
-    });
-    add(&mut view, Ending::exit_form(status));
-    view
 }

@@ -1,13 +1,14 @@
 //! Explains why a job is not running as specified.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use phalanx::{
-    Count, InstanceRecord, InstanceState, JobName, JobSpec, LostPolicy, NodeId, Requirements, UpdateState,
-};
+use phalanx::{Count, InstanceRecord, InstanceState, JobName, JobSpec, LostPolicy, NodeId, Requirements};
 
-use super::error::Trouble;
+use super::error::{Code, Trouble};
 use super::workers::Workers;
+use crate::api::jobs::{GetJobUpdate, JobUpdate};
+use crate::api::{Context, Text};
 use crate::{AskError, Client, FailureKind, JobDetails, JobLine};
 
 /// The reason why each job is not running as specified, by job name.
@@ -54,11 +55,13 @@ async fn explain(
         ));
     }
     if details.status == "paused" {
-        match client.job_update_state(details.spec.name.clone()).await {
-            Ok(Some(UpdateState::Paused { reason })) => {
+        // Only a node that has this operation reports the status `paused`.
+        let cx = Context::new(client.another().await?, Arc::default());
+        match Box::pin(cx.invoke(GetJobUpdate { name: Text(details.spec.name.clone()) })).await {
+            Ok(JobUpdate { pause_reason: Some(reason), .. }) => {
                 return Ok(Some(format!("the update is paused: {reason}")));
             }
-            Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => return Ok(None),
+            Err(error) if error.code == Code::NotFound => return Ok(None),
             other => drop(other?),
         }
     }

@@ -67,16 +67,6 @@ impl Operated {
             (Self::Control(control), RequestV2::Missing { worker, after }) if supports_v2 => {
                 missing::list(control, worker.as_ref(), after.as_ref())
             }
-            (_, RequestV2::Job(name, request)) if supports_v2 && origin == RequestOrigin::Direct => {
-                let result = match self {
-                    Self::Control(control) => jobs::handle(control, &name, request).await,
-                    Self::Worker { worker, .. } => Err(Reply::Failed(control_only(worker))),
-                };
-                match result {
-                    Ok(reply) => reply,
-                    Err(failure) => return Some(failure.encode()),
-                }
-            }
             (_, RequestV2::Topics(query))
                 if supports_v2 && (origin == RequestOrigin::Direct || query.is_forwardable()) =>
             {
@@ -135,7 +125,7 @@ pub(crate) async fn all_nodes(node: &Operated) -> Result<Nodes, Failure> {
     }
 }
 
-fn control_only(worker: &Worker) -> Failure {
+pub(crate) fn control_only(worker: &Worker) -> Failure {
     Failure::new(
         FailureKind::ControlOnly,
         format!("{} is a worker: connect to a control node for this request", worker.id()),

@@ -1,5 +1,5 @@
-//! The permission that each request requires. This one table applies to the Unix socket, the network and
-//! gateway calls.
+//! The permissions of the released requests and of gateway calls, on the Unix socket and the network alike.
+//! A typed operation declares its own permission.
 //!
 //! The matches on this crate's requests have no wildcard, so a new request does not compile until it has a
 //! permission.
@@ -15,7 +15,6 @@ use phalanx_jobs::{
 
 use crate::Request;
 use crate::certificates::CertificateRequest;
-use crate::job::JobRequest;
 use crate::message::RequestV2;
 use crate::mqtt::MqttRequest;
 use crate::tokens::TokenRequest;
@@ -32,7 +31,7 @@ const PROCESS_CLASS: &str = "process";
 
 /// The permission that an operator needs for a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Requirement {
+pub enum Requirement {
     /// At least this role.
     Role(OperatorRole),
     /// Permission to run this job class.
@@ -127,9 +126,9 @@ fn v2_requirement(request: &RequestV2) -> Requirement {
             | CertificateRequest::List { .. }
             | CertificateRequest::Revoke(_) => ADMIN,
         },
-        RequestV2::Job(_, JobRequest::UpdateState) => READ,
-        RequestV2::Job(name, JobRequest::Retry | JobRequest::Restart) => Requirement::Job(name.clone()),
         RequestV2::Audit(_) => ADMIN,
+        // A known operation is authorized by its own declaration. Any other only gets `NotUnderstood`.
+        RequestV2::Operation(_) => READ,
         RequestV2::Tokens(request) => match request {
             // The handler limits the token to the caller's own permissions.
             TokenRequest::Own { .. } => READ,

@@ -10,6 +10,7 @@ use phalanx_topics::{Filter, TopicName};
 
 use super::*;
 use crate::audit::AuditQuery;
+use crate::message::Envelope;
 use crate::{AskError, Client, Denied, EventsAsked, Failure, Publication, Server};
 
 fn node() -> NodeId {
@@ -112,13 +113,9 @@ fn after_v2(last: Option<&RequestV2>) -> Option<RequestV2> {
             lifetime_ms: 1,
         }),
         Some(RequestV2::Tokens(TokenRequest::ForOperator { .. })) => {
-            RequestV2::Job("web".parse().unwrap(), JobRequest::UpdateState)
+            RequestV2::Operation(Envelope { name: "unknown".into(), parameters: "{}".into(), trace: None })
         }
-        Some(RequestV2::Job(name, JobRequest::UpdateState)) => {
-            RequestV2::Job(name.clone(), JobRequest::Retry)
-        }
-        Some(RequestV2::Job(name, JobRequest::Retry)) => RequestV2::Job(name.clone(), JobRequest::Restart),
-        Some(RequestV2::Job(_, JobRequest::Restart)) => return None,
+        Some(RequestV2::Operation(_)) => return None,
     })
 }
 

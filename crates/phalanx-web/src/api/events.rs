@@ -1,28 +1,27 @@
 //! The event stream route, which merges the past and live events of all control nodes.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::response::Response;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, iter, unfold};
-use phalanx::{Boot, NodeId, SystemWallClock, WallClock};
-use phalanx_operator::forms::{Merge, Repeats, Since, Trouble, told_event};
-use phalanx_operator::{
-    Calls, Client, EventPage, EventsAsked, Failure, FailureKind, Liveness, Part, ToldEvent,
-};
-use tokio::time::{Instant, interval, sleep, sleep_until};
+use phalanx::{NodeId, SystemWallClock, WallClock};
+use phalanx_operator::api::topics::live_controls;
+use phalanx_operator::api::{Context, Spec, Text};
+use phalanx_operator::forms::{Deduplicator, EventView, ReorderBuffer, Since, Trouble};
+use phalanx_operator::{Calls, Client, EventPage, EventsAsked, Failure, FailureKind};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tokio::time::{Instant, interval, sleep};
 
 use crate::request::ApiRequest;
-use crate::route::{Route, optional};
+use crate::route::{Endpoint, Media};
 use crate::stream::Message;
 
 /// The maximum number of past events to fetch from each node.
 const HISTORY_MAX: u32 = 1_000;
-
-/// How long events are batched before they are sorted and sent.
-const BATCH_WINDOW: Duration = Duration::from_millis(100);
 
 /// How long a poll waits for a new event.
 const WAIT: Duration = Duration::from_secs(20);
@@ -35,20 +34,31 @@ const MEMBERS_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 const UPGRADE_BACKOFF: Duration = Duration::from_secs(60);
 
-pub(super) const ROUTES: &[Route] = &[Route::get(
-    "events",
-    "Stream past and new cluster events in time order, without duplicates",
-    &[
-        optional(
-            "since",
-            "A duration such as 10m, a time, or an event number of the serving node. By default, only \
-             new events are sent",
-        ),
-        optional("follow", "Set to false to end the stream after the past events"),
-    ],
-    "data: {\"number\": 7, \"time\": \"2026-05-01T12:00:00.000Z\", \"event\": \"up\", \"node\": \"control-2\", \"told_by\": \"control-1\"}",
-    |request| Box::pin(events(request)),
-)];
+/// Stream past and new cluster events in time order, without duplicates.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct StreamEvents {
+    /// A duration such as 10m, a time, or an event number of the serving node. By default, only new events are
+    /// sent.
+    since: Option<Text<Since>>,
+    /// Set to false to end the stream after the past events.
+    follow: Option<bool>,
+}
+
+impl Endpoint for StreamEvents {
+    const SPEC: Spec = Spec::get("stream_events", "events");
+    const MEDIA: Media = Media::Events;
+    type Response = EventView;
+
+    async fn respond(self, request: ApiRequest) -> Result<Response, Trouble> {
+        let follower = EventFollower::new(&request.cx, self).await?;
+        let batches = unfold(follower, |mut follower| async move {
+            let messages = follower.next().await?;
+            Some((iter(messages), follower))
+        });
+        request.stream(batches.flatten().boxed())
+    }
+}
 
 type PollResult = (NodeId, Result<EventPage, Failure>);
 
@@ -65,17 +75,15 @@ struct EventFollower {
     members: BTreeSet<NodeId>,
     polled: BTreeSet<NodeId>,
     polls: FuturesUnordered<BoxFuture<'static, PollResult>>,
-    batch: Vec<(Boot, Vec<ToldEvent>)>,
-    /// When the current batch is due to be sent, or `None` if it is empty.
-    flush_at: Option<Instant>,
-    repeats: Repeats,
+    buffer: ReorderBuffer,
+    deduplicator: Deduplicator,
     refresh_timer: tokio::time::Interval,
 }
 
 impl EventFollower {
-    async fn new(request: &ApiRequest) -> Result<Self, Trouble> {
-        let (mut client, calls) = request.client_and_calls().await?;
-        let (within, single_node) = match request.query.one("since")? {
+    async fn new(cx: &Context, request: StreamEvents) -> Result<Self, Trouble> {
+        let (mut client, calls) = (cx.client().await?, cx.calls().await?);
+        let (within, single_node) = match request.since.map(|since| since.0) {
             Some(Since::Number(number)) => (Duration::ZERO, Some((client.status().await?.node.node, number))),
             Some(Since::Span(span)) => (span, None),
             Some(Since::Time(unix_ms)) => {
@@ -89,14 +97,13 @@ impl EventFollower {
             after: single_node.iter().cloned().collect(),
             single_node,
             within,
-            follow: request.query.one("follow")?.unwrap_or(true),
+            follow: request.follow.unwrap_or(true),
             began: Instant::now(),
             members: BTreeSet::new(),
             polled: BTreeSet::new(),
             polls: FuturesUnordered::new(),
-            batch: Vec::new(),
-            flush_at: None,
-            repeats: Repeats::default(),
+            buffer: ReorderBuffer::default(),
+            deduplicator: Deduplicator::default(),
             refresh_timer: interval(MEMBERS_INTERVAL),
         };
         follower.refresh_timer.tick().await;
@@ -107,14 +114,9 @@ impl EventFollower {
     /// Refreshes the list of control nodes, and starts polling those that have no poll in flight.
     async fn refresh_members(&mut self) -> Result<(), Trouble> {
         let status = self.client.status().await?;
-        let is_live = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
-        self.members = match (&self.single_node, &status.part) {
-            (Some((node, _)), _) => BTreeSet::from([node.clone()]),
-            (None, Part::Control(control)) => {
-                let members = control.members.iter().filter(|member| is_live(member.liveness));
-                members.map(|member| member.node.node.clone()).collect()
-            }
-            (None, Part::Worker(_)) => BTreeSet::new(),
+        self.members = match &self.single_node {
+            Some((node, _)) => BTreeSet::from([node.clone()]),
+            None => live_controls(status).into_iter().collect(),
         };
         for node in self.members.difference(&self.polled).cloned().collect::<Vec<_>>() {
             self.start_poll(node, Duration::ZERO);
@@ -149,10 +151,7 @@ impl EventFollower {
         let (follow, backoff) = match result {
             Ok(page) => {
                 self.after.insert(node.clone(), page.through);
-                if !page.events.is_empty() {
-                    self.flush_at.get_or_insert_with(|| Instant::now() + BATCH_WINDOW);
-                    self.batch.push((page.node, page.events));
-                }
+                self.buffer.add(&page.node, page.events);
                 (self.follow || page.more, Duration::ZERO)
             }
             Err(failure) if failure.kind == FailureKind::NotUnderstood => (self.follow, UPGRADE_BACKOFF),
@@ -165,50 +164,25 @@ impl EventFollower {
     }
 
     /// Waits for the next batch of messages. Returns `None` at the end of the stream.
-    async fn next(&mut self) -> Option<VecDeque<Message>> {
+    async fn next(&mut self) -> Option<Vec<Message>> {
         loop {
-            let flush_at = self.flush_at;
             tokio::select! {
                 biased;
-                () = async { sleep_until(flush_at.unwrap_or_else(Instant::now)).await }, if flush_at.is_some() => {
-                    return Some(self.flush());
-                }
+                () = self.buffer.due(), if !self.buffer.is_empty() => return Some(self.flush()),
                 Some((node, result)) = self.polls.next() => self.handle_result(node, result),
                 _ = self.refresh_timer.tick(), if self.follow => self.refresh_members().await.ok()?,
-                else => return (!self.batch.is_empty()).then(|| self.flush()),
+                else => return None,
             }
         }
     }
 
     /// Returns the batched events as messages, in time order and without duplicates.
-    fn flush(&mut self) -> VecDeque<Message> {
-        self.flush_at = None;
-        let (mut merge, mut reporters) = (Merge::default(), Vec::<Boot>::new());
-        let mut sources: BTreeMap<NodeId, usize> = BTreeMap::new();
-        for (boot, events) in self.batch.drain(..) {
-            let source = *sources.entry(boot.node.clone()).or_insert_with(|| {
-                reporters.push(boot);
-                merge.source()
-            });
-            merge.add(source, events);
-        }
-        sources.values().for_each(|source| merge.end(*source));
-        let mut messages = VecDeque::new();
-        while let Some((at, event)) = merge.take_next() {
-            let is_single_node = self.single_node.is_some();
-            if is_single_node || !self.repeats.is_repeat(&reporters[at], &event.kind) {
-                messages.push_back(Message::new(told_event(&reporters[at], &event, !is_single_node)));
-            }
-        }
-        messages
+    fn flush(&mut self) -> Vec<Message> {
+        let is_merged = self.single_node.is_none();
+        let events = self.buffer.drain();
+        events
+            .filter(|(reporter, event)| !(is_merged && self.deduplicator.is_duplicate(reporter, &event.kind)))
+            .map(|(reporter, event)| Message::new(EventView::reported(&reporter, &event, is_merged)))
+            .collect()
     }
-}
-
-async fn events(request: ApiRequest) -> Result<Response, Trouble> {
-    let follower = EventFollower::new(&request).await?;
-    let batches = unfold(follower, |mut follower| async move {
-        let messages = follower.next().await?;
-        Some((iter(messages), follower))
-    });
-    request.stream(batches.flatten().boxed())
 }

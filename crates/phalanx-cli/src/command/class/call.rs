@@ -2,17 +2,13 @@
 
 use clap::Args;
 use phalanx::NodeId;
-use phalanx_drivers::wasm::Entry;
-use serde_json::json;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::wasm::{CallModule, INPUT_BYTES_MAX};
 
-use super::client;
 use crate::command::input::read_payload;
 use crate::exit::Failure;
-use crate::output::{Format, FormatArguments, RawArguments, json as forms, print_json, print_value};
+use crate::output::{FormatArguments, RawArguments, print_value};
 use crate::target::Target;
-
-/// Size limit of a function's input, which must fit in one message.
-const INPUT_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Prints the function's return value. The function runs at most once.
@@ -40,19 +36,11 @@ pub(super) struct Call {
 
 impl Call {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let input = read_payload(self.input, INPUT_BYTES_MAX)?
+        let input = read_payload(self.input, INPUT_BYTES_MAX as u64)?
             .map_err(|message| Failure::failed(format!("{message} for a call: send it as a file instead")))?;
-        let mut entry = Entry::new(&self.module, &self.function);
-        entry.version = self.version;
-        let returned = client(&self.target, &self.node).await?.call(entry, input).await?;
-        match self.format.output {
-            Format::Json => print_json(&json!({
-                "version": returned.version,
-                "output": std::str::from_utf8(&returned.output).ok(),
-                "output_hex": forms::hex(&returned.output),
-                "fuel": returned.fuel,
-            })),
-            Format::Table => print_value(&returned.output, self.raw),
-        }
+        let Self { node, module, function, version, .. } = self;
+        let cx = self.target.context().await?.with_body(input);
+        let output = cx.invoke(CallModule { node: Text(node), module, function, version }).await?;
+        self.format.print(&output, |output| print_value(&output.raw, self.raw))
     }
 }

@@ -8,12 +8,15 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use phalanx::NodeId;
-use phalanx_drivers::wasm::{ModuleInfo, Signer, VersionInfo, WasmClient};
-use serde_json::{Value, json};
+use phalanx_drivers::wasm::{Signer, WasmClient};
+use phalanx_operator::api::Text;
+use phalanx_operator::api::wasm::{
+    ListModules, ModuleDefault, ModuleVersion, ModuleView, RemoveModule, RollBackModule, SwitchModule,
+};
 
 use crate::credential::SecretText;
-use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, Table, print_json, print_table};
+use crate::exit::Failure;
+use crate::output::{FormatArguments, Table, print_table};
 use crate::size::Size;
 use crate::target::Target;
 
@@ -124,17 +127,10 @@ impl Arguments {
     }
 }
 
-async fn client(target: &Target, node: &NodeId) -> Result<WasmClient, Failure> {
-    Ok(WasmClient::new(target.calls().await?.worker(node)))
-}
-
 impl List {
     async fn run(self) -> Result<(), Failure> {
-        let modules = client(&self.target, &self.node).await?.list().await?;
-        match self.format.output {
-            Format::Json => print_json(&modules.iter().map(module).collect()),
-            Format::Table => print_table(&table(&modules)),
-        }
+        let modules = self.target.invoke(ListModules { node: Text(self.node) }).await?;
+        self.format.print(&modules, |modules| print_table(&table(modules)))
     }
 }
 
@@ -157,93 +153,48 @@ impl Push {
         }
         let signer = Signer::from_seed(&*text.seed()?);
         let signed = signer.sign(&self.module, &self.version, bytes).map_err(Failure::usage)?;
-        let pushed = client(&self.target, &self.node).await?.push(&signed).await?;
-        match self.format.output {
-            Format::Json => print_json(&version(&pushed)),
-            Format::Table => {
-                errln!("{}: {} {}, {}, verified", self.node, self.module, pushed.version, Size(pushed.bytes));
-                Ok(())
-            }
-        }
+        let client = WasmClient::new(self.target.calls().await?.worker(&self.node));
+        self.format.print(&ModuleVersion::from(client.push(&signed).await?), |pushed| {
+            errln!("{}: {} {}, {}, verified", self.node, self.module, pushed.version, Size(pushed.bytes));
+            Ok(())
+        })
     }
 }
 
 impl Version {
     async fn switch(self) -> Result<(), Failure> {
-        client(&self.target, &self.node).await?.switch(&self.module, &self.version).await?;
-        print_default(&self.node, &self.module, &self.version, self.format.output)
+        let request =
+            SwitchModule { node: Text(self.node.clone()), module: self.module, version: self.version };
+        print_default(&self.node, &self.target.invoke(request).await?, self.format)
     }
 
     async fn remove(self) -> Result<(), Failure> {
-        client(&self.target, &self.node).await?.remove(&self.module, &self.version).await?;
-        match self.format.output {
-            Format::Json => {
-                print_json(&json!({"module": self.module, "version": self.version, "removed": true}))
-            }
-            Format::Table => Ok(()),
-        }
+        let request = RemoveModule { node: Text(self.node), module: self.module, version: self.version };
+        self.format.done(&self.target.invoke(request).await?)
     }
 }
 
 impl RollBack {
     async fn run(self) -> Result<(), Failure> {
-        let client = client(&self.target, &self.node).await?;
-        let from = match self.from {
-            Some(from) => from,
-            None => {
-                let modules = client.list().await?;
-                let known = modules.iter().find(|known| known.module == self.module);
-                let present = known.and_then(|known| known.defaults.last().cloned());
-                present.ok_or_else(|| {
-                    Failure::new(Exit::NotFound, format!("{} has no module {}", self.node, self.module))
-                })?
-            }
-        };
-        let version = client.roll_back(&self.module, &from).await?;
-        print_default(&self.node, &self.module, &version, self.format.output)
+        let request = RollBackModule { node: Text(self.node.clone()), module: self.module, from: self.from };
+        print_default(&self.node, &self.target.invoke(request).await?, self.format)
     }
 }
 
 /// Prints which version of a module is now the default.
-fn print_default(node: &NodeId, module: &str, version: &str, format: Format) -> Result<(), Failure> {
-    match format {
-        Format::Json => print_json(&json!({"module": module, "default": version})),
-        Format::Table => {
-            errln!("{node}: the default version of {module} is now {version}");
-            Ok(())
-        }
-    }
-}
-
-fn hash(version: &VersionInfo) -> String {
-    version.blake3.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn version(version: &VersionInfo) -> Value {
-    json!({
-        "version": version.version,
-        "bytes": version.bytes,
-        "blake3": hash(version),
-        "signer": version.signer,
-        "running": version.running,
+fn print_default(node: &NodeId, default: &ModuleDefault, format: FormatArguments) -> Result<(), Failure> {
+    format.print(default, |ModuleDefault { module, default }| {
+        errln!("{node}: the default version of {module} is now {default}");
+        Ok(())
     })
 }
 
-fn module(module: &ModuleInfo) -> Value {
-    json!({
-        "module": module.module,
-        "default": module.defaults.last(),
-        "defaults": module.defaults,
-        "versions": module.versions.iter().map(version).collect::<Vec<_>>(),
-    })
-}
-
-fn table(modules: &[ModuleInfo]) -> Table {
+fn table(modules: &[ModuleView]) -> Table {
     let mut table = Table::new(&["MODULE", "VERSION", "DEFAULT", "SIZE", "SIGNER", "RUNNING", "BLAKE3"])
         .key_columns(&["MODULE", "VERSION", "DEFAULT"]);
     for module in modules {
         for version in &module.versions {
-            let is_default = module.defaults.last() == Some(&version.version);
+            let is_default = module.default.as_ref() == Some(&version.version);
             table.row([
                 module.module.clone(),
                 version.version.clone(),
@@ -251,7 +202,7 @@ fn table(modules: &[ModuleInfo]) -> Table {
                 Size(version.bytes).to_string(),
                 version.signer.clone(),
                 version.running.to_string(),
-                hash(version)[..16].to_owned(),
+                version.blake3[..16].to_owned(),
             ]);
         }
     }
@@ -260,7 +211,11 @@ fn table(modules: &[ModuleInfo]) -> Table {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_drivers::wasm::{ModuleInfo, VersionInfo};
+    use serde_json::json;
+
     use super::*;
+    use crate::output::samples::received;
 
     #[test]
     fn modules_are_listed_with_their_versions() {
@@ -276,11 +231,8 @@ mod tests {
             defaults: vec!["1".to_owned(), "2".to_owned()],
             versions: vec![version("1"), version("2")],
         };
-        insta::assert_snapshot!(format!(
-            "{}\n{:#}",
-            table(std::slice::from_ref(&known)).render(false),
-            module(&known)
-        ));
-        insta::assert_snapshot!(table(std::slice::from_ref(&known)).at_widths());
+        let modules = received(&[ModuleView::from(known)]);
+        insta::assert_snapshot!(format!("{}\n{:#}", table(&modules).render(false), json!(modules[0])));
+        insta::assert_snapshot!(table(&modules).at_widths());
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::command::progress::{Bar, Bars};
 use crate::exit::{Exit, Failure, driver_disabled};
-use crate::output::{Format, FormatArguments, escape, json as forms, print_json};
+use crate::output::{Format, FormatArguments, escape, print_json};
 use crate::size::Size;
 use crate::target::Target;
 use connection::{Connection, is_retryable};
@@ -185,7 +185,7 @@ async fn download(
 /// Prints the result for each worker, and returns an error if any copy failed.
 fn report(copied: &[CopyResult], format: Format) -> Result<(), Failure> {
     match format {
-        Format::Json => print_json(&copied.iter().map(view).collect())?,
+        Format::Json => print_json(&copied.iter().map(view).collect::<Vec<_>>())?,
         Format::Table => copied.iter().filter_map(summary).for_each(|message| errln!("{message}")),
     }
     let failed: Vec<(String, Exit)> = copied
@@ -271,7 +271,7 @@ fn view(copied: &CopyResult) -> Value {
             "resumed_bytes": receipt.resumed_bytes,
             "blake3": hash(receipt),
         });
-        forms::add(&mut view, more);
+        phalanx_operator::forms::add(&mut view, more);
     }
     view
 }

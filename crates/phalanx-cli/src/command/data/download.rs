@@ -5,16 +5,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use phalanx_data::{DataError, DataSet, Entry, ObjectDigest, ObjectInfo, Reading};
-use serde_json::json;
+use phalanx_operator::api::data::{DataPath, ObjectView};
 
 use super::connect;
-use super::location::Location;
 use crate::command::progress::Bars;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, RawArguments, RawOutput, json as forms, print_json};
+use crate::output::{Format, FormatArguments, RawArguments, RawOutput, print_json};
 use crate::size::Size;
 use crate::target::Target;
-use phalanx_operator::forms::data as form;
 
 /// Maximum number of concurrent downloads.
 const CONCURRENCY: usize = 16;
@@ -29,7 +27,7 @@ Examples: phalanx data get photos/2026/cat.jpg .
 pub(super) struct Get {
     /// Object to download, or with -r a directory in the set
     #[arg(value_name = "SET/NAME")]
-    place: Location,
+    place: DataPath,
     /// Destination file or directory; omit it or use - for standard output
     file: Option<PathBuf>,
     /// Download every object under a directory
@@ -48,7 +46,7 @@ pub(super) struct Get {
 
 impl Get {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (_, set) = connect(&self.target, &self.place).await?;
+        let set = connect(&self.target, &self.place).await?;
         let file = self.file.as_ref().filter(|file| file.as_os_str() != "-");
         match file {
             Some(directory) if self.recursive => self.download_all(&set, directory).await,
@@ -132,16 +130,9 @@ impl Get {
 
     fn report(&self, read: &[(String, Entry)]) -> Result<(), Failure> {
         match self.format.output {
-            Format::Json => print_json(
-                &read
-                    .iter()
-                    .map(|(name, entry)| {
-                        let mut view = form::entry(entry);
-                        forms::add(&mut view, json!({"name": name}));
-                        view
-                    })
-                    .collect(),
-            ),
+            Format::Json => {
+                print_json(&read.iter().map(|(name, entry)| ObjectView::new(name, entry)).collect::<Vec<_>>())
+            }
             Format::Table => {
                 let bytes = read.iter().map(|(_, entry)| entry.bytes()).sum();
                 errln!(

@@ -1,7 +1,6 @@
 //! `phalanx data`: the commands for replicated object storage.
 
 mod download;
-mod location;
 mod objects;
 mod recovery;
 mod scrub;
@@ -10,12 +9,11 @@ mod upload;
 
 use clap::{Args, Subcommand};
 use phalanx_data::{DataError, DataSet};
-use phalanx_operator::Calls;
+use phalanx_operator::api::data::DataPath;
 use phalanx_operator::forms::Trouble;
 
 use crate::exit::Failure;
 use crate::target::Target;
-use location::Location;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -72,10 +70,8 @@ impl Arguments {
     }
 }
 
-async fn connect(target: &Target, location: &Location) -> Result<(Calls, DataSet), Failure> {
-    let calls = target.calls().await?;
-    let set = calls.data(location.set.clone());
-    Ok((calls, set))
+async fn connect(target: &Target, path: &DataPath) -> Result<DataSet, Failure> {
+    Ok(target.calls().await?.data(path.set.clone()))
 }
 
 impl From<DataError> for Failure {

@@ -1,26 +1,24 @@
 //! `phalanx data ls`, `history` and `rm`: the object commands that transfer no contents.
 
+use std::time::Duration;
+
 use clap::Args;
-use futures_util::{StreamExt, stream};
-use phalanx_data::{Entry, ObjectInfo, What};
-use serde_json::json;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::data::{
+    DataPath, DataRow, ListData, ListObjectVersions, ObjectView, RemoveDataSet, RemoveObjects, RemovedObjects,
+};
+use phalanx_operator::forms::TimeSpan;
 
 use super::connect;
-use super::location::Location;
 use crate::exit::Failure;
 use crate::output::{
-    Format, FormatArguments, Table, json as forms, print, print_json, print_json_lines_while_read,
-    print_table,
+    Format, FormatArguments, Table, plural, print, print_json_lines_while_read, print_table,
 };
 use crate::size::Size;
 use crate::target::Target;
-use phalanx_operator::forms::data as form;
 
 /// Number of bytes of a JSON listing that are buffered before each write.
 const OUTPUT_BATCH_BYTES: usize = 64 << 10;
-
-/// Maximum number of concurrent object removals.
-const REMOVE_CONCURRENCY: usize = 32;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Without SET, lists all sets. With -o json, prints one object per line.
@@ -28,7 +26,7 @@ Example: phalanx data ls photos/2026")]
 pub(super) struct List {
     /// Set to list, or a directory in it
     #[arg(value_name = "SET[/PATH]")]
-    place: Option<Location>,
+    place: Option<DataPath>,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -36,24 +34,24 @@ pub(super) struct List {
 }
 
 impl List {
+    /// Streams the listing. Unlike [`ListData`], it also prints the objects that are left in a degraded set.
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let Some(location) = &self.place else { return self.sets().await };
-        let (_, set) = connect(&self.target, location).await?;
-        let mut listing = set.list(&location.path).await?;
+        let Some(place) = &self.place else { return self.sets().await };
+        let mut listing = connect(&self.target, place).await?.list(&place.path).await?;
         let mut table = Table::new(&["NAME", "SIZE", "MODIFIED"]).key_columns(&["NAME"]);
         let mut lines = String::new();
         while let Some(object) = listing.next().await {
+            let object = ObjectView::new(object.name.as_str(), &object.entry);
             match self.format.output {
                 Format::Json => {
-                    lines += &json_line(&object);
+                    // Building a JSON value for each object would take longer than listing it.
+                    lines += &serde_json::to_string(&object).map_err(Failure::failed)?;
+                    lines.push('\n');
                     if lines.len() >= OUTPUT_BATCH_BYTES {
                         print_json_lines_while_read(std::mem::take(&mut lines))?;
                     }
                 }
-                Format::Table => {
-                    let (size, written) = columns(&object.entry);
-                    table.row([object.name.to_string(), size, written]);
-                }
+                Format::Table => table.row([object.name, size(object.bytes), object.written]),
             }
         }
         match self.format.output {
@@ -64,46 +62,23 @@ impl List {
     }
 
     async fn sets(&self) -> Result<(), Failure> {
-        let sets = self.target.calls().await?.data_sets().await?;
-        match self.format.output {
-            Format::Json => print_json(&sets.iter().map(|(name, policy)| form::set(name, policy)).collect()),
-            Format::Table => {
-                let mut table =
-                    Table::new(&["SET", "REPLICAS", "SPREAD", "RETENTION", "SELECTOR"]).key_columns(&["SET"]);
-                for (name, policy) in &sets {
-                    let keep = policy.keep_ms.map(std::time::Duration::from_millis);
-                    table.row([
-                        name.to_string(),
-                        policy.copies.to_string(),
-                        policy.spread.as_ref().map(ToString::to_string).unwrap_or_default(),
-                        keep.map(|keep| humantime::format_duration(keep).to_string()).unwrap_or_default(),
-                        policy.selector.to_string(),
-                    ]);
-                }
-                print_table(&table)
+        self.format.print(&self.target.invoke(ListData::default()).await?, |rows| {
+            let mut table =
+                Table::new(&["SET", "REPLICAS", "SPREAD", "RETENTION", "SELECTOR"]).key_columns(&["SET"]);
+            for row in rows.iter().cloned() {
+                let DataRow::Set(set) = row else { continue };
+                let keep = set.keep_ms.map(|ms| TimeSpan(Duration::from_millis(ms)).to_string());
+                let (replicas, spread) = (set.replicas.to_string(), set.spread.unwrap_or_default());
+                table.row([set.set, replicas, spread, keep.unwrap_or_default(), set.r#where]);
             }
-        }
+            print_table(&table)
+        })
     }
 }
 
-/// Formats [`form::object`] directly as a line. Building a JSON value for each object would take longer than
-/// listing it.
-fn json_line(ObjectInfo { name, entry, .. }: &ObjectInfo) -> String {
-    let What::Object { bytes, digest } = entry.what else {
-        return format!("{}\n", form::object(name, entry));
-    };
-    let (name, written) =
-        (serde_json::to_string(name.as_str()).unwrap_or_default(), forms::time(entry.stamp.ms));
-    format!("{{\"blake3\":\"{digest}\",\"bytes\":{bytes},\"name\":{name},\"written\":\"{written}\"}}\n")
-}
-
-/// Returns the size and modification time of an object as table cells.
-fn columns(entry: &Entry) -> (String, String) {
-    let size = match entry.what {
-        What::Object { bytes, .. } => Size(bytes).to_string(),
-        _ => "removed".to_owned(),
-    };
-    (size, forms::time(entry.stamp.ms))
+/// Formats the size of an object's version as a table cell.
+fn size(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "removed".to_owned(), |bytes| Size(bytes).to_string())
 }
 
 #[derive(Debug, Args)]
@@ -114,7 +89,7 @@ fn columns(entry: &Entry) -> (String, String) {
 pub(super) struct History {
     /// Object whose versions to list
     #[arg(value_name = "SET/NAME")]
-    place: Location,
+    place: DataPath,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -123,20 +98,14 @@ pub(super) struct History {
 
 impl History {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (_, set) = connect(&self.target, &self.place).await?;
-        let versions = set.history(&self.place.path).await?;
-        match self.format.output {
-            Format::Json => print_json(&versions.iter().map(|version| form::entry(&version.entry)).collect()),
-            Format::Table => {
-                let mut table = Table::new(&["MODIFIED", "SIZE", "VERSION"]).untruncated();
-                for version in &versions {
-                    let (size, written) = columns(&version.entry);
-                    let digest = version.entry.digest().map(|digest| digest.to_string());
-                    table.row([written, size, digest.unwrap_or_default()]);
-                }
-                print_table(&table)
+        let versions = self.target.invoke(ListObjectVersions { name: Text(self.place) }).await?;
+        self.format.print(&versions, |versions| {
+            let mut table = Table::new(&["MODIFIED", "SIZE", "VERSION"]).untruncated();
+            for version in versions.iter().cloned() {
+                table.row([version.written, size(version.bytes), version.blake3.unwrap_or_default()]);
             }
-        }
+            print_table(&table)
+        })
     }
 }
 
@@ -147,7 +116,7 @@ impl History {
 pub(super) struct Remove {
     /// Object to remove; with -r a directory, with --set a set
     #[arg(value_name = "SET/NAME")]
-    place: Location,
+    place: DataPath,
     /// Remove every object under a directory
     #[arg(short, long)]
     recursive: bool,
@@ -162,47 +131,26 @@ pub(super) struct Remove {
 
 impl Remove {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let location = &self.place;
-        let (calls, set) = connect(&self.target, location).await?;
-        let removed = match (self.set, self.recursive, location.path.is_empty()) {
-            (true, _, true) => {
-                calls.remove_data_set(&location.set).await?;
-                return forms::done(
-                    self.format.output,
-                    &json!({"set": location.set.as_str(), "removed": true}),
-                );
-            }
+        let Self { place, target, format, .. } = self;
+        let cx = target.context().await?;
+        match (self.set, self.recursive, place.path.is_empty()) {
+            (true, _, true) => format.done(&cx.invoke(RemoveDataSet { set: Text(place.set) }).await?),
             (true, _, false) => {
-                return Err(Failure::usage("--set removes an entire set: specify only the set's name"));
+                Err(Failure::usage("--set removes an entire set: specify only the set's name"))
             }
             (false, true, _) => {
-                let mut names = Vec::new();
-                let mut listing = set.list(&location.prefix()).await?;
-                while let Some(object) = listing.next().await {
-                    names.push(object.name);
-                }
-                let requests = stream::iter(&names).map(|name| set.remove(name.as_str()));
-                let removed: Vec<_> = requests.buffer_unordered(REMOVE_CONCURRENCY).collect().await;
-                let removed = removed.into_iter().collect::<Result<Vec<_>, _>>()?.len();
-                listing.check_complete()?;
-                removed
+                let objects = cx.invoke(RemoveObjects { place: Text(place) }).await?;
+                format.print(&objects, |objects| {
+                    print(&format!("{} removed\n", plural(objects.removed, "object")))
+                })
             }
-            (false, false, true) => {
-                return Err(Failure::usage(format!(
-                    "{location} is a set: use --set to remove it, or -r to remove its objects"
-                )));
-            }
+            (false, false, true) => Err(Failure::usage(format!(
+                "{place} is a set: use --set to remove it, or -r to remove its objects"
+            ))),
             (false, false, false) => {
-                set.remove(&location.path).await?;
-                1
+                cx.calls().await?.data(place.set).remove(&place.path).await?;
+                format.done(&RemovedObjects { removed: 1 })
             }
-        };
-        match self.format.output {
-            Format::Json => print_json(&json!({"removed": removed})),
-            Format::Table if self.recursive => {
-                print(&format!("{} removed\n", crate::output::plural(removed, "object")))
-            }
-            Format::Table => Ok(()),
         }
     }
 }

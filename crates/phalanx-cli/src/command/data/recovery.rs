@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
-use phalanx::NodeId;
-use phalanx_data::{OrphanedSet, SetName};
-use phalanx_operator::forms::data as form;
-use serde_json::json;
+use phalanx_data::SetName;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::data::{AcceptDataLoss, AdoptDataSet, ListOrphanedSets, OrphanedSetView};
 
 use crate::exit::Failure;
-use crate::output::{Format, FormatArguments, Table, print, print_json, print_table};
+use crate::output::{FormatArguments, Table, plural, print, print_table};
 use crate::size::Size;
 use crate::target::Target;
 
@@ -34,52 +33,42 @@ pub(super) struct Adopt {
 
 impl Adopt {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let calls = self.target.calls().await?;
-        if let Some(set) = self.set {
-            let orphan = calls.adopt_data_set(&set, self.force).await?;
-            orphan.iter().for_each(warn_about);
-            let done =
-                json!({"set": set.as_str(), "adopted": true, "found": orphan.as_ref().map(form::orphan)});
-            return crate::output::json::done(self.format.output, &done);
-        }
-        let orphans = calls.orphaned_data_sets().await?;
-        if matches!(self.format.output, Format::Json) {
-            return print_json(&orphans.iter().map(form::orphan).collect());
-        }
-        let mut table = Table::new(&[
-            "SET",
-            "REPLICAS",
-            "LAST RETENTION",
-            "OBJECTS",
-            "SIZE",
-            "MISSING SHARDS",
-            "UNREACHABLE",
-        ])
-        .key_columns(&["SET"]);
-        for orphan in &orphans {
-            table.row([
-                orphan.set.to_string(),
-                orphan.policy.copies.to_string(),
-                remembered_keep(orphan).unwrap_or_default(),
-                orphan.objects.to_string(),
-                Size(orphan.bytes).to_string(),
-                orphan.missing_shards.len().to_string(),
-                orphan.unreachable.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", "),
-            ]);
-        }
-        print_table(&table)
+        let Some(set) = self.set.map(Text) else {
+            let orphans = self.target.invoke(ListOrphanedSets {}).await?;
+            return self.format.print(&orphans, |orphans| print_table(&table(orphans)));
+        };
+        let adopted = self.target.invoke(AdoptDataSet { set, force: self.force }).await?;
+        adopted.found.iter().for_each(warn_about);
+        self.format.done(&adopted)
     }
 }
 
+fn table(orphans: &[OrphanedSetView]) -> Table {
+    let columns = ["SET", "REPLICAS", "LAST RETENTION", "OBJECTS", "SIZE", "MISSING SHARDS", "UNREACHABLE"];
+    let mut table = Table::new(&columns).key_columns(&["SET"]);
+    for orphan in orphans {
+        table.row([
+            orphan.set.clone(),
+            orphan.replicas.to_string(),
+            remembered_keep(orphan).unwrap_or_default(),
+            orphan.objects.to_string(),
+            Size(orphan.bytes).to_string(),
+            orphan.missing_shards.len().to_string(),
+            orphan.unreachable.join(", "),
+        ]);
+    }
+    table
+}
+
 /// Returns the retention period that the workers have on record, formatted as a value for `--keep`.
-fn remembered_keep(orphan: &OrphanedSet) -> Option<String> {
-    let keep = Duration::from_millis(orphan.policy.keep_ms?);
+fn remembered_keep(orphan: &OrphanedSetView) -> Option<String> {
+    let keep = Duration::from_secs(orphan.keep_seconds?);
     Some(humantime::format_duration(keep).to_string().replace(' ', ""))
 }
 
 /// Warns about the settings and data that could not be restored when an orphaned data set was adopted.
-fn warn_about(orphan: &OrphanedSet) {
-    let (set, replicas) = (&orphan.set, orphan.policy.copies);
+fn warn_about(orphan: &OrphanedSetView) {
+    let (set, replicas) = (&orphan.set, orphan.replicas);
     errln!(
         "warning: {set} now has --replicas {replicas}, the most that its workers held. If it was \
          configured with more, run `phalanx data create {set} --change --replicas NUMBER`"
@@ -118,15 +107,9 @@ pub(super) struct AcceptLoss {
 
 impl AcceptLoss {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let shards = self.target.calls().await?.accept_data_loss(&self.set).await?;
-        let shards: Vec<u8> = shards.into_iter().map(u8::from).collect();
-        match self.format.output {
-            Format::Json => print_json(&json!({"set": self.set.as_str(), "shards": shards})),
-            Format::Table => print(&format!(
-                "{}: {} made available with the data that is left\n",
-                self.set,
-                crate::output::plural(shards.len(), "shard")
-            )),
-        }
+        self.format.print(&self.target.invoke(AcceptDataLoss { set: Text(self.set) }).await?, |loss| {
+            let shards = plural(loss.shards.len(), "shard");
+            print(&format!("{}: {shards} made available with the data that is left\n", loss.set))
+        })
     }
 }

@@ -2,11 +2,12 @@
 
 use clap::Args;
 use phalanx::NodeId;
-use phalanx_data::{ObjectName, Scrubbed, SetName};
-use serde_json::{Value, json};
+use phalanx_data::SetName;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::data::{AcknowledgeLostIndex, ScrubData, ScrubReport, WorkerScrub};
 
-use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, Table, json as forms, print_json, print_table};
+use crate::exit::Failure;
+use crate::output::{FormatArguments, Table, print_table};
 use crate::size::Size;
 use crate::target::Target;
 
@@ -29,85 +30,45 @@ pub(super) struct Scrub {
     format: FormatArguments,
 }
 
-type Row = (SetName, NodeId, Scrubbed);
-
 impl Scrub {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let calls = self.target.calls().await?;
-        if let Some(worker) = self.acknowledge {
-            calls.acknowledge_lost_data_index(&worker).await?;
-            return forms::done(self.format.output, &json!({"node": worker.as_str(), "acknowledged": true}));
+        if let Some(node) = self.acknowledge.map(Text) {
+            return self.format.done(&self.target.invoke(AcknowledgeLostIndex { node }).await?);
         }
-        let sets = match &self.set {
-            Some(set) => vec![set.clone()],
-            None => calls.data_sets().await?.into_iter().map(|(set, _)| set).collect(),
-        };
-        let (mut rows, mut unavailable) = (Vec::<Row>::new(), None);
-        for set in sets {
-            let workers = calls.data(set.clone()).scrub().await.map_err(Failure::failed)?;
-            if workers.is_none() && self.set.is_some() {
-                let message = format!("set {set} not found: run `phalanx data ls` to list the sets");
-                return Err(Failure::new(Exit::NotFound, message));
-            }
-            // Replicas that have lost their entries have nothing to verify, and so report no damage.
-            if workers.is_some() && calls.data_set_health(&set).await?.unavailable().next().is_some() {
-                unavailable.get_or_insert_with(|| set.clone());
-            }
-            rows.extend(
-                workers.into_iter().flatten().map(|(worker, scrubbed)| (set.clone(), worker, scrubbed)),
-            );
-        }
-        match self.format.output {
-            Format::Json => print_json(&rows.iter().map(to_json).collect())?,
-            Format::Table => print_table(&table(&rows))?,
-        }
-        let damaged = rows.iter().fold(0_u64, |sum, (.., scrubbed)| sum.saturating_add(scrubbed.damaged));
+        let ScrubReport { workers, unavailable } =
+            self.target.invoke(ScrubData { set: self.set.map(Text) }).await?;
+        self.format.print(&workers, |workers| print_table(&table(workers)))?;
+        let damaged = workers.iter().fold(0_u64, |sum, worker| sum.saturating_add(worker.damaged));
         if damaged > 0 {
             return Err(Failure::failed(format!(
                 "damaged replicas: {damaged}; scrub again to confirm their repair, and check the disks"
             )));
         }
-        if let Some(set) = unavailable {
+        if let Some(set) = unavailable.first() {
             return Err(Failure::failed(format!(
                 "cannot verify all of {set}: the set is unavailable, so objects may be missing; see `phalanx data show {set}`"
             )));
         }
-        match rows.iter().find_map(|(set, worker, scrubbed)| Some((set, worker, scrubbed.error.as_ref()?))) {
-            Some((set, worker, error)) => {
-                Err(Failure::failed(format!("cannot verify {set} on {worker}: {error}")))
+        match workers.into_iter().find(|worker| worker.error.is_some()) {
+            Some(WorkerScrub { set, node, error: Some(error), .. }) => {
+                Err(Failure::failed(format!("cannot verify {set} on {node}: {error}")))
             }
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 }
 
-fn names(scrubbed: &Scrubbed) -> Vec<&str> {
-    scrubbed.names.iter().map(ObjectName::as_str).collect()
-}
-
-fn to_json((set, worker, scrubbed): &Row) -> Value {
-    json!({
-        "set": set.as_str(),
-        "node": worker.as_str(),
-        "objects": scrubbed.objects,
-        "bytes": scrubbed.bytes,
-        "damaged": scrubbed.damaged,
-        "damaged_names": names(scrubbed),
-        "error": scrubbed.error,
-    })
-}
-
-fn table(rows: &[Row]) -> Table {
+fn table(workers: &[WorkerScrub]) -> Table {
     let mut table = Table::new(&["SET", "WORKER", "OBJECTS", "SIZE", "DAMAGED", "DETAILS"])
         .key_columns(&["SET", "WORKER", "DAMAGED"]);
-    for (set, worker, scrubbed) in rows {
+    for worker in workers.iter().cloned() {
         table.row([
-            set.to_string(),
-            worker.to_string(),
-            scrubbed.objects.to_string(),
-            Size(scrubbed.bytes).to_string(),
-            scrubbed.damaged.to_string(),
-            scrubbed.error.clone().unwrap_or_else(|| names(scrubbed).join(", ")),
+            worker.set,
+            worker.node,
+            worker.objects.to_string(),
+            Size(worker.bytes).to_string(),
+            worker.damaged.to_string(),
+            worker.error.unwrap_or_else(|| worker.damaged_names.join(", ")),
         ]);
     }
     table

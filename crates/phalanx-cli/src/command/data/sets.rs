@@ -1,24 +1,19 @@
 //! `phalanx data create`, `show` and `move`: the commands for entire sets.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
-
 use clap::{Args, ValueEnum};
 use phalanx::{Metric, NodeId, Selector};
 use phalanx_data::{Policy, SetName};
+use phalanx_operator::api::Text;
+use phalanx_operator::api::data::{
+    CreateDataSet, DataSetHealth, DataSetSetting, GetDataSetHealth, MoveDataSet, parse_rank,
+};
 use phalanx_operator::forms::TimeSpan;
 use phalanx_placement::LabelPath;
-use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 
 use crate::exit::Failure;
-use crate::output::{Format, FormatArguments, Table, json as forms, print, print_json, terminal_width};
+use crate::output::{FormatArguments, Table, plural, print, terminal_width};
 use crate::size::Size;
 use crate::target::Target;
-use phalanx_operator::forms::data as form;
-
-/// Interval between checks of a move's progress.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(after_help = "A write is acknowledged once two workers have it on disk.
@@ -35,7 +30,7 @@ pub(super) struct Create {
     #[arg(long, value_name = "LABEL")]
     spread: Option<LabelPath>,
     /// Prefer workers with the lowest usage of this metric: disk, memory, load, cpu or mix [default: disk]
-    #[arg(long, value_name = "METRIC", value_parser = metric)]
+    #[arg(long, value_name = "METRIC", value_parser = parse_rank)]
     rank: Option<Metric>,
     /// Only place replicas on workers that match this label selector
     #[arg(long = "where", value_name = "SELECTOR")]
@@ -66,52 +61,27 @@ enum Setting {
     Where,
 }
 
-fn metric(text: &str) -> Result<Metric, &'static str> {
-    match text {
-        "disk" => Ok(Metric::Disk),
-        "memory" => Ok(Metric::Memory),
-        "load" => Ok(Metric::Load),
-        "cpu" => Ok(Metric::Cpu),
-        "mix" => Ok(Metric::Mix),
-        _ => Err("use disk, memory, load, cpu or mix"),
-    }
-}
-
-fn milliseconds(time: TimeSpan) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
 impl Create {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let mut policy = self.applied_to(Policy::default())?;
-        let calls = self.target.calls().await?;
-        if self.change
-            && let Some((_, current)) = calls.data_sets().await?.into_iter().find(|(set, _)| *set == self.set)
-        {
-            policy = self.applied_to(current)?;
-        }
-        let view = form::set(&self.set, &policy);
-        calls.create_data_set(self.set, policy, self.change).await?;
-        forms::done(self.format.output, &view)
-    }
-
-    /// Returns `policy` updated with the settings from the command line.
-    fn applied_to(&self, mut policy: Policy) -> Result<Policy, Failure> {
-        for setting in &self.unset {
-            match setting {
-                Setting::Keep => policy.keep_ms = None,
-                Setting::Spread => policy.spread = None,
-                Setting::Where => policy.selector = Selector::default(),
-            }
-        }
-        policy.copies = self.copies.unwrap_or(policy.copies);
-        policy.spread = self.spread.clone().or(policy.spread);
-        policy.rank = self.rank.unwrap_or(policy.rank);
-        policy.selector = self.selector.clone().unwrap_or(policy.selector);
-        policy.keep_ms = self.keep.map(milliseconds).or(policy.keep_ms);
-        policy.replace_after_ms = self.replace_after.map_or(policy.replace_after_ms, milliseconds);
-        policy.check().map_err(Failure::usage)?;
-        Ok(policy)
+        let unset = self.unset.iter().map(|setting| match setting {
+            Setting::Keep => DataSetSetting::Keep,
+            Setting::Spread => DataSetSetting::Spread,
+            Setting::Where => DataSetSetting::Where,
+        });
+        let request = CreateDataSet {
+            set: Text(self.set),
+            replicas: self.copies,
+            spread: self.spread.map(Text),
+            rank: self.rank.map(|rank| rank.to_string()),
+            r#where: self.selector.map(Text),
+            keep: self.keep.map(Text),
+            replace_after: self.replace_after.map(Text),
+            change: self.change,
+            unset: unset.collect(),
+        };
+        // Invalid settings are a usage error even if no node is reachable.
+        request.applied_to(Policy::default())?;
+        self.format.done(&self.target.invoke(request).await?)
     }
 }
 
@@ -127,51 +97,42 @@ pub(super) struct Show {
 
 impl Show {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let health = self.target.calls().await?.data_set_health(&self.set).await?;
-        let view = form::health(&self.set, &health);
-        if matches!(self.format.output, Format::Json) {
-            return print_json(&view);
-        }
-        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let size = |entry: &Value| Size(entry["bytes"].as_u64().unwrap_or_default()).to_string();
-        let [state, objects, complete, shards, replicas] =
-            ["state", "objects", "parts_whole", "parts", "copies"].map(|key| text(&view[key]));
-        let mut lines = vec![format!(
-            "{}: {state}; {}, {}; {complete} of {shards} shards fully replicated (replicas: {replicas})",
-            self.set,
-            crate::output::plural(objects, "object"),
-            size(&view)
-        )];
-        let unavailable: Vec<String> = health.unavailable().map(|shard| shard.part.to_string()).collect();
-        if !unavailable.is_empty() {
-            lines.push(format!(
-                "Unavailable shards, whose objects may be missing: {}",
-                unavailable.join(", ")
-            ));
-        }
-        let columns =
-            ["WORKER", "SHARDS", "SYNCING", "BEHIND", "LEAVING", "DAMAGED", "OBJECTS", "SIZE", "REACHABLE"];
-        let mut table =
-            Table::new(&columns).key_columns(&["WORKER", "REACHABLE", "SYNCING", "DAMAGED", "BEHIND"]);
-        for worker in view["workers"].as_array().into_iter().flatten() {
-            let [node, shard_count, syncing, behind, leaving, damaged, objects] =
-                ["node", "parts", "filling", "behind", "leaving", "damaged", "objects"]
-                    .map(|key| text(&worker[key]));
-            let reachable = if worker["answers"] == true { "yes" } else { "no" }.to_owned();
-            table.row([
-                node,
-                shard_count,
-                syncing,
-                behind,
-                leaving,
-                damaged,
-                objects,
-                size(worker),
-                reachable,
-            ]);
-        }
-        print(&format!("{}\n\n{}", lines.join("\n"), table.render_in(terminal_width(), false)))
+        let health = self.target.invoke(GetDataSetHealth { set: Text(self.set) }).await?;
+        self.format.print(&health, |health| print(&describe(health)))
     }
+}
+
+fn describe(health: &DataSetHealth) -> String {
+    let DataSetHealth { policy, state, complete_shards, shards, .. } = health;
+    let mut summary = format!(
+        "{}: {state}; {}, {}; {complete_shards} of {shards} shards fully replicated (replicas: {})\n",
+        policy.set,
+        plural(health.objects, "object"),
+        Size(health.bytes),
+        policy.replicas
+    );
+    if !health.unavailable.is_empty() {
+        let shards: Vec<String> = health.unavailable.iter().map(u8::to_string).collect();
+        summary += &format!("Unavailable shards, whose objects may be missing: {}\n", shards.join(", "));
+    }
+    let columns =
+        ["WORKER", "SHARDS", "SYNCING", "BEHIND", "LEAVING", "DAMAGED", "OBJECTS", "SIZE", "REACHABLE"];
+    let mut table =
+        Table::new(&columns).key_columns(&["WORKER", "REACHABLE", "SYNCING", "DAMAGED", "BEHIND"]);
+    for worker in &health.workers {
+        table.row([
+            worker.node.clone(),
+            worker.shards.to_string(),
+            worker.filling.to_string(),
+            worker.behind.to_string(),
+            worker.leaving.to_string(),
+            worker.damaged.to_string(),
+            worker.objects.to_string(),
+            Size(worker.bytes).to_string(),
+            if worker.is_reachable { "yes" } else { "no" }.to_owned(),
+        ]);
+    }
+    format!("{summary}\n{}", table.render_in(terminal_width(), false))
 }
 
 #[derive(Debug, Args)]
@@ -199,33 +160,8 @@ pub(super) struct Move {
 
 impl Move {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let calls = self.target.calls().await?;
-        if let Some(worker) = self.allow {
-            calls.avoid_data_worker(&self.set, worker.clone(), false).await?;
-            let done = json!({"set": self.set.as_str(), "node": worker.as_str(), "avoided": false});
-            return forms::done(self.format.output, &done);
-        }
-        let Some(worker) = self.from else { return Err(Failure::usage("--from is required")) };
-        calls.avoid_data_worker(&self.set, worker.clone(), true).await?;
-        let deadline = Instant::now() + *self.deadline;
-        loop {
-            let shards = calls.data_set_status(&self.set).await?;
-            let remaining =
-                shards.iter().filter(|shard| shard.copies.iter().any(|replica| replica.worker == worker));
-            let remaining: BTreeSet<u8> = remaining.map(|shard| shard.part.number()).collect();
-            if remaining.is_empty() {
-                let done = json!({"set": self.set.as_str(), "node": worker.as_str(), "avoided": true});
-                return forms::done(self.format.output, &done);
-            }
-            if Instant::now() >= deadline {
-                return Err(Failure::failed(format!(
-                    "{worker} still holds {} of {} after {} ({remaining:?}): check that another worker has free capacity",
-                    crate::output::plural(remaining.len(), "shard"),
-                    self.set,
-                    self.deadline
-                )));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+        let (from, allow) = (self.from.map(Text), self.allow.map(Text));
+        let request = MoveDataSet { set: Text(self.set), from, allow, deadline: Some(Text(self.deadline)) };
+        self.format.done(&self.target.invoke(request).await?)
     }
 }

@@ -6,17 +6,15 @@ use bytes::{Bytes, BytesMut};
 use clap::Args;
 use futures_util::{Stream, StreamExt, stream};
 use phalanx_data::{DataError, DataSet, Kept, SMALL_BYTES_MAX};
-use serde_json::{Value, json};
+use phalanx_operator::api::data::{DataPath, StoredObject};
 use tokio::io::AsyncReadExt;
 
 use super::connect;
-use super::location::Location;
 use crate::command::progress::Bars;
 use crate::exit::Failure;
-use crate::output::{Format, FormatArguments, json as forms, print_json};
+use crate::output::{Format, FormatArguments, print_json};
 use crate::size::Size;
 use crate::target::Target;
-use phalanx_operator::forms::data as form;
 
 /// Maximum number of concurrent uploads of large files. The limit for small files is higher, because their
 /// uploads mostly wait for the workers' disks, which commit many of them with one sync.
@@ -39,7 +37,7 @@ Examples: phalanx data put photos/2026/cat.jpg cat.jpg
 pub(super) struct Put {
     /// Object to write, or a directory in the set
     #[arg(value_name = "SET/NAME")]
-    place: Location,
+    place: DataPath,
     /// File to upload, or - to read from standard input
     file: PathBuf,
     /// Upload a directory recursively, following symbolic links
@@ -53,7 +51,7 @@ pub(super) struct Put {
 
 impl Put {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (_, set) = connect(&self.target, &self.place).await?;
+        let set = connect(&self.target, &self.place).await?;
         if self.file.as_os_str() == "-" {
             if self.place.is_directory() {
                 return Err(Failure::usage("an object name is required when reading from standard input"));
@@ -137,7 +135,9 @@ impl Put {
 
     fn report(&self, stored: &[(String, Kept)]) -> Result<(), Failure> {
         match self.format.output {
-            Format::Json => print_json(&stored.iter().map(to_json).collect()),
+            Format::Json => print_json(
+                &stored.iter().map(|(name, kept)| StoredObject::new(name, kept)).collect::<Vec<_>>(),
+            ),
             // An unconfirmed upload may still have been stored, so "0 objects" could be false.
             Format::Table if stored.is_empty() => Ok(()),
             Format::Table => {
@@ -213,11 +213,4 @@ async fn send(set: DataSet, name: String, path: PathBuf, bars: &Bars) -> UploadR
     let stored = set.put_file(&name, &path).await;
     bar.finish();
     (name, stored)
-}
-
-fn to_json((name, stored): &(String, Kept)) -> Value {
-    let mut view = form::entry(&stored.entry);
-    let workers: Vec<&str> = stored.workers.iter().map(|worker| worker.as_str()).collect();
-    forms::add(&mut view, json!({"name": name, "workers": workers}));
-    view
 }

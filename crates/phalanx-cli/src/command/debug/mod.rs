@@ -12,13 +12,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use phalanx::{MetricsFormat, SystemWallClock, WallClock};
-use phalanx_operator::forms::{finding, gather, job_row};
-use phalanx_operator::{Client, Facts, MissingNode, Node, Part, examine};
+use phalanx_operator::api::cluster::{FindingView, StatusView, gather};
+use phalanx_operator::api::jobs::JobSummary;
+use phalanx_operator::api::nodes::{NodeRecords, NodeView};
+use phalanx_operator::{Client, Facts, MissingNode, Node, Part};
 use serde_json::{Value, json};
 
 use super::events::newest;
 use crate::exit::Failure;
-use crate::output::json::{self as forms, Known};
 use crate::output::{json_text, print};
 use crate::target::Target;
 use tar::Archive;
@@ -86,9 +87,9 @@ impl Arguments {
 async fn bundle(client: &mut Client, facts: &Facts) -> Result<Vec<u8>, Failure> {
     let mut archive = Archive::new(SystemWallClock.unix_ms() / 1_000);
     let mut add = |name: &str, value: &Value| archive.add(name, &(json_text(value) + "\n"));
-    add("findings.json", &examine(facts).iter().map(finding).collect());
+    add("findings.json", &json!(FindingView::all(facts)));
     if let Some(status) = &facts.status {
-        add("status.json", &forms::status(status, &facts.notices));
+        add("status.json", &json!(StatusView::new(status, &facts.notices)));
         if let Part::Control(_) = status.part {
             let nodes = client.nodes().await?;
             add(
@@ -97,7 +98,8 @@ async fn bundle(client: &mut Client, facts: &Facts) -> Result<Vec<u8>, Failure> 
             );
         }
     }
-    add("jobs.json", &facts.jobs.iter().map(|facts| job_row(&facts.job, facts.waits.as_deref())).collect());
+    let jobs = facts.jobs.iter().map(|facts| json!(JobSummary::new(&facts.job, facts.waits.clone())));
+    add("jobs.json", &jobs.collect());
     let events = newest(client, EVENTS_MAX).await?;
     let events: Vec<String> = events.into_iter().map(|event| redact(event).to_string() + "\n").collect();
     archive.add("events.jsonl", &events.concat());
@@ -120,11 +122,11 @@ async fn bundle(client: &mut Client, facts: &Facts) -> Result<Vec<u8>, Failure> 
 }
 
 fn node(node: &Node) -> Value {
-    forms::node(Known { worker: Some(node), ..Known::default() })
+    json!(NodeView::from(NodeRecords { worker: Some(node), ..NodeRecords::default() }))
 }
 
 fn missing(missing: &MissingNode) -> Value {
-    forms::node(Known { missing: Some(missing), ..Known::default() })
+    json!(NodeView::from(NodeRecords { missing: Some(missing), ..NodeRecords::default() }))
 }
 
 /// Removes the fields of an event that may contain text from programs or users.

@@ -1,35 +1,12 @@
-//! Starts containers and streams their output until they exit.
+//! Streams a container's output until it exits.
 
 use std::time::Duration;
 
-use phalanx::{CallError, TaskId, WorkerHandle};
-use phalanx_drivers::docker::{Container, DockerError, Finished, OutputState, Run, follow, run};
-use tokio::time::sleep;
+use phalanx::{TaskId, WorkerHandle};
+use phalanx_drivers::docker::{Container, Finished, OutputState, follow};
 
-use super::super::remote::{Interruptible, PAGE_WAIT, START_POLL_INTERVAL, Why, Writer, reader};
+use super::super::remote::{Interruptible, PAGE_WAIT, Why, Writer, reader};
 use crate::exit::Failure;
-
-/// Starts a container, and waits until it is running or the worker reports an error.
-pub(super) async fn start(worker: &WorkerHandle, spec: Run) -> Result<Container, Failure> {
-    let container = run(worker, spec).await?;
-    let reader = reader(worker);
-    let started = async {
-        loop {
-            match follow(&reader, container.task().id(), 0, PAGE_WAIT).await {
-                // The output exists only after the worker's policy has accepted the container.
-                Err(CallError::Failed(DockerError::NoSuchOutput)) => sleep(START_POLL_INTERVAL).await,
-                Ok(page) if page.state == OutputState::Begins => {}
-                page => return page.map(drop),
-            }
-        }
-    };
-    tokio::select! {
-        biased;
-        end = container.finished() => { end?; }
-        started = started => started?,
-    }
-    Ok(container)
-}
 
 /// Writes a container's output, starting at offset `from`. If `should_follow` is set, also waits for new
 /// output. Returns the state of the output when reading stopped.

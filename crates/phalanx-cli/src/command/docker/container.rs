@@ -1,19 +1,18 @@
 //! `phalanx docker exec` and `rm`: run a command in a container, or remove a container that has no task.
 
 use std::io::ErrorKind;
-use std::time::Duration;
 
 use clap::Args;
-use phalanx::{CallOptions, NodeId};
-use phalanx_drivers::docker::{Container, Docker, Exec as ExecSpec, ExecOutput, orphans, remove};
-use serde_json::{Value, json};
+use phalanx::NodeId;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::docker::{ExecInContainer, RemoveContainer};
+use phalanx_operator::forms::{TaskName, TimeSpan};
 
 use super::super::remote::{exit_with, into_cli_failure, variable};
 use super::attach::code;
-use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, RawOutput, json as forms, print_json};
+use crate::exit::Failure;
+use crate::output::{FormatArguments, RawOutput};
 use crate::target::Target;
-use phalanx_operator::forms::{TaskName, TimeSpan, find};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -47,49 +46,31 @@ pub(super) struct Exec {
 
 impl Exec {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let format = self.format.output;
-        let output = self.execute().await.map_err(into_cli_failure)?;
-        match format {
-            Format::Json => print_json(&to_json(&output))?,
-            Format::Table => {
-                let mut raw = RawOutput::new(true);
-                for written in [raw.write_out(&output.stdout), raw.write_err(&output.stderr)] {
-                    match written {
-                        // A closed pipe must not replace the command's own exit code.
-                        Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
-                        written => written?,
-                    }
+        let request = ExecInContainer {
+            task: Text(self.task),
+            command: self.command,
+            env: self.env.into_iter().collect(),
+            dir: self.dir,
+            user: self.user,
+            timeout: Some(Text(self.timeout)),
+        };
+        let output = self.target.invoke(request).await.map_err(into_cli_failure)?;
+        self.format.print(&output, |output| {
+            let mut raw = RawOutput::new(true);
+            for written in [raw.write_out(&output.raw_stdout), raw.write_err(&output.raw_stderr)] {
+                match written {
+                    // A closed pipe must not replace the command's own exit code.
+                    Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
+                    written => written?,
                 }
             }
-        }
+            Ok(())
+        })?;
         if output.is_cut {
             errln!("phalanx: the command's output exceeded the size limit and was truncated");
         }
         exit_with(code(output.exit_code))
     }
-
-    async fn execute(self) -> Result<ExecOutput, Failure> {
-        let (mut client, calls) = self.target.client_and_calls().await?;
-        let (node, task) = find(&mut client, &calls, &self.task).await?;
-        let options = CallOptions { deadline: Duration::from(self.timeout), ..CallOptions::default() };
-        let worker = calls.worker(&node).with(options);
-        let container = Container::of(&worker, worker.task::<Docker>(&task).await?);
-        let environment = self.env.into_iter().collect();
-        let request = ExecSpec { command: self.command, environment, folder: self.dir, user: self.user };
-        Ok(container.exec(request).await?)
-    }
-}
-
-fn to_json(output: &ExecOutput) -> Value {
-    let text = |bytes| std::str::from_utf8(bytes).ok();
-    json!({
-        "exit_code": output.exit_code,
-        "stdout": text(&output.stdout),
-        "stdout_hex": forms::hex(&output.stdout),
-        "stderr": text(&output.stderr),
-        "stderr_hex": forms::hex(&output.stderr),
-        "is_cut": output.is_cut,
-    })
 }
 
 #[derive(Debug, Args)]
@@ -110,33 +91,16 @@ pub(super) struct Remove {
 
 impl Remove {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let worker = self.target.calls().await?.worker(&self.node);
-        let known = orphans(&worker).await?.into_iter().map(|orphan| orphan.container);
-        let known: Vec<String> = known.filter(|known| known.starts_with(&self.container)).collect();
-        let container = match &known[..] {
-            [only] => only.clone(),
-            [] => {
-                let message = format!("{} has no container {} without a task", self.node, self.container);
-                return Err(Failure::new(Exit::NotFound, message));
-            }
-            _ => {
-                return Err(Failure::usage(format!(
-                    "{} matches several containers: use a longer ID prefix",
-                    self.container
-                )));
-            }
-        };
-        remove(&worker, &container).await?;
-        forms::done(
-            self.format.output,
-            &json!({"node": self.node.as_str(), "container": container, "removed": true}),
-        )
+        let request = RemoveContainer { node: Text(self.node), container: self.container };
+        self.format.done(&self.target.invoke(request).await?)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use phalanx_drivers::docker::ExecOutput;
+    use phalanx_operator::api::docker::ContainerExecOutput;
+    use serde_json::json;
 
     #[test]
     fn json_output_is_stable() {
@@ -146,6 +110,6 @@ mod tests {
             stderr: (&b"\xff\x00"[..]).into(),
             is_cut: true,
         };
-        insta::assert_snapshot!(format!("{:#}", to_json(&output)));
+        insta::assert_snapshot!(format!("{:#}", json!(ContainerExecOutput::from(output))));
     }
 }

@@ -6,11 +6,14 @@ use bytes::{Bytes, BytesMut};
 use clap::Args;
 use futures_util::{Stream, stream};
 use phalanx::NodeId;
-use phalanx_drivers::docker::{ImageInfo, images, load, pull};
-use serde_json::{Value, json};
+use phalanx_drivers::docker::load;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::docker::{ImageView, ListImages, PullImage};
+use phalanx_operator::forms::Trouble;
+use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, stdin};
 
-use super::list::{created, short, with_query_timeout};
+use super::list::short;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, Table, print, print_json, print_table};
 use crate::size::Size;
@@ -63,40 +66,23 @@ pub(super) struct Load {
 
 impl Images {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let known = images(&with_query_timeout(self.target.calls().await?.worker(&self.node))).await?;
-        match self.format.output {
-            Format::Json => print_json(&known.iter().map(to_json).collect()),
-            Format::Table => print_table(&table(&known)),
-        }
+        let images = self.target.invoke(ListImages { node: Text(self.node) }).await?;
+        self.format.print(&images, |images| print_table(&table(images)))
     }
 }
 
-fn to_json(image: &ImageInfo) -> Value {
-    json!({
-        "image": image.reference,
-        "id": image.id,
-        "bytes": image.bytes,
-        "created": created(image.created_s),
-    })
-}
-
-fn table(images: &[ImageInfo]) -> Table {
+fn table(images: &[ImageView]) -> Table {
     let mut table = Table::new(&["IMAGE", "ID", "SIZE", "CREATED"]).key_columns(&["IMAGE"]);
-    for image in images {
-        let size = Size(image.bytes).to_string();
-        table.row([image.reference.clone(), short(&image.id), size, created(image.created_s)]);
+    for image in images.iter().cloned() {
+        table.row([image.image, short(&image.id), Size(image.bytes).to_string(), image.created]);
     }
     table
 }
 
 impl Pull {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let worker = self.target.calls().await?.worker(&self.node);
-        let id = pull(&worker, &self.image).await?;
-        match self.format.output {
-            Format::Json => print_json(&json!({"image": self.image, "id": id})),
-            Format::Table => print(&format!("{id}\n")),
-        }
+        let pulled = self.target.invoke(PullImage { node: Text(self.node), image: self.image }).await?;
+        self.format.print(&pulled, |pulled| print(&format!("{}\n", pulled.id)))
     }
 }
 
@@ -109,7 +95,7 @@ impl Load {
             Box::new(file.map_err(|error| Failure::usage(format!("{}: {error}", self.file.display())))?)
         };
         let worker = self.target.calls().await?.worker(&self.node);
-        let loaded = load(&worker, chunks(archive)).await?;
+        let loaded = load(&worker, chunks(archive)).await.map_err(Trouble::from)?;
         match self.format.output {
             Format::Json => print_json(&json!({"images": loaded})),
             Format::Table => print(&loaded.iter().map(|image| format!("{image}\n")).collect::<String>()),
@@ -128,7 +114,10 @@ fn chunks<R: AsyncRead + Send + Unpin>(archive: R) -> impl Stream<Item = std::io
 
 #[cfg(test)]
 mod tests {
+    use phalanx_drivers::docker::ImageInfo;
+
     use super::*;
+    use crate::output::samples::received;
 
     #[test]
     fn images_are_listed() {
@@ -138,8 +127,8 @@ mod tests {
             bytes: 5 << 20,
             created_s: 1_700_000_000,
         };
-        let images = [image];
-        insta::assert_snapshot!(format!("{}\n{:#}", table(&images).render(false), to_json(&images[0])));
+        let images = received(&[ImageView::from(image)]);
+        insta::assert_snapshot!(format!("{}\n{:#}", table(&images).render(false), json!(images[0])));
         insta::assert_snapshot!(table(&images).at_widths());
     }
 }

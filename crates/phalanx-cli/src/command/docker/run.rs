@@ -2,13 +2,14 @@
 
 use clap::Args;
 use phalanx::{NodeId, WorkerHandle};
-use phalanx_drivers::docker::{Container, Finished, Limits, Run as RunSpec};
-use serde_json::json;
+use phalanx_drivers::docker::{Container, Finished, Run as RunSpec};
+use phalanx_operator::api::Text;
+use phalanx_operator::api::docker::{RunContainer, start};
 
 use super::super::remote::{
     Interrupts, Writer, abandon, exit_with, forward_signals, interrupted, into_cli_failure, variable,
 };
-use super::attach::{code, start, stream_until_exit};
+use super::attach::{code, stream_until_exit};
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print, print_json_line};
 use crate::size::Size;
@@ -95,30 +96,26 @@ struct ContainerOptions {
 }
 
 impl ContainerOptions {
-    /// Builds the request to run `image` with these options. The container's output is not emitted as task
-    /// events.
-    fn into_request(self, image: String, command: Vec<String>) -> RunSpec {
-        RunSpec {
-            pull: self.pull.0,
-            entrypoint: (!self.entrypoint.is_empty()).then_some(self.entrypoint),
-            command: (!command.is_empty()).then_some(command),
-            environment: self.env.into_iter().collect(),
-            folder: self.dir,
+    fn into_request(self, node: NodeId, image: String, command: Vec<String>) -> RunContainer {
+        RunContainer {
+            node: Text(node),
+            image,
+            command,
+            pull: Some(Text(self.pull)),
+            entrypoint: self.entrypoint,
+            env: self.env.into_iter().collect(),
+            dir: self.dir,
             user: self.user,
-            limits: Limits {
-                memory_bytes: self.memory.map(|size| size.0),
-                cpu_percent: self.cpu_percent,
-                processes: self.processes,
-            },
-            network: self.network,
-            ports: self.port.into_iter().map(|argument| argument.0).collect(),
-            mounts: self.mount.into_iter().map(|argument| argument.0).collect(),
+            network: Some(self.network),
+            ports: self.port.into_iter().map(Text).collect(),
+            mounts: self.mount.into_iter().map(Text).collect(),
             read_only: self.read_only,
             init: self.init,
             privileged: self.privileged,
             keep: self.keep,
-            output_events: false,
-            ..RunSpec::new(image)
+            memory_bytes: self.memory.map(|size| size.0),
+            processes: self.processes,
+            cpu_percent: self.cpu_percent,
         }
     }
 }
@@ -140,19 +137,19 @@ impl Run {
 
     /// Starts the container detached, and prints the name of its task.
     async fn run_detached(self) -> Result<(), Failure> {
-        let worker = self.target.calls().await?.worker(&self.node);
-        let container = start(&worker, self.options.into_request(self.image, self.command)).await?;
-        let name = shown(&self.node, container.task().id());
+        let started =
+            self.target.invoke(self.options.into_request(self.node, self.image, self.command)).await?;
         match self.format.output {
-            Format::Json => print_json_line(&json!({"task": name, "node": self.node.as_str()})),
-            Format::Table => print(&format!("{name}\n")),
+            Format::Json => print_json_line(&started),
+            Format::Table => print(&format!("{}\n", started.task)),
         }
     }
 
     async fn execute(self) -> Result<Finished, Failure> {
         let mut interrupts = Interrupts::listen()?;
         let worker = self.target.calls().await?.worker(&self.node);
-        let request = self.options.into_request(self.image, self.command).attached();
+        let request =
+            RunSpec::from(self.options.into_request(self.node, self.image, self.command)).attached();
         let container = tokio::select! {
             biased;
             _ = interrupts.next() => return Err(interrupted("interrupted; the container may have started: see `phalanx docker ps`")),

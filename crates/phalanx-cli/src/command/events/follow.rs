@@ -10,12 +10,12 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use phalanx::{Boot, NodeId};
-use phalanx_operator::forms::{Merge, Window};
+use phalanx::NodeId;
+use phalanx_operator::forms::{ReorderBuffer, Window};
 use phalanx_operator::{
-    Calls, Client, EventKind, EventPage, EventsAsked, Failure as Refusal, FailureKind, Told, ToldEvent,
+    Calls, Client, EventKind, EventPage, EventsAsked, Failure as Refusal, FailureKind, Told,
 };
-use tokio::time::{Instant, interval, sleep, sleep_until};
+use tokio::time::{Instant, interval, sleep};
 
 use super::EventPrinter;
 use super::history::{others, warn_unreachable};
@@ -24,9 +24,6 @@ use crate::target::Target;
 
 /// Interval between refreshes of the list of control nodes.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(5);
-
-/// How long events are buffered so that they can be printed in order.
-const REORDER_WINDOW: Duration = Duration::from_millis(100);
 
 /// How long a long-poll request waits for new events.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -67,8 +64,7 @@ struct Session {
     members: BTreeSet<NodeId>,
     polls: FuturesUnordered<BoxFuture<'static, PollResult>>,
     polled_nodes: BTreeSet<NodeId>,
-    buffered: Vec<(Boot, Vec<ToldEvent>)>,
-    flush_at: Option<Instant>,
+    buffer: ReorderBuffer,
 }
 
 impl Follower {
@@ -131,15 +127,13 @@ impl Follower {
             members: BTreeSet::new(),
             polls: FuturesUnordered::new(),
             polled_nodes: BTreeSet::new(),
-            buffered: Vec::new(),
-            flush_at: None,
+            buffer: ReorderBuffer::default(),
         };
         let mut refreshes = interval(MEMBERS_INTERVAL);
         let lost = loop {
-            let flush_at = session.flush_at;
             tokio::select! {
                 biased;
-                () = async { sleep_until(flush_at.unwrap_or_else(Instant::now)).await }, if flush_at.is_some() => {
+                () = session.buffer.due(), if !session.buffer.is_empty() => {
                     if !session.output(printer)? {
                         return Ok(());
                     }
@@ -150,16 +144,16 @@ impl Follower {
                         if matches!(event.kind, EventKind::Joined { .. } | EventKind::Up(_)) {
                             refreshes.reset_immediately();
                         }
-                        session.buffer(&boot, window.take(event).collect());
+                        session.buffer.add(&boot, window.take(event).collect());
                     }
                     Ok(Some(Told::CaughtUp)) => {
                         self.connected_node = Some(boot.node.clone());
-                        session.buffer(&boot, window.end().into_iter().collect());
+                        session.buffer.add(&boot, window.end().into_iter().collect());
                     }
                     Ok(None) => break Failure::new(Exit::Unreachable, format!("{} has shut down", boot.node)),
                     Err(error) => break error.into(),
                 },
-                Some((node, answer)) = session.polls.next() => self.handle_response(&mut session, node, answer),
+                Some((node, response)) = session.polls.next() => self.handle_response(&mut session, node, response),
                 _ = refreshes.tick(), if !self.is_single_node => if let Err(failure) = self.refresh_members(&mut session).await {
                     break failure;
                 },
@@ -218,7 +212,7 @@ impl Follower {
                     errln!("phalanx: {node} is reachable again");
                 }
                 self.after.insert(node.clone(), page.through);
-                session.buffer(&page.node, page.events);
+                session.buffer.add(&page.node, page.events);
                 Duration::ZERO
             }
             Err(refusal) => {
@@ -234,29 +228,10 @@ impl Follower {
 }
 
 impl Session {
-    fn buffer(&mut self, boot: &Boot, events: Vec<ToldEvent>) {
-        if events.is_empty() {
-            return;
-        }
-        self.flush_at.get_or_insert_with(|| Instant::now() + REORDER_WINDOW);
-        match self.buffered.iter_mut().find(|(reporter, _)| reporter == boot) {
-            Some((_, buffered)) => buffered.extend(events),
-            None => self.buffered.push((boot.clone(), events)),
-        }
-    }
-
     /// Prints the buffered events in order. Returns `false` once the limit is reached.
     fn output(&mut self, output: &mut EventPrinter) -> Result<bool, Failure> {
-        self.flush_at = None;
-        let (mut merge, mut reporters) = (Merge::default(), Vec::new());
-        for (boot, events) in self.buffered.drain(..) {
-            let source = merge.source();
-            merge.add(source, events);
-            merge.end(source);
-            reporters.push(boot);
-        }
-        while let Some((at, event)) = merge.take_next() {
-            if !output.event(&reporters[at], &event)? {
+        for (reporter, event) in self.buffer.drain() {
+            if !output.event(&reporter, &event)? {
                 return Ok(false);
             }
         }
@@ -298,7 +273,7 @@ mod tests {
             connected_node: None,
         };
         let mut printer =
-            EventPrinter { format: Format::Table, remaining: None, shows_reporter: true, repeats: None };
+            EventPrinter { format: Format::Table, remaining: None, shows_reporter: true, deduplicator: None };
         // With its backoff, the follower connects twice per second for a minute. Reaching 1,000 connections
         // means that it does not back off.
         let drop_connections = async {

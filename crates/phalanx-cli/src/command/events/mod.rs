@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx::{Boot, SystemWallClock, WallClock};
-use phalanx_operator::forms::{Repeats, Since, since, told_event as form};
+use phalanx_operator::forms::{Deduplicator, EventView, Since, event_name, since, time};
 use phalanx_operator::{Client, EventKind, TaskTold, ToldEvent};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::exit::Failure;
 use crate::output::task::Ending;
-use crate::output::{Format, FormatArguments, escape, json, print_json_while_read, print_while_read};
+use crate::output::{Format, FormatArguments, escape, print_json_while_read, print_while_read};
 use crate::target::Target;
 use follow::Follower;
 use history::{EventFilter, History};
@@ -67,7 +67,7 @@ impl Arguments {
             format: self.format.output,
             remaining: self.limit.filter(|_| newest.is_none()),
             shows_reporter: number.is_none(),
-            repeats: (!self.all && number.is_none()).then(Repeats::default),
+            deduplicator: (!self.all && number.is_none()).then(Deduplicator::default),
         };
         if printer.remaining == Some(0) {
             return Ok(());
@@ -77,7 +77,7 @@ impl Arguments {
             match newest {
                 None if !printer.event(&reporter, &event)? => return Ok(()),
                 None => {}
-                Some(_) if printer.is_repeat(&reporter, &event) => {}
+                Some(_) if printer.is_duplicate(&reporter, &event) => {}
                 Some(newest) => {
                     last.push_back((reporter, event));
                     if last.len() as u64 > newest {
@@ -115,10 +115,10 @@ pub(super) async fn newest(client: &mut Client, count: u64) -> Result<Vec<Value>
         newest: Some(count),
     };
     let mut history = History::query(client, filter).await?;
-    let (mut repeats, mut newest) = (Repeats::default(), VecDeque::new());
+    let (mut deduplicator, mut newest) = (Deduplicator::default(), VecDeque::new());
     while let Some((reporter, event)) = history.next().await? {
-        if !repeats.is_repeat(&reporter, &event.kind) {
-            newest.push_back(form(&reporter, &event, true));
+        if !deduplicator.is_duplicate(&reporter, &event.kind) {
+            newest.push_back(json!(EventView::reported(&reporter, &event, true)));
             if newest.len() as u64 > count {
                 newest.pop_front();
             }
@@ -135,17 +135,19 @@ struct EventPrinter {
     /// Whether each line names the node that reported the event.
     shows_reporter: bool,
     /// The events already printed, for deduplication. `None` if duplicates are printed too.
-    repeats: Option<Repeats>,
+    deduplicator: Option<Deduplicator>,
 }
 
 impl EventPrinter {
-    fn is_repeat(&mut self, reporter: &Boot, event: &ToldEvent) -> bool {
-        self.repeats.as_mut().is_some_and(|repeats| repeats.is_repeat(reporter, &event.kind))
+    fn is_duplicate(&mut self, reporter: &Boot, event: &ToldEvent) -> bool {
+        self.deduplicator
+            .as_mut()
+            .is_some_and(|deduplicator| deduplicator.is_duplicate(reporter, &event.kind))
     }
 
     /// Prints an event unless it is a duplicate. Returns `false` once the limit is reached.
     fn event(&mut self, reporter: &Boot, event: &ToldEvent) -> Result<bool, Failure> {
-        if !self.is_repeat(reporter, event) {
+        if !self.is_duplicate(reporter, event) {
             self.print(reporter, event)?;
             if let Some(remaining) = &mut self.remaining {
                 *remaining = remaining.saturating_sub(1);
@@ -156,16 +158,16 @@ impl EventPrinter {
 
     fn print(&self, reporter: &Boot, event: &ToldEvent) -> Result<(), Failure> {
         match self.format {
-            Format::Json => print_json_while_read(&form(reporter, event, self.shows_reporter)),
+            Format::Json => print_json_while_read(&EventView::reported(reporter, event, self.shows_reporter)),
             Format::Table => print_while_read(&(line(event, self.shows_reporter.then_some(reporter)) + "\n")),
         }
     }
 }
 
 fn line(event: &ToldEvent, reporter: Option<&Boot>) -> String {
-    let name = json::event_name(&event.kind);
+    let name = event_name(&event.kind);
     let reporter = reporter.map(|reporter| format!("{:<12}  ", reporter.node.as_str())).unwrap_or_default();
-    let (time, description) = (json::time(event.unix_ms), describe(&event.kind));
+    let (time, description) = (time(event.unix_ms), describe(&event.kind));
     escape::line(format!("{}  {time}  {reporter}{name:<18}  {description}", event.number).trim_end())
         .into_owned()
 }
@@ -250,7 +252,7 @@ mod tests {
             (event(EventKind::PartitionOccurred), event(EventKind::Down(samples::boot("control-2"))));
         assert!(line(&down, Some(&reporter)).contains("Z  control-1     down "));
         let nodes = |event, names| {
-            let view = form(&reporter, event, names);
+            let view = json!(EventView::reported(&reporter, event, names));
             (view["node"].as_str().map(str::to_owned), view["told_by"].as_str() == Some("control-1"))
         };
         assert_eq!(nodes(&down, true), (Some("control-2".to_owned()), true));

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx::JobSpec;
-use phalanx_operator::Client;
+use phalanx_operator::api::Context;
+use phalanx_operator::api::jobs::{ApplyJob, DiffJob, JobVersion};
 use phalanx_operator::forms::TimeSpan;
-use serde_json::json;
 
-use super::diff::compare;
+use super::diff::print_diff;
 use super::poll::until_settled;
 use super::read::read;
 use crate::exit::Failure;
@@ -55,32 +55,35 @@ pub(crate) struct Apply {
 
 impl Apply {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let spec = read(&self.file)?;
-        let mut client = self.target.connect().await?;
+        // Parse the file here too, so that errors name it and need no connection.
+        let (spec, file) = read(&self.file)?;
+        let cx = self.target.context().await?.with_body(file);
         if self.dry_run {
-            return compare(&mut client, spec, self.format.output).await;
+            return print_diff(&cx.invoke(DiffJob {}).await?, self.format.output);
         }
-        let spec = client.apply_job(spec).await?;
-        report(&mut client, &spec, &self.wait, self.format.output).await
+        print_version(&cx.invoke(ApplyJob {}).await?, self.format.output)?;
+        self.wait.until_settled(&cx, &spec, self.format.output).await
     }
 }
 
-/// Prints the new version of a changed job, and waits for the job if `--wait` was given.
-pub(super) async fn report(
-    client: &mut Client,
-    spec: &JobSpec,
-    wait: &Wait,
-    format: Format,
-) -> Result<(), Failure> {
-    match format {
-        Format::Json => {
-            let view = json!({"name": spec.name.as_str(), "version": spec.version, "task_version": spec.task_version});
-            print_json_line(&view)?;
-        }
-        Format::Table => errln!("{} is at version {}", spec.name, spec.version),
+impl Wait {
+    /// If `--wait` was given, waits until the job runs as `applied` specifies.
+    pub(super) async fn until_settled(
+        &self,
+        cx: &Context,
+        applied: &JobSpec,
+        format: Format,
+    ) -> Result<(), Failure> {
+        let Some(limit) = self.wait else { return Ok(()) };
+        until_settled(&mut cx.client().await?, applied, Duration::from(limit), format).await
     }
-    if let Some(limit) = wait.wait {
-        until_settled(client, spec, Duration::from(limit), format).await?;
+}
+
+/// Prints the new version of a changed job.
+pub(super) fn print_version(job: &JobVersion, format: Format) -> Result<(), Failure> {
+    match format {
+        Format::Json => print_json_line(job)?,
+        Format::Table => errln!("{} is at version {}", job.name, job.version),
     }
     Ok(())
 }

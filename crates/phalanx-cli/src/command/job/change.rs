@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
-use phalanx::{Count, JobName, JobSpec};
+use phalanx::{JobName, JobSpec};
+use phalanx_operator::api::jobs::{JobVersion, RemoveJob, RestartJob, ScaleJob, StartJob, StopJob};
+use phalanx_operator::api::{ApiOperation, Text};
 use phalanx_operator::forms::TimeSpan;
-use serde_json::json;
 
-use super::apply::{Wait, report};
+use super::apply::{Wait, print_version};
 use super::poll::until_gone;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print_json_line};
@@ -76,83 +77,60 @@ struct Change {
 }
 
 impl Change {
-    /// Reads the job's spec, applies `change` to it, and writes it back. A concurrent change by another
-    /// operator may be overwritten.
-    async fn update(
-        self,
-        job: JobName,
-        change: impl FnOnce(&mut JobSpec) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let mut client = self.target.connect().await?;
-        let mut spec = client.job(job).await?.spec;
-        change(&mut spec)?;
-        let spec = client.apply_job(spec).await?;
-        report(&mut client, &spec, &self.wait, self.format.output).await
+    /// Invokes an operation that changes `job`. `stopped` is the job's flag afterwards, if the operation sets it.
+    async fn run<O>(self, job: &JobName, stopped: Option<bool>, operation: O) -> Result<(), Failure>
+    where
+        O: ApiOperation<Response = JobVersion>,
+    {
+        let (cx, format) = (self.target.context().await?, self.format.output);
+        if self.wait.wait.is_none() {
+            return print_version(&cx.invoke(operation).await?, format);
+        }
+        // Read the spec first, so that the wait notices every later change by another command.
+        let spec = cx.client().await?.job(job.clone()).await?.spec;
+        print_version(&cx.invoke(operation).await?, format)?;
+        let expected = JobSpec { stopped: stopped.unwrap_or(spec.stopped), ..spec };
+        self.wait.until_settled(&cx, &expected, format).await
     }
 }
 
 impl Scale {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Self { job, count, change } = self;
-        let scale = |spec: &mut JobSpec| {
-            if spec.count == Count::PerNode {
-                return Err(Failure::failed(format!(
-                    "cannot scale {}: it is a per-node job; apply it with a numeric count instead",
-                    spec.name
-                )));
-            }
-            spec.count = Count::Exactly(count);
-            Ok(())
-        };
-        change.update(job, scale).await
+        self.change.run(&self.job, None, ScaleJob { name: Text(self.job.clone()), to: self.count }).await
     }
 }
 
 impl Stop {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let stop = |spec: &mut JobSpec| {
-            spec.stopped = true;
-            Ok(())
-        };
-        self.change.update(self.job, stop).await
+        self.change.run(&self.job, Some(true), StopJob { name: Text(self.job.clone()) }).await
     }
 }
 
 impl Start {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Change { wait, target, format } = self.change;
-        let mut client = target.connect().await?;
-        let spec = client.start_job(self.job).await?;
-        report(&mut client, &spec, &wait, format.output).await
+        self.change.run(&self.job, Some(false), StartJob { name: Text(self.job.clone()) }).await
     }
 }
 
 impl Restart {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Change { wait, target, format } = self.change;
-        let mut client = target.connect().await?;
-        let spec = client.restart_job(self.job).await?;
-        report(&mut client, &spec, &wait, format.output).await
+        self.change.run(&self.job, Some(false), RestartJob { name: Text(self.job.clone()) }).await
     }
 }
 
 impl Remove {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let mut client = self.target.connect().await?;
-        client.remove_job(self.job.clone()).await?;
+        let cx = self.target.context().await?;
+        let mut removed = cx.invoke(RemoveJob { name: Text(self.job.clone()) }).await?;
         if let Some(limit) = self.wait {
-            until_gone(&mut client, &self.job, Duration::from(limit)).await?;
+            until_gone(&mut cx.client().await?, &self.job, Duration::from(limit)).await?;
+            removed.gone = true;
         }
         match self.format.output {
-            Format::Json => print_json_line(&json!({"name": self.job.as_str(), "gone": self.wait.is_some()})),
-            Format::Table if self.wait.is_some() => {
-                errln!("{} is removed", self.job);
-                Ok(())
-            }
-            Format::Table => {
-                errln!("{} is being removed", self.job);
-                Ok(())
-            }
+            Format::Json => print_json_line(&removed)?,
+            Format::Table if removed.gone => errln!("{} is removed", self.job),
+            Format::Table => errln!("{} is being removed", self.job),
         }
+        Ok(())
     }
 }

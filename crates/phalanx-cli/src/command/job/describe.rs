@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use clap::Args;
-use phalanx::{Count, InstanceRecord, JobName, JobSpec, Jobs, LostPolicy};
-use phalanx_operator::JobDetails;
+use phalanx::JobName;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::jobs::{DescribeJob, JobCount, JobDescription, JobInstance};
 
 use crate::exit::Failure;
 use crate::output::task::command_line;
-use crate::output::{Format, FormatArguments, Table, escape, print, print_json, terminal_width};
+use crate::output::{FormatArguments, Table, escape, instance_name, plural, print, terminal_width};
 use crate::target::Target;
-use phalanx_operator::forms::{self, Ages, ages, health_words, program, reason, shown};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx job describe shop/web")]
@@ -25,88 +25,61 @@ pub(crate) struct Describe {
 
 impl Describe {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.client_and_calls().await?;
-        let details = client.job(self.job).await?;
-        let wait_reason = reason(&mut client, &details).await?;
-        let ages = ages(&calls, &details.instances).await;
-        match self.format.output {
-            Format::Json => print_json(&forms::job(&details, &ages, wait_reason.as_deref())),
-            Format::Table => print(&text(&details, &ages, wait_reason.as_deref(), terminal_width())),
-        }
+        let job = self.target.invoke(DescribeJob { name: Text(self.job) }).await?;
+        self.format.print(&job, |job| print(&text(job, terminal_width())))
     }
 }
 
-fn format_duration(time: Duration) -> String {
-    humantime::format_duration(time).to_string()
+fn format_seconds(seconds: f64) -> String {
+    humantime::format_duration(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)).to_string()
 }
 
-fn summary_lines(details: &JobDetails, wait_reason: Option<&str>) -> Vec<String> {
-    let spec = &details.spec;
-    let mut lines = Vec::new();
-    let mut field = |name: &str, value: String| lines.push(format!("{name:<10}{value}"));
-    field("job", spec.name.to_string());
-    field("status", details.status.clone());
-    if let Some(wait_reason) = wait_reason {
-        field("reason", wait_reason.to_owned());
-    }
-    field("version", format!("{} (task version {})", spec.version, spec.task_version));
-    field("class", format!("{}/{}", spec.class.name, spec.class.version));
-    let runs = program(spec);
-    if !runs.is_empty() {
-        field("program", command_line(&runs));
-    }
-    let count = match spec.count {
-        Count::Exactly(count) => count.to_string(),
-        Count::PerNode => "per-node".to_owned(),
+fn summary_lines(job: &JobDescription) -> Vec<String> {
+    let count = match &job.count {
+        JobCount::Number(count) => count.to_string(),
+        JobCount::Keyword(keyword) => keyword.clone(),
     };
-    field("count", if spec.stopped { format!("{count}, stopped") } else { count });
-    let selector = spec.requirements.selector.of_labels().to_string();
-    if !selector.is_empty() {
-        field("where", selector);
-    }
-    if let Some(health) = health_words(spec) {
-        field("health", health);
-    }
-    field("restart", restart(spec));
-    field(
-        "on lost",
-        match spec.on_lost {
-            LostPolicy::Keep => "keep".to_owned(),
-            LostPolicy::StopAfter(after) => format!("stop after {}", format_duration(after)),
-            LostPolicy::Replace { lost_after } => format!("replace after {}", format_duration(lost_after)),
-        },
-    );
-    lines
+    let on_lost = match (job.on_lost.stop_after_seconds, job.on_lost.replace_after_seconds) {
+        (Some(after), _) => format!("stop after {}", format_seconds(after)),
+        (_, Some(after)) => format!("replace after {}", format_seconds(after)),
+        (None, None) => "keep".to_owned(),
+    };
+    let fields = [
+        ("job", job.name.clone()),
+        ("status", job.status.clone()),
+        ("reason", job.waits.clone().unwrap_or_default()),
+        ("version", format!("{} (task version {})", job.version, job.task_version)),
+        ("class", job.class.clone()),
+        ("program", command_line(&job.program)),
+        ("count", if job.stopped { format!("{count}, stopped") } else { count }),
+        ("where", job.r#where.clone()),
+        ("health", job.health.as_ref().map(ToString::to_string).unwrap_or_default()),
+        ("restart", restart(job)),
+        ("on lost", on_lost),
+    ];
+    let present = fields.into_iter().filter(|(_, value)| !value.is_empty());
+    present.map(|(name, value)| format!("{name:<10}{value}")).collect()
 }
 
-fn restart(spec: &JobSpec) -> String {
-    let restart = &spec.restart;
+fn restart(JobDescription { restart, .. }: &JobDescription) -> String {
     let limit = restart.restarts_max.map_or(String::new(), |limit| {
-        format!(", at most {} in {}", crate::output::plural(limit, "time"), format_duration(restart.window))
+        format!(", at most {} in {}", plural(limit, "time"), format_seconds(restart.window_seconds))
     });
-    let backoff =
-        format!("{} to {}", format_duration(restart.pause_initial), format_duration(restart.pause_max));
-    format!("{}, backoff {backoff}{limit}", forms::when(restart.when))
+    let [initial, max] = [restart.pause_initial_seconds, restart.pause_max_seconds].map(format_seconds);
+    format!("{}, backoff {initial} to {max}{limit}", restart.when)
 }
 
-fn table(instances: &[InstanceRecord], ages: &Ages) -> Table {
+fn table(job: &JobDescription) -> Table {
     let mut table = Table::new(&["INSTANCE", "STATE", "ATTEMPT", "NODE", "RUN TIME", "TASK"])
         .key_columns(&["INSTANCE", "STATE", "TASK"]);
-    for record in instances {
-        let node = record.place.as_ref().map(|placement| placement.node.to_string()).unwrap_or_default();
-        let age = ages.get(&record.instance).map(|ms| format_duration(Duration::from_secs(ms / 1_000)));
-        let task = record
-            .place
-            .as_ref()
-            .zip(Jobs::task(record))
-            .map(|(placement, task)| shown(&placement.node, &task));
+    for instance in &job.instances {
         table.row([
-            crate::output::instance_name(&record.job, &record.instance),
-            record.state.to_string(),
-            record.attempt.to_string(),
-            node,
-            age.unwrap_or_default(),
-            task.unwrap_or_default(),
+            instance_name(&job.name, &instance.instance),
+            instance.state.clone(),
+            instance.attempt.to_string(),
+            instance.node.clone().unwrap_or_default(),
+            instance.running_ms.map(|ms| format_seconds((ms / 1_000) as f64)).unwrap_or_default(),
+            instance.task.clone().unwrap_or_default(),
         ]);
     }
     table
@@ -114,31 +87,26 @@ fn table(instances: &[InstanceRecord], ages: &Ages) -> Table {
 
 /// Returns the lines that describe how an instance's last attempt ended, followed by its last lines of
 /// output.
-fn last_exit(record: &InstanceRecord) -> Vec<String> {
-    // Skip attempts that were refused for lack of capacity: the summary already shows that the job is
-    // waiting.
-    let Some(ended) = record.ended.iter().rfind(|ended| !ended.found_no_room()) else { return Vec::new() };
+fn last_exit(job: &str, instance: &JobInstance) -> Vec<String> {
+    let Some(ended) = instance.ended.last() else { return Vec::new() };
     let node = ended.node.as_ref().map_or(String::new(), |node| format!(" on {node}"));
     let reason = if ended.reason.is_empty() { String::new() } else { format!(": {}", ended.reason) };
-    let heading = format!(
-        "{} attempt {}{node} {}{reason}",
-        crate::output::instance_name(&record.job, &record.instance),
-        ended.attempt,
-        ended.state
-    );
+    let name = instance_name(job, &instance.instance);
+    let heading = format!("{name} attempt {}{node} {}{reason}", ended.attempt, ended.state);
     let lines = ended.last_lines.iter().map(|line| format!("    {line}"));
     [heading].into_iter().chain(lines).collect()
 }
 
-fn text(details: &JobDetails, ages: &Ages, wait_reason: Option<&str>, width: Option<usize>) -> String {
-    let mut text = escape::lines(summary_lines(details, wait_reason));
-    if !details.instances.is_empty() {
-        text.push_str(&format!("\n{}", table(&details.instances, ages).render_in(width, false)));
+fn text(job: &JobDescription, width: Option<usize>) -> String {
+    let mut text = escape::lines(summary_lines(job));
+    if !job.instances.is_empty() {
+        text.push_str(&format!("\n{}", table(job).render_in(width, false)));
     }
-    if details.more > 0 {
-        text.push_str(&format!("and {} more\n", details.more));
+    if job.more > 0 {
+        text.push_str(&format!("and {} more\n", job.more));
     }
-    let exits: Vec<String> = details.instances.iter().flat_map(last_exit).collect();
+    let exits: Vec<String> =
+        job.instances.iter().flat_map(|instance| last_exit(&job.name, instance)).collect();
     if !exits.is_empty() {
         text.push_str(&format!("\n{}", escape::lines(exits)));
     }
@@ -148,10 +116,15 @@ fn text(details: &JobDetails, ages: &Ages, wait_reason: Option<&str>, width: Opt
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use phalanx::{Attempt, Class, EndedAttempt, InstanceName, InstanceState};
+    use phalanx::{
+        Attempt, Class, Count, EndedAttempt, InstanceName, InstanceRecord, InstanceState, JobSpec, LostPolicy,
+    };
+    use phalanx_operator::JobDetails;
+    use phalanx_operator::api::jobs::RunTimes;
+    use serde_json::json;
 
     use super::*;
-    use crate::output::samples::id;
+    use crate::output::samples::{id, received};
 
     fn record(index: u32, state: InstanceState, ended: Vec<EndedAttempt>) -> InstanceRecord {
         InstanceRecord {
@@ -191,10 +164,10 @@ mod tests {
             record(1, InstanceState::Pending, vec![ended]),
         ];
         let details = JobDetails { spec, status: "degraded".into(), instances, more: 7 };
-        let ages = Ages::from([(InstanceName::Index(0), 61_500)]);
-        let wait_reason = Some("no worker matches: of 1 worker 1 is not ready");
-        let view = forms::job(&details, &ages, wait_reason);
-        insta::assert_snapshot!(format!("{}\n{view:#}", text(&details, &ages, wait_reason, None)));
-        insta::assert_snapshot!(table(&details.instances, &ages).at_widths());
+        let run_times = RunTimes::from([(InstanceName::Index(0), 61_500)]);
+        let waits = Some("no worker matches: of 1 worker 1 is not ready".to_owned());
+        let job = received(&JobDescription::new(&details, &run_times, waits));
+        insta::assert_snapshot!(format!("{}\n{:#}", text(&job, None), json!(job)));
+        insta::assert_snapshot!(table(&job).at_widths());
     }
 }

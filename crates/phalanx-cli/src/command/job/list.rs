@@ -1,11 +1,10 @@
 //! `phalanx job ls`: lists jobs.
 
 use clap::Args;
-use phalanx_operator::JobLine;
-use phalanx_operator::forms::{Waits, jobs as forms, reasons};
+use phalanx_operator::api::jobs::{JobSummary, ListJobs};
 
 use crate::exit::Failure;
-use crate::output::{Format, FormatArguments, Table, print_json, print_table};
+use crate::output::{FormatArguments, Table, print_table};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -18,33 +17,37 @@ pub(crate) struct List {
 
 impl List {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let mut client = self.target.connect().await?;
-        let jobs = client.jobs().await?;
-        let waits = reasons(&mut client, &jobs).await?;
-        match self.format.output {
-            Format::Json => print_json(&forms(&jobs, &waits)),
-            Format::Table => print_table(&table(&jobs, &waits)),
-        }
+        let jobs = self.target.invoke(ListJobs::default()).await?;
+        self.format.print(&jobs, |jobs| print_table(&table(jobs)))
     }
 }
 
-fn table(jobs: &[JobLine], waits: &Waits) -> Table {
+fn table(jobs: &[JobSummary]) -> Table {
     let mut table = Table::new(&["JOB", "STATUS", "RUNNING", "DESIRED", "CLASS", "VERSION", "REASON"])
         .key_columns(&["JOB", "STATUS"])
         .reason_columns(&["REASON"]);
-    for job in jobs {
-        let desired = job.desired.map_or("per-node".to_owned(), |count| count.to_string());
-        let (running, version) = (job.running.to_string(), job.version.to_string());
-        let (name, status, class) = (job.name.to_string(), job.status.clone(), job.class.clone());
-        let waits = waits.get(&job.name).cloned().unwrap_or_default();
-        table.row([name, status, running, desired, class, version, waits]);
+    for JobSummary { name, status, running, desired, class, version, waits } in jobs.iter().cloned() {
+        let desired = desired.map_or("per-node".to_owned(), |count| count.to_string());
+        table.row([
+            name,
+            status,
+            running.to_string(),
+            desired,
+            class,
+            version.to_string(),
+            waits.unwrap_or_default(),
+        ]);
     }
     table
 }
 
 #[cfg(test)]
 mod tests {
+    use phalanx_operator::JobLine;
+    use serde_json::json;
+
     use super::*;
+    use crate::output::samples::received;
 
     #[test]
     fn jobs_are_listed() {
@@ -56,10 +59,12 @@ mod tests {
             running: 3,
             status: status.to_owned(),
         };
-        let jobs = [job("shop/web", Some(4), "placing"), job("watch", None, "placed")];
-        let waits = Waits::from([(jobs[0].name.clone(), "2 workers are full (64 of 64 tasks)".to_owned())]);
-        let views = forms(&jobs, &waits);
-        insta::assert_snapshot!(format!("{}\n{views:#}", table(&jobs, &waits).render(false)));
-        insta::assert_snapshot!(table(&jobs, &waits).at_widths());
+        let waits = "2 workers are full (64 of 64 tasks)".to_owned();
+        let jobs = received(&[
+            JobSummary::new(&job("shop/web", Some(4), "placing"), Some(waits)),
+            JobSummary::new(&job("watch", None, "placed"), None),
+        ]);
+        insta::assert_snapshot!(format!("{}\n{:#}", table(&jobs).render(false), json!(jobs)));
+        insta::assert_snapshot!(table(&jobs).at_widths());
     }
 }

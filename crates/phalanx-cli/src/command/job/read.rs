@@ -1,47 +1,28 @@
-//! Reads a job file in TOML, and reports every error with its key.
+//! Reads a job file from a path or from standard input.
 
-use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use bytes::Bytes;
 use phalanx::JobSpec;
-use phalanx_base::saved_text;
-use phalanx_operator::forms::job_of as spec;
+use phalanx_operator::api::jobs::{FILE_BYTES_MAX, parse_job_file};
 
 use crate::exit::Failure;
-use crate::size::Size;
-use crate::toml_file;
 
-/// Size limit of a job file. The cluster would reject a larger job anyway.
-const FILE_BYTES_MAX: u64 = 64 << 10;
-
-/// Reads a job spec from a file, or from standard input if `path` is `-`.
-pub(super) fn read(path: &Path) -> Result<JobSpec, Failure> {
-    let source = if path.as_os_str() == "-" { "standard input".into() } else { path.display().to_string() };
-    let invalid = |message: String| Failure::usage(format!("{source}: {message}"));
-    let text = text(path).map_err(|error| invalid(error.to_string()))?;
-    let table = toml_file::table(&text)
-        .map_err(|(line, message)| Failure::usage(format!("{source}:{line}: {message}")))?;
-    spec(table).map_err(|errors| {
-        let lines: Vec<String> = errors.iter().map(|error| format!("{source}: {error}")).collect();
-        Failure::usage(lines.join("\n"))
-    })
-}
-
-fn text(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
+/// Reads a job file, or standard input if `path` is `-`. Returns the job spec and the file's contents.
+pub(super) fn read(path: &Path) -> Result<(JobSpec, Bytes), Failure> {
     // Read one byte past the limit, so that an oversized file is rejected instead of truncated.
-    let read = match path.as_os_str() == "-" {
-        true => io::stdin().lock().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?,
-        false => File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?,
+    let (limit, mut bytes) = (FILE_BYTES_MAX as u64 + 1, Vec::new());
+    let (source, result) = match path.as_os_str() == "-" {
+        true => ("standard input".to_owned(), io::stdin().lock().take(limit).read_to_end(&mut bytes)),
+        false => (
+            path.display().to_string(),
+            File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes)),
+        ),
     };
-    match read as u64 > FILE_BYTES_MAX {
-        true => {
-            Err(io::Error::other(format!("too large for a job file: the limit is {}", Size(FILE_BYTES_MAX))))
-        }
-        false => saved_text(&bytes).map(Cow::into_owned).map_err(io::Error::other),
-    }
+    result.map_err(|error| Failure::usage(format!("{source}: {error}")))?;
+    Ok((parse_job_file(&source, &bytes)?, bytes.into()))
 }
 
 #[cfg(all(test, feature = "process"))]
@@ -56,11 +37,12 @@ mod tests {
     #[cfg(feature = "docker")]
     use phalanx_drivers::docker::Docker;
     use phalanx_drivers::process::{Limits, Process, Run};
+    use phalanx_operator::forms::job_of;
 
     use super::*;
 
     fn read(text: &str) -> Result<JobSpec, Vec<String>> {
-        spec(toml::from_str(text).expect("the tests write TOML"))
+        job_of(toml::from_str(text).expect("the tests write TOML"))
     }
 
     const LEAST: &str = "name = \"web\"\ncount = 3\n[process]\nprogram = \"sh\"\n";
@@ -193,7 +175,7 @@ mod tests {
         let path = directory.path().join("web.toml");
         let read = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
-            super::read(&path).map_err(|failure| failure.to_string())
+            super::read(&path).map(|(spec, _)| spec).map_err(|failure| failure.to_string())
         };
         let usual = LEAST.to_owned() + "memory = \"1GiB\"\n[restart]\nwhen = \"always\"\nwindow = \"90s\"\n";
         let typed = usual.replace("1GiB", "1G").replace("always", "Always").replace("90s", "90 S");

@@ -2,7 +2,8 @@
 
 use clap::Args;
 use phalanx::JobName;
-use phalanx_operator::forms::file_of;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::jobs::ShowJob;
 
 use crate::exit::Failure;
 use crate::output::print;
@@ -22,21 +23,19 @@ pub(crate) struct Show {
 
 impl Show {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let spec = self.target.connect().await?.job(self.job).await?.spec;
-        let file = file_of(&spec);
-        // The node removes the body for a caller who may not run the class. These classes always have one.
-        if spec.body.is_empty() && matches!(spec.class.name.as_str(), "process" | "docker") {
+        let job = self.target.invoke(ShowJob { name: Text(self.job) }).await?;
+        if job.hidden {
             errln!(
                 "phalanx: the job's task definition is hidden, because you lack permission to run the job \
                  class {}: do not apply this output",
-                spec.class.name
+                job.class.split('/').next().unwrap_or_default()
             );
-        } else if !file.is_whole {
+        } else if !job.complete {
             errln!(
                 "phalanx: this job was created through the API and cannot be fully expressed as a job \
                  file: do not apply this output"
             );
         }
-        print(&file.text)
+        print(&job.file)
     }
 }

@@ -1,45 +1,11 @@
-//! Formats MQTT clients as tables, text and JSON.
+//! Formats MQTT clients as tables and text.
 
-use phalanx::NodeId;
-use phalanx_operator::{MqttClient, MqttConnection};
-use serde_json::{Value, json};
+use phalanx_operator::api::mqtt::{MqttClientView, MqttConnectionView, MqttSessionView};
 
-use crate::output::{Table, escape, json as forms};
+use crate::output::{Table, escape, plural};
 use crate::size::Size;
 
-/// An MQTT client, and the control node that holds its session.
-pub(super) type HostedClient<'a> = (&'a MqttClient, &'a NodeId);
-
-/// Returns the JSON view of a client for `mqtt ls`.
-pub(super) fn view(found: &HostedClient<'_>) -> Value {
-    let mut view = json!({"client": found.0.id});
-    forms::add(&mut view, session(found));
-    view
-}
-
-/// Returns the JSON view of a client's session on one control node.
-pub(super) fn session((client, node): &HostedClient<'_>) -> Value {
-    let connection = |connection: &MqttConnection| {
-        json!({
-            "address": connection.address.to_string(),
-            "version": connection.version,
-            "since": forms::time(connection.since_unix_ms),
-        })
-    };
-    json!({
-        "node": node.as_str(),
-        "user": client.user,
-        "connection": client.connection.as_ref().map(connection),
-        "session_expiry_seconds": client.session_expiry_seconds,
-        "subscriptions": client.subscriptions,
-        "queued": client.queued,
-        "queued_bytes": client.queued_bytes,
-        "in_flight": client.in_flight,
-        "lost": client.lost,
-    })
-}
-
-pub(super) fn table(found: &[HostedClient<'_>]) -> Table {
+pub(super) fn table(clients: &[MqttClientView]) -> Table {
     let mut table = Table::new(&[
         "CLIENT",
         "NODE",
@@ -51,52 +17,44 @@ pub(super) fn table(found: &[HostedClient<'_>]) -> Table {
         "LOST",
     ])
     .key_columns(&["CLIENT", "NODE"]);
-    for (client, node) in found {
-        let connection_cell = |format: fn(&MqttConnection) -> String| {
-            client.connection.as_ref().map(format).unwrap_or_default()
-        };
-        table.row([
-            client.id.clone(),
-            node.to_string(),
-            connection_cell(|connection| connection.address.to_string()),
-            connection_cell(|connection| connection.version.clone()),
-            connection_cell(|connection| forms::time(connection.since_unix_ms)),
-            client.subscriptions.to_string(),
-            client.queued.to_string(),
-            client.lost.to_string(),
-        ]);
+    for MqttClientView { client, session } in clients.iter().cloned() {
+        let connection = session.connection.map(|it| (it.address, it.version, it.since));
+        let (address, version, since) = connection.unwrap_or_default();
+        let [subscriptions, queued, lost] =
+            [session.subscriptions, session.queued, session.lost].map(|count| count.to_string());
+        table.row([client, session.node, address, version, since, subscriptions, queued, lost]);
     }
     table
 }
 
-pub(super) fn description((client, node): &HostedClient<'_>) -> String {
-    let connection = match &client.connection {
-        Some(MqttConnection { address, version, since_unix_ms, .. }) => {
-            format!("{address}, MQTT {version}, since {}", forms::time(*since_unix_ms))
+pub(super) fn description(client: &str, session: &MqttSessionView) -> String {
+    let connection = match &session.connection {
+        Some(MqttConnectionView { address, version, since }) => {
+            format!("{address}, MQTT {version}, since {since}")
         }
         None => "disconnected".to_owned(),
     };
     let lines = [
-        ("client", client.id.clone()),
-        ("node", node.to_string()),
-        ("user", client.user.clone().unwrap_or_else(|| "-".to_owned())),
+        ("client", client.to_owned()),
+        ("node", session.node.clone()),
+        ("user", session.user.clone().unwrap_or_else(|| "-".to_owned())),
         ("connection", connection),
-        ("expiry", format!("{} s after disconnecting", client.session_expiry_seconds)),
-        ("subscriptions", client.subscriptions.to_string()),
-        (
-            "queued",
-            format!("{}, {}", crate::output::plural(client.queued, "message"), Size(client.queued_bytes)),
-        ),
-        ("in flight", crate::output::plural(client.in_flight, "message")),
-        ("lost", crate::output::plural(client.lost, "message")),
+        ("expiry", format!("{} s after disconnecting", session.session_expiry_seconds)),
+        ("subscriptions", session.subscriptions.to_string()),
+        ("queued", format!("{}, {}", plural(session.queued, "message"), Size(session.queued_bytes))),
+        ("in flight", plural(session.in_flight, "message")),
+        ("lost", plural(session.lost, "message")),
     ];
     escape::lines(lines.map(|(name, value)| format!("{name:<13}  {value}")))
 }
 
 #[cfg(test)]
 mod tests {
+    use phalanx_operator::{MqttClient, MqttConnection};
+    use serde_json::json;
+
     use super::*;
-    use crate::output::samples::id;
+    use crate::output::samples::{id, received};
 
     #[test]
     fn clients_are_shown() {
@@ -107,9 +65,9 @@ mod tests {
         (offline.session_expiry_seconds, offline.queued, offline.queued_bytes, offline.lost) =
             (3_600, 1_000, 65_536, 7);
         let node = id("control-1");
-        let found = [(&lamp, &node), (&offline, &node)];
-        let descriptions: Vec<String> = found.iter().map(description).collect();
-        let views: Value = found.iter().map(view).collect();
+        let found = [lamp, offline].map(|client| received(&MqttClientView::new(&node, client)));
+        let descriptions = found.each_ref().map(|view| description(&view.client, &view.session));
+        let views = json!(found);
         insta::assert_snapshot!(format!(
             "{}\n{}\n{views:#}",
             table(&found).render(false),

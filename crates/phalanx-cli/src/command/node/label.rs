@@ -1,12 +1,12 @@
 //! `phalanx node label`: changes a node's labels.
 
 use clap::Args;
-use phalanx::{Labels, NodeId};
-use phalanx_operator::forms::LabelChange;
-use serde_json::json;
+use phalanx::NodeId;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::nodes::{LabelChange, LabelNode};
 
 use crate::exit::Failure;
-use crate::output::{Format, FormatArguments, json as forms, print, print_json};
+use crate::output::{FormatArguments, print, short_labels};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -35,27 +35,11 @@ pub(crate) struct Label {
 
 impl Label {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.client_and_calls().await?;
-        if self.reset {
-            client.set_labels(self.node.clone(), None).await?;
-            return forms::done(self.format.output, &json!({"node": self.node.as_str(), "reset": true}));
-        }
-        let worker = calls.worker(&self.node);
-        let before = worker.labels().await?;
-        let labels = self.changes.iter().try_fold(before, |labels, change| change.apply(labels));
-        let labels = labels.map_err(Failure::usage)?;
-        if !self.until_restart {
-            // The label that marks a drain must not be persisted.
-            let mut permanent = labels.clone();
-            permanent.remove(Labels::DRAINING);
-            client.set_labels(self.node.clone(), Some(permanent)).await?;
-        }
-        // The control node that owns the worker would apply the labels shortly afterwards. Set them on the
-        // worker now, so that the next command already sees them.
-        worker.set_labels(labels.clone()).await?;
-        match self.format.output {
-            Format::Json => print_json(&json!({"node": self.node.as_str(), "labels": labels.to_string()})),
-            Format::Table => print(&format!("{}\n", crate::output::short_labels(&labels))),
-        }
+        let Self { node, changes, until_restart, reset, target, format } = self;
+        let change = changes.into_iter().map(Text).collect();
+        let changed = target.invoke(LabelNode { name: Text(node), change, until_restart, reset }).await?;
+        format.print(&changed, |changed| {
+            changed.labels.as_ref().map_or(Ok(()), |labels| print(&format!("{}\n", short_labels(labels))))
+        })
     }
 }

@@ -4,15 +4,18 @@ mod drain;
 mod label;
 
 use clap::{Args, Subcommand};
-use phalanx::{NodeId, NodeStatus, Usage};
+use phalanx::{JobClass, NodeId};
+use phalanx_jobs::OperatorQuestions;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::nodes::{
+    DescribeNode, ForgetNode, InstanceView, ListNodes, NodeDescription, NodeStatusChange, NodeView,
+    ReadyNode, StandbyNode, UsageView, WorkerView,
+};
 use phalanx_operator::forms::leaving::DrainKind;
-use phalanx_operator::forms::{Rows, rows};
-use phalanx_operator::{MissingNode, Node, NodeDetails, Part};
-use serde_json::json;
 
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::{
-    Format, FormatArguments, Table, escape, json, print, print_json, print_table, terminal_width,
+    FormatArguments, Table, escape, instance_name, print, print_table, short_labels, terminal_width,
 };
 use crate::target::Target;
 
@@ -52,17 +55,10 @@ pub(crate) enum Command {
     /// Drain a worker: move its job instances and replicas elsewhere, and let other tasks finish
     Drain(drain::Drain),
     /// Forget a missing worker that will not return
-    Forget {
-        /// Name of the worker
-        node: NodeId,
-        #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
-        format: FormatArguments,
-    },
+    Forget(WorkerArguments),
 }
 
-/// The worker whose status `node ready` or `node standby` changes.
+/// The worker that a command changes.
 #[derive(Debug, Args)]
 pub(crate) struct WorkerArguments {
     /// Name of the worker
@@ -73,123 +69,86 @@ pub(crate) struct WorkerArguments {
     format: FormatArguments,
 }
 
-impl WorkerArguments {
-    async fn run(self, takes_tasks: bool) -> Result<(), Failure> {
-        let worker = self.target.calls().await?.worker(&self.node);
-        let status = if takes_tasks { worker.take_tasks().await? } else { worker.standby().await? };
-        match self.format.output {
-            Format::Json => print_json(&json!({"node": self.node.as_str(), "status": json::word(status)})),
-            Format::Table if status == phalanx::NodeStatus::Standby => {
-                print(&format!("{} is on standby\n", self.node))
-            }
-            Format::Table => print(&format!("{} is {status}\n", self.node)),
-        }
-    }
-}
-
 impl Command {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Ls { target, format } => list(&target, format.output).await,
+            Self::Ls { target, format } => list(&target, format).await,
             Self::Describe { node, target, format } => {
-                let mut client = target.connect().await?;
-                let details = client.node(node).await?;
-                let missing = match details.lost {
-                    Some(_) => client.missing_node(details.node.clone()).await?,
-                    None => None,
-                };
-                match format.output {
-                    Format::Json => print_json(&json::details(&details, missing.as_ref())),
-                    Format::Table => print(&description(&details, missing.as_ref(), terminal_width())),
-                }
+                let node = target.invoke(DescribeNode { name: Text(node) }).await?;
+                format.print(&node, |node| print(&description(node, terminal_width())))
             }
             Self::Label(label) => label.run().await,
-            Self::Ready(arguments) => arguments.run(true).await,
-            Self::Standby(arguments) => arguments.run(false).await,
+            Self::Ready(WorkerArguments { node, target, format }) => {
+                format.print(&target.invoke(ReadyNode { name: Text(node) }).await?, print_status)
+            }
+            Self::Standby(WorkerArguments { node, target, format }) => {
+                format.print(&target.invoke(StandbyNode { name: Text(node) }).await?, print_status)
+            }
             Self::Stop(stop) => stop.run().await,
             Self::Drain(drain) => drain.run().await,
-            Self::Forget { node, target, format } => {
-                target.connect().await?.forget(node.clone()).await?;
-                json::done(format.output, &json!({"node": node.as_str(), "forgotten": true}))
+            Self::Forget(WorkerArguments { node, target, format }) => {
+                format.done(&target.invoke(ForgetNode { name: Text(node) }).await?)
             }
         }
     }
 }
 
-async fn list(target: &Target, format: Format) -> Result<(), Failure> {
-    let mut client = target.connect().await?;
-    let nodes = client.nodes().await?;
-    let status = client.status().await?;
-    let members = match status.part {
-        Part::Control(control) => control.members,
-        Part::Worker(_) => Vec::new(),
-    };
-    let missing = client.missing().await?.unwrap_or_default();
-    let rows = rows(&nodes, &members, &missing);
-    rows.values().filter_map(json::Known::earlier_control).for_each(warn_outdated);
-    match format {
-        Format::Json => {
-            let all: Vec<_> = rows.values().map(|known| json::node(*known)).collect();
-            let unreachable: Vec<&str> = nodes.silent.iter().map(NodeId::as_str).collect();
-            print_json(&json!({"nodes": all, "silent": unreachable}))?;
-        }
-        Format::Table => print_table(&table(&rows))?,
+fn print_status(NodeStatusChange { node, status }: &NodeStatusChange) -> Result<(), Failure> {
+    let on = if status == "standby" { "on " } else { "" };
+    print(&format!("{node} is {on}{}\n", status.replace('-', " ")))
+}
+
+async fn list(target: &Target, format: FormatArguments) -> Result<(), Failure> {
+    let list = target.invoke(ListNodes::default()).await?;
+    list.nodes.iter().filter(|node| is_outdated(node)).for_each(|node| warn_outdated(&node.node));
+    format.print(&list, |list| print_table(&table(&list.nodes)))?;
+    match list.silent.join(", ").as_str() {
+        "" => Ok(()),
+        names => Err(Failure::failed(format!(
+            "these control nodes did not respond, so their workers are not listed: {names}"
+        ))),
     }
-    if nodes.silent.is_empty() {
-        return Ok(());
-    }
-    let unreachable: Vec<&str> = nodes.silent.iter().map(NodeId::as_str).collect();
-    Err(Failure::new(
-        Exit::Failed,
-        format!(
-            "these control nodes did not respond, so their workers are not listed: {}",
-            unreachable.join(", ")
-        ),
-    ))
+}
+
+/// Returns whether a node is a control node that does not support forwarded operator requests, such as one of
+/// version 0.1.0.
+fn is_outdated(node: &NodeView) -> bool {
+    let is_operator_class = |class: &String| class.split('/').next() == Some(OperatorQuestions::NAME);
+    node.control.is_some()
+        && node.worker.as_ref().is_some_and(|worker| !worker.classes.iter().any(is_operator_class))
 }
 
 /// Warns that a control node is too old to report its missing workers.
-pub(super) fn warn_outdated(node: &NodeId) {
+pub(super) fn warn_outdated(node: &str) {
     errln!("phalanx: {node} runs an older version that does not report missing workers");
 }
 
-fn table(rows: &Rows<'_>) -> Table {
+fn table(nodes: &[NodeView]) -> Table {
     let mut columns = vec!["NODE", "ROLE", "STATUS", "OWNER", "TASKS", "LABELS"];
-    let has_missing = rows.values().any(|known| known.missing.is_some());
+    let has_missing = nodes.iter().any(|node| node.since.is_some());
     columns.extend(has_missing.then_some("MISSING SINCE"));
-    let has_drains = rows.values().any(|known| known.worker.and_then(drain).is_some());
+    let has_drains = nodes.iter().any(|node| node.worker.as_ref().and_then(drain).is_some());
     columns.extend(has_drains.then_some("DRAIN"));
-    let kept: &[&str] = if has_drains { &["NODE", "STATUS", "DRAIN"] } else { &["NODE", "STATUS"] };
-    let mut table = Table::new(&columns).key_columns(kept);
-    for (name, known) in rows {
-        let worker_cell = |format: fn(&Node) -> String| known.worker.map(format);
-        let missing_cell = |format: fn(&MissingNode) -> String| known.missing.map(format);
-        let mut row = vec![
-            name.to_string(),
-            json::role(known.member).to_owned(),
-            known.state().unwrap_or_default(),
-            worker_cell(|worker| worker.owner.to_string()).unwrap_or_default(),
-            worker_cell(|worker| worker.tasks.to_string())
-                .or(missing_cell(last_task_count))
-                .unwrap_or_default(),
-            worker_cell(|worker| crate::output::short_labels(&worker.labels))
-                .or(missing_cell(|missing| crate::output::short_labels(&missing.labels)))
-                .unwrap_or_default(),
-        ];
-        if has_missing {
-            row.push(missing_cell(|missing| json::time(missing.since_unix_ms)).unwrap_or_default());
-        }
-        if has_drains {
-            row.push(known.worker.and_then(drain).unwrap_or_default().to_owned());
-        }
+    let mut table = Table::new(&columns).key_columns(&["NODE", "STATUS", "DRAIN"]);
+    for node in nodes {
+        let mut row = vec![node.node.clone(), node.role.clone(), node.state.clone().unwrap_or_default()];
+        row.extend(match (&node.worker, &node.last_seen) {
+            (Some(worker), _) => {
+                [worker.owner.clone(), worker.tasks.to_string(), short_labels(&worker.labels)]
+            }
+            (None, Some(seen)) => [String::new(), last_task_count(seen.tasks), short_labels(&seen.labels)],
+            (None, None) => Default::default(),
+        });
+        row.extend(has_missing.then(|| node.since.clone().unwrap_or_default()));
+        row.extend(has_drains.then(|| node.worker.as_ref().and_then(drain).unwrap_or_default().to_owned()));
         table.row(row);
     }
     table
 }
 
 /// Returns the kind of a worker's drain, or `None` if it is not drained.
-fn drain(worker: &Node) -> Option<&'static str> {
-    let kind = DrainKind::of(&worker.labels).filter(|_| !worker.status.takes_tasks())?;
+fn drain(worker: &WorkerView) -> Option<&'static str> {
+    let kind = DrainKind::of(&worker.labels).filter(|_| worker.status != "ready")?;
     Some(match kind {
         DrainKind::Persistent => "persistent",
         DrainKind::ScaleDown => "scale-down",
@@ -198,74 +157,76 @@ fn drain(worker: &Node) -> Option<&'static str> {
 }
 
 /// Formats the number of tasks that a missing worker had when it was last seen, in parentheses.
-pub(super) fn last_task_count(missing: &MissingNode) -> String {
-    missing.tasks.map_or_else(|| "(?)".to_owned(), |tasks| format!("({tasks})"))
+pub(super) fn last_task_count(tasks: Option<u32>) -> String {
+    tasks.map_or_else(|| "(?)".to_owned(), |tasks| format!("({tasks})"))
 }
 
 /// Formats the usage metrics that a worker reports.
-fn usage(usage: &Usage) -> String {
-    let Usage { memory_percent, cpu_percent, load_percent, disk_percent } = usage;
+fn usage(usage: &UsageView) -> String {
+    let UsageView { memory_percent, cpu_percent, load_percent, disk_percent } = usage;
     let metrics =
         [("memory", memory_percent), ("cpu", cpu_percent), ("load", load_percent), ("disk", disk_percent)];
     let known = metrics.iter().filter_map(|(name, percent)| Some(format!("{name} {} %", (**percent)?)));
     known.collect::<Vec<_>>().join(", ")
 }
 
-fn description(details: &NodeDetails, missing: Option<&MissingNode>, width: Option<usize>) -> String {
-    let mut lines = vec![format!("node      {}", details.node)];
-    let mut field = |name: &str, value: String| lines.push(format!("{name:<10}{value}"));
-    field("role", json::role(details.member.as_ref()).to_owned());
-    if let Some(worker) = &details.worker {
-        field("boot", worker.generation.to_string());
-        field("status", json::word(worker.status));
-        field("owner", format!("{} (fence {})", worker.owner, worker.fence));
-        field("labels", crate::output::short_labels(&worker.labels));
-        field("classes", worker.classes.join(" "));
-        field("usage", usage(&worker.usage));
+fn fields(NodeDescription { node, lost, version, error, .. }: &NodeDescription) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut field = |name: &str, value: &str| lines.push(format!("{name:<10}{value}").trim_end().to_owned());
+    field("node", &node.node);
+    field("role", &node.role);
+    if let Some(worker) = &node.worker {
+        field("boot", &worker.generation);
+        field("status", &worker.status);
+        field("owner", &format!("{} (fence {})", worker.owner, worker.fence));
+        field("labels", &short_labels(&worker.labels));
+        field("classes", &worker.classes.join(" "));
+        field("usage", &usage(&worker.usage));
     }
-    match (details.lost, missing) {
-        (_, Some(missing)) => {
-            let (status, since) = (json::word(NodeStatus::NotConnected), json::time(missing.since_unix_ms));
-            field("status", format!("{status} since {since}"));
-            field("boot", missing.generation.to_string());
-            field("was on", format!("{} (fence {})", missing.owner, missing.fence));
-            field("labels", crate::output::short_labels(&missing.labels));
-            field("classes", missing.classes.join(" "));
-            let tasks =
-                missing.tasks.map_or_else(|| "an unknown number".to_owned(), |tasks| tasks.to_string());
-            field("tasks", format!("{tasks} when last seen"));
+    match (lost.as_deref(), node.last_seen.as_ref().zip(node.since.as_ref())) {
+        (_, Some((seen, since))) => {
+            field("status", &format!("not-connected since {since}"));
+            field("boot", &seen.generation);
+            field("was on", &format!("{} (fence {})", seen.owner, seen.fence));
+            field("labels", &short_labels(&seen.labels));
+            field("classes", &seen.classes.join(" "));
+            let tasks = seen.tasks.map_or_else(|| "an unknown number".to_owned(), |tasks| tasks.to_string());
+            field("tasks", &format!("{tasks} when last seen"));
         }
         // The worker announced that it was stopping, so it is not lost.
-        (Some(NodeStatus::Stopped), None) => field("status", json::word(NodeStatus::Stopped)),
-        (Some(lost), None) => field("status", format!("{} (lost)", json::word(lost))),
+        (Some("stopped"), None) => field("status", "stopped"),
+        (Some(lost), None) => field("status", &format!("{lost} (lost)")),
         (None, None) => {}
     }
-    if let Some(member) = &details.member {
-        let state = member.state.map_or("unknown", |state| state.as_str());
-        field("control", format!("{state}, {}", member.liveness.as_str()));
-        field("weight", member.weight.to_string());
-        field("zone", member.zone.clone());
-        let addresses: Vec<String> = member.addresses.iter().map(ToString::to_string).collect();
-        field("addresses", addresses.join(" "));
+    if let Some(member) = &node.control {
+        field("control", &format!("{}, {}", member.state.as_deref().unwrap_or("unknown"), member.liveness));
+        field("weight", &member.weight.to_string());
+        field("zone", &member.zone);
+        field("addresses", &member.addresses.join(" "));
     }
-    if let Some(version) = &details.version {
-        field("version", version.clone());
-    }
-    if let Some(error) = &details.error {
-        field("error", error.clone());
-    }
-    let mut text = escape::lines(lines.iter().map(|line| line.trim_end()));
-    if !details.tasks.is_empty() {
+    version.iter().for_each(|version| field("version", version));
+    error.iter().for_each(|error| field("error", error));
+    lines
+}
+
+fn description(description: &NodeDescription, width: Option<usize>) -> String {
+    let mut text = escape::lines(fields(description));
+    if !description.tasks.is_empty() {
         let mut tasks = Table::new(&["TASK", "CLASS"]).key_columns(&["TASK"]);
-        details.tasks.iter().for_each(|task| tasks.row([task.task.clone(), task.class.clone()]));
+        description.tasks.iter().for_each(|task| tasks.row([task.task.clone(), task.class.clone()]));
         text.push_str(&format!("\n{}", tasks.render_in(width, false)));
     }
-    if let Some(missing) = missing.filter(|missing| !missing.running.is_empty()) {
+    if let Some(seen) = description.node.last_seen.as_ref().filter(|seen| !seen.running.is_empty()) {
         let mut tasks =
             Table::new(&["LAST KNOWN TASK", "CLASS", "JOB"]).key_columns(&["LAST KNOWN TASK", "JOB"]);
-        for task in &missing.running {
-            let instance = task.instance.as_ref().map(crate::output::attempt_name).unwrap_or_default();
-            tasks.row([task.task.clone().unwrap_or_default(), task.class.clone(), instance]);
+        let attempt =
+            |InstanceView { job, name, attempt }| format!("{} attempt {attempt}", instance_name(job, name));
+        for task in seen.running.iter().cloned() {
+            tasks.row([
+                task.task.unwrap_or_default(),
+                task.class,
+                task.instance.map(attempt).unwrap_or_default(),
+            ]);
         }
         text.push_str(&format!("\n{}", tasks.render_in(width, false)));
     }
@@ -274,44 +235,57 @@ fn description(details: &NodeDetails, missing: Option<&MissingNode>, width: Opti
 
 #[cfg(test)]
 mod tests {
-    use phalanx_operator::Nodes;
+    use phalanx::NodeStatus;
+    use phalanx_operator::api::Snapshot;
+    use phalanx_operator::api::nodes::NodeRecords;
+    use phalanx_operator::{MissingNode, NodeDetails, Part};
+    use serde_json::json;
 
     use super::*;
     use crate::output::samples;
 
+    fn listed(members: &[&str], missing: &[&str]) -> Vec<NodeView> {
+        let mut status = samples::control_status();
+        if let Part::Control(control) = &mut status.part {
+            control.members = members.iter().copied().map(samples::member).collect();
+        }
+        let missing = missing.iter().copied().map(samples::missing).collect();
+        let (list, _) = ListNodes::default().select(&Snapshot { status, nodes: samples::nodes(), missing });
+        samples::received(&list).nodes
+    }
+
+    fn described(details: NodeDetails, missing: Option<&MissingNode>) -> NodeDescription {
+        samples::received(&NodeDescription::new(details, missing))
+    }
+
     #[test]
     fn each_node_is_listed_once() {
-        let (nodes, member) =
-            (samples::nodes(), [samples::member("control-1"), samples::member("control-2")]);
-        insta::assert_snapshot!(table(&rows(&nodes, &member, &[])).render(false));
+        insta::assert_snapshot!(table(&listed(&["control-1", "control-2"], &[])).render(false));
     }
 
     #[test]
     fn missing_worker_is_listed_until_it_returns() {
-        let (nodes, member) = (samples::nodes(), [samples::member("control-2")]);
-        let missing = ["control-2", "worker-0", "worker-1"].map(samples::missing);
-        let rows = rows(&nodes, &member, &missing);
-        let missing: Vec<_> = rows.iter().filter(|(_, known)| known.missing.is_some()).collect();
+        let nodes = listed(&["control-2"], &["control-2", "worker-0", "worker-1"]);
+        let missing: Vec<_> = nodes.iter().filter(|node| node.last_seen.is_some()).collect();
         assert_eq!(missing.len(), 1, "the others have returned, or are not workers");
-        insta::assert_snapshot!(format!("{}{:#}", table(&rows).render(false), json::node(*missing[0].1)));
-        insta::assert_snapshot!(table(&rows).at_widths());
+        insta::assert_snapshot!(format!("{}{:#}", table(&nodes).render(false), json!(missing[0])));
+        insta::assert_snapshot!(table(&nodes).at_widths());
     }
 
     #[test]
     fn a_node_is_described() {
-        insta::assert_snapshot!(description(&samples::details(), None, None));
+        insta::assert_snapshot!(description(&described(samples::details(), None), None));
     }
 
     #[test]
     fn older_control_node_is_detected_by_its_classes() {
-        let (mut nodes, member) = (samples::nodes(), [samples::member("control-1")]);
-        let earlier = |nodes: &Nodes| {
-            let rows = rows(nodes, &member, &[]);
-            rows.values().filter_map(json::Known::earlier_control).cloned().collect::<Vec<_>>()
-        };
-        assert_eq!(earlier(&nodes), [samples::id("control-1")], "only control nodes need the operator class");
-        nodes.nodes[0].classes.push("phalanx.operator/1".into());
-        assert_eq!(earlier(&nodes), []);
+        let mut nodes = listed(&["control-1"], &[]);
+        assert!(
+            is_outdated(&nodes[0]) && !is_outdated(&nodes[1]),
+            "only control nodes need the operator class"
+        );
+        nodes[0].worker.iter_mut().for_each(|worker| worker.classes.push("phalanx.operator/1".into()));
+        assert!(!is_outdated(&nodes[0]));
     }
 
     #[test]
@@ -325,23 +299,18 @@ mod tests {
             error: None,
             version: None,
         };
-        let missing = samples::missing("worker-0");
-        insta::assert_snapshot!(description(&details(NodeStatus::NotConnected), Some(&missing), None));
-        let stopped = details(NodeStatus::Stopped);
-        assert!(!description(&stopped, None, None).contains("lost"));
-        assert_eq!(json::details(&stopped, None)["state"], "stopped");
-        let shown = [40, 60, 80, 120]
-            .map(|width| description(&details(NodeStatus::NotConnected), Some(&missing), Some(width)));
-        insta::assert_snapshot!(shown.join("\n"));
+        let missing = described(details(NodeStatus::NotConnected), Some(&samples::missing("worker-0")));
+        insta::assert_snapshot!(description(&missing, None));
+        let stopped = described(details(NodeStatus::Stopped), None);
+        assert!(!description(&stopped, None).contains("lost"));
+        assert_eq!(json!(stopped)["state"], "stopped");
+        insta::assert_snapshot!([40, 60, 80, 120].map(|width| description(&missing, Some(width))).join("\n"));
     }
 
     #[test]
     fn json_output_is_stable() {
         let member = samples::member("control-2");
-        let views = vec![
-            json::details(&samples::details(), None),
-            json::node(json::Known { member: Some(&member), ..json::Known::default() }),
-        ];
-        insta::assert_snapshot!(format!("{:#}", serde_json::Value::from(views)));
+        let control = NodeView::from(NodeRecords { member: Some(&member), ..NodeRecords::default() });
+        insta::assert_snapshot!(format!("{:#}", json!([described(samples::details(), None), control])));
     }
 }

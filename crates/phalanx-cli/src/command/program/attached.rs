@@ -7,10 +7,11 @@ use phalanx::{CallError, TaskError, WorkerHandle};
 use phalanx_drivers::process::{
     Exit as ProgramExit, Finished, LogState, Output, OutputError, ProcessError, Program, Run, follow, run,
 };
+use phalanx_operator::api::tasks::program::start;
 use tokio::time::timeout;
 
 use super::super::remote::{PAGE_WAIT, Writer, into_cli_failure, reader};
-use super::{TASK_END_TIMEOUT, start, stream_until_exit};
+use super::{TASK_END_TIMEOUT, stream_until_exit};
 use crate::exit::Failure;
 
 /// A program started by this command, and its output stream. `output` is `None` if the worker is too old to
@@ -38,7 +39,8 @@ pub(crate) async fn attach(worker: &WorkerHandle, request: Run) -> Result<Attach
         // A worker of version 0.1.0 or 0.1.1 rejects an attached run without starting it, so retry
         // unattached. If the request is invalid for another reason, the worker rejects it again.
         Some(Err(TaskError::Failed(ProcessError::Invalid(_)))) => {
-            return Ok(Attached { program: start(worker, request).await?, output: None });
+            let program = start(worker, request, |warning| errln!("phalanx: {warning}")).await?;
+            return Ok(Attached { program, output: None });
         }
         Some(Err(error)) => return Err(error.into()),
         Some(Ok(_)) | None => {}

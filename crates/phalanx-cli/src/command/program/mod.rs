@@ -3,25 +3,21 @@
 
 mod attached;
 mod input;
-mod limits;
 
 use std::time::Duration;
 
 use clap::Args;
-use phalanx::{CallError, TaskId, WorkerHandle};
-use phalanx_drivers::process::{
-    Exit as ProgramExit, Finished, Gap, LogState, ProcessError, Program, Run, follow, run, why_missing,
-};
-use tokio::time::{sleep, timeout};
+use phalanx::{TaskId, WorkerHandle};
+use phalanx_drivers::process::{Exit as ProgramExit, Finished, Gap, LogState, Program};
+use phalanx_operator::api::tasks::program::{RunTask, read_log};
+use tokio::time::timeout;
 
 pub(crate) use attached::{Attached, attach, read};
-pub(crate) use input::{forward_stdin, write};
+pub(crate) use input::forward_stdin;
 
-use super::remote::{
-    Interruptible, PAGE_WAIT, START_POLL_INTERVAL, Why, Writer, exit_with, reader, variable,
-};
+use super::remote::{Interruptible, Why, Writer, exit_with, reader, variable};
 use crate::exit::Failure;
-use limits::LimitArguments;
+use crate::size::Size;
 
 /// Timeout for a task to end after its program's output has stopped without an exit status.
 const TASK_END_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,47 +32,38 @@ pub(crate) struct ProgramOptions {
     /// root]
     #[arg(long, value_name = "PATH")]
     dir: Option<String>,
-    #[command(flatten)]
-    limits: LimitArguments,
+    /// Memory limit, such as 512MiB
+    #[arg(long, value_name = "BYTES", help_heading = "Limits")]
+    memory: Option<Size>,
+    /// Maximum number of processes
+    #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
+    processes: Option<u64>,
+    /// CPU limit in percent; 100 is one core
+    #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
+    cpu_percent: Option<u32>,
+    /// CPU time limit per process, in seconds
+    #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
+    cpu_seconds: Option<u64>,
+    /// Maximum number of open files per process
+    #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
+    open_files: Option<u64>,
 }
 
 impl ProgramOptions {
-    /// Builds the request to run `command`, a program followed by its arguments. The output goes to the
-    /// program's log, and is not emitted as task events.
-    pub(crate) fn into_run(self, command: Vec<String>) -> Run {
-        let mut arguments = command.into_iter();
-        let mut run =
-            Run::new(arguments.next().unwrap_or_default()).arguments(arguments).without_output_events();
-        run.environment.extend(self.env);
-        run.folder = self.dir;
-        run.limits(self.limits.limits())
-    }
-}
-
-/// Starts a program, and waits until it is running or the worker reports an error. Warns if the worker cannot
-/// store the program's output.
-pub(crate) async fn start(worker: &WorkerHandle, request: Run) -> Result<Program, Failure> {
-    let program = run(worker, request).await?;
-    let reader = reader(worker);
-    let started = async {
-        loop {
-            match why_missing(&reader, program.task().id(), 0).await {
-                // The log exists only after the worker's policy has accepted the program.
-                Err(CallError::Failed(ProcessError::NoSuchLog)) => sleep(START_POLL_INTERVAL).await,
-                Ok(Some(reason)) => {
-                    errln!("phalanx: the worker cannot write the program's output to disk: {reason}");
-                    return Ok(());
-                }
-                started => return started.map(drop),
-            }
+    /// Builds the request to run `command`, a program followed by its arguments.
+    pub(crate) fn into_request(self, command: Vec<String>) -> RunTask {
+        RunTask {
+            command,
+            env: self.env.into_iter().collect(),
+            dir: self.dir,
+            memory_bytes: self.memory.map(|size| size.0),
+            processes: self.processes,
+            cpu_percent: self.cpu_percent,
+            cpu_seconds: self.cpu_seconds,
+            open_files: self.open_files,
+            ..RunTask::default()
         }
-    };
-    tokio::select! {
-        biased;
-        end = program.finished() => { end?; }
-        started = started => started?,
     }
-    Ok(program)
 }
 
 /// The state of a program when the reader reached the end of its log.
@@ -98,13 +85,10 @@ pub(crate) async fn pump(
     should_follow: bool,
     writer: &mut Writer,
 ) -> Result<LogEnd, Failure> {
-    let wait = if should_follow { PAGE_WAIT } else { Duration::ZERO };
     loop {
-        let page = follow(reader, task, *from, wait).await?;
+        let (page, reason) = read_log(reader, task, *from, should_follow).await?;
         if let Some(gap) = page.gap {
-            // Ignore an error from asking for the gap's reason, because the rest of the page is still valid.
-            let reason = why_missing(reader, task, gap.to.saturating_sub(1)).await.unwrap_or_default();
-            writer.gap(gap, &reason.map_or(Why::Dropped, Why::Disk))?;
+            writer.gap(gap, &reason)?;
         }
         writer.output(page.chunks).await?;
         let is_empty = page.next == *from;

@@ -12,8 +12,6 @@ use phalanx_drivers::docker::{Chunk, Gap, Stream};
 #[cfg(feature = "process")]
 use phalanx_drivers::process::{Chunk, Gap, Stream};
 
-#[cfg(feature = "process")]
-pub(crate) use phalanx_operator::forms::signal_number;
 pub(crate) use signals::{Interruptible, Interrupts, abandon, forward_signals, interrupted};
 pub(crate) use writer::{Why, Writer};
 
@@ -25,9 +23,6 @@ const FAILED: u8 = 255;
 /// How long one long-poll request for output waits. This is shorter than every deadline along the request's
 /// path.
 pub(crate) const PAGE_WAIT: Duration = Duration::from_secs(10);
-
-/// Interval between checks of whether a program or container has started.
-pub(crate) const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long requests for output are retried during a reconnect or a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);

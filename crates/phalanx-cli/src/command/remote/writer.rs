@@ -3,8 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use phalanx_operator::forms::{chunk_form, exit_form, gap_form};
-use serde_json::Value;
+use phalanx_operator::forms::TaskLogEvent;
 use tokio::task::spawn_blocking;
 
 use super::{Chunk, Gap, Stream};
@@ -52,7 +51,7 @@ impl Writer {
     pub(crate) fn gap(&mut self, gap: Gap, reason: &Why) -> Result<(), Failure> {
         self.missing += gap.to.saturating_sub(gap.from);
         match self.format {
-            Format::Json => write_line(&self.raw, &gap_form(gap, reason)),
+            Format::Json => write_line(&self.raw, &TaskLogEvent::gap(gap, reason)),
             Format::Table => {
                 errln!("phalanx: {}", describe_gap(gap, reason, self.has_begun));
                 Ok(())
@@ -80,7 +79,7 @@ impl Writer {
     /// Writes the program's exit code or signal, if the output format is JSON.
     pub(crate) fn end(&mut self, code: Option<i64>, signal: Option<i32>) -> Result<(), Failure> {
         match self.format {
-            Format::Json => print_json_line(&exit_form(code, signal)),
+            Format::Json => print_json_line(&TaskLogEvent::exit(code, signal)),
             Format::Table => Ok(()),
         }
     }
@@ -88,14 +87,14 @@ impl Writer {
 
 fn write(format: Format, raw: &Mutex<RawOutput>, chunk: &Chunk) -> Result<(), Failure> {
     match (format, chunk.stream) {
-        (Format::Json, _) => write_line(raw, &chunk_form(chunk)),
+        (Format::Json, _) => write_line(raw, &TaskLogEvent::chunk(chunk)),
         (Format::Table, Stream::Stdout) => checked(locked(raw).write_out(&chunk.bytes)),
         (Format::Table, Stream::Stderr) => checked(locked(raw).write_err(&chunk.bytes)),
     }
 }
 
-fn write_line(raw: &Mutex<RawOutput>, view: &Value) -> Result<(), Failure> {
-    checked(locked(raw).write_out(json_line(view).as_bytes()))
+fn write_line(raw: &Mutex<RawOutput>, event: &TaskLogEvent) -> Result<(), Failure> {
+    checked(locked(raw).write_out(json_line(event).as_bytes()))
 }
 
 fn locked(raw: &Mutex<RawOutput>) -> MutexGuard<'_, RawOutput> {
@@ -150,13 +149,13 @@ mod tests {
             bytes: Bytes::from_static(bytes),
         };
         let views = [
-            gap_form(Gap { from: 0, to: 7 }, &Why::Dropped),
-            chunk_form(&chunk(b"a line\n")),
-            chunk_form(&chunk(b"\xff\x00")),
-            exit_form(Some(3), None),
-            exit_form(None, Some(15)),
+            TaskLogEvent::gap(Gap { from: 0, to: 7 }, &Why::Dropped),
+            TaskLogEvent::chunk(&chunk(b"a line\n")),
+            TaskLogEvent::chunk(&chunk(b"\xff\x00")),
+            TaskLogEvent::exit(Some(3), None),
+            TaskLogEvent::exit(None, Some(15)),
         ];
-        insta::assert_snapshot!(views.map(|view| view.to_string()).join("\n"));
+        insta::assert_snapshot!(views.map(|view| serde_json::json!(view).to_string()).join("\n"));
     }
 
     #[test]

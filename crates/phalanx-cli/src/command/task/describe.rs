@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use clap::Args;
-use phalanx::{NodeId, TaskDetails};
+use phalanx_operator::api::Text;
+use phalanx_operator::api::tasks::{DescribeTask, TaskDescription};
+use phalanx_operator::forms::TaskName;
 
-use crate::exit::{Exit, Failure};
-use crate::output::task::{Ending, command_line};
-use crate::output::{Format, FormatArguments, escape, json as forms, print, print_json};
+use crate::exit::Failure;
+use crate::output::task::command_line;
+use crate::output::{FormatArguments, attempt_name, escape, print};
 use crate::target::Target;
-use phalanx_operator::forms::{TaskName, find, more, shown, state, task as form};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx task describe camera-7/control-1@18c2a#7")]
@@ -24,57 +25,39 @@ pub(crate) struct Describe {
 
 impl Describe {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.client_and_calls().await?;
-        let (node, task) = find(&mut client, &calls, &self.task).await?;
-        let worker = calls.worker(&node);
-        let details = worker.task_details(&task).await?;
-        let details = details.ok_or_else(|| {
-            Failure::new(
-                Exit::NotFound,
-                format!("{node} has no task {}, or no longer has a record of it", self.task),
-            )
-        })?;
-        let (program, exit_status) = more(&worker, &details).await;
-        match self.format.output {
-            Format::Json => print_json(&form(&node, &details, &program, exit_status.as_ref())),
-            Format::Table => print(&text(&node, &details, &program, exit_status.as_ref())),
-        }
+        let task = self.target.invoke(DescribeTask { task: Text(self.task) }).await?;
+        self.format.print(&task, |task| print(&text(task)))
     }
 }
 
-fn text(node: &NodeId, details: &TaskDetails, program: &[String], exit_status: Option<&Ending>) -> String {
+fn text(TaskDescription { task, running_ms, log }: &TaskDescription) -> String {
     let seconds = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1_000)).to_string();
     let mut lines = vec![
-        format!("task      {}", shown(node, &details.task)),
-        format!("class     {}", forms::class(&details.class)),
-        format!("state     {}", state(details, exit_status)),
-        format!("run time  {}", seconds(details.running_ms)),
+        format!("task      {}", task.task),
+        format!("class     {}", task.class),
+        format!("state     {}", task.state),
+        format!("run time  {}", seconds(*running_ms)),
     ];
-    if !program.is_empty() {
-        lines.insert(2, format!("program   {}", command_line(program)));
+    if !task.program.is_empty() {
+        lines.insert(2, format!("program   {}", command_line(&task.program)));
     }
-    if let Some(instance) = &details.instance {
-        lines.push(format!("instance  {}", crate::output::attempt_name(instance)));
-    }
-    if let Some(exit_status) = exit_status {
-        lines.push(format!("result    {}", exit_status.words));
-    }
-    if let Some(ago) = details.ended_ms_ago {
-        lines.push(format!("ended     {} ago", seconds(ago)));
-    }
-    if !details.log.is_empty() {
+    lines.extend(task.instance.as_ref().map(|instance| format!("instance  {}", attempt_name(instance))));
+    lines.extend(task.end.as_ref().map(|end| format!("result    {end}")));
+    lines.extend(task.ended_ms_ago.map(|ago| format!("ended     {} ago", seconds(ago))));
+    if !log.is_empty() {
         lines.push(String::new());
-        lines.extend(details.log.iter().cloned());
+        lines.extend(log.iter().cloned());
     }
     escape::lines(lines)
 }
 
 #[cfg(test)]
 mod tests {
-    use phalanx::{ClassId, EndSummary, ProgramExit, Reason, TaskEnding};
+    use phalanx::{ClassId, EndSummary, ProgramExit, Reason, TaskDetails, TaskEnding};
+    use serde_json::json;
 
     use super::*;
-    use crate::output::samples::{id, task_id};
+    use crate::output::samples::{id, received, task_id};
 
     #[test]
     fn a_task_is_described() {
@@ -89,16 +72,13 @@ mod tests {
             end: Some(end),
             log: vec!["frame 1".to_owned(), "frame \u{1b}[2J".to_owned()],
         };
-        let node = id("worker-1");
-        let program = ["transcode", "a b"].map(str::to_owned);
-        let ended = details.end.as_ref().unwrap();
-        let exit_status: Ending = TaskEnding::new(ended, Some(ProgramExit::Signal(9)), None).into();
-        insta::assert_snapshot!(format!(
-            "{}\n{:#}",
-            text(&node, &details, &program, Some(&exit_status)),
-            form(&node, &details, &program, Some(&exit_status))
-        ));
+        let program = ["transcode", "a b"].map(str::to_owned).into();
+        let status =
+            TaskEnding::new(details.end.as_ref().unwrap(), Some(ProgramExit::Signal(9)), None).into();
+        let mut task = received(&TaskDescription::new(&id("worker-1"), details, program, Some(status)));
+        insta::assert_snapshot!(format!("{}\n{:#}", text(&task), json!(task)));
         // No program is shown if the task has none, or its worker does not know it.
-        assert!(!text(&node, &details, &[], None).contains("program"));
+        task.task.program.clear();
+        assert!(!text(&task).contains("program"));
     }
 }

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx::NodeId;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::tasks::{ListTasks, TaskView};
 
 use crate::exit::Failure;
-use crate::output::task::{exit_status_cell, program_cell};
-use crate::output::{Format, FormatArguments, Table, json as forms, print_json, print_table};
+use crate::output::task::{program_cell, single_line};
+use crate::output::{FormatArguments, Table, attempt_name, plural, print_table};
 use crate::target::Target;
-use phalanx_operator::forms::{Listed, Row, Which, list, shown, tasks as form};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx task ls --node camera-7 --all")]
@@ -28,56 +29,49 @@ pub(crate) struct List {
 
 impl List {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.client_and_calls().await?;
-        let which = if self.all { Which::All } else { Which::Running };
-        let listed = list(&mut client, &calls, self.node.as_ref(), which).await?;
-        match self.format.output {
-            Format::Json => print_json(&form(&listed))?,
-            Format::Table => print_table(&table(&listed, self.all))?,
-        }
-        let [(first, reason), rest @ ..] = &listed.silent[..] else { return Ok(()) };
+        let request = ListTasks { node: self.node.map(Text), all: self.all, ..ListTasks::default() };
+        let list = self.target.invoke(request).await?;
+        self.format.print(&list, |list| print_table(&table(&list.tasks, self.all)))?;
+        let Some(first) = list.silent.first() else { return Ok(()) };
         Err(Failure::failed(format!(
-            "the list is incomplete: {} did not respond; {first}: {reason}",
-            crate::output::plural(rest.len() + 1, "node")
+            "the list is incomplete: {} did not respond; {first}: {}",
+            plural(list.silent.len(), "node"),
+            list.errors.first().map_or("", String::as_str)
         )))
     }
 }
 
-fn table(listed: &Listed, all: bool) -> Table {
+fn table(tasks: &[TaskView], all: bool) -> Table {
     let table = match all {
         true => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "ENDED", "PROGRAM", "RESULT"]),
         false => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "PROGRAM"]),
     };
     let mut table = table.key_columns(&["TASK", "STATE", "INSTANCE"]).reason_columns(&["RESULT", "PROGRAM"]);
-    for (worker, row) in &listed.tasks {
-        let [name, class] = [shown(worker, &row.task), forms::class(&row.class)];
-        let [state, instance] = [
-            row.state.to_owned(),
-            row.instance.as_ref().map(crate::output::attempt_name).unwrap_or_default(),
-        ];
-        let program = program_cell(&row.program);
-        let end =
-            row.ended.as_ref().map(|(exit_status, _)| exit_status_cell(exit_status)).unwrap_or_default();
+    for TaskView { task, class, state, instance, program, end, ended_ms_ago, .. } in tasks.iter().cloned() {
+        let (instance, program) = (instance.map(attempt_name).unwrap_or_default(), program_cell(&program));
+        let (ended, end) = (ended_ms_ago.map(ago).unwrap_or_default(), single_line(&end.unwrap_or_default()));
         match all {
-            true => table.row([name, class, state, instance, ago(row), program, end]),
-            false => table.row([name, class, state, instance, program]),
+            true => table.row([task, class, state, instance, ended, program, end]),
+            false => table.row([task, class, state, instance, program]),
         }
     }
     table
 }
 
 /// Formats how long ago a task ended, rounded down to whole seconds.
-fn ago(row: &Row) -> String {
-    let Some((_, ms)) = row.ended else { return String::new() };
+fn ago(ms: u64) -> String {
     format!("{} ago", humantime::format_duration(Duration::from_secs(ms / 1_000)))
 }
 
 #[cfg(test)]
 mod tests {
     use phalanx::{ClassId, EndSummary, EndedTask, ProgramExit, Reason, TaskInfo, TaskState};
+    use phalanx_operator::api::tasks::TaskList;
+    use phalanx_operator::forms::Row;
+    use serde_json::json;
 
     use super::*;
-    use crate::output::samples::{id, task_id};
+    use crate::output::samples::{id, received, task_id};
 
     #[test]
     fn tasks_are_listed_with_their_exit_status() {
@@ -104,9 +98,10 @@ mod tests {
         assert!(judged.is_unjudged() && !tasks[0].1.is_unjudged());
         judged.judge(ProgramExit::Code(4));
         assert_eq!((judged.state, judged.is_unjudged()), ("failed", false));
-        let listed = Listed { tasks, silent: vec![(id("worker-3"), "the deadline passed".to_owned())] };
-        let text = table(&listed, true).render(false) + "\n" + &table(&listed, false).render(false);
-        insta::assert_snapshot!(format!("{text}\n{:#}", form(&listed)));
-        insta::assert_snapshot!(table(&listed, true).at_widths());
+        let tasks = tasks.into_iter().map(|(worker, row)| TaskView::new(&worker, row)).collect();
+        let list = received(&TaskList { tasks, silent: vec!["worker-3".to_owned()], errors: Vec::new() });
+        let text = table(&list.tasks, true).render(false) + "\n" + &table(&list.tasks, false).render(false);
+        insta::assert_snapshot!(format!("{text}\n{:#}", json!(list)));
+        insta::assert_snapshot!(table(&list.tasks, true).at_widths());
     }
 }

@@ -1,13 +1,14 @@
 //! `phalanx task logs`: shows the output of a task's program.
 
 use clap::Args;
+use phalanx_operator::api::tasks::resolve;
+use phalanx_operator::forms::TaskName;
 
 use super::super::program::{LogEnd, pump, write_exit};
 use super::super::remote::{Writer, persistent_reader, wait_for_worker};
 use crate::exit::Failure;
 use crate::output::{FormatArguments, RawArguments};
 use crate::target::Target;
-use phalanx_operator::forms::{TaskName, find};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -33,10 +34,9 @@ pub(crate) struct Logs {
 
 impl Logs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.client_and_calls().await?;
-        let (node, task) = find(&mut client, &calls, &self.task).await?;
+        let (worker, task) = resolve(&self.target.context().await?, &self.task).await?;
         let mut writer = Writer::new(self.format.output, self.raw.raw);
-        let (reader, mut from) = (persistent_reader(&calls.worker(&node)), self.since);
+        let (reader, mut from) = (persistent_reader(&worker), self.since);
         let reached = loop {
             match pump(&reader, &task, &mut from, self.follow, &mut writer).await {
                 // A program started with `--keep` continues while its worker restarts, so wait until its log

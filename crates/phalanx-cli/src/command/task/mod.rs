@@ -3,7 +3,6 @@
 mod describe;
 mod explain;
 mod list;
-mod locality;
 #[cfg(feature = "process")]
 mod logs;
 #[cfg(feature = "process")]

@@ -1,13 +1,11 @@
 //! `phalanx task signal` and `write`: send a signal or input to a task's program.
 
-use bytes::Bytes;
 use clap::Args;
-use phalanx::{NodeId, TaskId};
-use phalanx_drivers::process::{Process, Program, WRITE_BYTES_MAX};
-use phalanx_operator::Calls;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::tasks::program::{SignalTask, WriteTaskInput, find_program};
+use phalanx_operator::forms::signal_number;
 
-use super::super::program::{forward_stdin, write};
-use super::super::remote::signal_number;
+use super::super::program::forward_stdin;
 use super::stop::TaskArguments;
 use crate::exit::Failure;
 
@@ -34,38 +32,23 @@ pub(crate) struct Write {
     close: bool,
 }
 
-async fn program(calls: &Calls, node: &NodeId, task: &TaskId) -> Result<Program, Failure> {
-    let worker = calls.worker(node);
-    let handle = worker.task::<Process>(task).await?;
-    Ok(Program::of(&worker, handle))
-}
-
 impl Signal {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (calls, node, task) = self.task.find().await?;
-        program(&calls, &node, &task).await?.signal(self.signal).await?;
-        self.task.done(&node, &task)
+        let TaskArguments { task, target, format } = self.task;
+        format.done(&target.invoke(SignalTask { task: Text(task), signal: self.signal.to_string() }).await?)
     }
 }
 
 impl Write {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (calls, node, task) = self.task.find().await?;
-        let program = program(&calls, &node, &task).await?;
-        match self.text.as_deref() {
-            Some("-") => forward_stdin(&program, self.close).await?,
-            Some(text) => {
-                let line = Bytes::from(format!("{text}\n"));
-                for start in (0..line.len()).step_by(WRITE_BYTES_MAX) {
-                    let end = line.len().min(start + WRITE_BYTES_MAX);
-                    write(&program, line.slice(start..end)).await?;
-                }
-                if self.close {
-                    program.close_stdin().await?;
-                }
-            }
-            None => program.close_stdin().await?,
+        let TaskArguments { task, target, format } = self.task;
+        let cx = target.context().await?;
+        if self.text.as_deref() == Some("-") {
+            let (program, task) = find_program(&cx, &task).await?;
+            forward_stdin(&program, self.close).await?;
+            return format.done(&task);
         }
-        self.task.done(&node, &task)
+        let cx = cx.with_body(self.text.map(|text| text + "\n").unwrap_or_default().into());
+        format.done(&cx.invoke(WriteTaskInput { task: Text(task), close: self.close }).await?)
     }
 }

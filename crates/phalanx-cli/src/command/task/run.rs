@@ -2,21 +2,15 @@
 
 use clap::Args;
 use phalanx::NodeId;
-use phalanx_placement::Class;
-
-use phalanx::JobClass;
-use phalanx_drivers::process::Process;
-use serde_json::json;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::tasks::program::{RunTask, StartedTask};
 
 use super::super::placement::PlacementArguments;
-use super::super::program::{ProgramOptions, propagate_exit, start, stream_until_exit, write_exit};
+use super::super::program::{ProgramOptions, propagate_exit, stream_until_exit, write_exit};
 use super::super::remote::Writer;
-use super::locality::Locality;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print, print_json_line};
 use crate::target::Target;
-use phalanx_operator::forms::Workers;
-use phalanx_operator::forms::shown;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -53,35 +47,20 @@ pub(crate) struct Run {
 
 impl Run {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.client_and_calls().await?;
-        let near = match self.placement.object() {
-            Some(object) => Some(Locality::locate(&calls, object).await?),
-            None => None,
+        let request = RunTask {
+            node: self.node.map(Text),
+            placement: Some(self.placement.into()),
+            stdin: self.stdin,
+            keep: self.keep,
+            ..self.options.into_request(self.command)
         };
-        let nodes = match self.node {
-            Some(node) => vec![node],
-            None => {
-                let class = Class { name: Process::NAME.to_owned(), version: Process::VERSION };
-                let requirements = self.placement.requirements(Some(class))?;
-                let workers = Workers::new(client.nodes().await?);
-                let workers = near.iter().fold(workers, |workers, near| near.label(workers));
-                workers.ranked(&requirements, &self.placement.preferences()?)?
-            }
-        };
-        let worker = match near {
-            Some(near) => near.first(&calls, nodes).await?,
-            None => calls.worker(&nodes[0]),
-        };
-        let node = worker.id().clone();
-        let mut request = self.options.into_run(self.command);
-        request.stdin_open = self.stdin;
-        request = if self.keep { request.keep() } else { request };
-        let program = start(&worker, request).await?;
-        let name = shown(&node, program.task().id());
+        // `--follow` needs the program's handle, which the operation's response lacks.
+        let (worker, program) = request.start(&self.target.context().await?).await?;
+        let started = StartedTask::new(&worker, &program);
         match (self.format.output, self.follow) {
-            (Format::Json, _) => print_json_line(&json!({"task": name, "node": node.as_str()}))?,
-            (Format::Table, false) => print(&format!("{name}\n"))?,
-            (Format::Table, true) => errln!("phalanx: {name}"),
+            (Format::Json, _) => print_json_line(&started)?,
+            (Format::Table, false) => print(&format!("{}\n", started.task))?,
+            (Format::Table, true) => errln!("phalanx: {}", started.task),
         }
         if !self.follow {
             return Ok(());

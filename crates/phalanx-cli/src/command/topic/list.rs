@@ -1,13 +1,10 @@
 //! `phalanx topic ls`: lists subscriptions and the message counters of the control nodes.
 
 use clap::Args;
-use phalanx::NodeId;
-use phalanx_operator::NodeTopics;
-use phalanx_operator::forms::{Filters, filters, topics as form};
+use phalanx_operator::api::topics::{ListTopics, TopicList, check_complete};
 
-use super::super::controls::Controls;
 use crate::exit::Failure;
-use crate::output::{Format, FormatArguments, Table, print_json, print_table};
+use crate::output::{FormatArguments, Table, print, print_table};
 use crate::size::Size;
 use crate::target::Target;
 
@@ -26,42 +23,34 @@ pub(super) struct List {
 
 impl List {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let controls = Controls::connect(&self.target).await?;
-        let responses = controls.query(async |calls, node| calls.topics_of(node).await).await?;
-        match self.format.output {
-            Format::Json => print_json(&form(&responses.received, &responses.unreachable))?,
-            Format::Table => {
-                let filters = filters(&responses.received);
-                if !filters.is_empty() {
-                    print_table(&subscribers(&filters))?;
-                    crate::output::print("\n")?;
-                }
-                print_table(&counters(&responses.received))?;
+        let list = self.target.invoke(ListTopics { skip_unsupported: true }).await?;
+        self.format.print(&list, |list| {
+            if !list.filters.is_empty() {
+                print_table(&subscribers(list))?;
+                print("\n")?;
             }
-        }
-        responses.check_complete()
+            print_table(&counters(list))
+        })?;
+        Ok(check_complete(&list.silent)?)
     }
 }
 
-type TopicsByNode = [(NodeId, NodeTopics)];
-
-fn subscribers(filters: &Filters<'_>) -> Table {
+fn subscribers(list: &TopicList) -> Table {
     let mut table = Table::new(&["FILTER", "SUBSCRIBERS", "NODES"]).key_columns(&["FILTER"]);
-    for (filter, nodes) in filters {
-        let count: u64 = nodes.iter().map(|(_, count)| count).sum();
-        let nodes: Vec<&str> = nodes.iter().map(|(node, _)| node.as_str()).collect();
-        table.row([filter.to_string(), count.to_string(), nodes.join(",")]);
+    for filter in &list.filters {
+        let nodes: Vec<&str> = filter.nodes.iter().map(|node| node.node.as_str()).collect();
+        table.row([filter.filter.clone(), filter.subscribers.to_string(), nodes.join(",")]);
     }
     table
 }
 
-fn counters(by_node: &TopicsByNode) -> Table {
+fn counters(list: &TopicList) -> Table {
     let mut table = Table::new(&["NODE", "RETAINED", "SIZE", "PUBLISHED", "RECEIVED", "LOST"])
         .key_columns(&["NODE", "LOST"]);
-    for (node, topics) in by_node {
-        let counter = |name: &str| topics.figures.get(name).copied().unwrap_or_default();
+    for node in &list.nodes {
+        let counter = |name: &str| node.counters.get(name).copied().unwrap_or_default();
         table.row([
-            node.to_string(),
+            node.node.clone(),
             counter("retained").to_string(),
             Size(counter("retained_bytes")).to_string(),
             counter("published").to_string(),
@@ -74,10 +63,12 @@ fn counters(by_node: &TopicsByNode) -> Table {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_operator::NodeTopics;
     use phalanx_topics::Filter;
+    use serde_json::json;
 
     use super::*;
-    use crate::output::samples::id;
+    use crate::output::samples::{id, received};
 
     #[test]
     fn subscribers_of_all_nodes_are_listed() {
@@ -94,9 +85,10 @@ mod tests {
             node("control-1", &[("plant/+/heat", 2), ("#", 1)]),
             node("control-2", &[("plant/+/heat", 1)]),
         ];
-        let (subscribers, figures) = (subscribers(&filters(&by_node)), counters(&by_node));
+        let list = received(&TopicList::new(by_node, vec!["control-3".to_owned()]));
+        let (subscribers, figures) = (subscribers(&list), counters(&list));
         let tables = subscribers.render(false) + "\n" + &figures.render(false);
-        insta::assert_snapshot!(format!("{tables}\n{:#}", form(&by_node, &[id("control-3")])));
+        insta::assert_snapshot!(format!("{tables}\n{:#}", json!(list)));
         insta::assert_snapshot!(subscribers.at_widths() + &figures.at_widths());
     }
 }

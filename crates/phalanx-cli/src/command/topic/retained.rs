@@ -1,12 +1,13 @@
 //! `phalanx topic retained`: prints retained messages.
 
 use clap::Args;
-use phalanx_topics::{Filter, TopicName};
+use phalanx_operator::api::Text;
+use phalanx_operator::api::topics::ListRetainedMessages;
+use phalanx_topics::Filter;
 
-use super::super::controls::topics_response;
-use super::message::print_message;
-use crate::exit::{Exit, Failure};
-use crate::output::{FormatArguments, RawArguments};
+use super::message::line;
+use crate::exit::Failure;
+use crate::output::{Format, FormatArguments, RawArguments, print_json_while_read, print_line_while_read};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -28,20 +29,20 @@ pub(super) struct Retained {
 
 impl Retained {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let mut client = self.target.connect().await?;
-        let mut after: Option<TopicName> = None;
+        let (cx, mut after) = (self.target.context().await?, None);
         loop {
-            let page = client.retained(self.filter.clone(), after.clone()).await;
-            let page = topics_response(&self.target, page).await?;
-            let Some(last) = page.last() else { break };
+            let request = ListRetainedMessages { filter: Text(self.filter.clone()), after, limit: None };
+            let page = cx.invoke(request).await?;
+            let Some(last) = page.last() else { return Ok(()) };
             after = Some(last.topic.clone());
             for message in &page {
-                print_message(message, self.format.output, self.raw)?;
+                match self.format.output {
+                    Format::Json => print_json_while_read(message)?,
+                    Format::Table => {
+                        print_line_while_read(&line(&message.topic, &message.payload_bytes()), self.raw)?
+                    }
+                }
             }
         }
-        if after.is_none() && TopicName::new(self.filter.as_str()).is_ok() {
-            return Err(Failure::new(Exit::NotFound, format!("{} has no retained message", self.filter)));
-        }
-        Ok(())
     }
 }

@@ -1,12 +1,14 @@
 //! `phalanx topic rules`: manages the topic access rules for MQTT clients and workers.
 
 use clap::{Args, Subcommand};
-use phalanx::{NodeId, TopicAction as Action, TopicRule as Rule, Who};
-use serde_json::{Value, json};
+use phalanx::NodeId;
+use phalanx_operator::api::topics::{
+    AllowTopics, ListTopicRules, RevokeTopics, RuleParameters, TopicRuleView,
+};
+use phalanx_operator::api::{ApiOperation, Text};
 
-use super::super::controls::topics_response;
-use crate::exit::{Exit, Failure};
-use crate::output::{Format, FormatArguments, Table, json as forms, print_json, print_table};
+use crate::exit::Failure;
+use crate::output::{FormatArguments, Table, print_table};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -75,111 +77,62 @@ impl Rules {
         match self.command {
             None => self.list.run().await,
             Some(Command::Ls(list)) => list.run().await,
-            Some(Command::Allow(change)) => change.allow().await,
-            Some(Command::Revoke(change)) => change.revoke().await,
+            Some(Command::Allow(change)) => change.run(AllowTopics).await,
+            Some(Command::Revoke(change)) => change.run(RevokeTopics).await,
         }
     }
 }
 
 impl List {
     async fn run(self) -> Result<(), Failure> {
-        let rules = self.target.connect().await?.topic_rules().await;
-        let rules = topics_response(&self.target, rules).await?;
-        match self.format.output {
-            Format::Json => print_json(&rules.iter().map(to_json).collect()),
-            Format::Table => print_table(&table(&rules)),
-        }
+        self.format.print(&self.target.invoke(ListTopicRules {}).await?, |rules| print_table(&table(rules)))
     }
 }
 
 impl Change {
-    fn rule(&self) -> Result<Rule, Failure> {
-        let subject = match (&self.client, &self.user, &self.worker) {
-            (Some(id), ..) => Who::Client(id.clone()),
-            (_, Some(name), _) => Who::User(name.clone()),
-            (.., Some(worker)) => Who::Worker(worker.to_string()),
-            _ if self.workers => Who::AnyWorker,
-            _ => Who::Anyone,
-        };
-        let action = match (self.publish, self.subscribe) {
-            (true, false) => Action::Publish,
-            (false, true) => Action::Subscribe,
-            _ => Action::Both,
-        };
-        Rule::new(subject, action, &self.filter)
-            .map_err(|error| Failure::usage(format!("invalid topic filter {:?}: {error}", self.filter)))
-    }
-
-    async fn allow(self) -> Result<(), Failure> {
-        let rule = self.rule()?;
-        let allowed = self.target.connect().await?.allow_topics(&rule).await;
-        topics_response(&self.target, allowed).await?;
-        forms::done(self.format.output, &changed(&rule, "allowed"))
-    }
-
-    async fn revoke(self) -> Result<(), Failure> {
-        let rule = self.rule()?;
-        let revoked = self.target.connect().await?.revoke_topics(&rule).await;
-        if !topics_response(&self.target, revoked).await? {
-            let message = "no such rule: run `phalanx topic rules` to list the rules";
-            return Err(Failure::new(Exit::NotFound, message));
-        }
-        forms::done(self.format.output, &changed(&rule, "revoked"))
+    async fn run<O: ApiOperation>(self, operation: fn(RuleParameters) -> O) -> Result<(), Failure> {
+        let Self { filter, client, user, worker, workers, publish, subscribe, target, format } = self;
+        let parameters =
+            RuleParameters { filter, client, user, worker: worker.map(Text), workers, publish, subscribe };
+        // Report an invalid rule before connecting.
+        parameters.rule()?;
+        format.done(&target.invoke(operation(parameters)).await?)
     }
 }
 
-fn changed(rule: &Rule, how: &str) -> Value {
-    let mut changed = to_json(rule);
-    forms::add(&mut changed, json!({how: true}));
-    changed
-}
-
-fn to_json(rule: &Rule) -> Value {
-    let (client, user, worker) = match rule.who() {
-        Who::Client(id) => (Some(id), None, None),
-        Who::User(name) => (None, Some(name), None),
-        Who::Worker(name) => (None, None, Some(name)),
-        _ => (None, None, None),
-    };
-    json!({
-        "client": client,
-        "user": user,
-        "worker": worker,
-        "workers": *rule.who() == Who::AnyWorker,
-        "publish": rule.action() != Action::Subscribe,
-        "subscribe": rule.action() != Action::Publish,
-        "filter": rule.filter(),
-    })
-}
-
-fn table(rules: &[Rule]) -> Table {
+fn table(rules: &[TopicRuleView]) -> Table {
     let mut table =
         Table::new(&["SUBJECT", "PERMISSIONS", "TOPICS"]).key_columns(&["SUBJECT", "TOPICS", "PERMISSIONS"]);
     for rule in rules {
-        let subject = match rule.who() {
-            Who::Client(id) => format!("client {id}"),
-            Who::User(name) => format!("user {name}"),
-            Who::Worker(name) => format!("worker {name}"),
-            Who::AnyWorker => "every worker".to_owned(),
+        let subject = match (&rule.client, &rule.user, &rule.worker) {
+            (Some(id), ..) => format!("client {id}"),
+            (_, Some(name), _) => format!("user {name}"),
+            (.., Some(name)) => format!("worker {name}"),
+            _ if rule.workers => "every worker".to_owned(),
             _ => "every client".to_owned(),
         };
-        let permissions = match rule.action() {
-            Action::Publish => "publish",
-            Action::Subscribe => "subscribe",
-            Action::Both => "publish, subscribe",
+        let permissions = match (rule.publish, rule.subscribe) {
+            (true, false) => "publish",
+            (false, true) => "subscribe",
+            _ => "publish, subscribe",
         };
-        table.row([subject, permissions.to_owned(), rule.filter().to_owned()]);
+        table.row([subject, permissions.to_owned(), rule.filter.clone()]);
     }
     table
 }
 
 #[cfg(test)]
 mod tests {
+    use phalanx::{TopicAction as Action, TopicRule as Rule, Who};
+    use serde_json::json;
+
     use super::*;
+    use crate::output::samples::received;
 
     #[test]
     fn rules_are_listed() {
-        let rule = |who, action, filter| Rule::new(who, action, filter).unwrap();
+        let rule =
+            |who, action, filter| received(&TopicRuleView::from(&Rule::new(who, action, filter).unwrap()));
         let rules = [
             rule(Who::Anyone, Action::Publish, "plant/%c/#"),
             rule(Who::Client("lamp-7".into()), Action::Both, "light/+"),
@@ -187,11 +140,7 @@ mod tests {
             rule(Who::AnyWorker, Action::Publish, "plant/%c/heat"),
             rule(Who::Worker("w7".into()), Action::Subscribe, "plant/#"),
         ];
-        insta::assert_snapshot!(format!(
-            "{}\n{:#}",
-            table(&rules).render(false),
-            rules.iter().map(to_json).collect::<Value>()
-        ));
+        insta::assert_snapshot!(format!("{}\n{:#}", table(&rules).render(false), json!(rules)));
         insta::assert_snapshot!(table(&rules).at_widths());
     }
 }

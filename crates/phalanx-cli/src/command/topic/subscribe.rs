@@ -3,12 +3,14 @@
 use std::num::NonZeroU64;
 
 use clap::Args;
+use phalanx_operator::api::topics::{MessageView, subscribe};
 use phalanx_topics::Filter;
 
-use super::super::controls::topics_response;
-use super::message::print_message;
+use super::message::line;
 use crate::exit::{Exit, Failure};
-use crate::output::{FormatArguments, RawArguments};
+use crate::output::{
+    Format, FormatArguments, RawArguments, plural, print_json_while_read, print_line_while_read,
+};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -33,14 +35,22 @@ pub(super) struct Subscribe {
 
 impl Subscribe {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let subscribed = self.target.connect().await?.messages(self.filters).await;
-        let mut messages = topics_response(&self.target, subscribed).await?;
+        let mut messages = subscribe(&self.target.context().await?, self.filters).await?;
         let mut remaining = self.limit.map(NonZeroU64::get);
         while remaining != Some(0) {
             let Some(message) = messages.next().await? else {
                 return Err(Failure::new(Exit::Unreachable, "the node has shut down"));
             };
-            print_message(&message, self.format.output, self.raw)?;
+            if message.missed > 0 {
+                errln!(
+                    "phalanx: dropped {} because this subscriber read too slowly",
+                    plural(message.missed, "message")
+                );
+            }
+            match self.format.output {
+                Format::Json => print_json_while_read(&MessageView::from(&message))?,
+                Format::Table => print_line_while_read(&line(&message.topic, &message.payload), self.raw)?,
+            }
             remaining = remaining.map(|remaining| remaining - 1);
         }
         Ok(())

@@ -1,8 +1,14 @@
 //! Tests that the HTTP API returns the same results as the CLI, and serves only authorized clients.
 
 mod client;
+mod data;
+mod drivers;
+mod generated_client;
+mod jobs;
+mod messaging;
 mod objects;
 mod protection;
+mod tasks;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -83,13 +89,21 @@ fn responses_match_the_cli_json_output() {
     let expected = json!({"error": output.err.trim().trim_start_matches("phalanx: "), "code": output.code});
     assert_eq!(wrong.json_with(404), expected);
     for (path, text) in [
-        ("v1/nodes?wehre=a", "takes where, status"),
+        ("v1/nodes?wehre=a", "takes after, limit, owner, status, where"),
         ("v1/nodes?where=(", "where: "),
         ("v1/nothing", "openapi.json"),
         ("v1/node", "?name="),
     ] {
         let response = site.get(path);
         assert!((400..405).contains(&response.status) && response.body.contains(text), "{response:?}");
+    }
+    for path in
+        ["token/create", "operator/invite", "worker/invite", "mqtt/client/password", "mqtt/user/password"]
+    {
+        assert!(
+            site.post(&format!("v1/{path}")).json_with(403)["error"].to_string().contains("outlive"),
+            "{path}"
+        );
     }
     assert!(site.get("v1/openapi.json").json_with(200)["paths"]["/nodes"]["get"].is_object());
 }

@@ -12,7 +12,7 @@ use phalanx_drivers::process::Process;
 
 use super::section::Section;
 use super::writer::Lines;
-use crate::forms::TimeSpan;
+use crate::forms::{TimeSpan, is_redacted};
 
 /// A function that builds a job spec from a name and an instance count. The spec runs the task that the job
 /// file defines, with default policies.
@@ -116,8 +116,7 @@ pub(super) fn write(lines: &mut Lines, spec: &JobSpec) {
         return super::container::write(lines.table("docker"), &run);
     }
     let class = &spec.class;
-    // A node removes the body for a caller who may not run the class. These classes always have one.
-    lines.comment(&if spec.body.is_empty() && matches!(class.name.as_str(), "process" | "docker") {
+    lines.comment(&if is_redacted(spec) {
         format!("the task definition is hidden: viewing it requires permission to run {class}")
     } else {
         format!("a job file cannot describe these tasks of {class}")

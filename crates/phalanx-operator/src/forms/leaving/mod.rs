@@ -13,13 +13,13 @@ use phalanx::{
     CallOptions, EndedTask, Instance, JobName, JobSpec, NodeId, NodeStatus, OperationError, Reason,
     StopProgress, TaskId, TaskInfo, WorkerHandle,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 pub use clearance::is_per_node;
 use clearance::{Clearance, Obstacle};
 pub use phalanx_jobs::DrainKind;
-pub use progress::{blocking, form, words};
+pub use progress::{BlockingTask, DrainProgress, blocking, words};
 pub use remaining_tasks::explain;
 use replicas::Replicas;
 pub use replicas::stores_replicas;
@@ -312,7 +312,11 @@ impl<L: Listener> Leaving<L> {
 
     fn report_progress(&mut self, progress: &StopProgress) -> Result<(), Trouble> {
         let node = self.worker.id();
-        self.listener.hear(&form(node, progress), &[words(node, progress)], progress.tasks == 0)
+        self.listener.hear(
+            &json!(DrainProgress::new(node, progress)),
+            &[words(node, progress)],
+            progress.tasks == 0,
+        )
     }
 
     /// Reports each remaining task, with the reason why it has not moved.
@@ -321,7 +325,7 @@ impl<L: Listener> Leaving<L> {
         // Use a new connection, because a node closes one that was idle for a minute.
         let remaining = remaining_tasks::explain(&mut self.client.another().await?, tasks).await?;
         let node = self.worker.id();
-        let mut view = form(node, progress);
+        let mut view = json!(DrainProgress::new(node, progress));
         view["staying"] = remaining.iter().map(|task| task.to_json(node)).collect();
         let lines: Vec<String> = remaining.iter().map(|task| task.describe(node)).collect();
         self.listener.hear(&view, &lines, true)

@@ -1,7 +1,8 @@
 //! Progress reports of a stopping worker: which tasks are left, and why.
 
 use phalanx::{NodeId, StopProgress, StoppingTask};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::forms::{class, shown, word};
 
@@ -40,20 +41,49 @@ pub fn words(node: &NodeId, progress: &StopProgress) -> String {
     format!("{node} is {on}{}: {}", progress.status, blocking(node, progress))
 }
 
-/// Returns the JSON view of a worker's status and remaining tasks.
-#[must_use]
-pub fn form(node: &NodeId, progress: &StopProgress) -> Value {
-    let task = |task: &StoppingTask| {
-        json!({
-            "task": shown(node, &task.task),
-            "class": class(&task.class),
-            "ends_in_ms": task.ends_in_ms,
-        })
-    };
-    json!({
-        "status": word(progress.status),
-        "tasks": progress.tasks,
-        "told": progress.told,
-        "blocking": progress.named.iter().map(task).collect::<Vec<_>>(),
-    })
+/// A worker's status and remaining tasks.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct DrainProgress {
+    /// The worker's status.
+    pub status: String,
+    /// The number of remaining tasks.
+    pub tasks: u32,
+    /// How many of them are being stopped.
+    pub told: u32,
+    /// The first of the remaining tasks.
+    pub blocking: Vec<BlockingTask>,
+    /// Why the last drain or stop through this control node has failed. Only node/progress reports it.
+    pub error: Option<String>,
+}
+
+/// A task that is still running on a worker that drains or stops.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct BlockingTask {
+    /// The task's full name.
+    pub task: String,
+    /// The task's job class.
+    pub class: String,
+    /// The time until the task is killed, if it is being stopped.
+    pub ends_in_ms: Option<u64>,
+    /// Why the task has not moved. Only node/progress reports it.
+    pub why: Option<String>,
+}
+
+impl DrainProgress {
+    pub(crate) fn new(node: &NodeId, progress: &StopProgress) -> Self {
+        let task = |task: &StoppingTask| BlockingTask {
+            task: shown(node, &task.task),
+            class: class(&task.class),
+            ends_in_ms: task.ends_in_ms,
+            why: None,
+        };
+        let blocking = progress.named.iter().map(task).collect();
+        Self {
+            status: word(progress.status),
+            tasks: progress.tasks,
+            told: progress.told,
+            blocking,
+            error: None,
+        }
+    }
 }

@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx::{InstanceRecord, JobName, Jobs, NodeId, TaskId, WorkerHandle};
-use phalanx_operator::forms::{add, chunk_form, gap_form, shown};
+use phalanx_operator::forms::{TaskLogEvent, Why, add, shown};
 use phalanx_operator::{AskError, Calls, Client, FailureKind, JobDetails};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::super::remote::Why;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, FormatArguments, RawArguments, print_json_while_read, print_line_while_read};
 use crate::target::Target;
@@ -229,8 +228,8 @@ impl Printer {
         if self.format == Format::Json {
             let mut view = json!({"instance": instance, "task": shown(&node, &task)});
             match &event {
-                LogEvent::Output(chunk) => add(&mut view, chunk_form(chunk)),
-                LogEvent::Gap(gap) => add(&mut view, gap_form(*gap, &Why::Dropped)),
+                LogEvent::Output(chunk) => add(&mut view, json!(TaskLogEvent::chunk(chunk))),
+                LogEvent::Gap(gap) => add(&mut view, json!(TaskLogEvent::gap(*gap, &Why::Dropped))),
                 LogEvent::Failed(message) => add(&mut view, json!({"error": message})),
                 LogEvent::End => return Ok(()),
             }

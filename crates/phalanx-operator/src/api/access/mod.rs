@@ -1,0 +1,311 @@
+//! Operations on invitations, certificates, tokens and the audit log.
+
+mod audit;
+
+use std::time::Duration;
+
+use phalanx::OperatorRole::Admin;
+use phalanx::{Address, Certificates, Login, NodeId, OperatorRole, OperatorToken, Permissions, Role};
+use phalanx::{SystemWallClock, WallClock};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use self::audit::{AuditEntryList, AuditEntryView, ListAuditEntries};
+use super::{ApiOperation, Context, Entry, Method, Spec, Text};
+use crate::forms::{TimeSpan, Trouble, time};
+use crate::{AskError, FailureKind, OperatorPassport};
+
+pub(super) const OPERATIONS: &[Entry] = &[
+    Entry::of::<InviteOperator>(),
+    Entry::of::<InviteWorker>(),
+    Entry::of::<ListCertificates>(),
+    Entry::of::<RevokeAccess>(),
+    Entry::of::<CreateToken>(),
+    Entry::of::<ListAuditEntries>(),
+];
+
+const INVITATION_LIFETIME_DEFAULT: TimeSpan = TimeSpan(Duration::from_secs(15 * 60));
+const TOKEN_LIFETIME_DEFAULT: TimeSpan = TimeSpan(Duration::from_secs(12 * 60 * 60));
+
+const CERTIFICATES_UNSUPPORTED: &str = "this control node runs version 0.1.5 or older, which does not support \
+     certificates: connect to an upgraded one";
+const TOKENS_UNSUPPORTED: &str =
+    "this control node runs an older version that does not support tokens: connect to an upgraded one";
+
+/// Converts a request's error, with the message `unsupported` if the node is too old for the request.
+fn explain<T>(result: Result<T, AskError>, unsupported: &str) -> Result<T, Trouble> {
+    match result {
+        Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => {
+            Err(Trouble::failed(unsupported))
+        }
+        result => Ok(result?),
+    }
+}
+
+/// Returns the permissions of a role, limited to `classes` unless that is empty.
+///
+/// # Errors
+/// Returns a usage error if the list is invalid, or the role is not `run`.
+pub fn permissions(role: OperatorRole, classes: &[String]) -> Result<Permissions, Trouble> {
+    match classes {
+        [] => Ok(Permissions::new(role)),
+        classes => Permissions::for_classes(role, classes).map_err(Trouble::usage),
+    }
+}
+
+/// Returns an operator's role and the job classes that it is limited to, as the keys `may` and `classes`.
+#[must_use]
+pub fn role_and_classes(permissions: Option<&Permissions>) -> (Option<String>, Option<Vec<String>>) {
+    let classes = permissions.and_then(Permissions::classes).map(|all| all.iter().cloned().collect());
+    (permissions.map(|permissions| permissions.right().to_string()), classes)
+}
+
+/// Validates the lifetime of an invitation.
+///
+/// # Errors
+/// Returns a usage error that starts with the parameter's name.
+pub fn invitation_lifetime(within: Option<Text<TimeSpan>>) -> Result<Duration, Trouble> {
+    let within = within.map_or(INVITATION_LIFETIME_DEFAULT, |within| within.0);
+    if within.is_zero() || *within > Certificates::INVITATION_LIFE_MAX {
+        return Err(Trouble::usage(format!("within {within}: must be between 1s and 24h")));
+    }
+    Ok(*within)
+}
+
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub struct InvitationView {
+    /// The contents of the invitation file, which include a private key.
+    pub invitation: String,
+    pub name: String,
+    /// The operator's role. Null for a worker.
+    pub may: Option<String>,
+    /// The job classes that the operator is limited to, if any.
+    pub classes: Option<Vec<String>>,
+    pub until: String,
+}
+
+impl InvitationView {
+    fn new(mut invitation: Login, reach: Vec<Text<Address>>) -> Self {
+        if !reach.is_empty() {
+            invitation = invitation.reached_at(reach.into_iter().map(|address| address.0).collect());
+        }
+        let certificate = invitation.passport();
+        let (may, classes) = role_and_classes(certificate.rights.as_ref());
+        let (name, until) = (certificate.name.to_string(), time(certificate.until_unix_ms));
+        Self { invitation: invitation.expose(), name, may, classes, until }
+    }
+}
+
+/// Create a single-use invitation, which `phalanx login` exchanges for an operator's certificate.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InviteOperator {
+    /// The name of the operator, as it will appear in the audit log.
+    pub name: Text<NodeId>,
+    /// The role of the operator: read, run or admin.
+    pub role: Text<OperatorRole>,
+    /// For the role run: a job class that the operator may run. By default, all are allowed.
+    #[serde(default)]
+    pub classes: Vec<String>,
+    /// The time until the invitation expires. Defaults to 15m, and is at most 24h.
+    pub within: Option<Text<TimeSpan>>,
+    /// A control node address for the invitee to connect to. Defaults to the advertised addresses.
+    #[serde(default)]
+    pub reach: Vec<Text<Address>>,
+}
+
+impl ApiOperation for InviteOperator {
+    const SPEC: Spec = Spec::post("invite_operator", "operator/invite", Admin).in_caller().credential();
+    type Response = InvitationView;
+
+    async fn run(self, cx: &Context) -> Result<InvitationView, Trouble> {
+        let (permissions, lifetime) =
+            (permissions(*self.role, &self.classes)?, invitation_lifetime(self.within)?);
+        let invitation = cx.client().await?.invite(self.name.0, permissions, lifetime).await;
+        Ok(InvitationView::new(explain(invitation, CERTIFICATES_UNSUPPORTED)?, self.reach))
+    }
+}
+
+/// Create a single-use invitation, which a worker's agent exchanges for a certificate.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InviteWorker {
+    /// The name of the worker.
+    pub name: Text<NodeId>,
+    /// The time until the invitation expires. Defaults to 15m, and is at most 24h.
+    pub within: Option<Text<TimeSpan>>,
+    /// A control node address for the worker to connect to. Defaults to the advertised addresses.
+    #[serde(default)]
+    pub reach: Vec<Text<Address>>,
+}
+
+impl ApiOperation for InviteWorker {
+    const SPEC: Spec = Spec::post("invite_worker", "worker/invite", Admin).in_caller().credential();
+    type Response = InvitationView;
+
+    async fn run(self, cx: &Context) -> Result<InvitationView, Trouble> {
+        let lifetime = invitation_lifetime(self.within)?;
+        let invitation = cx.client().await?.invite_worker(self.name.0, lifetime).await;
+        Ok(InvitationView::new(explain(invitation, CERTIFICATES_UNSUPPORTED)?, self.reach))
+    }
+}
+
+/// List the certificates of operators and workers, and the revoked names.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListCertificates {}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct CertificateView {
+    pub name: String,
+    /// Either operator or worker. Null for a revoked name that never had a certificate.
+    pub role: Option<String>,
+    /// The operator's role: read, run or admin.
+    pub may: Option<String>,
+    /// The job classes that the operator is limited to, if any.
+    pub classes: Option<Vec<String>>,
+    pub issued: Option<String>,
+    pub until: Option<String>,
+    /// One of valid, ended and revoked.
+    pub state: String,
+}
+
+/// Returns whose certificate this is, or `None` for a revoked name that never had one.
+fn holder(certificate: &OperatorPassport) -> Option<Role> {
+    match certificate.rights {
+        Some(_) => Some(Role::Operator),
+        None => (certificate.until_unix_ms > 0).then_some(Role::Worker),
+    }
+}
+
+impl ApiOperation for ListCertificates {
+    const SPEC: Spec = Spec::new("list_certificates", Method::Get, "certificates", Admin);
+    type Response = Vec<CertificateView>;
+
+    async fn run(self, cx: &Context) -> Result<Vec<CertificateView>, Trouble> {
+        let certificates = explain(cx.client().await?.passports().await, CERTIFICATES_UNSUPPORTED)?;
+        let now = SystemWallClock.unix_ms();
+        let views = certificates.iter().map(|certificate| {
+            let ((may, classes), holder) =
+                (role_and_classes(certificate.rights.as_ref()), holder(certificate));
+            let state = match certificate {
+                _ if certificate.is_revoked => "revoked",
+                _ if certificate.until_unix_ms <= now => "ended",
+                _ => "valid",
+            };
+            CertificateView {
+                name: certificate.name.to_string(),
+                role: holder.map(|holder| holder.to_string()),
+                may,
+                classes,
+                issued: holder.map(|_| time(certificate.issued_unix_ms)),
+                until: holder.map(|_| time(certificate.until_unix_ms)),
+                state: state.to_owned(),
+            }
+        });
+        Ok(views.collect())
+    }
+}
+
+/// Revoke the certificate, invitations and tokens of an operator or a worker.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RevokeAccess {
+    /// The name of the operator or worker.
+    pub name: Text<NodeId>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct RevokedName {
+    pub name: String,
+    pub revoked: bool,
+}
+
+impl ApiOperation for RevokeAccess {
+    const SPEC: Spec = Spec::post("revoke_access", "certificate/revoke", Admin).audited_as("revoke");
+    type Response = RevokedName;
+
+    fn subject(&self) -> String {
+        self.name.to_string()
+    }
+
+    async fn run(self, cx: &Context) -> Result<RevokedName, Trouble> {
+        let (name, mut client) = (self.name.0, cx.client().await?);
+        explain(client.revoke(name.clone()).await, CERTIFICATES_UNSUPPORTED)?;
+        // The revocation stands even if this request fails, as it may for operators who revoke themselves.
+        if let Ok(all) = client.passports().await
+            && !all.iter().any(|certificate| certificate.name == name && holder(certificate).is_some())
+        {
+            cx.warn(format!(
+                "{name} has no certificate, so only its tokens and invitations, if any, were revoked: check the \
+                 name with `phalanx certificates`"
+            ));
+        }
+        Ok(RevokedName { name: name.to_string(), revoked: true })
+    }
+}
+
+/// Create a token for the HTTP API.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateToken {
+    /// The name of the operator, as it will appear in the audit log.
+    pub name: Text<NodeId>,
+    /// The role of the token: read, run or admin.
+    pub role: Text<OperatorRole>,
+    /// For the role run: a job class that the token may run. By default, all are allowed.
+    #[serde(default)]
+    pub classes: Vec<String>,
+    /// The time until the token expires. Defaults to 12h, and is at most 30d.
+    pub within: Option<Text<TimeSpan>>,
+}
+
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub struct TokenView {
+    /// The secret bearer token.
+    pub token: String,
+    pub name: String,
+    /// The token's role.
+    pub may: String,
+    /// The job classes that the token is limited to, if any.
+    pub classes: Option<Vec<String>>,
+    pub until: String,
+}
+
+fn token_view(created: Result<(String, OperatorToken), AskError>) -> Result<TokenView, Trouble> {
+    let (token, claims) = explain(created, TOKENS_UNSUPPORTED)?;
+    let (may, classes) = role_and_classes(Some(&claims.rights));
+    let (name, until) = (claims.name.to_string(), time(claims.until_unix_ms));
+    Ok(TokenView { token, name, may: may.unwrap_or_default(), classes, until })
+}
+
+impl ApiOperation for CreateToken {
+    const SPEC: Spec = Spec::post("create_token", "token/create", Admin).credential();
+    type Response = TokenView;
+
+    fn subject(&self) -> String {
+        let permissions =
+            permissions(*self.role, &self.classes).unwrap_or_else(|_| Permissions::new(*self.role));
+        format!("{} {permissions}", self.name)
+    }
+
+    async fn run(self, cx: &Context) -> Result<TokenView, Trouble> {
+        let permissions = permissions(*self.role, &self.classes)?;
+        let lifetime = self.within.map_or(TOKEN_LIFETIME_DEFAULT, |within| within.0);
+        token_view(cx.client().await?.make_token_of(self.name.0, permissions, *lifetime).await)
+    }
+}
+
+/// Creates a token for the logged-in operator, with all of the operator's permissions by default.
+///
+/// Every role may do this, so it must never get a route: a bearer token could then renew itself forever.
+///
+/// # Errors
+/// Fails if the caller has no login, or `permissions` exceed the caller's.
+pub async fn create_own_token(
+    cx: &Context,
+    permissions: Option<Permissions>,
+    lifetime: Duration,
+) -> Result<TokenView, Trouble> {
+    token_view(cx.client().await?.make_token(permissions, lifetime).await)
+}

@@ -1,0 +1,131 @@
+//! Diagnoses a cluster from the facts that its nodes report.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use phalanx::{CallOptions, MetricFamily, NodeId, NodeMetrics};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::api::{ApiOperation, Context, Spec};
+use crate::forms::{Trouble, reasons};
+use crate::{Calls, Client, Facts, Finding, JobFacts, Liveness, Part, examine};
+
+/// The maximum number of workers whose metrics are collected: enough to reveal a problem that affects all of
+/// them.
+const WORKERS_MAX: usize = 256;
+
+/// The maximum number of nodes that are queried concurrently.
+const CONCURRENCY_MAX: usize = 16;
+
+/// The timeout for querying one node.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Diagnose the cluster, and list each problem with its remedy.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListFindings {}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct FindingView {
+    pub finding: String,
+    pub about: Vec<String>,
+    /// Whether the problem occurred since the nodes started, and may be resolved.
+    pub past: bool,
+    pub text: String,
+    pub remedy: String,
+}
+
+impl ApiOperation for ListFindings {
+    const SPEC: Spec = Spec::get("list_findings", "findings");
+    type Response = Vec<FindingView>;
+
+    async fn run(self, cx: &Context) -> Result<Vec<FindingView>, Trouble> {
+        Ok(FindingView::all(&gather(cx.client().await?).await?))
+    }
+}
+
+impl FindingView {
+    /// Returns the problems that the facts show.
+    #[must_use]
+    pub fn all(facts: &Facts) -> Vec<Self> {
+        let view = |Finding { code, about, is_past, words, remedy, .. }| Self {
+            finding: code.to_string(),
+            about,
+            past: is_past,
+            text: words,
+            remedy,
+        };
+        examine(facts).into_iter().map(view).collect()
+    }
+}
+
+/// Collects diagnostic facts from the connected node, and through it from the other nodes. Facts that an
+/// older node cannot provide are omitted.
+pub async fn gather(mut client: Client) -> Result<Facts, Trouble> {
+    let mut facts = Facts::default();
+    let status = client.status().await?;
+    if let Part::Control(control) = &status.part {
+        let is_live = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
+        let members = control.members.iter().filter(|member| is_live(member.liveness));
+        let controls: BTreeSet<NodeId> = members.map(|member| member.node.node.clone()).collect();
+        collect_metrics(&mut facts, &mut client, &controls).await?;
+        let jobs = client.jobs().await?;
+        let mut waits = reasons(&mut client, &jobs).await?;
+        facts.jobs = jobs
+            .into_iter()
+            .map(|job| (waits.remove(&job.name), job))
+            .map(|(why, job)| JobFacts::new(job, why))
+            .collect();
+        // An older node closes the connection on this request.
+        facts.missing = client.missing().await?.unwrap_or_default();
+        client = client.another().await?;
+    }
+    facts.status = Some(status);
+    facts.notices = client.notices().await?;
+    Ok(facts)
+}
+
+/// Collects the metrics of the control nodes and of the first `WORKERS_MAX` workers, and the orphaned data
+/// sets.
+async fn collect_metrics(
+    facts: &mut Facts,
+    client: &mut Client,
+    controls: &BTreeSet<NodeId>,
+) -> Result<(), Trouble> {
+    let calls = client.calls().await?;
+    let nodes = client.nodes().await?.nodes.into_iter().map(|node| node.node);
+    let workers = nodes.filter(|node| !controls.contains(node)).take(WORKERS_MAX);
+    let nodes: Vec<NodeId> = controls.iter().cloned().chain(workers).collect();
+    let mut responses =
+        stream::iter(nodes).map(|node| query_metrics(&calls, node)).buffer_unordered(CONCURRENCY_MAX);
+    while let Some((node, response)) = responses.next().await {
+        match response {
+            Some(metrics) => drop(facts.metrics.insert(node, metrics)),
+            None if controls.contains(&node) => facts.silent.push(node),
+            // An unresponsive worker needs no entry here, because it is, or will soon be, reported as
+            // missing.
+            None => {}
+        }
+    }
+    // Ignore failures: an older node does not support this request, and other findings cover a node that does
+    // not respond.
+    if let Ok(Ok(orphans)) = tokio::time::timeout(QUERY_TIMEOUT, calls.orphaned_data_sets()).await {
+        facts.orphaned_sets = orphans.into_iter().map(|orphan| orphan.set).collect();
+    }
+    Ok(())
+}
+
+/// Returns a node's metrics: an empty list if the node is too old to have any, and `None` if it does not
+/// respond.
+async fn query_metrics(calls: &Calls, node: NodeId) -> (NodeId, Option<Vec<MetricFamily>>) {
+    let options = CallOptions { deadline: QUERY_TIMEOUT, patience: QUERY_TIMEOUT, idempotent: true };
+    let response = NodeMetrics::ask(&calls.worker(&node).with(options)).await;
+    let response = match response {
+        Ok(metrics) => Some(metrics),
+        Err(error) if error.is_of_other_version() => Some(Vec::new()),
+        Err(_) => None,
+    };
+    (node, response)
+}

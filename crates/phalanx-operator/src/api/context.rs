@@ -1,0 +1,249 @@
+//! The context through which operations are invoked, and in which they run.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx::{Control, OperatorRole, TraceParent};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::sync::watch;
+
+use super::nodes::drain::Drains;
+use super::snapshot::NodeCache;
+use super::{ApiOperation, Snapshot, envelope};
+use crate::caller::Caller;
+use crate::client::Target;
+use crate::forms::Trouble;
+use crate::handler::control_only;
+use crate::server::Service;
+use crate::{Calls, Client, Door, Operated, Visitor};
+
+/// The state that outlives one operation. Dropping it ends the drains that are running.
+#[derive(Default)]
+pub struct State {
+    pub(super) drains: Drains,
+    nodes: NodeCache,
+}
+
+/// A message that an operation sends before its response.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Notice {
+    /// A problem that does not make the operation fail.
+    Warning(String),
+    /// A progress report.
+    Progress {
+        /// The report for programs.
+        json: Value,
+        /// The report for people.
+        lines: Vec<String>,
+        /// Whether this is the final report of a phase.
+        is_last: bool,
+    },
+    /// The position of the response in a longer list.
+    Page {
+        /// The number of rows that match the filter across all pages, if known.
+        total: Option<usize>,
+        /// The `after` parameter for the next page, if there is one.
+        next: Option<String>,
+    },
+}
+
+/// One operator's access to a node. Cheap to clone.
+#[derive(Clone)]
+pub struct Context {
+    target: Target,
+    /// An open connection that no request has used yet.
+    idle: Arc<Mutex<Option<Client>>>,
+    pub(super) state: Arc<State>,
+    /// The node that has authorized the running operation, if it runs in the node.
+    node: Option<Operated>,
+    cache_age: Duration,
+    pub(super) trace: Option<TraceParent>,
+    body: Bytes,
+    notices: Arc<dyn Fn(Notice) + Send + Sync>,
+}
+
+impl Door {
+    /// Returns the context in which `user` invokes operations.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn context(&self, user: &Visitor) -> Context {
+        Context::of(self.target(user), self.0.state.clone())
+    }
+}
+
+impl Context {
+    /// Creates a context for the node that `client` is connected to. `state` serves the operations that run in
+    /// this process.
+    #[must_use]
+    pub fn new(client: Client, state: Arc<State>) -> Self {
+        let target = client.target.clone();
+        Self { idle: Arc::new(Mutex::new(Some(client))), ..Self::of(target, state) }
+    }
+
+    pub(super) fn of(target: Target, state: Arc<State>) -> Self {
+        Self {
+            target,
+            idle: Arc::default(),
+            state,
+            node: None,
+            cache_age: Duration::ZERO,
+            trace: None,
+            body: Bytes::new(),
+            notices: Arc::new(drop),
+        }
+    }
+
+    /// Allows [`snapshot`](Self::snapshot) to return a node list of this age.
+    #[must_use]
+    pub fn with_cache_age(self, cache_age: Duration) -> Self {
+        Self { cache_age, ..self }
+    }
+
+    /// Makes the calls to workers part of a trace.
+    #[must_use]
+    pub fn with_trace(self, trace: Option<TraceParent>) -> Self {
+        Self { trace, ..self }
+    }
+
+    /// Sets the body for an operation that takes one.
+    #[must_use]
+    pub fn with_body(self, body: Bytes) -> Self {
+        Self { body, ..self }
+    }
+
+    /// Passes the operations' notices to `receive`. By default, they are discarded.
+    #[must_use]
+    pub fn with_notices(self, receive: impl Fn(Notice) + Send + Sync + 'static) -> Self {
+        Self { notices: Arc::new(receive), ..self }
+    }
+
+    /// Invokes an operation. If the node is too old to know it, runs it here on top of the released requests.
+    ///
+    /// # Errors
+    /// Returns the operation's error, or the reason why it was refused or its outcome is unknown.
+    pub async fn invoke<O: ApiOperation>(&self, operation: O) -> Result<O::Response, Trouble> {
+        let result = match &self.target {
+            Target::InProcess(service, caller) if O::SPEC.runs_in_node => {
+                self.run_in_node(service, caller, operation).await
+            }
+            _ => {
+                let parameters = serde_json::to_value(&operation).map_err(Trouble::usage)?;
+                match envelope::send(self, &O::SPEC, parameters).await? {
+                    Some(response) => serde_json::from_value(response).map_err(envelope::unreadable),
+                    None => operation.run(self).await,
+                }
+            }
+        };
+        // A reader must not be able to defeat the cache with a dry run.
+        if O::SPEC.is_change() && O::SPEC.role > OperatorRole::Read {
+            self.state.nodes.invalidate();
+        }
+        result
+    }
+
+    /// Authorizes an operation and runs it. A change is audited and counted, and completes even if the
+    /// operator disconnects.
+    async fn run_in_node<O: ApiOperation>(
+        &self,
+        service: &Service,
+        caller: &Caller,
+        operation: O,
+    ) -> Result<O::Response, Trouble> {
+        let change = O::SPEC.is_change().then(|| (O::SPEC.action, operation.subject()));
+        let required = operation.permission();
+        let entry = service.admit_change(caller, &required, change, || O::SPEC.name.to_owned()).await?;
+        let cx = self.inside(service, caller, O::SPEC.is_change());
+        let Some(entry) = entry else { return operation.run(&cx).await };
+        let counts = service.node().operator_counts();
+        let running = tokio::spawn(async move {
+            let result = operation.run(&cx).await;
+            entry.end(result.is_ok());
+            counts.note(O::SPEC.action, result.is_ok());
+            result
+        });
+        running.await.map_err(|_| Trouble::failed("the operation was interrupted; its outcome is unknown"))?
+    }
+
+    /// Returns the context of an authorized operation. Its requests are still limited to the caller's
+    /// permissions.
+    fn inside(&self, service: &Service, caller: &Caller, is_recorded: bool) -> Self {
+        let (mut service, mut caller) = (service.clone(), caller.clone());
+        (caller.is_internal, caller.is_recorded) = (true, is_recorded);
+        // A drain keeps its client, which must not in turn keep the state that owns the drain.
+        service.state = Arc::default();
+        let node = Some(service.node().clone());
+        Self {
+            target: Target::InProcess(Box::new(service), caller),
+            idle: Arc::default(),
+            node,
+            ..self.clone()
+        }
+    }
+
+    /// Returns whether the running operation runs in the node, and not in the caller's process.
+    pub(super) fn is_in_node(&self) -> bool {
+        self.node.is_some()
+    }
+
+    /// Returns the control node that runs the operation. Only the operation's own permission guards its use.
+    pub(super) fn control(&self) -> Result<&Control, Trouble> {
+        match &self.node {
+            Some(Operated::Control(control)) => Ok(control),
+            Some(Operated::Worker { worker, .. }) => Err(control_only(worker).into()),
+            None => Err(Trouble::failed(
+                "this node is too old for the request: upgrade it, or connect to an upgraded one",
+            )),
+        }
+    }
+
+    /// Returns a connection for the released requests.
+    ///
+    /// # Errors
+    /// Fails if the node is unreachable.
+    pub async fn client(&self) -> Result<Client, Trouble> {
+        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).take();
+        match idle {
+            Some(client) => Ok(client),
+            None => Ok(Client::connect(self.target.clone()).await?),
+        }
+    }
+
+    /// Returns a handle for calling workers.
+    ///
+    /// # Errors
+    /// Fails if the node is unreachable, or is not a control node.
+    pub async fn calls(&self) -> Result<Calls, Trouble> {
+        let calls = Calls::start(self.target.clone()).await?;
+        Ok(self.trace.into_iter().fold(calls, Calls::in_trace))
+    }
+
+    /// Returns the cluster's nodes.
+    ///
+    /// # Errors
+    /// Fails if the node is unreachable, or is not a control node.
+    pub async fn snapshot(&self) -> Result<Arc<Snapshot>, Trouble> {
+        self.state.nodes.get(self, self.cache_age).await
+    }
+
+    /// Returns a receiver that is notified after each change that is made with this context's state.
+    #[must_use]
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.state.nodes.changes()
+    }
+
+    /// Returns the request's body.
+    pub(super) fn body(&self) -> Bytes {
+        self.body.clone()
+    }
+
+    pub(super) fn notify(&self, notice: Notice) {
+        (self.notices)(notice);
+    }
+
+    pub(super) fn warn(&self, text: impl Into<String>) {
+        self.notify(Notice::Warning(text.into()));
+    }
+}

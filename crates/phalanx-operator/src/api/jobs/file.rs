@@ -1,0 +1,153 @@
+//! Parses job files, and compares or exports a job as one.
+
+use bytes::Bytes;
+use phalanx::OperatorRole::Read;
+use phalanx::{JobName, JobSpec};
+use phalanx_base::saved_text;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::toml_table;
+use crate::api::{ApiOperation, Context, Spec, Text};
+use crate::forms::{Size, Trouble, file_of, is_redacted, job_of};
+use crate::{AskError, FailureKind};
+
+/// The size limit of a job file. The cluster would reject a larger job anyway.
+pub const FILE_BYTES_MAX: usize = 64 << 10;
+
+/// Parses a job file in any encoding that editors save.
+///
+/// # Errors
+/// Returns a usage error with one line per problem. Each has `source`, and the line number or key.
+pub fn parse_job_file(source: &str, bytes: &[u8]) -> Result<JobSpec, Trouble> {
+    if bytes.len() > FILE_BYTES_MAX {
+        let limit = Size(FILE_BYTES_MAX as u64);
+        return Err(Trouble::usage(format!("{source}: too large for a job file: the limit is {limit}")));
+    }
+    let text = saved_text(bytes).map_err(|error| Trouble::usage(format!("{source}: {error}")))?;
+    let table =
+        toml_table(&text).map_err(|(line, message)| Trouble::usage(format!("{source}:{line}: {message}")))?;
+    job_of(table).map_err(|errors| {
+        let lines: Vec<String> = errors.iter().map(|error| format!("{source}: {error}")).collect();
+        Trouble::usage(lines.join("\n"))
+    })
+}
+
+pub(super) fn spec_in_body(cx: &Context) -> Result<JobSpec, Trouble> {
+    parse_job_file("job file", &cx.body())
+}
+
+/// Get a job's definition as a job file, including its environment variables.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ShowJob {
+    /// The name of the job.
+    pub name: Text<JobName>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct JobDefinition {
+    pub name: String,
+    pub class: String,
+    /// The job file, in TOML.
+    pub file: String,
+    /// Whether applying the file reproduces the job exactly.
+    pub complete: bool,
+    /// Whether the file lacks the task definition, because the operator may not run the job's class.
+    pub hidden: bool,
+}
+
+impl ApiOperation for ShowJob {
+    const SPEC: Spec = Spec::get("show_job", "job/file");
+    type Response = JobDefinition;
+
+    async fn run(self, cx: &Context) -> Result<JobDefinition, Trouble> {
+        let spec = cx.client().await?.job(self.name.0).await?.spec;
+        let file = file_of(&spec);
+        Ok(JobDefinition {
+            name: spec.name.to_string(),
+            class: format!("{}/{}", spec.class.name, spec.class.version),
+            file: file.text,
+            complete: file.is_whole,
+            hidden: is_redacted(&spec),
+        })
+    }
+}
+
+/// Compare the job file in the request body with the current job, without changing anything.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DiffJob {}
+
+/// The effect that applying a job file would have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum JobEffect {
+    Create,
+    None,
+    Update,
+    Start,
+    Replace,
+    Unknown,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct JobDiff {
+    pub name: String,
+    /// `update` keeps the tasks running, `start` starts a stopped job, and `replace` is a rolling update.
+    /// `unknown` means that the effect depends on a task definition that the operator may not see.
+    pub change: JobEffect,
+    /// The current job as a normalized job file. Empty if the job does not exist.
+    pub current_file: String,
+    /// The submitted job file, normalized. It lacks the task definition if `current_file` hides it.
+    pub new_file: String,
+    /// The number of tasks that a rolling update would replace at a time.
+    pub max_parallel: u32,
+}
+
+impl ApiOperation for DiffJob {
+    const SPEC: Spec = Spec::post("diff_job", "job/diff", Read).with_body(FILE_BYTES_MAX);
+    type Response = JobDiff;
+
+    async fn run(self, cx: &Context) -> Result<JobDiff, Trouble> {
+        let new = spec_in_body(cx)?;
+        let current = match cx.client().await?.job(new.name.clone()).await {
+            Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => None,
+            details => Some(details?.spec),
+        };
+        Ok(JobDiff::new(current.as_ref(), new))
+    }
+}
+
+impl JobDiff {
+    #[must_use]
+    pub fn new(current: Option<&JobSpec>, mut new: JobSpec) -> Self {
+        let is_hidden = current.is_some_and(|current| is_redacted(current) && current.class == new.class);
+        if is_hidden {
+            new.body = Bytes::new();
+        }
+        Self {
+            name: new.name.to_string(),
+            current_file: current.map(|current| file_of(current).text).unwrap_or_default(),
+            new_file: file_of(&new).text,
+            max_parallel: new.update.max_parallel,
+            change: match current.map_or(JobEffect::Create, |current| effect(current, new)) {
+                JobEffect::None | JobEffect::Update if is_hidden => JobEffect::Unknown,
+                effect => effect,
+            },
+        }
+    }
+}
+
+fn effect(current: &JobSpec, new: JobSpec) -> JobEffect {
+    let after = JobSpec { version: current.version, ..new.after(current) };
+    match after.task_version == current.task_version {
+        _ if after == *current => JobEffect::None,
+        true if !after.stopped && after.on_lost.stop_after() != current.on_lost.stop_after() => {
+            JobEffect::Replace
+        }
+        true => JobEffect::Update,
+        false if current.stopped => JobEffect::Start,
+        false => JobEffect::Replace,
+    }
+}

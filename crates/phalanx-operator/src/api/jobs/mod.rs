@@ -1,0 +1,145 @@
+//! Operations on jobs.
+
+mod changes;
+mod file;
+mod toml_file;
+mod views;
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use phalanx::{CallOptions, InstanceRecord, JobChangeError, JobName, Jobs, UpdateState};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use self::changes::{ApplyJob, JobVersion, RemoveJob, RestartJob, ScaleJob, StartJob, StopJob};
+pub use self::file::{DiffJob, FILE_BYTES_MAX, JobDiff, JobEffect, ShowJob, parse_job_file};
+pub use self::toml_file::toml_table;
+pub use self::views::{HealthCheckView, JobCount, JobDescription, JobInstance, JobSummary, RunTimes};
+use super::{ApiOperation, Context, Entry, Notice, Spec, Text};
+use crate::forms::{Trouble, reason, reasons};
+use crate::job::change_failure;
+use crate::{Calls, JobLine};
+
+pub(super) const OPERATIONS: &[Entry] = &[
+    Entry::of::<ListJobs>(),
+    Entry::of::<DescribeJob>(),
+    Entry::of::<GetJobUpdate>(),
+    Entry::of::<ShowJob>(),
+    Entry::of::<DiffJob>(),
+    Entry::of::<ApplyJob>(),
+    Entry::of::<ScaleJob>(),
+    Entry::of::<StopJob>(),
+    Entry::of::<StartJob>(),
+    Entry::of::<RestartJob>(),
+    Entry::of::<RemoveJob>(),
+];
+
+/// The maximum number of a job's tasks whose run time is queried. A person is unlikely to read more rows.
+const QUERIES_MAX: usize = 64;
+
+/// The timeout for querying one worker, so that an unreachable one does not delay the result.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// List the jobs of the cluster, sorted by name.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListJobs {
+    /// Only jobs in this state, such as placed.
+    pub status: Option<String>,
+    /// Only jobs of this job class, such as process/1.
+    pub class: Option<String>,
+    /// The pagination cursor: only jobs that sort after this name.
+    pub after: Option<Text<JobName>>,
+    /// The number of rows per page. Defaults to 100, and is at most 1000.
+    pub limit: Option<usize>,
+}
+
+impl ApiOperation for ListJobs {
+    const SPEC: Spec = Spec::get("list_jobs", "jobs");
+    type Response = Vec<JobSummary>;
+
+    async fn run(self, cx: &Context) -> Result<Vec<JobSummary>, Trouble> {
+        let mut client = cx.client().await?;
+        let mut jobs = client.jobs().await?;
+        jobs.retain(|job| {
+            self.status.as_ref().is_none_or(|status| *status == job.status)
+                && self.class.as_ref().is_none_or(|class| *class == job.class)
+        });
+        let (total, limit) = (Some(jobs.len()), self.limit.unwrap_or(usize::MAX));
+        jobs.retain(|job| self.after.as_deref().is_none_or(|after| job.name > *after));
+        let has_more = jobs.len() > limit;
+        jobs.truncate(limit);
+        let next = jobs.last().filter(|_| has_more).map(|last| last.name.to_string());
+        cx.notify(Notice::Page { total, next });
+        let mut waits = reasons(&mut client, &jobs).await?;
+        Ok(jobs.iter().map(|job: &JobLine| JobSummary::new(job, waits.remove(&job.name))).collect())
+    }
+}
+
+/// Get a job's spec, status and instances.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DescribeJob {
+    /// The name of the job.
+    pub name: Text<JobName>,
+}
+
+impl ApiOperation for DescribeJob {
+    const SPEC: Spec = Spec::get("describe_job", "job");
+    type Response = JobDescription;
+
+    async fn run(self, cx: &Context) -> Result<JobDescription, Trouble> {
+        let mut client = cx.client().await?;
+        let details = client.job(self.name.0).await?;
+        let waits = reason(&mut client, &details).await?;
+        let run_times = run_times(&cx.calls().await?, &details.instances).await;
+        Ok(JobDescription::new(&details, &run_times, waits))
+    }
+}
+
+/// Queries the workers for the run times of the live instances. Omits an instance whose worker does not
+/// respond.
+async fn run_times(calls: &Calls, instances: &[InstanceRecord]) -> RunTimes {
+    let live = instances.iter().filter(|record| record.state.is_live());
+    let queries = live.take(QUERIES_MAX).map(|record| async {
+        let (place, task) = record.place.as_ref().zip(Jobs::task(record))?;
+        let options = CallOptions { deadline: QUERY_TIMEOUT, ..CallOptions::default() };
+        let details = calls.worker(&place.node).with(options).task_details(&task).await.ok()??;
+        Some((record.instance.clone(), details.running_ms))
+    });
+    join_all(queries).await.into_iter().flatten().collect()
+}
+
+/// Get the state of a job's rolling update.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetJobUpdate {
+    /// The name of the job.
+    pub name: Text<JobName>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct JobUpdate {
+    /// Whether an update has started and not completed. That includes a paused one.
+    pub in_progress: bool,
+    /// Why the update is paused, if it is.
+    pub pause_reason: Option<String>,
+}
+
+impl ApiOperation for GetJobUpdate {
+    const SPEC: Spec = Spec::get("get_job_update", "job/update");
+    type Response = JobUpdate;
+
+    async fn run(self, cx: &Context) -> Result<JobUpdate, Trouble> {
+        let jobs = cx.control()?.jobs();
+        let job = jobs.job(&self.name).await;
+        let job = job.ok_or_else(|| change_failure(&JobChangeError::NotFound(self.name.0)))?;
+        Ok(match jobs.update_state(&job).await {
+            Some(UpdateState::Paused { reason }) => {
+                JobUpdate { in_progress: true, pause_reason: Some(reason) }
+            }
+            state => JobUpdate { in_progress: state.is_some(), pause_reason: None },
+        })
+    }
+}

@@ -1,0 +1,69 @@
+//! Parses hand-written TOML files. An error has its line number, and a hint if an editor has substituted
+//! characters.
+
+/// Parses TOML text into a table.
+///
+/// # Errors
+/// Returns the line number and a message. The `toml` crate's own message is not used, because it quotes the
+/// line, which may contain a secret by mistake.
+pub fn toml_table(text: &str) -> Result<toml::Table, (usize, String)> {
+    toml::from_str(text).map_err(|error| {
+        let before = error.span().map_or(0, |span| text[..span.start].matches('\n').count());
+        let line = text.lines().nth(before).unwrap_or_default();
+        let message = match syntax_hint(line) {
+            Some(hint) => format!("{}: {hint}", error.message()),
+            None => error.message().to_owned(),
+        };
+        (before + 1, message)
+    })
+}
+
+/// Returns a hint if a line contains typographic characters, a Markdown fence, or a capitalized boolean.
+fn syntax_hint(line: &str) -> Option<String> {
+    if line.trim_start().starts_with("```") {
+        return Some("remove the Markdown code fences (```)".to_owned());
+    }
+    let value =
+        line.split_once('=').map_or("", |(_, value)| value.split('#').next().unwrap_or_default().trim());
+    if ["true", "false"].iter().any(|literal| value.eq_ignore_ascii_case(literal)) {
+        return Some(format!("write {} in lower case", value.to_ascii_lowercase()));
+    }
+    let replacement = |character: char| match character {
+        '\u{ff01}'..='\u{ff5e}' => char::from_u32(u32::from(character) - 0xfee0),
+        '“' | '”' | '„' | '‟' | '«' | '»' => Some('"'),
+        '‘' | '’' | '‚' => Some('\''),
+        _ if character.is_whitespace() && !character.is_ascii() => Some(' '),
+        _ => None,
+    };
+    let (found, replacement) =
+        line.chars().find_map(|character| Some((character, replacement(character)?)))?;
+    let found = if found.is_whitespace() { "a non-ASCII space".to_owned() } else { format!("{found}") };
+    let replacement = if replacement == ' ' { "a plain space".to_owned() } else { format!("{replacement}") };
+    Some(format!("the line contains {found}: use {replacement} instead"))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn substituted_characters_get_a_hint() {
+        for (text, line, expected) in [
+            ("```toml\na = 1\n```\n", 1, "Markdown"),
+            ("a = 1\nb\u{a0}= \"x\"\n", 2, "a non-ASCII space: use a plain space"),
+            ("a = “x”\n", 1, "contains “: use \""),
+            ("a ＝ 1\n", 1, "contains ＝: use ="),
+            ("a = True # yes\n", 1, "write true in lower case"),
+        ] {
+            let (at, message) = toml_table(text).unwrap_err();
+            assert!(at == line && message.contains(expected), "{text}: {at}: {message}");
+        }
+        assert!(toml_table("a = “x").unwrap_err().1.len() < 120);
+        assert_eq!(
+            toml_table("a = \"“ \u{a0}”\"").unwrap()["a"].as_str(),
+            Some("“ \u{a0}”"),
+            "a string may contain these characters"
+        );
+    }
+}

@@ -1,0 +1,58 @@
+//! Typed operations: the commands of the CLI and the routes of the HTTP API.
+//!
+//! An operation is a request type that implements [`ApiOperation`]. That one declaration gives its permission,
+//! audit entry, metric, HTTP route, OpenAPI schemas and JSON output. To add one, declare it in its resource's
+//! module, and list it in that module's `OPERATIONS`.
+//!
+//! This module is only for crates of this workspace at the same version. The JSON is stable across versions,
+//! but the Rust API is not.
+
+pub mod access;
+pub mod cluster;
+mod context;
+pub mod data;
+#[cfg(feature = "docker")]
+pub mod docker;
+mod envelope;
+pub mod jobs;
+#[cfg(feature = "kv")]
+pub mod kv;
+pub mod mqtt;
+pub mod nodes;
+mod operation;
+mod snapshot;
+pub mod tasks;
+mod text;
+pub mod topics;
+#[cfg(feature = "wasm")]
+pub mod wasm;
+
+pub use context::{Context, Notice, State};
+pub(crate) use envelope::serve;
+pub use operation::{ApiOperation, Entry, Input, Method, Schemas, Spec, parse};
+pub use snapshot::Snapshot;
+pub use text::Text;
+
+pub use crate::permissions::Requirement;
+
+/// Returns all operations of this build.
+pub fn operations() -> impl Iterator<Item = &'static Entry> {
+    const RESOURCES: &[&[Entry]] = &[
+        cluster::OPERATIONS,
+        nodes::OPERATIONS,
+        nodes::drain::OPERATIONS,
+        jobs::OPERATIONS,
+        tasks::OPERATIONS,
+        data::OPERATIONS,
+        topics::OPERATIONS,
+        mqtt::OPERATIONS,
+        access::OPERATIONS,
+        #[cfg(feature = "kv")]
+        kv::OPERATIONS,
+        #[cfg(feature = "docker")]
+        docker::OPERATIONS,
+        #[cfg(feature = "wasm")]
+        wasm::OPERATIONS,
+    ];
+    RESOURCES.iter().copied().flatten()
+}

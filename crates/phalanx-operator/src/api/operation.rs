@@ -1,0 +1,209 @@
+//! The declaration of an operation.
+
+use futures_util::future::BoxFuture;
+use phalanx::OperatorRole;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Context, Requirement};
+use crate::forms::Trouble;
+
+/// A request that an operator can make.
+///
+/// The type's doc comment is the route's summary, and its fields are the parameters. It must deny unknown
+/// fields, so that an older node never ignores a condition. Parameters that are null, false or an empty list are
+/// not sent, so a new one needs such a default, and an older node refuses it only when it is used.
+pub trait ApiOperation: Serialize + DeserializeOwned + JsonSchema + Send + 'static {
+    /// The operation's name, route and role.
+    const SPEC: Spec;
+
+    /// The result, which the CLI prints with `-o json`. A field that a later version adds needs a default.
+    type Response: Serialize + DeserializeOwned + JsonSchema + Send + 'static;
+
+    /// Returns the permission that the node requires, which may depend on the parameters.
+    fn permission(&self) -> Requirement {
+        Requirement::Role(Self::SPEC.role)
+    }
+
+    /// Returns the object of a change, for the audit log. It must contain no secret.
+    fn subject(&self) -> String {
+        String::new()
+    }
+
+    /// Does the work. Callers use [`Context::invoke`].
+    fn run(self, cx: &Context) -> impl Future<Output = Result<Self::Response, Trouble>> + Send;
+}
+
+/// The HTTP method of an operation. Every method but `Get` makes a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Method {
+    Get,
+    Post,
+    Put,
+    Delete,
+}
+
+impl Method {
+    /// Returns the method's name, such as `GET`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Get => "GET",
+            Self::Post => "POST",
+            Self::Put => "PUT",
+            Self::Delete => "DELETE",
+        }
+    }
+}
+
+/// Where an HTTP request has the parameters, and what its body holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Input {
+    /// The parameters are in the query, and there is no body.
+    Query,
+    /// The body is the JSON object of the parameters.
+    Json,
+    /// The parameters are in the query. The body has at most this many bytes, and is [`Context::body`].
+    Bytes(usize),
+}
+
+/// The static part of an operation's declaration.
+#[derive(Debug, Clone, Copy)]
+pub struct Spec {
+    /// The name on the wire, and the OpenAPI `operationId`.
+    pub name: &'static str,
+    /// The route's method.
+    pub method: Method,
+    /// The route's path, relative to `v1/`.
+    pub path: &'static str,
+    /// The minimum role.
+    pub role: OperatorRole,
+    /// The form of the HTTP request.
+    pub input: Input,
+    /// Whether the response is a credential that outlives the request.
+    pub issues_credential: bool,
+    /// The action of a change in the audit log and the metrics.
+    pub(super) action: &'static str,
+    pub(super) runs_in_node: bool,
+}
+
+impl Spec {
+    /// Declares an operation that runs in the node. A change gets one audit entry and is counted under `name`.
+    #[must_use]
+    pub const fn new(name: &'static str, method: Method, path: &'static str, role: OperatorRole) -> Self {
+        Self {
+            name,
+            method,
+            path,
+            role,
+            input: Input::Query,
+            issues_credential: false,
+            action: name,
+            runs_in_node: true,
+        }
+    }
+
+    /// Declares a read that every operator may make.
+    #[must_use]
+    pub const fn get(name: &'static str, path: &'static str) -> Self {
+        Self::new(name, Method::Get, path, OperatorRole::Read)
+    }
+
+    /// Declares a change with the method `POST`.
+    #[must_use]
+    pub const fn post(name: &'static str, path: &'static str, role: OperatorRole) -> Self {
+        Self::new(name, Method::Post, path, role)
+    }
+
+    /// Keeps the action under which a released version audits and counts the change.
+    #[must_use]
+    pub const fn audited_as(self, action: &'static str) -> Self {
+        Self { action, ..self }
+    }
+
+    /// Runs the operation in the caller's process, because it handles a private key or a user's data, or only
+    /// calls a worker. The node then authorizes and audits each of its requests.
+    #[must_use]
+    pub const fn in_caller(self) -> Self {
+        Self { runs_in_node: false, ..self }
+    }
+
+    /// Accepts a body of at most `bytes_max` bytes. The operation runs [in the caller](Self::in_caller).
+    #[must_use]
+    pub const fn with_body(self, bytes_max: usize) -> Self {
+        Self { input: Input::Bytes(bytes_max), ..self.in_caller() }
+    }
+
+    /// Takes the parameters as a JSON body, because they are nested or must not appear in a URL.
+    #[must_use]
+    pub const fn with_json(self) -> Self {
+        Self { input: Input::Json, ..self }
+    }
+
+    /// Marks the response as a credential. A web server that lends out its own user's access refuses the route.
+    #[must_use]
+    pub const fn credential(self) -> Self {
+        Self { issues_credential: true, ..self }
+    }
+
+    /// Returns whether the operation makes a change.
+    #[must_use]
+    pub fn is_change(&self) -> bool {
+        self.method != Method::Get
+    }
+}
+
+/// The JSON schemas of a request and its response.
+#[derive(Debug, Clone, Copy)]
+pub struct Schemas {
+    /// Generates the request's schema.
+    pub request: fn(&mut SchemaGenerator) -> Schema,
+    /// Generates a reference to the response's schema.
+    pub response: fn(&mut SchemaGenerator) -> Schema,
+}
+
+impl Schemas {
+    /// Returns the schemas of these two types.
+    #[must_use]
+    pub const fn of<Request: JsonSchema, Response: JsonSchema>() -> Self {
+        Self { request: Request::json_schema, response: SchemaGenerator::subschema_for::<Response> }
+    }
+}
+
+/// An operation with its types erased, for servers that look it up by name or route.
+#[derive(Debug)]
+pub struct Entry {
+    /// The operation's name, route and role.
+    pub spec: Spec,
+    /// The schemas of the operation's request and response.
+    pub schemas: Schemas,
+    /// Invokes the operation with parameters in JSON.
+    pub invoke: fn(Context, Value) -> BoxFuture<'static, Result<Value, Trouble>>,
+}
+
+impl Entry {
+    pub(super) const fn of<O: ApiOperation>() -> Self {
+        Self {
+            spec: O::SPEC,
+            schemas: Schemas::of::<O, O::Response>(),
+            invoke: |cx, parameters| {
+                Box::pin(async move {
+                    serde_json::to_value(cx.invoke(parse::<O>(parameters)?).await?).map_err(Trouble::failed)
+                })
+            },
+        }
+    }
+}
+
+/// Parses a request's parameters.
+///
+/// # Errors
+/// Returns a usage error that names the invalid parameter.
+pub fn parse<T: DeserializeOwned>(parameters: Value) -> Result<T, Trouble> {
+    serde_path_to_error::deserialize(parameters).map_err(|error| match error.path().iter().next() {
+        Some(parameter) => Trouble::usage(format!("{parameter}: {}", error.inner())),
+        None => Trouble::usage(error.inner()),
+    })
+}

@@ -1,0 +1,91 @@
+//! The JSON views of tasks.
+
+use phalanx::{NodeId, ProgramExit, TaskDetails};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::forms::{Ending, Row, class, shown};
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct TaskView {
+    /// The task's full name.
+    pub task: String,
+    pub node: String,
+    pub class: String,
+    pub state: String,
+    /// The job, instance and attempt that the task belongs to.
+    pub instance: Option<String>,
+    /// The command line. Empty if the task has none, or the operator may not run programs.
+    pub program: Vec<String>,
+    /// A description of how the task ended.
+    pub end: Option<String>,
+    pub ended_ms_ago: Option<u64>,
+    #[serde(flatten)]
+    pub exit: ProgramExitView,
+}
+
+/// A program's exit code or signal. All are null if none was reported.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProgramExitView {
+    pub exit_code: Option<i64>,
+    pub exit_signal: Option<i32>,
+    pub exit_signal_name: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct TaskDescription {
+    #[serde(flatten)]
+    pub task: TaskView,
+    pub running_ms: u64,
+    /// The last lines of the task's log.
+    pub log: Vec<String>,
+}
+
+impl TaskView {
+    #[must_use]
+    pub fn new(worker: &NodeId, row: Row) -> Self {
+        let (status, ended_ms_ago) = row.ended.unzip();
+        Self {
+            task: shown(worker, &row.task),
+            node: worker.to_string(),
+            class: class(&row.class),
+            state: row.state.to_owned(),
+            instance: row.instance,
+            program: row.program,
+            exit: Ending::exit_form(status.as_ref()),
+            end: status.map(|status| status.words),
+            ended_ms_ago,
+        }
+    }
+}
+
+impl From<Option<ProgramExit>> for ProgramExitView {
+    fn from(exit: Option<ProgramExit>) -> Self {
+        let (exit_code, exit_signal) = match exit {
+            Some(ProgramExit::Code(code)) => (Some(code), None),
+            Some(ProgramExit::Signal(signal)) => (None, Some(signal)),
+            _ => (None, None),
+        };
+        Self {
+            exit_code,
+            exit_signal,
+            exit_signal_name: exit.and_then(ProgramExit::signal_name).map(Into::into),
+        }
+    }
+}
+
+impl TaskDescription {
+    #[must_use]
+    pub fn new(worker: &NodeId, details: TaskDetails, program: Vec<String>, status: Option<Ending>) -> Self {
+        let TaskDetails { task, class, instance, state, running_ms, ended_ms_ago, log, .. } = details;
+        let row = Row {
+            task,
+            class,
+            state: status.as_ref().map_or(state.as_str(), |status| status.state),
+            instance: instance.map(|instance| instance.to_string()),
+            program,
+            ended: status.map(|status| (status, 0)),
+        };
+        Self { task: TaskView { ended_ms_ago, ..TaskView::new(worker, row) }, running_ms, log }
+    }
+}

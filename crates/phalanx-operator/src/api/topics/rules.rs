@@ -1,0 +1,166 @@
+//! Operations on the topic access rules for MQTT clients and workers.
+
+use phalanx::NodeId;
+use phalanx::OperatorRole::Admin;
+use phalanx_mqtt::{Action, Rule, Who};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::controls::topics_response;
+use crate::api::{ApiOperation, Context, Method, Spec, Text};
+use crate::forms::{Code, Trouble};
+use crate::mqtt::WireRule;
+
+/// List the topic access rules.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListTopicRules {}
+
+/// A topic access rule. It applies to all clients unless it has `client`, `user`, `worker` or `workers`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct TopicRuleView {
+    pub client: Option<String>,
+    pub user: Option<String>,
+    pub worker: Option<String>,
+    /// Whether the rule applies to all workers.
+    pub workers: bool,
+    pub publish: bool,
+    pub subscribe: bool,
+    pub filter: String,
+}
+
+impl From<&Rule> for TopicRuleView {
+    fn from(rule: &Rule) -> Self {
+        let (client, user, worker) = match rule.who().clone() {
+            Who::Client(id) => (Some(id), None, None),
+            Who::User(name) => (None, Some(name), None),
+            Who::Worker(name) => (None, None, Some(name)),
+            _ => (None, None, None),
+        };
+        Self {
+            client,
+            user,
+            worker,
+            workers: *rule.who() == Who::AnyWorker,
+            publish: rule.action() != Action::Subscribe,
+            subscribe: rule.action() != Action::Publish,
+            filter: rule.filter().to_owned(),
+        }
+    }
+}
+
+impl ApiOperation for ListTopicRules {
+    const SPEC: Spec = Spec::get("list_topic_rules", "topics/rules");
+    type Response = Vec<TopicRuleView>;
+
+    async fn run(self, cx: &Context) -> Result<Vec<TopicRuleView>, Trouble> {
+        let rules = topics_response(cx, cx.client().await?.topic_rules().await).await?;
+        Ok(rules.iter().map(TopicRuleView::from).collect())
+    }
+}
+
+/// The rule to add or remove.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RuleParameters {
+    /// A topic filter, in which %c stands for the client's ID or the worker's name.
+    pub filter: String,
+    /// Apply only to the client with this ID. By default, the rule applies to all clients.
+    pub client: Option<String>,
+    /// Apply only to clients that authenticate as this user.
+    pub user: Option<String>,
+    /// Apply to the applications on this worker instead of to clients.
+    pub worker: Option<Text<NodeId>>,
+    /// Apply to the applications on all workers instead of to clients.
+    #[serde(default)]
+    pub workers: bool,
+    /// Cover only publishing. By default, the rule covers publishing and subscribing.
+    #[serde(default)]
+    pub publish: bool,
+    /// Cover only subscribing.
+    #[serde(default)]
+    pub subscribe: bool,
+}
+
+impl RuleParameters {
+    /// Returns the rule that the parameters describe.
+    ///
+    /// # Errors
+    /// Returns a usage error if the filter is invalid, or the parameters conflict.
+    pub fn rule(&self) -> Result<Rule, Trouble> {
+        let who = match (&self.client, &self.user, &self.worker, self.workers) {
+            (None, None, None, false) => Who::Anyone,
+            (Some(id), None, None, false) => Who::Client(id.clone()),
+            (None, Some(name), None, false) => Who::User(name.clone()),
+            (None, None, Some(worker), false) => Who::Worker(worker.to_string()),
+            (None, None, None, true) => Who::AnyWorker,
+            _ => return Err(Trouble::usage("use only one of client, user, worker and workers")),
+        };
+        let action = match (self.publish, self.subscribe) {
+            (true, false) => Action::Publish,
+            (false, true) => Action::Subscribe,
+            _ => Action::Both,
+        };
+        Rule::new(who, action, &self.filter)
+            .map_err(|error| Trouble::usage(format!("invalid topic filter {:?}: {error}", self.filter)))
+    }
+
+    fn subject(&self) -> String {
+        let rule = self.rule().ok().and_then(|rule| WireRule::from_rule(&rule));
+        rule.map_or_else(|| self.filter.clone(), |rule| rule.to_string())
+    }
+}
+
+/// A rule, with `allowed` if it was added, or `revoked` if it was removed.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct TopicRuleChange {
+    #[serde(flatten)]
+    pub rule: TopicRuleView,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allowed: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revoked: Option<bool>,
+}
+
+/// Allow clients or workers to publish or subscribe to topics.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct AllowTopics(pub RuleParameters);
+
+impl ApiOperation for AllowTopics {
+    const SPEC: Spec = Spec::new("allow_topics", Method::Put, "topics/rule", Admin);
+    type Response = TopicRuleChange;
+
+    fn subject(&self) -> String {
+        self.0.subject()
+    }
+
+    async fn run(self, cx: &Context) -> Result<TopicRuleChange, Trouble> {
+        let rule = self.0.rule()?;
+        topics_response(cx, cx.client().await?.allow_topics(&rule).await).await?;
+        Ok(TopicRuleChange { rule: (&rule).into(), allowed: Some(true), revoked: None })
+    }
+}
+
+/// Remove a topic access rule. The parameters must match the rule as it is listed.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RevokeTopics(pub RuleParameters);
+
+impl ApiOperation for RevokeTopics {
+    const SPEC: Spec = Spec::new("revoke_topics", Method::Delete, "topics/rule", Admin);
+    type Response = TopicRuleChange;
+
+    fn subject(&self) -> String {
+        self.0.subject()
+    }
+
+    async fn run(self, cx: &Context) -> Result<TopicRuleChange, Trouble> {
+        let rule = self.0.rule()?;
+        if !topics_response(cx, cx.client().await?.revoke_topics(&rule).await).await? {
+            return Err(Trouble::new(
+                Code::NotFound,
+                "no such rule: run `phalanx topic rules` to list the rules",
+            ));
+        }
+        Ok(TopicRuleChange { rule: (&rule).into(), allowed: None, revoked: Some(true) })
+    }
+}

@@ -1,0 +1,130 @@
+//! The OpenAPI 3.1 document, which is generated from the route table.
+
+use phalanx_operator::api::Input;
+use schemars::SchemaGenerator;
+use schemars::generate::SchemaSettings;
+use serde_json::{Map, Value, json};
+
+use crate::query::{is_required, properties};
+use crate::response::ErrorBody;
+use crate::route::{Media, ROUTES, Route};
+
+pub(crate) fn document() -> Value {
+    let settings = SchemaSettings::default().with(|it| it.definitions_path = "/components/schemas".into());
+    let mut generator = settings.for_serialize().into_generator();
+    let mut paths = Map::new();
+    for (route, request) in ROUTES.iter() {
+        let item = paths.entry(format!("/{}", route.spec.path)).or_insert_with(|| json!({}));
+        item[route.spec.method.as_str().to_ascii_lowercase()] = operation(route, request, &mut generator);
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Phalanx",
+            "version": env!("CARGO_PKG_VERSION"),
+            "description": "Each response is the JSON that the CLI command of the same name prints with `-o json`. \
+                 Keys may be added, but existing ones never change.",
+        },
+        "servers": [{"url": "."}],
+        "security": [{"token": []}],
+        "paths": paths,
+        "components": {
+            "schemas": generator.take_definitions(true),
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+        },
+    })
+}
+
+fn operation(route: &Route, request: &Value, generator: &mut SchemaGenerator) -> Value {
+    let Route { spec, media, schemas, .. } = route;
+    let bytes = json!({"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}});
+    let response = match media {
+        Media::Json | Media::Upload => json!({"application/json": {"schema": (schemas.response)(generator)}}),
+        // OpenAPI 3.1 cannot describe the events of a stream. The extension is the `itemSchema` of 3.2.
+        Media::Events => json!({"text/event-stream": {
+            "schema": {"type": "string"},
+            "x-itemSchema": (schemas.response)(generator),
+        }}),
+        Media::Download => bytes.clone(),
+    };
+    let mut operation = json!({
+        "operationId": spec.name,
+        "summary": description(request),
+        "description": format!("Requires at least the `{}` role.", spec.role),
+        "parameters": if spec.input == Input::Json { Vec::new() } else { parameters(request) },
+        "responses": {
+            "200": {"description": "The request succeeded.", "content": response},
+            "default": {
+                "description": "The request failed.",
+                "content": {"application/json": {"schema": generator.subschema_for::<ErrorBody>()}},
+            },
+        },
+    });
+    let body = match spec.input {
+        Input::Query => return operation,
+        Input::Json => json!({"application/json": {"schema": request}}),
+        Input::Bytes(_) => bytes,
+    };
+    operation["requestBody"] = json!({"required": true, "content": body});
+    operation
+}
+
+fn parameters(request: &Value) -> Vec<Value> {
+    let parameter = |(name, schema): (&String, &Value)| {
+        let mut schema = schema.clone();
+        let description = description(&schema);
+        // A query has no null: an optional parameter is left out.
+        if let Some(kind) = schema["type"].get(0).cloned() {
+            schema["type"] = kind;
+        }
+        schema.as_object_mut().map(|schema| schema.remove("description"));
+        let required = is_required(request, name);
+        json!({"name": name, "in": "query", "description": description, "required": required, "schema": schema})
+    };
+    properties(request).map(parameter).collect()
+}
+
+/// Returns a schema's doc comment as one line.
+fn description(schema: &Value) -> String {
+    schema["description"].as_str().unwrap_or_default().replace('\n', " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn each_route_is_unique_and_documented() {
+        let (mut names, mut routes) = (BTreeSet::new(), BTreeSet::new());
+        for (Route { spec, .. }, request) in ROUTES.iter() {
+            let name = spec.name;
+            assert!(
+                names.insert(name) && routes.insert((spec.method.as_str(), spec.path)),
+                "{name} is a duplicate"
+            );
+            assert_eq!(request["additionalProperties"], false, "{name} must deny unknown fields");
+            assert_ne!(description(request), "", "{name} needs a doc comment");
+            for (parameter, schema) in properties(request) {
+                assert_ne!(description(schema), "", "{parameter} of {name} needs a doc comment");
+                // Such values are not sent to the node.
+                assert_ne!(schema["default"], true, "{parameter} of {name} must default to false");
+                let is_flag = schema["type"] == "boolean";
+                assert!(
+                    !(is_flag && is_required(request, parameter)),
+                    "{parameter} of {name} needs a default"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn schema_names_are_unambiguous() {
+        // schemars numbers the types that share a name, and the numbers would change with the route order.
+        let document = document();
+        let names = document["components"]["schemas"].as_object().into_iter().flat_map(Map::keys);
+        let numbered: Vec<_> = names.filter(|name| name.ends_with(|c: char| c.is_ascii_digit())).collect();
+        assert!(numbered.is_empty(), "{numbered:?}");
+    }
+}
