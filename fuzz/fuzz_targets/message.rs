@@ -9,8 +9,9 @@ use std::time::Instant;
 
 use libfuzzer_sys::fuzz_target;
 use phalanx_base::{Boot, Fence, Generation, NodeId};
+use phalanx_jobs::internal::Extensions;
 use phalanx_jobs::wire::{Frame, Message, Opening, TransferEnd, TransferReply, rule};
-use phalanx_jobs::{Admitted, Config, LinkNumber, Session, Side};
+use phalanx_jobs::{Admitted, Config, LinkNumber, ProgramExit, Session, Side};
 
 fuzz_target!(|input: (u8, &[u8])| {
     let (kind, body) = input;
@@ -29,6 +30,15 @@ fuzz_target!(|input: (u8, &[u8])| {
     }
     if let Ok(reply) = TransferReply::from_frame(&frame) {
         assert_eq!(TransferReply::from_frame(&reply.to_frame()), Ok(reply));
+    }
+    if let Ok(list) = Extensions::decode(body) {
+        assert_eq!(list.as_bytes(), body);
+        let _ = list.get::<ProgramExit>();
+        let exit = ProgramExit::Code(kind.into());
+        if let Ok(longer) = list.with(&exit) {
+            assert_eq!(longer.get(), Ok(Some(exit)));
+            assert_eq!(Extensions::decode(longer.as_bytes()), Ok(longer));
+        }
     }
     for side in [Side::Control, Side::Worker] {
         admit(side, &frame);

@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 
 use phalanx_base::planted;
 
+use crate::extensions::Extensions;
 use crate::outcome::{Outcome, Reason};
 use crate::spans::CallTrace;
+use crate::wire::Verb;
 
 /// The deadline and retry settings of a call.
 ///
@@ -112,6 +114,9 @@ pub(crate) struct Attempts {
     used_new_id: bool,
     /// The trace that the call belongs to.
     pub(crate) trace: CallTrace,
+    /// The equivalent forms of a task start, each with its extension list. The last one is sent, and the others
+    /// are fallbacks for older nodes. Empty for other calls.
+    pub(crate) forms: Vec<(Verb, Extensions)>,
 }
 
 impl Attempts {
@@ -130,6 +135,7 @@ impl Attempts {
             backoff: BACKOFF_MIN,
             used_new_id: false,
             trace: CallTrace::default(),
+            forms: Vec::new(),
         }
     }
 
@@ -155,6 +161,19 @@ impl Attempts {
     pub(crate) fn restart(&self, now: Instant) -> Self {
         let Self { disrupted_since, for_end, host_is_alive, .. } = *self;
         Self { disrupted_since, for_end, host_is_alive, ..Self::new(now, &self.options(now), false) }
+    }
+
+    /// Returns what the next attempt of the call `verb` sends.
+    pub(crate) fn form(&self, verb: &Verb) -> (Verb, Extensions) {
+        self.forms.last().cloned().unwrap_or_else(|| (verb.clone(), Extensions::default()))
+    }
+
+    /// Switches to the next form of a task start if `outcome` is a refusal of the extension list. Returns whether
+    /// to retry at once.
+    pub(crate) fn fall_back(&mut self, outcome: &Outcome) -> bool {
+        self.forms.len() > 1
+            && matches!(outcome, Outcome::NotExecuted(Reason::NotSupported | Reason::TooLarge { .. }))
+            && self.forms.pop().is_some()
     }
 
     /// Returns whether an earlier attempt may have run.
@@ -357,6 +376,24 @@ mod tests {
         assert!(matches!(attempts.handle(now, Outcome::Unknown(Reason::LinkLost)), Next::Retry { .. }));
         let end = attempts.handle(now, refused(Reason::OtherGeneration));
         assert_eq!(end, Next::Finish(Outcome::Unknown(Reason::OtherGeneration)));
+    }
+
+    #[test]
+    fn fallback_keeps_the_doubt_and_the_last_form() {
+        let now = Instant::now();
+        let mut attempts = Attempts::new(now, &CallOptions::default(), false);
+        let request = |body| Verb::Request { class: crate::codec::class_id::<crate::Operations>(), body };
+        let (old, new) = (request("old".into()), request("new".into()));
+        attempts.forms = vec![(old.clone(), Extensions::default()), (new.clone(), Extensions::default())];
+        attempts.handle(now, Outcome::Unknown(Reason::LinkLost));
+        // A gateway that reports an unknown outcome may have started the task under its own call ID.
+        assert!(!attempts.fall_back(&Outcome::Unknown(Reason::NotSupported)));
+        assert_eq!(attempts.form(&old).0, new);
+        assert!(attempts.fall_back(&refused(Reason::NotSupported)));
+        assert!(!attempts.fall_back(&refused(Reason::NotSupported)));
+        assert_eq!(attempts.form(&old).0, old);
+        let end = attempts.handle(now, refused(Reason::NotSupported));
+        assert_eq!(end, Next::Finish(Outcome::Unknown(Reason::NotSupported)));
     }
 
     #[test]

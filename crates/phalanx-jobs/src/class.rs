@@ -7,6 +7,8 @@
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::extensions::Extensions;
+
 /// An owned type that can be serialized and deserialized for sending between nodes.
 ///
 /// Payloads are encoded with `postcard`, which writes fields in order and without names, and are limited to 1
@@ -47,6 +49,17 @@ pub trait JobClass: Send + Sync + 'static {
     type Event: Payload;
     /// The error that a request, task or command of this class can fail with.
     type Error: Payload;
+
+    /// Separates the settings that a released task type stores in an old encoding. Returns the task without them
+    /// and the equivalent extensions, or `None` if there are none.
+    ///
+    /// A caller sends this form first. If the handler or a node on the way does not support it, the caller sends
+    /// the original task instead, so the handler must accept both.
+    #[doc(hidden)]
+    fn split_extensions(task: &Self::Task) -> Option<(Self::Task, Extensions)> {
+        let _ = task;
+        None
+    }
 }
 
 /// The maximum length of a class name in bytes. Every call carries the name.

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use crate::class::{JobClass, Payload};
+use crate::extensions::Extensions;
 use crate::outcome::{CallError, Outcome, Reason, TaskEnd, TaskError};
 use crate::payload::{self, PayloadError};
 use crate::wire::{ClassId, PAYLOAD_BYTES_MAX, to_bytes};
@@ -16,6 +17,12 @@ use crate::wire::{ClassId, PAYLOAD_BYTES_MAX, to_bytes};
 /// [`Reason::Panicked`] with the message of a [`PayloadError`](crate::PayloadError).
 pub(crate) fn encode<T: Payload>(value: &T) -> Result<Bytes, Reason> {
     payload::encode(value).map_err(Reason::from)
+}
+
+/// Encodes the result of [`JobClass::split_extensions`] for a task.
+pub(crate) fn encode_split<C: JobClass>(task: &C::Task) -> Option<(Bytes, Extensions)> {
+    let (task, extensions) = C::split_extensions(task)?;
+    Some((encode(&task).ok()?, extensions))
 }
 
 /// Encodes a payload that a worker sends: a reply, output, error or event.

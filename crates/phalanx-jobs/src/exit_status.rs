@@ -2,7 +2,7 @@
 //! or signal of its program.
 //!
 //! A task whose program failed can still return an output to its callers. Its exit status nevertheless shows
-//! the failure, because operators and scripts care about the program's result.
+//! the failure, because users and scripts care about the program's result.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ use crate::program_exit::ProgramExit;
 
 /// The prefix of the status text of a task that was stopped, if its program's exit status is known. Other
 /// nodes parse this prefix, so it must not change.
-const STOPPED: &str = "it was told to stop: ";
+pub(crate) const STOPPED: &str = "it was told to stop: ";
 
 /// The maximum length of the status text: the handler's reason plus the text around it.
 const TEXT_BYTES_MAX: usize = 2 * REASON_TEXT_BYTES_MAX;
@@ -68,15 +68,6 @@ impl TaskEnding {
 impl fmt::Display for TaskEnding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.words)
-    }
-}
-
-impl ProgramExit {
-    /// Parses how a program exited from the [text](TaskEnding::words) of an exit status. This is needed
-    /// because events and job records carry that information only in the text.
-    #[must_use]
-    pub fn told_in(text: &str) -> Option<Self> {
-        Self::from_status_text(text.strip_prefix(STOPPED).unwrap_or(text))
     }
 }
 

@@ -89,10 +89,17 @@ pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
         async { Vec::new() }
     }
 
-    /// Returns the store that provides pinned inputs to tasks of every class on this worker. Only one handler
-    /// per worker has one: the handler for replicated object storage.
+    /// Returns the store that provides pinned inputs to tasks of every class on this worker. At most one
+    /// handler per worker may have one.
     fn shelf(&self) -> Option<Arc<dyn Shelf>> {
         None
+    }
+
+    /// Returns the tags of the extensions that the handler reads from [`TaskContext::extensions`]. The worker
+    /// refuses a start that has any other critical extension.
+    #[doc(hidden)]
+    fn extension_tags(&self) -> &'static [u16] {
+        &[]
     }
 }
 

@@ -7,31 +7,27 @@ mod any_error;
 mod attempts;
 mod call_map;
 mod carrier;
-mod certificate_queries;
 mod class;
 mod class_macro;
-mod client_queries;
 mod codec;
+mod compat;
 mod config;
 mod context;
 mod control;
 mod counts;
-mod data_queries;
 #[cfg(feature = "tokio")]
 mod driver;
 mod earliest_deadline;
 mod encoder;
 mod events;
 mod exit_status;
+mod extensions;
 mod handler;
 mod handler_fn;
-mod health_queries;
 mod instances;
 mod lifecycle;
-mod metrics_queries;
 mod observer;
 mod operations;
-mod operator_queries;
 mod outcome;
 mod ownership;
 mod payload;
@@ -44,7 +40,6 @@ mod started_calls;
 mod task_logs;
 mod task_queries;
 mod tasks;
-mod topic_queries;
 mod transfer;
 mod transmit;
 pub mod wire;
@@ -54,11 +49,13 @@ mod worker_drain;
 pub use any_error::AnyError;
 pub use attempts::CallOptions;
 pub use carrier::{Carrier, CarrierLost, FrameSink, FrameSource, Stream};
-pub use certificate_queries::PassportQuestions;
 pub use class::{CLASS_NAME_BYTES_MAX, JOB_CLASSES_MAX, JobClass, Nothing, Payload};
 #[doc(hidden)]
 pub use class_macro::check_class_name;
-pub use client_queries::ClientQuestions;
+pub use compat::{
+    ClientQuestions, DataQuestions, MetricsQuestions, OperatorQuestions, PassportQuestions, ShareQuestions,
+    TopicQuestions,
+};
 pub use config::{
     CLAIM_RETRY, Config, DISCONNECT_GRACE, LINGER, LOST_PROXY_KEPT, OFFER_MARGIN, OFFER_RETRY, OWNER_HELD_MIN,
 };
@@ -72,7 +69,6 @@ pub use control::{
 #[doc(hidden)]
 pub use counts::RequestCounts;
 pub use counts::{CallCounts, ControlCounts, Durations, HandoverCounts, TransferCounts, WorkerCounts};
-pub use data_queries::DataQuestions;
 #[cfg(feature = "tokio")]
 pub use driver::{
     Accepted, ControlConfig, ControlService, Dial, Drain, DrainOptions, EncodedTask, Ended, Fetch, Gateway,
@@ -86,16 +82,13 @@ pub use events::{
 pub use exit_status::TaskEnding;
 pub use handler::{EventContext, EventHandler, JobHandler, Kept};
 pub use handler_fn::{EventFn, RequestAndTaskFn, RequestFn, TaskFn, event_fn, request_fn, task_fn};
-pub use health_queries::HealthQuestions;
 pub use instances::{ENDED_INSTANCES_MAX, InstanceTable, Predecessors};
 pub use lifecycle::{EndSummary, TaskState};
-pub use metrics_queries::MetricsQuestions;
 pub use observer::{NoObserver, Observation, Observer};
 pub use operations::{
     ENDED_TASKS_PAGE_MAX, EndedTask, NodeInfo, Operation, OperationReply, Operations, STOPPING_NAMED_MAX,
     StopProgress, StoppingTask, TASKS_PAGE_MAX, TaskDetails, TaskInfo,
 };
-pub use operator_queries::OperatorQuestions;
 pub use outcome::{CallError, Cap, Outcome, REASON_TEXT_BYTES_MAX, Reason, TaskEnd, TaskError};
 pub use ownership::{
     Acting, Arbiter, Dialled, Directory, Finder, FinderConfig, GIVING_PAUSE, GIVING_STEP_MAX, Handover,
@@ -120,14 +113,21 @@ pub use session::LinkNumber as LinkId;
 pub use session::{Admitted, LinkNumber, Session, SessionLink, SessionTimeout, Side, Violation};
 pub use spans::{Span, SpanInfo, SpanKind, Tracer, current_trace};
 pub use task_logs::{LOG_BYTES_MAX, LOG_LINE_BYTES_MAX, LOG_LINES_MAX};
-pub use task_queries::{PROGRAM_BYTES_MAX, TaskAnswer, TaskNote, TaskQuestion, TaskQuestions};
+pub use task_queries::{
+    HealthQuestions, PROGRAM_BYTES_MAX, TaskAnswer, TaskNote, TaskQuestion, TaskQuestions,
+};
 pub use tasks::{
     COMMANDS_MAX, END_HEARD_MAX, ENDED_OUTPUT_BYTES_MAX, ENDED_TASKS_MAX, TaskStart, TaskTable, Waiting,
     Watch,
 };
-pub use topic_queries::{ShareQuestions, TopicQuestions};
 pub use transfer::{OutgoingTransfer, Transfer, TransferError};
 pub use transmit::Transmit;
 pub use worker::{SUPERSEDED_GRACE, WorkerCore, WorkerEvent, WorkerIdentity};
 #[doc(hidden)]
 pub use worker_drain::{DrainKind, DrainStore};
+
+/// Items for the other crates of Phalanx. They are not a supported API and can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::extensions::{EXTENSIONS_BYTES_MAX, Extension, ExtensionError, Extensions};
+}

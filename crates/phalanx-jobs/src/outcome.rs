@@ -57,7 +57,8 @@ pub enum Reason {
         /// The worker's version of the job class.
         theirs: u32,
     },
-    /// The handler does not implement this kind of call.
+    /// The handler does not implement this kind of call, or the handler or a node on the way does not support a
+    /// critical extension of a task's start.
     #[error("the handler of this job class does not support this kind of call")]
     NotSupported,
     /// The worker does not know the task, or has already forgotten it.
@@ -247,7 +248,7 @@ pub(crate) const CANNOT_TRAVEL: &str = "` cannot travel: ";
 /// a task's pinned input. Such a reason is never sent to another node.
 const NOT_HELD: &str = "\0not held\0";
 
-/// The prefix that marks a control node's refusal of an operator's call. It distinguishes the refusal from a
+/// The prefix that marks a control node's refusal of a gateway call. It distinguishes the refusal from a
 /// panic message.
 const REFUSED_BY_GATEWAY: &str = "`the gateway` refuses: ";
 
@@ -263,7 +264,7 @@ impl Reason {
         Self::Panicked(truncate_reason(&format!("{NOT_HELD}{why}")))
     }
 
-    /// Creates the reason for an operator's call that a control node refuses, with the explanation `why`.
+    /// Creates the reason for a gateway call that a control node refuses, with the explanation `why`.
     pub(crate) fn refused_by_gateway(why: &str) -> Self {
         Self::Panicked(truncate_reason(&format!("{REFUSED_BY_GATEWAY}{why}")))
     }
@@ -283,7 +284,7 @@ impl Reason {
         }
     }
 
-    /// Returns the control node's explanation if it refused an operator's call.
+    /// Returns the control node's explanation if it refused a gateway call.
     #[must_use]
     pub fn gateway_refusal(&self) -> Option<&str> {
         match self {

@@ -4,12 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-const EXITED: &str = "exited with code ";
-const KILLED: &str = "killed by ";
+use crate::extensions::Extension;
+
+pub(crate) const EXITED: &str = "exited with code ";
+pub(crate) const KILLED: &str = "killed by ";
 
 /// The names of the Linux signals, in numerical order starting at 1. Programs and containers run only on
 /// Linux.
-const SIGNALS: [&str; 31] = [
+pub(crate) const SIGNALS: [&str; 31] = [
     "SIGHUP",
     "SIGINT",
     "SIGQUIT",
@@ -76,20 +78,12 @@ impl ProgramExit {
             (Self::Signal(signal), None) => format!("{KILLED}signal {signal}"),
         }
     }
+}
 
-    /// Parses an exit from a status text, ignoring any reason in parentheses after it.
-    pub(crate) fn from_status_text(text: &str) -> Option<Self> {
-        let text = text.split_once(" (").map_or(text, |(exit, _)| exit);
-        if let Some(code) = text.strip_prefix(EXITED) {
-            return code.parse().ok().map(Self::Code);
-        }
-        let signal = text.strip_prefix(KILLED)?;
-        let number = match signal.strip_prefix("signal ") {
-            Some(number) => number.parse().ok(),
-            None => SIGNALS.iter().position(|name| *name == signal).and_then(|at| i32::try_from(at + 1).ok()),
-        };
-        number.map(Self::Signal)
-    }
+/// The worker adds a program's exit to the extension list of its task's end.
+impl Extension for ProgramExit {
+    const TAG: u16 = 2;
+    const IS_CRITICAL: bool = false;
 }
 
 impl fmt::Display for ProgramExit {

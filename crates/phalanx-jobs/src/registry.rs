@@ -81,8 +81,11 @@ impl JobHandlers {
         Ok(())
     }
 
-    /// Registers the handler of a built-in class, without checking the name or the class limit.
-    pub(crate) fn register_builtin<C: JobClass, H: JobHandler<C>>(&mut self, handler: H) -> ClassId {
+    /// Registers the handler of a built-in class, without checking the name or the class limit. The name must
+    /// start with `phalanx.`. Requests to such a class do not run on the threads for user code, so the handler
+    /// must not block.
+    #[doc(hidden)]
+    pub fn register_builtin<C: JobClass, H: JobHandler<C>>(&mut self, handler: H) -> ClassId {
         let job = Job { handler: Arc::new(handler), class: PhantomData };
         let name = job.name();
         self.classes.insert(C::NAME, Arc::new(job));
@@ -170,6 +173,7 @@ pub(crate) trait AnyJob: Send + Sync {
     fn task(&self, parts: TaskParts, body: Bytes) -> BoxFuture<'static, TaskEnd>;
     /// Returns the handler's limit on concurrent tasks, if it has its own.
     fn tasks_max(&self) -> Option<usize>;
+    fn extension_tags(&self) -> &'static [u16];
     /// Returns the tasks that survived a worker restart and should be resumed. Returns no tasks if the
     /// handler panics.
     fn kept(&self) -> BoxFuture<'static, Vec<AnyKept>>;
@@ -279,6 +283,10 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
 
     fn tasks_max(&self) -> Option<usize> {
         self.handler.tasks_max()
+    }
+
+    fn extension_tags(&self) -> &'static [u16] {
+        self.handler.extension_tags()
     }
 
     fn shelf(&self) -> Option<Arc<dyn Shelf>> {

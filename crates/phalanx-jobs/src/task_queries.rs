@@ -4,6 +4,7 @@
 //! This is a separate class, so an older worker refuses the query as an unknown class and the caller can
 //! continue without the reply.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::class::{JobClass, Nothing};
@@ -20,6 +21,27 @@ impl JobClass for TaskQuestions {
     const VERSION: u32 = 1;
     type Request = TaskQuestion;
     type Reply = TaskAnswer;
+    type Task = Nothing;
+    type Output = Nothing;
+    type Command = Nothing;
+    type CommandReply = Nothing;
+    type Event = Nothing;
+    type Error = Nothing;
+}
+
+/// The built-in job class for querying the health that a task's handler has reported. It is a separate class so
+/// that a scheduler can see in a worker's class list whether the worker supports it. Workers of version 0.1.6
+/// and earlier do not.
+pub enum HealthQuestions {}
+
+impl JobClass for HealthQuestions {
+    const NAME: &'static str = "phalanx.health";
+    const VERSION: u32 = 1;
+    /// The task to query.
+    type Request = TaskId;
+    /// Whether the task passed its latest health check. `None` before the first result, or if the task is not
+    /// running on the worker.
+    type Reply = Option<bool>;
     type Task = Nothing;
     type Output = Nothing;
     type Command = Nothing;
@@ -52,6 +74,9 @@ pub enum TaskQuestion {
     /// Stops the worker's tasks. Each gets its own stop grace, or the default if it has none.
     #[doc(hidden)]
     StopGracefully { default_grace_ms: u64 },
+    /// Gets the extension list of a task's end.
+    #[doc(hidden)]
+    EndExtensions(TaskId),
 }
 
 /// The reply to a [`TaskQuestion`]. The variant order defines the wire format, so add new variants at the
@@ -78,6 +103,10 @@ pub enum TaskAnswer {
     /// to stop.
     #[doc(hidden)]
     Stopping { longest_grace_ms: u64 },
+    /// The reply to [`TaskQuestion::EndExtensions`]: the encoded list. `None` if the task has not ended, or is
+    /// unknown or already forgotten.
+    #[doc(hidden)]
+    EndExtensions(Option<Bytes>),
 }
 
 /// The maximum size in bytes of the command line that a worker records for a task. This fits a typical
@@ -88,7 +117,7 @@ pub const PROGRAM_BYTES_MAX: usize = 4 << 10;
 /// this size.
 pub(crate) const NOTES_PAGE_BYTES_MAX: usize = 256 << 10;
 
-/// A summary of a task for operators: the program that it runs and its exit status.
+/// A summary of a task: the program that it runs and its exit status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TaskNote {
@@ -151,6 +180,10 @@ mod tests {
             [4, 9]
         );
         assert_eq!(postcard::to_stdvec(&TaskAnswer::Stopping { longest_grace_ms: 9 }).unwrap(), [4, 9]);
+        let query = TaskQuestion::EndExtensions(task.clone());
+        assert_eq!(postcard::to_stdvec(&query).unwrap(), [5, 1, b'c', 7, 0xac, 0x02]);
+        let answer = TaskAnswer::EndExtensions(Some(Bytes::from_static(&[2, 0, 2, 0, 8])));
+        assert_eq!(postcard::to_stdvec(&answer).unwrap(), [5, 1, 5, 2, 0, 2, 0, 8]);
         let query = TaskQuestion::Notes { ended: true, after: None };
         assert_eq!(postcard::to_stdvec(&query).unwrap(), [2, 1, 0]);
         let status = TaskEnding::new(&EndSummary::Done, Some(ProgramExit::Signal(9)), None);

@@ -304,13 +304,17 @@ fn only_file(directory: &Path) -> io::Result<PathBuf> {
 pub(crate) struct TaskInputs(pub(crate) Arc<ReplicaStore>);
 
 impl phalanx_jobs::Shelf for TaskInputs {
-    fn report(&self, counts: &mut phalanx_jobs::WorkerCounts) {
+    /// The keys are the names of the exported metrics.
+    fn counts(&self) -> std::collections::BTreeMap<&'static str, u64> {
         let health = self.0.health();
-        counts.data_store_unavailable = !health.is_available;
-        counts.data_index_lost = health.is_index_lost;
-        counts.data_store_full = health.is_full;
-        counts.data_quarantined = health.quarantined;
-        counts.data_damage_found = health.damage_found;
+        [
+            ("phalanx_data_store_unavailable", (!health.is_available).into()),
+            ("phalanx_data_index_lost", health.is_index_lost.into()),
+            ("phalanx_data_store_full", health.is_full.into()),
+            ("phalanx_data_damaged_objects", health.quarantined),
+            ("phalanx_data_damage_found_total", health.damage_found),
+        ]
+        .into()
     }
 
     fn take(&self, pin_id: u128, task: &phalanx_jobs::wire::TaskId) -> io::Result<PathBuf> {

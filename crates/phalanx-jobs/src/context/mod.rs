@@ -22,6 +22,7 @@ pub use self::request::RequestContext;
 pub(crate) use self::request::RequestShared;
 pub(crate) use self::task::TaskShared;
 pub use self::task::{CommandReply, EmitError, Signal, TaskContext};
+use crate::extensions::Extensions;
 use crate::outcome::{Outcome, Reason, TaskEnd};
 use crate::program_exit::ProgramExit;
 use crate::session::LinkNumber;
@@ -47,6 +48,7 @@ pub(crate) enum FromUser {
     Exit(TaskId, ProgramExit),
     Program(TaskId, Vec<String>),
     ExitReason(TaskId, String),
+    EndExtensions(TaskId, Extensions),
     /// The result of a task's latest health check.
     Health(TaskId, bool),
     TaskEnd(TaskId, TaskEnd),

@@ -13,6 +13,7 @@ use super::{BlockingPanicked, Deadlines, FromUser, Refusal, ToTask, blocking};
 use crate::class::JobClass;
 use crate::codec;
 use crate::exit_status::normalize_reason;
+use crate::extensions::{ExtensionError, Extensions};
 use crate::outcome::{Outcome, Reason};
 use crate::program_exit::ProgramExit;
 use crate::spans::Scope;
@@ -98,6 +99,7 @@ impl From<EmitError> for String {
 #[derive(Debug, Clone)]
 pub(crate) struct TaskShared {
     pub(crate) kept: bool,
+    pub(crate) extensions: Extensions,
     pub(crate) on_disconnect: OnDisconnect,
     pub(crate) stop_requested: Arc<AtomicBool>,
     pub(crate) deadlines: Arc<Deadlines>,
@@ -189,6 +191,27 @@ impl<C: JobClass> TaskContext<C> {
     #[must_use]
     pub fn data(&self) -> Option<&Path> {
         self.data.as_deref()
+    }
+
+    /// Returns the extension list of the task's start. The list is empty if the task [is kept](Self::is_kept), so
+    /// a handler whose tasks outlive the worker must persist the values that it needs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn extensions(&self) -> &Extensions {
+        &self.shared.extensions
+    }
+
+    /// Sets the extension list of the task's end. Call this before the task ends. The worker adds the
+    /// [program's exit](Self::program_ended), and keeps the list as long as the task's result. Cancellation safe.
+    ///
+    /// # Errors
+    /// Fails if the list has no capacity left for the program's exit.
+    #[doc(hidden)]
+    pub async fn set_end_extensions(&self, extensions: Extensions) -> Result<(), ExtensionError> {
+        extensions.with(&ProgramExit::Code(i64::MIN))?;
+        // Ignore the error: a worker that is shutting down discards the report.
+        let _ = self.to_driver.send(FromUser::EndExtensions(self.task.clone(), extensions)).await;
+        Ok(())
     }
 
     /// Returns whether the task was started before the worker last restarted, and was resumed because

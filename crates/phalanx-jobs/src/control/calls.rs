@@ -2,13 +2,15 @@
 
 use std::time::Instant;
 
-use phalanx_base::planted;
+use phalanx_base::{TraceParent, planted};
 
 use super::event_logs::BootLogs;
 use super::proxy::Proxy;
 use super::{ControlEvent, Effects, ProxyCall};
+use crate::extensions::Extensions;
 use crate::outcome::{Cap, Outcome, Reason};
-use crate::wire::{Call, CallId, Cancel, Hosting, TaskId, Verb};
+use crate::session::Session;
+use crate::wire::{Call, CallId, Cancel, Hosting, Message, TRACES_SINCE, TaskId, Verb};
 
 impl Proxy {
     pub(super) fn handle_outcome(&mut self, id: &CallId, outcome: Outcome, fx: &mut Effects) {
@@ -27,7 +29,14 @@ impl Proxy {
     }
 
     /// Forwards a call to the worker, or rejects it. Each call produces exactly one [`ControlEvent::Reply`].
-    pub(crate) fn handle_call(&mut self, now: Instant, call: ProxyCall, fx: &mut Effects) {
+    pub(crate) fn handle_call(
+        &mut self,
+        now: Instant,
+        call: ProxyCall,
+        extensions: &Extensions,
+        trace: Option<TraceParent>,
+        fx: &mut Effects,
+    ) {
         let reason = match (&self.link, self.fence()) {
             (Some(link), Some(_))
                 if link.boot.generation != call.generation && !planted!("no-generation-check") =>
@@ -42,6 +51,13 @@ impl Proxy {
                 Reason::Busy(Cap::EventLogs)
             }
             (Some(link), Some(fence)) => {
+                let wire = self.session.as_ref().map_or(1, Session::wire);
+                let suffix = match extensions.suffix(&call.verb, wire) {
+                    Ok(suffix) => suffix,
+                    Err(reason) => {
+                        return fx.event(ControlEvent::Reply(call.id, Outcome::NotExecuted(reason)));
+                    }
+                };
                 if let (Verb::Start { class, instance, .. }, Some(logs)) =
                     (&call.verb, self.boots.current_mut())
                 {
@@ -51,13 +67,12 @@ impl Proxy {
                 let remaining = call.deadline.saturating_duration_since(now);
                 let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
                 let ProxyCall { id, generation, verb, .. } = call;
-                if let Some(trace) = fx.trace
-                    && self.supports_traces()
-                {
-                    let call = Call { id, fence, generation, remaining_ms, verb };
-                    return fx.transmit(link.link, call.to_traced_frame(&trace));
-                }
-                return fx.send(link.link, Call { id, fence, generation, remaining_ms, verb });
+                let call = Call { id, fence, generation, remaining_ms, verb };
+                let frame = match trace.filter(|_| wire >= TRACES_SINCE) {
+                    Some(trace) => call.to_traced_frame(&trace),
+                    None => Message::from(call).to_frame(),
+                };
+                return fx.transmit(link.link, frame.append(suffix));
             }
             _ if self.hosting() == Hosting::NotConnected => Reason::NotConnected,
             _ => Reason::NotHosted,

@@ -204,7 +204,7 @@ pub(crate) struct Effects {
     /// The exit statuses that workers reported. Each status is queued before the event that reports the end
     /// of its task.
     exit_statuses: VecDeque<(NodeId, TaskId, TaskEnding)>,
-    /// The trace of the message or call that is being processed.
+    /// The trace of the message that is being processed.
     trace: Option<TraceParent>,
     /// The traces of the event batches queued for handlers.
     traces: VecDeque<(NodeId, TaskId, EventTraces)>,

@@ -25,7 +25,7 @@ use super::{ControlEvent, Effects, HandledClasses, LinkEnd};
 use crate::config::Config;
 use crate::ownership::{Acting, Owners};
 use crate::session::{Admitted, LinkNumber, Session, SessionLink, Side, Violation};
-use crate::wire::{ClassId, Frame, Message, Report, TRACES_SINCE};
+use crate::wire::{ClassId, Frame, Message, Report};
 
 /// A link to a worker, or to another control node in its role as a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -193,11 +193,6 @@ impl Proxy {
         if let Some(session) = &mut self.session {
             session.handle_acknowledged(now, count);
         }
-    }
-
-    /// Returns whether the worker's wire version supports traced calls.
-    pub(super) fn supports_traces(&self) -> bool {
-        self.session.as_ref().is_some_and(|session| session.wire() >= TRACES_SINCE)
     }
 
     /// Handles the end of a link. Fails the calls in flight and marks the worker as `NotConnected`.

@@ -165,15 +165,7 @@ pub struct WorkerCounts {
     pub transfers_out: TransferCounts,
     /// The resource utilization of the worker's machine.
     pub usage: Usage,
-    /// Whether the worker's replica store is unavailable because its index is being checked or rebuilt, or
-    /// its disk is failing.
-    pub data_store_unavailable: bool,
-    /// Whether the worker's replica store has lost an index and no operator has acknowledged the loss.
-    pub data_index_lost: bool,
-    /// Whether the worker's replica store has less than 5% of its capacity left.
-    pub data_store_full: bool,
-    /// The number of damaged objects in the worker's replica store that await repair.
-    pub data_quarantined: u64,
-    /// The number of damaged objects that the worker's replica store has found.
-    pub data_damage_found: u64,
+    /// The gauges and counters of the worker's [`Shelf`](crate::Shelf), by name.
+    #[doc(hidden)]
+    pub shelf: BTreeMap<&'static str, u64>,
 }

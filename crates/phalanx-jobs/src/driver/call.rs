@@ -13,7 +13,7 @@ use tokio::time::{timeout, timeout_at};
 use super::control::ControlService;
 use super::fetch::Fetch;
 use super::gateway::Gateway;
-use super::peers::{self, DEADLINE_GRACE};
+use super::peers::{self, DEADLINE_GRACE, ExtendedForward};
 use super::reply::Reply;
 use super::{now, shard};
 use crate::attempts::{Attempts, CallOptions, Next};
@@ -84,8 +84,12 @@ impl EntryPoint {
             // Boxed to keep the future small for calls made directly on a control node.
             Self::Gateway(gateway) => {
                 attempts.trace.begin(None, worker, verb);
-                let trace = attempts.trace.get();
-                Box::pin(gateway.call(worker, verb, bound, &attempts.options(now()), trace)).await
+                loop {
+                    let result = Box::pin(gateway.call(worker, verb, bound, attempts)).await;
+                    if !attempts.fall_back(&result.outcome) {
+                        return result;
+                    }
+                }
             }
             Self::InTrace(traced) => {
                 attempts.trace.set(traced.0);
@@ -209,6 +213,9 @@ impl ControlService {
                     last_seen = if known.is_some() { now() } else { last_seen };
                     let generation = *target_generation.get_or_insert(generation);
                     let outcome = self.attempt(worker, &owner, &id, generation, verb, attempts).await;
+                    if attempts.fall_back(&outcome) {
+                        continue;
+                    }
                     tried = Some(owner);
                     if outcome == Outcome::NotExecuted(Reason::NotConnected) && !lookup_repeated {
                         // The cached host has lost the worker, which another node may host by now.
@@ -242,7 +249,7 @@ impl ControlService {
         }
     }
 
-    /// Returns the result of a call to a worker that an operator has declared dead.
+    /// Returns the result of a call to a worker that has been declared dead.
     fn fail_forgotten(&self, id: CallId, verb: &Verb, attempts: &mut Attempts) -> CallResult {
         let outcome = match verb {
             // Respond as a restarted worker would for an unknown task.
@@ -263,7 +270,7 @@ impl ControlService {
     }
 
     /// Handles an attempt of a call that did not find the worker at the control node `tried`. Records in
-    /// `attempts` whether that node is alive. Returns whether an operator has declared the worker dead since
+    /// `attempts` whether that node is alive. Returns whether the worker has been declared dead since
     /// `last_seen`.
     fn record_absence(
         &self,
@@ -315,29 +322,30 @@ impl ControlService {
         let deadline = attempts.deadline();
         let until = deadline + DEADLINE_GRACE;
         // Build the call only after a slot is reserved, to keep this future small.
-        let call = || ProxyCall { id: id.clone(), generation, deadline, verb: verb.clone() };
+        let call = || {
+            let (verb, extensions) = attempts.form(verb);
+            (ProxyCall { id: id.clone(), generation, deadline, verb }, extensions)
+        };
         let (reply, response) = oneshot::channel();
         if *owner == self.0.boot.node {
             match reserve_slot(self.0.local.shard(worker), until).await {
                 Ok(permit) => {
                     let reply = Reply::Caller(reply).in_trace(attempts.trace.get());
-                    permit.send(shard::Input::Call(worker.clone(), call(), reply));
+                    let (call, extensions) = call();
+                    permit.send(shard::Input::Call(worker.clone(), call, extensions, reply));
                 }
                 Err(outcome) => return outcome,
             }
         } else {
             match reserve_slot(&self.0.peers, until).await {
                 Ok(permit) => {
-                    let (control, forward) = (owner.clone(), forward(worker, call()));
-                    permit.send(match attempts.trace.get() {
-                        None => peers::Input::Forward { control, forward, deadline, reply },
-                        Some(trace) => peers::Input::TracedForward(Box::new(peers::TracedForward {
-                            control,
-                            forward,
-                            trace,
-                            deadline,
-                            reply,
-                        })),
+                    let ((call, extensions), trace) = (call(), attempts.trace.get());
+                    let (control, forward) = (owner.clone(), forward(worker, call));
+                    permit.send(if trace.is_none() && extensions.is_empty() {
+                        peers::Input::Forward { control, forward, deadline, reply }
+                    } else {
+                        let call = ExtendedForward { control, forward, trace, extensions, deadline, reply };
+                        peers::Input::ExtendedForward(Box::new(call))
                     });
                 }
                 Err(outcome) => return outcome,

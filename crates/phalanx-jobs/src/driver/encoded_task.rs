@@ -10,6 +10,7 @@ use super::task_handle::TaskHandle;
 use super::worker_handle::WorkerHandle;
 use crate::class::JobClass;
 use crate::codec;
+use crate::extensions::Extensions;
 use crate::outcome::{CallError, Outcome};
 use crate::payload::{self, PayloadError};
 use crate::wire::TaskId;
@@ -17,12 +18,13 @@ use crate::wire::TaskId;
 /// A task's input in encoded form. Cheap to clone.
 pub struct EncodedTask<C> {
     body: Bytes,
+    split: Option<(Bytes, Extensions)>,
     class: PhantomData<fn() -> C>,
 }
 
 impl<C> Clone for EncodedTask<C> {
     fn clone(&self) -> Self {
-        Self { body: self.body.clone(), class: PhantomData }
+        Self { body: self.body.clone(), split: self.split.clone(), class: PhantomData }
     }
 }
 
@@ -32,7 +34,7 @@ impl<C: JobClass> EncodedTask<C> {
     /// # Errors
     /// Returns a [`PayloadError`] if the input cannot be sent to a worker.
     pub fn new(task: &C::Task) -> Result<Self, PayloadError> {
-        Ok(Self { body: payload::encode(task)?, class: PhantomData })
+        Ok(Self { body: payload::encode(task)?, split: codec::encode_split::<C>(task), class: PhantomData })
     }
 
     /// Returns the encoded bytes, for starting the task without its class type.
@@ -53,7 +55,8 @@ impl WorkerHandle {
         boot: Generation,
         task: &EncodedTask<C>,
     ) -> (TaskHandle<C>, Result<(), CallError<C::Error>>) {
-        let result = self.start_body(codec::class_id::<C>(), task.body.clone(), Some(boot)).await;
+        let result =
+            self.start_body(codec::class_id::<C>(), task.body.clone(), task.split.clone(), Some(boot)).await;
         let handle = self.task_handle(result.generation.unwrap_or(boot), TaskId(result.id));
         let started = match result.outcome {
             Outcome::Done(_) => Ok(()),

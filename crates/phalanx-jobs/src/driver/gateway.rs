@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream as ChunkStream;
-use phalanx_base::{Boot, Generation, Lane, NodeId, Spawn, TraceParent};
+use phalanx_base::{Boot, Generation, Lane, NodeId, Spawn};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout_at;
 
@@ -19,7 +19,7 @@ use super::fetch::Fetch;
 use super::splice::{Direction, Route};
 use super::streams::{StreamEvent, Streams};
 use super::{INBOX_MAX, now, transfers};
-use crate::attempts::CallOptions;
+use crate::attempts::Attempts;
 use crate::carrier::{Carrier, CarrierLost, Stream};
 use crate::outcome::{Outcome, Reason};
 use crate::transfer::TransferError;
@@ -47,14 +47,9 @@ struct Inner {
 }
 
 enum Input {
-    Call(Box<OutgoingCall>, oneshot::Sender<GatewayOutcome>),
+    /// A call's number and frame.
+    Call(u64, Frame, oneshot::Sender<GatewayOutcome>),
     Cancel(u64),
-}
-
-/// A call and its trace. The trace is omitted if the control node does not support tracing.
-struct OutgoingCall {
-    call: GatewayCall,
-    trace: Option<TraceParent>,
 }
 
 impl Gateway {
@@ -81,10 +76,10 @@ impl Gateway {
         worker: &NodeId,
         verb: &Verb,
         bound: Option<Generation>,
-        options: &CallOptions,
-        trace: Option<TraceParent>,
+        attempts: &Attempts,
     ) -> CallResult {
-        let id = self.new_id();
+        let (id, options, wire) = (self.new_id(), attempts.options(now()), self.0.carrier.wire());
+        let (verb, extensions) = attempts.form(verb);
         let milliseconds = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let call = GatewayCall {
             number: id.sequence,
@@ -93,12 +88,18 @@ impl Gateway {
             remaining_ms: milliseconds(options.deadline),
             patience_ms: milliseconds(options.patience),
             idempotent: options.idempotent,
-            verb: verb.clone(),
+            verb,
         };
         let failed = |outcome| CallResult { id: id.clone(), generation: bound, outcome };
         let (reply, response) = oneshot::channel();
-        let trace = trace.filter(|_| self.0.carrier.wire() >= TRACES_SINCE);
-        if self.0.inbox.send(Input::Call(Box::new(OutgoingCall { call, trace }), reply)).await.is_err() {
+        let trace = attempts.trace.get().filter(|_| wire >= TRACES_SINCE);
+        let frame = match extensions.suffix(&call.verb, wire) {
+            Ok(suffix) => {
+                trace.map_or_else(|| call.to_frame(), |trace| call.to_traced_frame(&trace)).append(suffix)
+            }
+            Err(reason) => return failed(Outcome::NotExecuted(reason)),
+        };
+        if self.0.inbox.send(Input::Call(call.number, frame, reply)).await.is_err() {
             return failed(Outcome::NotExecuted(Reason::LinkLost));
         }
         let mut cancel = CancelOnDrop { gateway: self, number: Some(id.sequence) };
@@ -211,10 +212,9 @@ impl ClientDriver {
 
     fn handle_input(&mut self, input: Input) -> bool {
         match input {
-            Input::Call(outgoing, reply) => {
-                let OutgoingCall { call, trace } = *outgoing;
-                self.waiting.insert(call.number, reply);
-                self.push(trace.map_or_else(|| call.to_frame(), |trace| call.to_traced_frame(&trace)))
+            Input::Call(number, frame, reply) => {
+                self.waiting.insert(number, reply);
+                self.push(frame)
             }
             Input::Cancel(number) => {
                 self.waiting.remove(&number).is_none() || self.push(GatewayCancel { number }.to_frame())

@@ -22,6 +22,7 @@ use super::splice::{Direction, Route, refuse};
 use super::task_handle::ROUND_BACKOFF;
 use crate::attempts::{Attempts, CallOptions};
 use crate::carrier::{CarrierLost, FrameSink, Stream};
+use crate::extensions::Extensions;
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::transfer::TransferError;
 use crate::wire::{
@@ -153,12 +154,13 @@ impl Calls {
             return true;
         }
         let traced = (frame.kind == Kind::TracedGatewayCall as u8).then(|| TracedFrame::open(frame));
-        let (trace, call) = match traced {
-            None => (None, GatewayCall::from_frame(frame)),
-            Some(Ok(traced)) => (Some(traced.trace), GatewayCall::from_frame(&traced.frame)),
+        let (trace, frame) = match &traced {
+            None => (None, frame),
+            Some(Ok(traced)) => (Some(traced.trace), &traced.frame),
             Some(Err(_)) => return false,
         };
-        let Ok(call) = call else { return false };
+        let mut extensions = Extensions::default();
+        let Ok(call) = GatewayCall::from_extended_frame(frame, &mut extensions) else { return false };
         if self.cancels.contains_key(&call.number) {
             return false;
         }
@@ -169,7 +171,8 @@ impl Calls {
             return true;
         }
         let number = call.number;
-        let (work, cancel) = abortable(run(self.service.clone(), self.authorizer.clone(), call, trace));
+        let (work, cancel) =
+            abortable(run(self.service.clone(), self.authorizer.clone(), call, extensions, trace));
         self.cancels.insert(number, cancel);
         self.in_flight.push(Box::pin(async move { (number, work.await.ok()) }));
         true
@@ -180,6 +183,7 @@ async fn run(
     service: ControlService,
     authorizer: Arc<Authorizer>,
     call: GatewayCall,
+    extensions: Extensions,
     trace: Option<TraceParent>,
 ) -> Frame {
     let GatewayCall { number, worker, bound, remaining_ms, patience_ms, idempotent, verb } = call;
@@ -197,6 +201,9 @@ async fn run(
     let mut attempts = begin(now(), &options, bound.is_some());
     if let Some(trace) = trace {
         attempts.trace.set(trace);
+    }
+    if !extensions.is_empty() {
+        attempts.forms.push((verb.clone(), extensions));
     }
     let result = if is_for_end {
         query_task_end(&service, &worker, &verb, bound, &options, attempts).await

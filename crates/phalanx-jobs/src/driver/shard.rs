@@ -22,6 +22,7 @@ use crate::control::{
     ControlEvent, DrainProgress, LinkEnd, LossCounts, MissedWorker, ProxyCall, ShardCore, WorkerLink,
 };
 use crate::counts::{CallTally, CallTimer, ControlCounts};
+use crate::extensions::Extensions;
 use crate::ownership::Owners;
 use crate::registry::EventHandlers;
 use crate::session::LinkNumber;
@@ -33,7 +34,7 @@ pub(super) enum Input {
     Link(Arc<dyn Carrier>),
     LinkEnded(LinkNumber, LinkEnd),
     Owners(Arc<dyn Owners>),
-    Call(NodeId, ProxyCall, Reply),
+    Call(NodeId, ProxyCall, Extensions, Reply),
     Cancel(NodeId, CallId),
     Hosting(NodeId, oneshot::Sender<Hosting>),
     Serving(NodeId, oneshot::Sender<Option<HostedLink>>),
@@ -204,15 +205,12 @@ impl Shard {
             Input::DrainProgress(reply) => drop(reply.send(self.core.drain_progress(now()))),
             Input::Counts(reply) => drop(reply.send(self.counts())),
             Input::Owners(owners) => self.core.handle_owners(now(), owners),
-            Input::Call(worker, call, mut reply) => {
+            Input::Call(worker, call, extensions, mut reply) => {
                 let trace = reply.begin_span(self.tracer.as_ref(), &worker, &call.verb);
                 self.read_at = now();
                 let timer = self.calls.begin(self.read_at, &call.verb);
                 self.replies.insert(call.id.clone(), (reply, timer));
-                match trace {
-                    None => self.core.handle_call(self.read_at, &worker, call),
-                    Some(trace) => self.core.handle_traced_call(self.read_at, &worker, call, trace),
-                }
+                self.core.handle_extended_call(self.read_at, &worker, call, &extensions, trace);
             }
             Input::Cancel(worker, id) => self.core.handle_cancel(&worker, &id),
             // The caller may have stopped waiting.

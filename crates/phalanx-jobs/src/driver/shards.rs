@@ -11,6 +11,7 @@ use super::reply::Reply;
 use super::shard::HostedLink;
 use super::{pages, shard};
 use crate::control::{MissedWorker, ProxyCall};
+use crate::extensions::Extensions;
 use crate::outcome::{Outcome, Reason};
 use crate::wire::{CallId, HostedWorker, Hosting};
 
@@ -52,10 +53,13 @@ impl LocalShards {
         &self,
         worker: &NodeId,
         call: ProxyCall,
+        extensions: Extensions,
         reply: Reply,
-    ) -> Result<(), Box<ProxyCall>> {
-        match self.shard(worker).try_send(shard::Input::Call(worker.clone(), call, reply)) {
-            Err(TrySendError::Full(shard::Input::Call(_, call, _))) => Err(Box::new(call)),
+    ) -> Result<(), Box<(ProxyCall, Extensions)>> {
+        match self.shard(worker).try_send(shard::Input::Call(worker.clone(), call, extensions, reply)) {
+            Err(TrySendError::Full(shard::Input::Call(_, call, extensions, _))) => {
+                Err(Box::new((call, extensions)))
+            }
             // A stopped shard drops the reply, which notifies the caller.
             Ok(()) | Err(_) => Ok(()),
         }
@@ -63,9 +67,15 @@ impl LocalShards {
 
     /// Passes a call to the worker's proxy, waiting for inbox capacity, and returns its outcome. Dropping the
     /// future does not cancel the call.
-    pub(super) async fn call(&self, worker: &NodeId, call: ProxyCall, trace: Option<TraceParent>) -> Outcome {
+    pub(super) async fn call(
+        &self,
+        worker: &NodeId,
+        call: ProxyCall,
+        extensions: Extensions,
+        trace: Option<TraceParent>,
+    ) -> Outcome {
         let reply = |reply| Reply::Caller(reply).in_trace(trace);
-        let input = |caller| shard::Input::Call(worker.clone(), call, reply(caller));
+        let input = |caller| shard::Input::Call(worker.clone(), call, extensions, reply(caller));
         let outcome = self.query(worker, input).await;
         outcome.unwrap_or(Outcome::Unknown(Reason::ShuttingDown))
     }

@@ -13,11 +13,13 @@ use super::worker::{Input, WorkerService};
 use super::worker_handle::WorkerHandle;
 use crate::class::Nothing;
 use crate::context::RequestContext;
+use crate::extensions::Extensions;
 use crate::handler::JobHandler;
-use crate::health_queries::HealthQuestions;
-use crate::outcome::Reason;
+use crate::outcome::{CallError, Reason};
 use crate::program_exit::ProgramExit;
-use crate::task_queries::{NOTES_PAGE_BYTES_MAX, TaskAnswer, TaskNote, TaskQuestion, TaskQuestions};
+use crate::task_queries::{
+    HealthQuestions, NOTES_PAGE_BYTES_MAX, TaskAnswer, TaskNote, TaskQuestion, TaskQuestions,
+};
 use crate::wire::TaskId;
 use crate::worker::WorkerCore;
 
@@ -86,6 +88,9 @@ fn answer_task_query(core: &mut WorkerCore, query: &TaskQuestion) -> TaskAnswer 
             let longest = core.handle_graceful_stop(now(), grace(*default_grace_ms));
             TaskAnswer::Stopping { longest_grace_ms: milliseconds(longest) }
         }
+        TaskQuestion::EndExtensions(task) => TaskAnswer::EndExtensions(
+            core.task_end_extensions(task).map(|list| list.as_bytes().to_vec().into()),
+        ),
         TaskQuestion::Exit(task) => TaskAnswer::Exit(core.task_exit(task)),
         TaskQuestion::Note(task) => TaskAnswer::Note(core.task_note(task)),
         TaskQuestion::Notes { ended, after } => {
@@ -103,7 +108,7 @@ fn answer_task_query(core: &mut WorkerCore, query: &TaskQuestion) -> TaskAnswer 
 }
 
 /// Returns whether `error` means that task notes are unavailable: either the worker is too old to support the
-/// query, or the operator lacks permission to see the contents of notes.
+/// query, or the gateway's client lacks permission to see the contents of notes.
 fn are_notes_unavailable(error: &OperationError) -> bool {
     is_unsupported(error) || error.reason().is_some_and(|reason| reason.gateway_refusal().is_some())
 }
@@ -187,7 +192,36 @@ impl WorkerHandle {
         }
     }
 
-    /// Returns a summary for operators of what a task runs and how it ended.
+    /// Returns the extension list of a finished task's end, which includes its [`ProgramExit`] if it has one.
+    /// `known` lists the tags that the caller supports.
+    ///
+    /// Returns `None` if the task has not ended, or is unknown or already forgotten. A worker older than 0.1.13
+    /// reports only the program's exit, so its tasks without one also yield `None`.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info). The reason is [`Reason::NotSupported`] if the list has a critical extension
+    /// that is not in `known`.
+    #[doc(hidden)]
+    pub async fn task_end_extensions(
+        &self,
+        task: &TaskId,
+        known: &[u16],
+    ) -> Result<Option<Extensions>, OperationError> {
+        let list = match self.request::<TaskQuestions>(TaskQuestion::EndExtensions(task.clone())).await {
+            Ok(TaskAnswer::EndExtensions(list)) => list.map(|bytes| Extensions::decode(&bytes)),
+            Ok(_) => return Err(UNEXPECTED),
+            Err(error) if is_unsupported(&error) => {
+                self.task_exit(task).await?.map(|exit| Extensions::default().with(&exit))
+            }
+            Err(error) => return Err(error),
+        };
+        let Some(list) = list.transpose().map_err(|_| UNEXPECTED)? else { return Ok(None) };
+        list.check(known).map_err(|_| CallError::Aborted(Reason::NotSupported))?;
+        Ok(Some(list))
+    }
+
+    /// Returns a summary of what a task runs and how it ended.
     ///
     /// Returns `None` if the task is unknown or already forgotten, or if the worker is older than 0.1.2 and
     /// does not support the query. Dropping the future cancels the query.

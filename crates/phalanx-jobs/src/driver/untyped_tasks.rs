@@ -41,7 +41,7 @@ impl WorkerHandle {
         body: Bytes,
         generation: Generation,
     ) -> Result<TaskId, OperationError> {
-        let called = self.start_body(class, body, Some(generation)).await;
+        let called = self.start_body(class, body, None, Some(generation)).await;
         match called.outcome {
             Outcome::Done(_) => Ok(TaskId(called.id)),
             outcome => match outcome.typed() {

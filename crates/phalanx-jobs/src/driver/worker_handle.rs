@@ -9,14 +9,17 @@ use super::call::CallResult;
 use super::call::EntryPoint;
 use super::control::ControlService;
 use super::gateway::Gateway;
+use super::now;
 use super::operation_error::OperationError;
 use super::task_handle::TaskHandle;
-use crate::attempts::CallOptions;
+use crate::attempts::{Attempts, CallOptions};
 use crate::class::{JobClass, Nothing};
 use crate::codec;
+use crate::compat::pin_trailer;
+use crate::extensions::Extensions;
 use crate::operations::{Operation, OperationReply, Operations};
 use crate::outcome::{CallError, Outcome, Reason};
-use crate::pinned_input;
+use crate::pinned_input::PinId;
 use crate::wire::{ClassId, Instance, OnDisconnect, TaskId, Verb};
 
 /// A handle for calling a worker by name. It is cheap to clone, and creating or dropping it has no side
@@ -46,7 +49,8 @@ pub struct WorkerHandle {
     options: CallOptions,
     on_disconnect: OnDisconnect,
     instance: Option<Instance>,
-    pin: Option<u128>,
+    pin: Option<PinId>,
+    extensions: Extensions,
 }
 
 impl ControlService {
@@ -70,7 +74,15 @@ impl Gateway {
 impl WorkerHandle {
     fn new(service: EntryPoint, worker: NodeId) -> Self {
         let (options, on_disconnect) = (CallOptions::default(), OnDisconnect::default());
-        Self { service, worker, options, on_disconnect, instance: None, pin: None }
+        Self {
+            service,
+            worker,
+            options,
+            on_disconnect,
+            instance: None,
+            pin: None,
+            extensions: Extensions::default(),
+        }
     }
 
     /// Returns the worker's name.
@@ -141,7 +153,16 @@ impl WorkerHandle {
     /// [`Shelf`](crate::Shelf).
     #[must_use]
     pub fn beside(mut self, held: u128) -> Self {
-        self.pin = Some(held);
+        self.pin = Some(PinId(held));
+        self
+    }
+
+    /// Sets the extension list of the tasks that are started through this handle. If the task's handler or a
+    /// node on the way does not support a critical extension, the start fails with [`Reason::NotSupported`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_extensions(mut self, extensions: Extensions) -> Self {
+        self.extensions = extensions;
         self
     }
 
@@ -165,7 +186,8 @@ impl WorkerHandle {
     /// The [`CallError`] indicates whether the task may have started.
     pub async fn start<C: JobClass>(&self, task: C::Task) -> Result<TaskHandle<C>, CallError<C::Error>> {
         let body = codec::encode(&task).map_err(CallError::NotExecuted)?;
-        let called = self.start_body(codec::class_id::<C>(), body, None).await;
+        let split = codec::encode_split::<C>(&task);
+        let called = self.start_body(codec::class_id::<C>(), body, split, None).await;
         match (called.outcome, called.generation) {
             (Outcome::Done(_), Some(generation)) => Ok(self.task_handle(generation, TaskId(called.id))),
             (outcome, _) => match outcome.typed::<(), C::Error>() {
@@ -232,16 +254,28 @@ impl WorkerHandle {
         }
     }
 
+    /// Starts a task. `split` is the same input with its old encodings replaced by extensions, if it has any.
     pub(super) async fn start_body(
         &self,
         class: ClassId,
         body: Bytes,
+        split: Option<(Bytes, Extensions)>,
         bound: Option<Generation>,
     ) -> CallResult {
-        let (on_disconnect, instance) = (self.on_disconnect, self.instance.clone());
-        let body = self.pin.map_or(body.clone(), |pin| pinned_input::join(&body, pin));
-        let verb = Verb::Start { class, body, on_disconnect, instance };
-        self.service.call(&self.worker, &verb, bound, &self.options).await
+        let on_disconnect = self.on_disconnect;
+        let start =
+            |body| Verb::Start { class: class.clone(), body, on_disconnect, instance: self.instance.clone() };
+        let verb = start(self.pin.map_or(body.clone(), |pin| pin_trailer::append(&body, pin)));
+        let mut attempts = Attempts::new(now(), &self.options, bound.is_some());
+        attempts.forms.push((verb.clone(), self.extensions.clone()));
+        if split.is_some() || self.pin.is_some() {
+            let (body, list) = split.unwrap_or((body, Extensions::default()));
+            let list = self.pin.map_or(Ok(list.clone()), |pin| list.with(&pin));
+            let list = list.and_then(|list| list.with_all(&self.extensions));
+            // If the list is too large, only the old encodings can carry the same values.
+            attempts.forms.extend(list.map(|list| (start(body), list)));
+        }
+        self.service.call_in(&self.worker, &verb, bound, &mut attempts).await
     }
 
     pub(super) fn task_handle<C: JobClass>(&self, generation: Generation, task: TaskId) -> TaskHandle<C> {

@@ -282,6 +282,17 @@ impl Session {
     /// Returns a [`Violation`] if the frame is invalid. The frame has then had no effect, and the caller must
     /// close the link.
     pub fn admit(&mut self, now: Instant, lane: Lane, frame: &Frame) -> Result<Admitted, Violation> {
+        self.admit_with(now, lane, frame, Message::from_frame)
+    }
+
+    /// Validates a frame like [`admit`](Self::admit), and decodes it with `decode`.
+    pub(crate) fn admit_with(
+        &mut self,
+        now: Instant,
+        lane: Lane,
+        frame: &Frame,
+        decode: impl FnOnce(&Frame) -> Result<Message, DecodeError>,
+    ) -> Result<Admitted, Violation> {
         let Some(rule) = rule(frame.kind) else {
             return Err(DecodeError::UnknownKind(frame.kind).into());
         };
@@ -298,7 +309,7 @@ impl Session {
         if frame.body.len() > rule.bytes_max {
             return Err(Violation::TooLarge(rule.kind));
         }
-        let message = Message::from_frame(frame)?;
+        let message = decode(frame)?;
         if rule.fenced && message.fence() != self.fence() {
             return match self.stage {
                 // Lanes are not ordered relative to each other, so a message under an older fence can arrive

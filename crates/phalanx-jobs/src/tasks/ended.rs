@@ -41,7 +41,7 @@ impl FinishedTask {
         }
     }
 
-    /// Returns the task's exit status for operators.
+    /// Returns the task's exit status.
     pub(super) fn exit_status(&self) -> TaskEnding {
         TaskEnding::new(&self.summary(), self.metadata.exit, self.metadata.end_reason.as_deref())
     }

@@ -17,6 +17,7 @@ use phalanx_base::planted;
 use self::ended::{EndedTasks, FinishedTask};
 use crate::counts::{ByClass, TaskDurations, WorkerCounts};
 use crate::exit_status::TaskEnding;
+use crate::extensions::Extensions;
 use crate::lifecycle::TaskState;
 use crate::operations::{EndedTask, TaskDetails, TaskInfo};
 use crate::outcome::{Cap, Reason, TaskEnd};
@@ -107,6 +108,7 @@ impl TaskTable {
                 program: Vec::new(),
                 exit: None,
                 end_reason: None,
+                end_extensions: Extensions::default(),
             },
             on_disconnect,
             waits,
@@ -508,7 +510,7 @@ fn milliseconds(now: Instant, since: Instant) -> u64 {
     u64::try_from(now.saturating_duration_since(since).as_millis()).unwrap_or(u64::MAX)
 }
 
-// Information that handlers report about their tasks for operators: the program, its exit, the reason for
+// Information that handlers report about their tasks: the program, its exit, the reason for
 // ending, and health.
 impl TaskTable {
     /// Records the exit of a task's program. Ignored if the task has already ended.
@@ -530,6 +532,19 @@ impl TaskTable {
         if let Some(running) = self.running.get_mut(task) {
             running.metadata.end_reason = Some(why).filter(|why| !why.is_empty());
         }
+    }
+
+    pub(crate) fn set_end_extensions(&mut self, task: &TaskId, extensions: Extensions) {
+        if let Some(running) = self.running.get_mut(task) {
+            running.metadata.end_extensions = extensions;
+        }
+    }
+
+    /// Returns the extension list of a retained finished task's end, including its program's exit.
+    pub(crate) fn end_extensions(&self, task: &TaskId) -> Option<Extensions> {
+        let TaskMetadata { exit, end_extensions, .. } = &self.ended.get(task)?.metadata;
+        // `TaskContext::set_end_extensions` has checked that the exit fits.
+        exit.map_or_else(|| Some(end_extensions.clone()), |exit| end_extensions.with(&exit).ok())
     }
 
     /// Records the result of a task's health check.
@@ -585,6 +600,8 @@ struct TaskMetadata {
     exit: Option<ProgramExit>,
     /// The handler's explanation of why the task ended.
     end_reason: Option<String>,
+    /// The extensions that the handler has added to the task's end.
+    end_extensions: Extensions,
 }
 
 /// The record of an unfinished task.

@@ -8,6 +8,7 @@ mod call;
 mod claim;
 mod encoding;
 mod event;
+mod extended;
 mod gateway;
 mod handover;
 mod heartbeat;

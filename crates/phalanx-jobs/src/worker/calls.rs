@@ -7,6 +7,7 @@ use phalanx_base::{Fence, Generation, Lane, planted};
 use super::Start;
 use super::{CALL_TIME_MAX, CallKind, RunningCall, WorkerCore, WorkerEvent};
 use crate::codec;
+use crate::extensions::Extensions;
 use crate::outcome::{Cap, Outcome, Reason, TaskEnd};
 use crate::session::LinkNumber;
 use crate::started_calls::Begun;
@@ -22,15 +23,21 @@ const CALLS_RUNNING_MAX: usize = 16_384;
 impl WorkerCore {
     /// Handles an incoming call. Duplicates are detected first, so a retry gets the original outcome
     /// regardless of its fence.
-    pub(super) fn handle_call(&mut self, now: Instant, link: LinkNumber, mut call: Call) {
+    pub(super) fn handle_call(
+        &mut self,
+        now: Instant,
+        link: LinkNumber,
+        mut call: Call,
+        extensions: Extensions,
+    ) {
         self.begun.share_name(&mut call.id);
         let refused = match self.begun.lookup(&call.id) {
-            Begun::No => match self.check(link, &call) {
-                Ok(()) => return self.begin(now, link, call),
+            Begun::No => match self.check(link, &call, &extensions) {
+                Ok(()) => return self.begin(now, link, call, extensions),
                 Err(reason) => Outcome::NotExecuted(reason),
             },
             Begun::Running => return self.begun.redirect(&call.id, link),
-            Begun::Ended(_) if planted!("forgotten-calls") => return self.begin(now, link, call),
+            Begun::Ended(_) if planted!("forgotten-calls") => return self.begin(now, link, call, extensions),
             Begun::Ended(outcome) => outcome,
             Begun::Forgotten => Outcome::Unknown(Reason::Forgotten),
             Begun::TooManyCallers => Outcome::NotExecuted(Reason::Busy(Cap::Callers)),
@@ -39,7 +46,7 @@ impl WorkerCore {
     }
 
     /// Checks whether a new call may start.
-    fn check(&self, link: LinkNumber, call: &Call) -> Result<(), Reason> {
+    fn check(&self, link: LinkNumber, call: &Call, extensions: &Extensions) -> Result<(), Reason> {
         if call.generation != self.generation() && !planted!("no-generation-check") {
             return Err(Reason::OtherGeneration);
         }
@@ -57,7 +64,9 @@ impl WorkerCore {
             }
             Verb::Start { class, instance, .. } => {
                 self.check_class(class)?;
-                // Check this permanent error before the transient ones, because a retry cannot fix it.
+                // Check the permanent errors before the transient ones, because a retry cannot fix them.
+                let known = self.extension_tags.get(&class.name).map_or(&[][..], Vec::as_slice);
+                extensions.check(known).map_err(|_| Reason::NotSupported)?;
                 instance.as_ref().map_or(Ok(()), |instance| self.instances.check(instance))?;
                 if !self.status.takes_tasks() {
                     return Err(Reason::NotReady(self.status));
@@ -115,7 +124,7 @@ impl WorkerCore {
         self.tasks.check_running(task)
     }
 
-    fn begin(&mut self, now: Instant, link: LinkNumber, call: Call) {
+    fn begin(&mut self, now: Instant, link: LinkNumber, call: Call, extensions: Extensions) {
         let deadline = now + Duration::from_millis(call.remaining_ms).min(CALL_TIME_MAX);
         let (id, under) = (call.id, (call.generation, call.fence));
         match call.verb {
@@ -131,6 +140,10 @@ impl WorkerCore {
                 });
             }
             Verb::Start { class, body, on_disconnect, instance } => {
+                // A driver that has declared no tags does not take the list.
+                if !extensions.is_empty() && self.extension_tags.contains_key(&class.name) {
+                    self.start_extensions.insert(TaskId(id.clone()), extensions);
+                }
                 let start = Start { class, body, on_disconnect, instance };
                 self.traces.record(&id);
                 self.begin_task(now, TaskId(id.clone()), under, start);

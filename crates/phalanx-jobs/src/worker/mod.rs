@@ -32,6 +32,7 @@ use crate::config::{Config, DISCONNECT_GRACE};
 use crate::counts::WorkerCounts;
 use crate::earliest_deadline::EarliestDeadline;
 use crate::events::Outbox;
+use crate::extensions::Extensions;
 use crate::instances::InstanceTable;
 use crate::outcome::{Outcome, Reason, TaskEnd};
 use crate::ownership::Arbiter;
@@ -146,6 +147,10 @@ pub struct WorkerCore {
     config: Config,
     /// The task limits of the classes whose handlers set their own.
     class_limits: BTreeMap<Cow<'static, str>, usize>,
+    /// The tags of the start extensions that each class supports.
+    extension_tags: BTreeMap<Cow<'static, str>, Vec<u16>>,
+    /// The extension lists of the accepted tasks that the driver has not started yet.
+    start_extensions: BTreeMap<TaskId, Extensions>,
     status: NodeStatus,
     arbiter: Arbiter,
     sessions: BTreeMap<LinkNumber, Session>,
@@ -205,6 +210,8 @@ impl WorkerCore {
             identity,
             config,
             class_limits: BTreeMap::new(),
+            extension_tags: BTreeMap::new(),
+            start_extensions: BTreeMap::new(),
             status: NodeStatus::Ready,
             arbiter: Arbiter::default(),
             sessions: BTreeMap::new(),
@@ -237,8 +244,24 @@ impl WorkerCore {
         self.class_limits.insert(class.name, tasks_max);
     }
 
-    /// Creates zeroed task metrics for `class`.
-    pub(crate) fn register_class_metrics(&mut self, class: &str) {
+    /// Declares the start extensions that `class` supports. The driver must then call
+    /// [`take_extensions`](Self::take_extensions) for each [`WorkerEvent::RunTask`].
+    pub(crate) fn support_extensions(&mut self, class: ClassId, tags: Vec<u16>) {
+        self.extension_tags.insert(class.name, tags);
+    }
+
+    /// Takes the extension list with which a task was started.
+    pub(crate) fn take_extensions(&mut self, task: &TaskId) -> Extensions {
+        self.start_extensions.remove(task).unwrap_or_default()
+    }
+
+    /// Records the extensions that a task's handler adds to the task's end.
+    pub(crate) fn handle_end_extensions(&mut self, task: &TaskId, extensions: Extensions) {
+        self.tasks.set_end_extensions(task, extensions);
+    }
+
+    /// Creates zeroed task counters for `class`.
+    pub(crate) fn register_class_counts(&mut self, class: &str) {
         self.tasks.register_class(class);
     }
 
@@ -313,7 +336,10 @@ impl WorkerCore {
     /// later attempt that was waiting.
     pub fn handle_task_end(&mut self, now: Instant, task: &TaskId, end: TaskEnd) {
         let Some(waiting) = self.tasks.end(now, task, end.clone()) else { return };
-        self.pending_starts.remove(task);
+        // A task that is not pending may still have a `RunTask` in the queue, which needs the list.
+        if self.pending_starts.remove(task).is_some() {
+            self.start_extensions.remove(task);
+        }
         let output = crate::codec::encode_end(&end);
         self.push_event(task, EventBody::Ended(end));
         self.traces.forget(&task.0);

@@ -6,6 +6,7 @@ use phalanx_base::{Boot, Fence, Lane, NodeId, Usage, planted};
 
 use super::reports::ReportSchedule;
 use super::{WorkerCore, WorkerEvent};
+use crate::extensions::Extensions;
 use crate::ownership::Verdict;
 use crate::session::{Admitted, LinkNumber, Session, SessionLink, SessionTimeout, Side, Violation};
 use crate::wire::{
@@ -60,7 +61,9 @@ impl WorkerCore {
             return self.handle_traced_frame(now, link, lane, frame);
         }
         let Some(session) = self.sessions.get_mut(&link) else { return Ok(()) };
-        let message = match session.admit(now, lane, frame)? {
+        let mut extensions = Extensions::default();
+        let decode = |frame: &Frame| Message::from_extended_frame(frame, &mut extensions);
+        let message = match session.admit_with(now, lane, frame, decode)? {
             Admitted::Message(message) => message,
             Admitted::Stale(_) => return Ok(()),
         };
@@ -87,7 +90,7 @@ impl WorkerCore {
                 self.events.push_back(WorkerEvent::Acknowledged(ack.task, ack.through));
                 self.send_events();
             }
-            Message::Call(call) => self.handle_call(now, link, call),
+            Message::Call(call) => self.handle_call(now, link, call, extensions),
             Message::Cancel(cancel) => self.cancel(&cancel.id, crate::outcome::Reason::Cancelled),
             other => return Err(Violation::NotPermitted(other.kind())),
         }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use phalanx_base::{Labels, NodeStatus};
 
 use super::{WorkerCore, WorkerEvent};
+use crate::extensions::Extensions;
 use crate::operations::{EndedTask, STOPPING_NAMED_MAX, StopProgress, StoppingTask, TaskDetails, TaskInfo};
 use crate::program_exit::ProgramExit;
 use crate::task_queries::TaskNote;
@@ -117,6 +118,11 @@ impl WorkerCore {
         self.tasks.exit(task)
     }
 
+    /// Returns the extension list of a retained finished task's end.
+    pub(crate) fn task_end_extensions(&self, task: &TaskId) -> Option<Extensions> {
+        self.tasks.end_extensions(task)
+    }
+
     /// Returns the result of a running task's latest health check.
     #[must_use]
     pub fn task_health(&self, task: &TaskId) -> Option<bool> {
@@ -129,7 +135,7 @@ impl WorkerCore {
         self.tasks.note(task)
     }
 
-    /// Returns task summaries for operators, ordered by task ID. If `ended` is true, lists the finished tasks
+    /// Returns task summaries, ordered by task ID. If `ended` is true, lists the finished tasks
     /// that are still retained. Otherwise lists the unfinished tasks. If `after` is given, the list starts
     /// after that task.
     pub fn task_notes(&self, ended: bool, after: Option<&TaskId>) -> impl Iterator<Item = TaskNote> {

@@ -7,6 +7,8 @@ mod claims;
 mod common;
 mod drain;
 mod events;
+#[cfg(feature = "tokio")]
+mod extensions;
 mod handover;
 mod lifecycle;
 mod mass_failure;

@@ -42,11 +42,10 @@ pub(super) fn collect_worker(families: &mut Families, counts: &WorkerCounts) {
     families.count(names::EVENTS_EMITTED, &[], counts.events_emitted);
     families.count(names::EVENTS_LOST, &[], counts.events_lost);
     families.count(names::OUTBOX_BYTES, &[], counts.outbox_bytes);
-    families.count(names::DATA_DAMAGED, &[], counts.data_quarantined);
-    families.count(names::DATA_DAMAGE_FOUND, &[], counts.data_damage_found);
-    families.count(names::DATA_INDEX_LOST, &[], counts.data_index_lost.into());
-    families.count(names::DATA_STORE_FULL, &[], counts.data_store_full.into());
-    families.count(names::DATA_STORE_UNAVAILABLE, &[], counts.data_store_unavailable.into());
+    let damage = [names::DATA_DAMAGED, names::DATA_DAMAGE_FOUND, names::DATA_INDEX_LOST];
+    for name in damage.into_iter().chain([names::DATA_STORE_FULL, names::DATA_STORE_UNAVAILABLE]) {
+        families.count(name, &[], counts.shelf.get(name).copied().unwrap_or(0));
+    }
     for (direction, transfers) in [("in", counts.transfers_in), ("out", counts.transfers_out)] {
         families.count(names::TRANSFERS, &[direction, "done"], transfers.done);
         families.count(names::TRANSFERS, &[direction, "failed"], transfers.failed);

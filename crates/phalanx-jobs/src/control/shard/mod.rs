@@ -23,6 +23,7 @@ use super::{
 use crate::config::Config;
 use crate::counts::ControlCounts;
 use crate::exit_status::TaskEnding;
+use crate::extensions::Extensions;
 use crate::outcome::{Outcome, Reason};
 use crate::ownership::Owners;
 use crate::session::LinkNumber;
@@ -34,7 +35,7 @@ use crate::wire::{
 /// The maximum number of proxies in one shard, so that 16 shards hold a million workers.
 const PROXIES_MAX: usize = 65_536;
 
-/// The result of an operator's request to forget a worker.
+/// The result of a request to forget a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forgotten {
     /// The cluster did not know the worker that it was asked to forget.
@@ -254,7 +255,7 @@ impl ShardCore {
         self.refresh(&worker);
     }
 
-    /// Drops a lost worker's state immediately, because an operator has declared that it will not return. A
+    /// Drops a lost worker's state immediately, because it has been declared dead. A
     /// connected worker is left alone.
     pub fn handle_forget(&mut self, worker: &NodeId) -> Forgotten {
         let Some(proxy) = self.proxies.get(worker) else { return Forgotten::Unknown };
@@ -276,8 +277,20 @@ impl ShardCore {
 
     /// Forwards a call to a worker. Each call produces exactly one [`ControlEvent::Reply`].
     pub fn handle_call(&mut self, now: Instant, worker: &NodeId, call: ProxyCall) {
+        self.handle_extended_call(now, worker, call, &Extensions::default(), None);
+    }
+
+    /// Forwards a call like [`handle_call`](Self::handle_call), with its extension list and trace.
+    pub(crate) fn handle_extended_call(
+        &mut self,
+        now: Instant,
+        worker: &NodeId,
+        call: ProxyCall,
+        extensions: &Extensions,
+        trace: Option<TraceParent>,
+    ) {
         match self.proxies.get_mut(worker) {
-            Some(proxy) => proxy.handle_call(now, call, &mut self.effects),
+            Some(proxy) => proxy.handle_call(now, call, extensions, trace, &mut self.effects),
             None => {
                 let outcome = Outcome::NotExecuted(Reason::NotHosted);
                 self.effects.event(ControlEvent::Reply(call.id, outcome));
@@ -576,9 +589,7 @@ impl ShardCore {
     /// Forwards a call like [`handle_call`](Self::handle_call), within a trace. The trace is omitted for a
     /// worker that does not support tracing.
     pub fn handle_traced_call(&mut self, now: Instant, worker: &NodeId, call: ProxyCall, trace: TraceParent) {
-        self.effects.trace = Some(trace);
-        self.handle_call(now, worker, call);
-        self.effects.trace = None;
+        self.handle_extended_call(now, worker, call, &Extensions::default(), Some(trace));
     }
 
     /// Unwraps a traced frame and passes it to [`handle_frame`](Self::handle_frame) with its trace.

@@ -7,6 +7,7 @@ use phalanx_base::{NodeId, TraceParent};
 use tokio::sync::oneshot;
 
 use crate::carrier::{Carrier, Stream};
+use crate::extensions::Extensions;
 use crate::outcome::Outcome;
 use crate::session::LinkNumber;
 use crate::wire::{Forward, ForwardCancel, Hosting, List, Listed, Message};
@@ -31,8 +32,7 @@ pub(in crate::driver) enum Input {
         deadline: Instant,
         reply: oneshot::Sender<Outcome>,
     },
-    /// Forwards a call that belongs to a trace.
-    TracedForward(Box<TracedForward>),
+    ExtendedForward(Box<ExtendedForward>),
     Cancel(NodeId, ForwardCancel),
     Locate {
         control: NodeId,
@@ -55,11 +55,12 @@ pub(in crate::driver) struct Review {
     pub(super) direct: Vec<Arc<dyn Carrier>>,
 }
 
-/// A traced call to forward to another control node.
-pub(in crate::driver) struct TracedForward {
+/// A call to forward to another control node that has a trace or an extension list.
+pub(in crate::driver) struct ExtendedForward {
     pub(in crate::driver) control: NodeId,
     pub(in crate::driver) forward: Forward,
-    pub(in crate::driver) trace: TraceParent,
+    pub(in crate::driver) trace: Option<TraceParent>,
+    pub(in crate::driver) extensions: Extensions,
     pub(in crate::driver) deadline: Instant,
     pub(in crate::driver) reply: oneshot::Sender<Outcome>,
 }

@@ -18,7 +18,7 @@ use futures_util::{FutureExt, StreamExt};
 use phalanx_base::{Lane, NodeId, TraceParent};
 use tokio::sync::{mpsc, oneshot};
 
-pub(super) use self::input::{Input, TracedForward};
+pub(super) use self::input::{ExtendedForward, Input};
 use self::pending::PendingRequests;
 use self::routes::Routes;
 use super::alarm::Alarm;
@@ -28,6 +28,7 @@ use super::streams::{StreamEvent, Streams};
 use super::{BURST_MAX, now, shard};
 use crate::carrier::Carrier;
 use crate::control::ProxyCall;
+use crate::extensions::Extensions;
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::session::LinkNumber;
 use crate::wire::{
@@ -169,15 +170,7 @@ impl Peers {
                     self.send_request(link, forward);
                 }
             }
-            Input::TracedForward(traced) => {
-                let TracedForward { control, forward, trace, deadline, reply } = *traced;
-                let Some(link) = self.begin_forward(control, &forward, deadline, reply) else { return };
-                if self.outbound.carrier(link).is_some_and(|carrier| carrier.wire() >= TRACES_SINCE) {
-                    self.send_request_frame(link, forward.to_traced_frame(&trace));
-                } else {
-                    self.send_request(link, forward);
-                }
-            }
+            Input::ExtendedForward(call) => self.forward_extended(*call),
             Input::Cancel(control, cancel) => {
                 self.pending.cancel(&cancel.id);
                 self.send_to_control(&control, cancel);
@@ -207,6 +200,23 @@ impl Peers {
             }
             Input::Handover(control, request) => self.send_to_control(&control, request),
         }
+    }
+
+    fn forward_extended(&mut self, call: ExtendedForward) {
+        let ExtendedForward { control, forward, trace, extensions, deadline, reply } = call;
+        let carrier = self.routes.for_request(&control).and_then(|link| self.outbound.carrier(link));
+        // Without a route, `begin_forward` reports that the owner is unreachable.
+        let wire = carrier.map_or(u16::MAX, |carrier| carrier.wire());
+        let suffix = match extensions.suffix(&forward.verb, wire) {
+            Ok(suffix) => suffix,
+            Err(reason) => return drop(reply.send(Outcome::NotExecuted(reason))),
+        };
+        let Some(link) = self.begin_forward(control, &forward, deadline, reply) else { return };
+        let frame = match trace.filter(|_| wire >= TRACES_SINCE) {
+            Some(trace) => forward.to_traced_frame(&trace),
+            None => Message::from(forward).to_frame(),
+        };
+        self.send_request_frame(link, frame.append(suffix));
     }
 
     /// Sends a message to a control node, or drops it if there is no route.
@@ -279,8 +289,9 @@ impl Peers {
         if frame.kind == Kind::TracedForward as u8 {
             return self.handle_traced_forward(link, &frame);
         }
-        match Message::from_frame(&frame) {
-            Ok(Message::Forward(forward)) => self.handle_forward(link, forward, None),
+        let mut extensions = Extensions::default();
+        match Message::from_extended_frame(&frame, &mut extensions) {
+            Ok(Message::Forward(forward)) => self.handle_forward(link, forward, extensions, None),
             // Drop requests beyond the concurrency limit. The peer then treats this node as unreachable.
             Ok(Message::List(_) | Message::Locate(_)) if self.responses.len() >= PEER_CALLS_MAX => {}
             Ok(Message::ForwardCancel(cancel)) => self.local.cancel(cancel.worker, cancel.id),
@@ -311,14 +322,23 @@ impl Peers {
     }
 
     fn handle_traced_forward(&mut self, link: LinkNumber, frame: &Frame) {
-        let opened = TracedFrame::open(frame);
-        match opened.and_then(|TracedFrame { trace, frame }| Ok((trace, Message::from_frame(&frame)?))) {
-            Ok((trace, Message::Forward(forward))) => self.handle_forward(link, forward, Some(trace)),
+        let Ok(traced) = TracedFrame::open(frame) else { return self.refuse(link, frame) };
+        let mut extensions = Extensions::default();
+        match Message::from_extended_frame(&traced.frame, &mut extensions) {
+            Ok(Message::Forward(forward)) => {
+                self.handle_forward(link, forward, extensions, Some(traced.trace))
+            }
             _ => self.refuse(link, frame),
         }
     }
 
-    fn handle_forward(&mut self, link: LinkNumber, forward: Forward, trace: Option<TraceParent>) {
+    fn handle_forward(
+        &mut self,
+        link: LinkNumber,
+        forward: Forward,
+        extensions: Extensions,
+        trace: Option<TraceParent>,
+    ) {
         let Forward { worker, id, generation, remaining_ms, verb } = forward;
         let permit = self.outcome_sender.clone().try_reserve_owned().ok();
         let Some(permit) = permit.filter(|_| self.responses.len() < PEER_CALLS_MAX) else {
@@ -329,11 +349,12 @@ impl Peers {
         let deadline = now() + Duration::from_millis(remaining_ms).min(REMAINING_MAX);
         let call = ProxyCall { id, generation, deadline, verb };
         let reply = Reply::Control(link, permit).in_trace(trace);
-        if let Err(refused) = self.local.begin_call(&worker, call, reply) {
+        if let Err(refused) = self.local.begin_call(&worker, call, extensions, reply) {
             let local = self.local.clone();
             self.responses.push(Box::pin(async move {
-                let id = refused.id.clone();
-                let outcome = local.call(&worker, *refused, trace).await;
+                let (call, extensions) = *refused;
+                let id = call.id.clone();
+                let outcome = local.call(&worker, call, extensions, trace).await;
                 outcome_response(link, id, outcome)
             }));
         }

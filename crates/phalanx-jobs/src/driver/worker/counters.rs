@@ -30,7 +30,7 @@ impl Counters {
         let mut handlers = ByClass::default();
         for class in jobs.names().iter().filter(|class| !class.name.starts_with(BUILTIN_PREFIX)) {
             handlers.index_of(&class.name);
-            core.register_class_metrics(&class.name);
+            core.register_class_counts(&class.name);
         }
         Self { handlers, transfers_in: TransferCounts::default(), transfers_out: TransferCounts::default() }
     }

@@ -12,6 +12,7 @@ use phalanx_base::{Boot, Spawn};
 use tokio::sync::{mpsc, watch};
 
 use super::counters::{Counters, Request};
+use super::pinned_inputs::PinnedInputs;
 use super::spans::Spans;
 use super::tasks::{NewTask, RunningTasks};
 use super::{Input, WorkerSettings, WorkerTransfer, WorkerView};
@@ -25,10 +26,12 @@ use crate::driver::operations::{OperationRequest, operate};
 use crate::driver::shutdown::ShutdownBarrier;
 use crate::driver::streams::{StreamEvent, Streams};
 use crate::driver::task_queries::{PendingQuery, answer};
-use crate::driver::{BURST_MAX, INBOX_MAX, builtin_classes, now};
+use crate::driver::{BURST_MAX, INBOX_MAX, now};
+use crate::extensions::{Extension, Extensions};
 use crate::observer::Observer;
 use crate::outcome::{Cap, Outcome, Reason};
-use crate::registry::JobHandlers;
+use crate::pinned_input::PinId;
+use crate::registry::{BUILTIN_PREFIX, JobHandlers};
 use crate::session::LinkNumber;
 use crate::spans::Tracer;
 use crate::task_queries::TaskQuestion;
@@ -82,6 +85,7 @@ impl Driver {
         let boot = identity.boot.clone();
         let mut core = WorkerCore::new(identity, config);
         for job in jobs.all() {
+            core.support_extensions(job.name(), [job.extension_tags(), &[PinId::TAG]].concat());
             if let Some(tasks_max) = job.tasks_max() {
                 core.cap_class(job.name(), tasks_max);
             }
@@ -213,6 +217,7 @@ impl Driver {
             FromUser::Exit(task, exit) => self.core.handle_program_end(&task, exit),
             FromUser::Program(task, program) => self.core.handle_program(&task, program),
             FromUser::ExitReason(task, why) => self.core.handle_why(&task, why),
+            FromUser::EndExtensions(task, extensions) => self.core.handle_end_extensions(&task, extensions),
             FromUser::Health(task, is_healthy) => self.core.handle_health(&task, is_healthy),
             FromUser::Stopping(task) => self.core.handle_stopping(&task),
             FromUser::TransferEnd { link, is_incoming, bytes } => {
@@ -259,7 +264,8 @@ impl Driver {
             // The caller may have stopped waiting for the reply.
             Input::Counts(reply) => {
                 let mut counts = self.counters.snapshot(&self.core);
-                self.tasks.pinned_inputs.iter().for_each(|shelving| shelving.report(&mut counts));
+                counts.shelf =
+                    self.tasks.pinned_inputs.as_ref().map(PinnedInputs::counts).unwrap_or_default();
                 drop(reply.send(counts));
             }
             Input::AwaitEndsReported(waiter) => self.end_reports.wait(waiter),
@@ -334,7 +340,8 @@ impl Driver {
                 self.run_request(call, deadline, &class, body)
             }
             WorkerEvent::RunTask { task, class, body, instance, .. } => {
-                self.run_task(&class, NewTask { task, instance, body, kept: false });
+                let extensions = self.core.take_extensions(&task);
+                self.run_task(&class, NewTask { task, instance, body, extensions, kept: false });
             }
             WorkerEvent::Command { task, call, body, .. } => {
                 let scope = self.tasks.spans.begin(&mut self.core, &call, "command", None).map(Box::new);
@@ -378,7 +385,8 @@ impl Driver {
             spawn: self.spawn.clone(),
         };
         let work = job.request(cx, body, self.answers.clone());
-        let is_builtin = builtin_classes::is_builtin(class);
+        // Applications cannot register this prefix. Built-in handlers must not wait behind their code.
+        let is_builtin = class.starts_with(BUILTIN_PREFIX);
         let class_index = (!is_builtin).then(|| self.counters.class_index(class));
         self.requests.insert(call, Request { life, class_index, since: self.read_at });
         if is_builtin { self.spawn.spawn(work) } else { self.spawn.spawn_user(work) }
@@ -403,7 +411,8 @@ impl Driver {
             };
             if self.core.handle_kept(now(), task.clone(), start) {
                 tracing::info!(worker = %self.boot.node, %task, %class, "resuming a task that outlived an earlier worker process");
-                self.run_task(&class, NewTask { task, instance: kept.instance, body: kept.body, kept: true });
+                let (instance, body, extensions) = (kept.instance, kept.body, Extensions::default());
+                self.run_task(&class, NewTask { task, instance, body, extensions, kept: true });
             } else {
                 tracing::error!(worker = %self.boot.node, %task, %class, "cannot resume a task that survived the worker's restart: it was reported twice or \
                      exceeds the task limit");

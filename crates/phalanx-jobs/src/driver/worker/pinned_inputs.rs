@@ -1,7 +1,7 @@
 //! Pinned inputs: hands a task the object that its worker has pinned for it, and releases the object when the
 //! task ends.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -9,9 +9,11 @@ use async_channel::Sender;
 use bytes::Bytes;
 use phalanx_base::Spawn;
 
+use crate::compat::pin_trailer;
 use crate::context::{FromUser, blocking};
+use crate::extensions::{ExtensionError, Extensions};
 use crate::outcome::{Reason, TaskEnd};
-use crate::pinned_input::{Shelf, split};
+use crate::pinned_input::{PinId, Shelf};
 use crate::registry::JobHandlers;
 use crate::wire::TaskId;
 
@@ -30,7 +32,7 @@ pub(super) struct PinnedInput {
     task: TaskId,
     /// The ID under which the task's input object was pinned on the worker. `None` if the task survived a
     /// worker restart, because the task has then already claimed its input.
-    number: Option<u128>,
+    pin: Result<Option<PinId>, ExtensionError>,
 }
 
 impl PinnedInputs {
@@ -45,23 +47,24 @@ impl PinnedInputs {
         Some(Self { store, spawn: spawn.clone(), answers: answers.clone() })
     }
 
-    pub(super) fn report(&self, counts: &mut crate::WorkerCounts) {
-        self.store.report(counts);
+    pub(super) fn counts(&self) -> BTreeMap<&'static str, u64> {
+        self.store.counts()
     }
 
-    /// Returns a handle to the data that the worker has pinned (reserved) for the task, or `None` if the task
-    /// cannot have any. For a newly started task, the pin's ID is read from the end of `body` and removed
-    /// from it.
-    pub(super) fn find(&self, task: &TaskId, is_kept: bool, body: &mut Bytes) -> Option<PinnedInput> {
-        let number = match split(body) {
-            _ if is_kept => None,
-            Some((stripped, number)) => {
-                *body = stripped;
-                Some(number)
-            }
-            None => return None,
+    /// Returns a handle to the task's pinned input, or `None` if the task cannot have one. Removes the pin's ID
+    /// from `body` if the caller has sent it there.
+    pub(super) fn find(
+        &self,
+        task: &TaskId,
+        is_kept: bool,
+        extensions: &Extensions,
+        body: &mut Bytes,
+    ) -> Option<PinnedInput> {
+        let pin = match extensions.get() {
+            Ok(None) if !is_kept => Ok(Some(pin_trailer::take(body)?)),
+            pin => pin,
         };
-        Some(PinnedInput { inputs: self.clone(), task: task.clone(), number })
+        Some(PinnedInput { inputs: self.clone(), task: task.clone(), pin })
     }
 
     /// Releases the pinned inputs of all tasks except `tasks`. Called at startup with the tasks that survived
@@ -81,10 +84,11 @@ impl PinnedInput {
     /// Returns the outcome to end the task with if the input cannot be claimed, usually because its
     /// reservation expired while the task waited.
     pub(super) async fn claim(&self) -> Result<Option<PathBuf>, TaskEnd> {
-        let Self { inputs, task, number } = self;
-        let (store, task_id, number) = (inputs.store.clone(), task.clone(), *number);
-        let taken = blocking(inputs.spawn.as_ref(), move || match number {
-            Some(number) => store.take(number, &task_id).map(Some),
+        let Self { inputs, task, pin } = self;
+        let pin = pin.map_err(|_| TaskEnd::Aborted(Reason::Malformed))?;
+        let (store, task_id) = (inputs.store.clone(), task.clone());
+        let taken = blocking(inputs.spawn.as_ref(), move || match pin {
+            Some(PinId(id)) => store.take(id, &task_id).map(Some),
             None => Ok(store.taken(&task_id)),
         });
         let reason = match taken.await {

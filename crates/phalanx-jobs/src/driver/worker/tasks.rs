@@ -17,6 +17,7 @@ use crate::context::{Deadlines, FromUser, TaskShared, ToTask};
 use crate::driver::outflow::serve;
 use crate::driver::signals::Signals;
 use crate::driver::transfers::receive;
+use crate::extensions::Extensions;
 use crate::outcome::{Cap, Reason, TaskEnd};
 use crate::registry::{AnyJob, JobHandlers, TaskParts};
 use crate::spans::Scope;
@@ -28,6 +29,7 @@ pub(super) struct NewTask {
     pub(super) task: TaskId,
     pub(super) instance: Option<Instance>,
     pub(super) body: Bytes,
+    pub(super) extensions: Extensions,
     /// Whether the task was started before the worker last restarted.
     pub(super) kept: bool,
 }
@@ -80,9 +82,9 @@ impl RunningTasks {
         scope: Option<Scope>,
         new: NewTask,
     ) {
-        let NewTask { task, instance, mut body, kept } = new;
+        let NewTask { task, instance, mut body, extensions, kept } = new;
         let input =
-            self.pinned_inputs.as_ref().and_then(|pinned_inputs| pinned_inputs.find(&task, kept, &mut body));
+            self.pinned_inputs.as_ref().and_then(|inputs| inputs.find(&task, kept, &extensions, &mut body));
         let input = input.map(Arc::new);
         let stop_requested = Arc::new(AtomicBool::new(false));
         let deadlines = Arc::new(Deadlines::new(on_disconnect, self.lease));
@@ -94,6 +96,7 @@ impl RunningTasks {
         let (outgoing, outgoing_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
         let life = TaskShared {
             kept,
+            extensions,
             on_disconnect,
             stop_requested: stop_requested.clone(),
             deadlines: deadlines.clone(),
