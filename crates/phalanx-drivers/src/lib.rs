@@ -22,6 +22,8 @@ pub mod health;
 #[cfg(feature = "kv")]
 pub mod kv;
 #[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+mod options;
+#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
 mod output;
 #[cfg(any(all(feature = "process", target_os = "linux"), feature = "kv", feature = "wasm"))]
 mod private;

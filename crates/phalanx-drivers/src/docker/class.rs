@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use phalanx_jobs::JobClass;
+use phalanx_jobs::internal::Extensions;
 use phalanx_jobs::wire::TaskId;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +12,7 @@ pub use crate::output::{Chunk, Gap, LAST_LINE_BYTES_MAX, LAST_LINES, Stream};
 
 use super::error::DockerError;
 use super::run::Run;
+use crate::options::RunOptions;
 
 /// The job class for containers. A task runs one container, or pulls or loads an image.
 #[derive(Debug)]
@@ -27,6 +29,12 @@ impl JobClass for Docker {
     type CommandReply = ();
     type Event = Said;
     type Error = DockerError;
+
+    fn split_extensions(work: &Work) -> Option<(Work, Extensions)> {
+        let Work::Run(run) = work else { return None };
+        let (environment, extensions) = RunOptions::split(&run.environment)?;
+        Some((Work::Run(Box::new(Run { environment, ..Run::clone(run) })), extensions))
+    }
 }
 
 /// The maximum size of an output chunk in bytes. Matches what the daemon sends at a time.

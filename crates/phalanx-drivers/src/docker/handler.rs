@@ -27,6 +27,7 @@ use super::run::Run;
 use super::tasks::{Registered, Tasks};
 use super::{archive, create, exec, images, orphans};
 use crate::explain::explained;
+use crate::options::RunOptions;
 use crate::output::OUT_OF_MEMORY;
 use crate::task_variables;
 
@@ -120,6 +121,10 @@ impl JobHandler<Docker> for Containers {
             cx.explain_end("the image is available").await;
         }
         explained(&cx, ended, |error| error.end_reason(is_container)).await
+    }
+
+    fn extension_tags(&self) -> &'static [u16] {
+        RunOptions::TAGS
     }
 
     fn tasks_max(&self) -> Option<usize> {
@@ -233,10 +238,10 @@ impl Shared {
     }
 
     async fn run(self: &Arc<Self>, cx: &TaskContext<Docker>, mut run: Run) -> Result<Finished, DockerError> {
-        let check = run.take_health()?;
-        let time_limit = crate::timeout::take(&mut run.environment);
+        let RunOptions { health: check, timeout: time_limit, is_attached } =
+            run.take_options(cx.extensions())?;
         let (shared, emits_output, keeps) = (self.clone(), run.output_events, run.keep);
-        let (is_attached, must_succeed) = (run.attached, run.must_succeed);
+        let (is_attached, must_succeed) = (run.attached || is_attached, run.must_succeed);
         let checked = cx.blocking(move || shared.policy.check(&run).map(|permit| (run, permit))).await;
         let (run, permit) = checked.map_err(|error| DockerError::Invalid(error.to_string()))??;
         let address = run.probe_address(permit.address);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use phalanx_jobs::TaskContext;
+use phalanx_jobs::internal::Extensions;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::class::{Docker, Exec, ExecOutput, Finished};
@@ -14,9 +15,8 @@ use super::control::ContainerControl;
 use super::error::DockerError;
 use super::exec;
 use super::run::{Protocol, Run};
-use crate::health::{
-    HEALTH_VARIABLE, HealthCheck, HealthError, HealthTracker, Probe, decode, run_probe, timeout_message,
-};
+use crate::health::{HealthCheck, HealthError, HealthTracker, Probe, run_probe, timeout_message};
+use crate::options::{RunOptions, compat};
 
 /// How long a container that failed its health check has to exit before it is killed.
 const GRACE: Duration = Duration::from_secs(10);
@@ -37,29 +37,27 @@ impl Run {
     /// [`HealthError::Unpublished`] if the container does not publish the probed port.
     pub fn health_check(mut self, check: &HealthCheck) -> Result<Self, HealthError> {
         self.check_probe_port(check)?;
-        self.environment.insert(HEALTH_VARIABLE.to_owned(), check.encode());
+        compat::store(
+            &RunOptions { health: Some(check.clone()), ..RunOptions::default() },
+            &mut self.environment,
+        );
         Ok(self)
     }
 
     /// Returns the container's health check, if one is set.
     #[must_use]
     pub fn health(&self) -> Option<HealthCheck> {
-        decode(self.environment.get(HEALTH_VARIABLE)?).ok()
+        compat::health(&self.environment)
     }
 
-    /// Removes the health check from the environment variables and returns it.
-    pub(super) fn take_health(&mut self) -> Result<Option<HealthCheck>, DockerError> {
-        let invalid = |error: HealthError| DockerError::Invalid(error.to_string());
-        let check = self
-            .environment
-            .remove(HEALTH_VARIABLE)
-            .map(|text| decode(&text))
-            .transpose()
-            .map_err(invalid)?;
-        if let Some(check) = &check {
-            self.check_probe_port(check).map_err(invalid)?;
+    /// Returns the options of this run's task, and removes any that are stored in the run.
+    pub(super) fn take_options(&mut self, extensions: &Extensions) -> Result<RunOptions, DockerError> {
+        let options = RunOptions::take(extensions, &mut self.environment);
+        let options = options.map_err(|error| DockerError::Invalid(error.to_string()))?;
+        if let Some(check) = &options.health {
+            self.check_probe_port(check).map_err(|error| DockerError::Invalid(error.to_string()))?;
         }
-        Ok(check)
+        Ok(options)
     }
 
     fn check_probe_port(&self, check: &HealthCheck) -> Result<(), HealthError> {
@@ -226,11 +224,15 @@ mod tests {
         for run in [published, Run::new("app").network("host")] {
             let mut checked = run.clone().health_check(&check).unwrap();
             assert_eq!(checked.health().as_ref(), Some(&check));
-            assert_eq!((checked.take_health(), checked), (Ok(Some(check.clone())), run));
+            let taken = checked.take_options(&Extensions::default()).map(|options| options.health);
+            assert_eq!((taken, checked), (Ok(Some(check.clone())), run));
         }
         let inside = HealthCheck::new(Probe::Command(vec!["true".into()]));
         let mut tampered = Run::new("app").health_check(&inside).unwrap();
-        tampered.environment.insert(HEALTH_VARIABLE.to_owned(), check.encode());
-        assert!(matches!(tampered.take_health(), Err(DockerError::Invalid(_))));
+        compat::store(
+            &RunOptions { health: Some(check), ..RunOptions::default() },
+            &mut tampered.environment,
+        );
+        assert!(matches!(tampered.take_options(&Extensions::default()), Err(DockerError::Invalid(_))));
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::limits::Limits;
+use crate::options::{RunOptions, compat};
 
 /// The maximum combined number of a container's arguments and environment variables. The same as for the
 /// process driver.
@@ -302,13 +303,13 @@ impl Run {
     /// the run with [`DockerError::Invalid`](super::DockerError::Invalid).
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        crate::timeout::set(&mut self.environment, timeout);
+        compat::store(&RunOptions { timeout: Some(timeout), ..RunOptions::default() }, &mut self.environment);
         self
     }
 
     /// The value set with [`timeout`](Self::timeout).
     #[must_use]
     pub fn get_timeout(&self) -> Option<Duration> {
-        crate::timeout::get(&self.environment)
+        compat::timeout(&self.environment)
     }
 }

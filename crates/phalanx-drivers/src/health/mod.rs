@@ -4,7 +4,6 @@
 //! (`TaskContext::note_health`), where job supervisors query it. After too many consecutive failures, the
 //! program is stopped and its task fails.
 
-mod encoding;
 mod listeners;
 mod probe;
 mod tracker;
@@ -12,7 +11,6 @@ mod tracker;
 use std::fmt;
 use std::time::Duration;
 
-pub(crate) use encoding::{HEALTH_VARIABLE, decode};
 pub(crate) use probe::{run_probe, timeout_message};
 pub(crate) use tracker::HealthTracker;
 

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use phalanx_jobs::internal::Extensions;
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{JobClass, ProgramExit};
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ pub use super::limits::{InForce, Limits, Means};
 pub use super::run::{
     ARGUMENT_BYTES_MAX, ARGUMENTS_BYTES_MAX, ARGUMENTS_MAX, Run, TerminalSize, WhenAgentEnds,
 };
+use crate::options::RunOptions;
 pub use crate::output::{Chunk, Gap, LAST_LINE_BYTES_MAX, LAST_LINES, Stream};
 
 /// The job class for programs. A task is one run of one program.
@@ -28,6 +30,11 @@ impl JobClass for Process {
     type CommandReply = ();
     type Event = Said;
     type Error = ProcessError;
+
+    fn split_extensions(run: &Run) -> Option<(Run, Extensions)> {
+        let (environment, extensions) = RunOptions::split(&run.environment)?;
+        Some((Run { environment, ..run.clone() }, extensions))
+    }
 }
 
 /// The maximum size of one write to a program's standard input, in bytes. [`STDIN_WRITES_MAX`] queued writes

@@ -33,6 +33,7 @@ use super::supervision::OUTPUT_STEP;
 use super::supervisor::{SupervisorHandle, deadlines};
 use super::{readopt, task_dir};
 use crate::explain::explained;
+use crate::options::RunOptions;
 use crate::task_variables;
 
 /// The longest time that a log request waits for output. Shorter than the usual request deadline, so that the
@@ -109,7 +110,8 @@ impl Programs {
             })?;
             run.environment.insert(DATA_VARIABLE.to_owned(), path.to_owned());
         }
-        let time_limit = crate::timeout::take(&mut run.environment);
+        let options = run.take_options(cx.extensions())?;
+        let time_limit = options.timeout;
         let too_many = ProcessError::TooMany(self.shared.policy.programs_max);
         let _permit = self.free.try_acquire().map_err(|_| too_many)?;
         let (shared, name) = (self.shared.clone(), task_dir::name(cx.id()));
@@ -121,7 +123,7 @@ impl Programs {
         let record =
             kept_task.as_ref().map(|cx| (cx.id().clone(), cx.on_disconnect(), cx.instance().cloned()));
         let prepared = cx
-            .blocking(move || shared.prepare(name, run, record))
+            .blocking(move || shared.prepare(name, run, options, record))
             .await
             .map_err(|error| panicked(&error))??;
         let Prepared { registered, mut begin, in_force, live, health } = prepared;
@@ -165,6 +167,10 @@ impl JobHandler<Process> for Programs {
         cx.note_program(run.words()).await;
         let ended = self.run(&cx, run).await;
         explained(&cx, ended, end_reason).await
+    }
+
+    fn extension_tags(&self) -> &'static [u16] {
+        RunOptions::TAGS
     }
 
     fn tasks_max(&self) -> Option<usize> {
@@ -286,11 +292,11 @@ impl Shared {
     fn prepare(
         self: Arc<Self>,
         name: String,
-        mut run: Run,
+        run: Run,
+        options: RunOptions,
         keep: Option<(TaskId, OnDisconnect, Option<Instance>)>,
     ) -> Result<Prepared, ProcessError> {
-        let (is_attached, kept_environment) = (run.take_attached(), run.kept_environment());
-        let health = self.health(&mut run)?;
+        let health = self.health(&run, options.health.clone())?;
         let permit = self.policy.check(&run)?;
         let (directory, live) = self.register(&name)?;
         let groups = match &self.policy.parent {
@@ -299,14 +305,14 @@ impl Shared {
         };
         let registered = Registered { shared: self.clone(), name, groups };
         if let Some((task, on_disconnect, instance)) = keep {
-            let run = Run { environment: kept_environment, ..run.clone() };
+            let run = run.to_kept(options.health);
             let groups = registered.groups.directories.clone();
             let record = Record { task, on_disconnect, instance, run, groups };
             record.write(&directory).map_err(|error| disk(&error))?;
         }
         let (resources, in_force) = self.plan_limits(&permit, &registered.groups);
         let begin = self.start_spec(run, permit, directory, &registered.groups, resources);
-        let begin = StartSpec { is_attached, ..begin };
+        let begin = StartSpec { is_attached: options.is_attached, ..begin };
         Ok(Prepared { registered, begin, in_force, live, health })
     }
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_jobs::TaskContext;
+use phalanx_jobs::internal::Extensions;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cgroup::Cgroups;
@@ -21,7 +22,8 @@ use super::class::{Process, ProcessError, Run};
 use super::handler::{Registered, Shared, panicked};
 use super::protocol::{Ended, Report, Request, StartSpec};
 use super::supervisor::SupervisorHandle;
-use crate::health::{HEALTH_VARIABLE, HealthCheck, HealthTracker, Probe, decode, run_probe, timeout_message};
+use crate::health::{HealthCheck, HealthTracker, Probe, run_probe, timeout_message};
+use crate::options::{RunOptions, compat};
 use crate::private;
 
 /// How long a supervisor may take to start a probe command. Not counted toward the check's timeout.
@@ -44,28 +46,31 @@ impl Run {
     /// program. Workers of version 0.1.6 and earlier reject it with [`ProcessError::Invalid`].
     #[must_use]
     pub fn health_check(mut self, check: &HealthCheck) -> Self {
-        self.environment.insert(HEALTH_VARIABLE.to_owned(), check.encode());
+        compat::store(
+            &RunOptions { health: Some(check.clone()), ..RunOptions::default() },
+            &mut self.environment,
+        );
         self
     }
 
     /// Returns the program's health check, if one is set.
     #[must_use]
     pub fn health(&self) -> Option<HealthCheck> {
-        decode(self.environment.get(HEALTH_VARIABLE)?).ok()
+        compat::health(&self.environment)
     }
 
-    /// Returns the environment to persist for a program that outlives the worker process. It holds only the
-    /// health check's variable, because the program's own variables may contain secrets.
-    pub(super) fn kept_environment(&self) -> BTreeMap<String, String> {
-        let check =
-            self.environment.get(HEALTH_VARIABLE).map(|check| (HEALTH_VARIABLE.to_owned(), check.clone()));
-        check.into_iter().collect()
+    /// Returns the run to persist for a program that outlives the worker process. It has the health check but no
+    /// other environment variables, because those may contain secrets.
+    pub(super) fn to_kept(&self, health: Option<HealthCheck>) -> Self {
+        let mut kept = Self { environment: BTreeMap::new(), ..self.clone() };
+        compat::store(&RunOptions { health, ..RunOptions::default() }, &mut kept.environment);
+        kept
     }
 
-    /// Removes the health check from the environment variables and returns it.
-    pub(super) fn take_health(&mut self) -> Result<Option<HealthCheck>, ProcessError> {
-        let text = self.environment.remove(HEALTH_VARIABLE);
-        text.map(|text| decode(&text)).transpose().map_err(|error| ProcessError::Invalid(error.to_string()))
+    /// Returns the options of this run's task, and removes any that are stored in the run.
+    pub(super) fn take_options(&mut self, extensions: &Extensions) -> Result<RunOptions, ProcessError> {
+        RunOptions::take(extensions, &mut self.environment)
+            .map_err(|error| ProcessError::Invalid(error.to_string()))
     }
 }
 
@@ -106,9 +111,13 @@ pub(super) struct HealthChecker {
 pub(super) type Health = (HealthCheck, Run);
 
 impl Shared {
-    /// Extracts a run's health check. The policy must allow a probe command like any other program.
-    pub(super) fn health(&self, run: &mut Run) -> Result<Option<Health>, ProcessError> {
-        let Some(check) = run.take_health()? else { return Ok(None) };
+    /// Validates a run's health check. The policy must allow a probe command like any other program.
+    pub(super) fn health(
+        &self,
+        run: &Run,
+        check: Option<HealthCheck>,
+    ) -> Result<Option<Health>, ProcessError> {
+        let Some(check) = check else { return Ok(None) };
         if let Probe::Command(argv) = &check.probe {
             self.policy.check(&probe_run(run, argv, run.environment.clone()))?;
         }
@@ -241,10 +250,13 @@ mod tests {
         let check = HealthCheck::new(Probe::Command(vec!["sh".into(), "-c".into(), "exit 0".into()]));
         let mut run = Run::new("sh").environment("A", "1").health_check(&check);
         assert_eq!(run.health(), Some(check.clone()));
-        assert_eq!(run.take_health(), Ok(Some(check)));
+        let take_health =
+            |run: &mut Run| run.take_options(&Extensions::default()).map(|options| options.health);
+        assert_eq!(take_health(&mut run), Ok(Some(check.clone())));
+        assert_eq!(run.to_kept(Some(check.clone())), Run::new("sh").health_check(&check));
         assert_eq!(run, Run::new("sh").environment("A", "1"));
-        assert_eq!(run.take_health(), Ok(None));
-        let later = Run::new("sh").environment(HEALTH_VARIABLE, "9\0x").take_health();
+        assert_eq!(take_health(&mut run), Ok(None));
+        let later = take_health(&mut Run::new("sh").environment("=health", "9\0x"));
         assert!(matches!(later, Err(ProcessError::Invalid(why)) if why.contains("upgrade the worker")));
     }
 }

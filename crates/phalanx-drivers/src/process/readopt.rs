@@ -169,8 +169,8 @@ fn ended(directory: &Path) -> KeptState {
 /// wrote a check that this version cannot decode, returns `None`, and the program keeps running without a
 /// check.
 fn health(cx: &TaskContext<Process>, run: &mut Run) -> Option<Health> {
-    match run.take_health() {
-        Ok(check) => check.map(|check| (check, run.clone())),
+    match run.take_options(cx.extensions()) {
+        Ok(options) => options.health.map(|check| (check, run.clone())),
         Err(error) => {
             tracing::warn!(task = %cx.id(), %error, "cannot decode the health check of a program that outlived the previous worker process; \
                  continuing without the check");

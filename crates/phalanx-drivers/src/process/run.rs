@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::limits::Limits;
+use crate::options::{RunOptions, compat};
 
 /// The maximum number of arguments of a program. The same limit applies to its environment variables. It is
 /// enough for any build or shell script. The kernel limits only their size, not their number.
@@ -178,13 +179,13 @@ impl Run {
     /// the run with [`ProcessError::Invalid`](super::ProcessError::Invalid).
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        crate::timeout::set(&mut self.environment, timeout);
+        compat::store(&RunOptions { timeout: Some(timeout), ..RunOptions::default() }, &mut self.environment);
         self
     }
 
     /// The value set with [`timeout`](Self::timeout).
     #[must_use]
     pub fn get_timeout(&self) -> Option<Duration> {
-        crate::timeout::get(&self.environment)
+        compat::timeout(&self.environment)
     }
 }

@@ -17,6 +17,7 @@ mod serve;
 use serde::{Deserialize, Serialize};
 
 use super::class::{Exit, Run};
+use crate::options::{RunOptions, compat};
 
 pub(super) use outlet::Outlet;
 pub use reader::{Output, OutputError};
@@ -25,11 +26,6 @@ pub(super) use serve::{refuse, serve};
 /// The maximum size of one transfer of output. This also bounds the output that a worker retains until the
 /// reader confirms it. The limit allows about 30 MB/s at a round-trip time of 100 ms.
 const TRANSFER_BYTES_MAX: u64 = 4 << 20;
-
-/// The pseudo environment variable that marks a program as attached, which makes the program wait for the
-/// reader of its output. Using a variable keeps the serialized [`Run`] the same in all versions. No real
-/// variable can have this name, so workers of version 0.1.0 and 0.1.1 reject the run as invalid.
-const ATTACHED: &str = "=attached";
 
 impl Run {
     /// Makes the program wait for the reader of its output, as with a pipe.
@@ -42,14 +38,8 @@ impl Run {
     /// [`ProcessError::Invalid`](super::ProcessError::Invalid).
     #[must_use]
     pub fn attached(mut self) -> Self {
-        self.environment.insert(ATTACHED.to_owned(), String::new());
+        compat::store(&RunOptions { is_attached: true, ..RunOptions::default() }, &mut self.environment);
         self
-    }
-
-    /// Removes the pseudo environment variable which marks that a remote reader is attached to the program's
-    /// output. Returns whether the variable was set.
-    pub(super) fn take_attached(&mut self) -> bool {
-        self.environment.remove(ATTACHED).is_some()
     }
 }
 

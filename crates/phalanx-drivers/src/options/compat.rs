@@ -1,24 +1,57 @@
-//! Encodes a health check as one string, which is sent among a run's environment variables.
+//! Stores [`RunOptions`] among a run's environment variables, under names that no real variable can have.
 //!
-//! The serialized form of a run is the same in all versions. No real environment variable can have this name,
-//! so a worker without health check support rejects the run as invalid.
+//! The fields of both `Run` types are frozen, so this is how a `Run` value holds its options, and how jobs and
+//! the records of kept programs store them. It is also what a worker of 0.1.12 or earlier is sent. A worker
+//! that does not know a name rejects the run as invalid.
 
 use std::time::Duration;
 
-use super::{HealthCheck, HealthError, Probe};
+use super::{Environment, RunOptions};
+use crate::health::{HealthCheck, HealthError, Probe};
+use crate::timeout::milliseconds;
 
-/// The name of the pseudo environment variable that holds an encoded health check.
-pub(crate) const HEALTH_VARIABLE: &str = "=health";
+const ATTACHED: &str = "=attached";
+const HEALTH: &str = "=health";
+/// The variable for the timeout, in milliseconds.
+const TIMEOUT: &str = "=timeout";
 
-/// The format version, which is the first field of an encoded check.
+/// The format version, which is the first field of an encoded health check.
 const VERSION: &str = "1";
 
-/// The field separator. It cannot occur in a program's arguments.
+/// The field separator of an encoded health check. It cannot occur in a program's arguments.
 const SEPARATOR: char = '\0';
+
+/// Adds the options that are set to `environment`.
+pub(crate) fn store(options: &RunOptions, environment: &mut Environment) {
+    let variables = [
+        (ATTACHED, options.is_attached.then(String::new)),
+        (HEALTH, options.health.as_ref().map(HealthCheck::encode)),
+        (TIMEOUT, options.timeout.map(|timeout| milliseconds(timeout).to_string())),
+    ];
+    environment.extend(variables.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
+}
+
+pub(crate) fn health(environment: &Environment) -> Option<HealthCheck> {
+    decode(environment.get(HEALTH)?).ok()
+}
+
+pub(crate) fn timeout(environment: &Environment) -> Option<Duration> {
+    environment.get(TIMEOUT)?.parse().ok().map(Duration::from_millis)
+}
+
+/// Removes the options from `environment` and returns them. A timeout that cannot be parsed is left in place, so
+/// that the worker's policy refuses the run.
+pub(super) fn take(environment: &mut Environment) -> Result<RunOptions, HealthError> {
+    Ok(RunOptions {
+        is_attached: environment.remove(ATTACHED).is_some(),
+        health: environment.remove(HEALTH).map(|text| decode(&text)).transpose()?,
+        timeout: timeout(environment).inspect(|_| drop(environment.remove(TIMEOUT))),
+    })
+}
 
 impl HealthCheck {
     /// Encodes the check as the string that [`decode`] parses.
-    pub(crate) fn encode(&self) -> String {
+    fn encode(&self) -> String {
         let milliseconds = |time: Duration| time.as_millis().to_string();
         let mut fields = vec![
             VERSION.to_owned(),
@@ -46,7 +79,7 @@ impl HealthCheck {
 /// # Errors
 ///
 /// Fails if the format is unknown to this version or the check is invalid.
-pub(crate) fn decode(text: &str) -> Result<HealthCheck, HealthError> {
+fn decode(text: &str) -> Result<HealthCheck, HealthError> {
     let check = parse_fields(text).ok_or(HealthError::Unknown)?;
     check.check()?;
     Ok(check)
@@ -103,6 +136,27 @@ mod tests {
         }
         assert_eq!(decode("2\0x"), Err(HealthError::Unknown));
         assert_eq!(decode("1\x001000\x002000\x000\x000\0port\x0080"), Err(HealthError::Failures));
+    }
+
+    /// Checks that the names and values do not change, for the same reason.
+    #[test]
+    fn variables_are_pinned() {
+        let options = RunOptions {
+            health: Some(HealthCheck::new(Probe::Port(80))),
+            timeout: Some(Duration::from_secs(90)),
+            is_attached: true,
+        };
+        let recorded = [
+            ("=attached", ""),
+            ("=health", "1\x0010000\x002000\x003\x0030000\0port\x0080"),
+            ("=timeout", "90000"),
+        ];
+        let mut environment = Environment::new();
+        store(&options, &mut environment);
+        assert_eq!(environment, recorded.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+        assert_eq!((take(&mut environment), environment.len()), (Ok(options), 0));
+        environment.insert(TIMEOUT.to_owned(), "soon".to_owned());
+        assert_eq!((take(&mut environment), environment.len()), (Ok(RunOptions::default()), 1));
     }
 
     proptest! {
