@@ -110,8 +110,7 @@ impl Programs {
             })?;
             run.environment.insert(DATA_VARIABLE.to_owned(), path.to_owned());
         }
-        let options = run.take_options(cx.extensions())?;
-        let time_limit = options.timeout;
+        let options @ RunOptions { timeout: time_limit, .. } = run.take_options(cx.extensions())?;
         let too_many = ProcessError::TooMany(self.shared.policy.programs_max);
         let _permit = self.free.try_acquire().map_err(|_| too_many)?;
         let (shared, name) = (self.shared.clone(), task_dir::name(cx.id()));

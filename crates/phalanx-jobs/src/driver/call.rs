@@ -194,11 +194,10 @@ impl ControlService {
         bound: Option<Generation>,
         attempts: &mut Attempts,
     ) -> CallResult {
-        let (mut id, mut target_generation) = (self.new_id(), bound);
+        let (mut id, mut target_generation, mut lookup_repeated) = (self.new_id(), bound, false);
         attempts.trace.begin(self.0.tracer.as_ref(), worker, verb);
         // The control node that was tried last, and the worker's last known location in the directory.
         let (mut tried, mut known) = (None, None);
-        let mut lookup_repeated = false;
         // When the worker was last known to be connected.
         let mut last_seen = attempts.last();
         loop {

@@ -15,6 +15,9 @@ use tokio::sync::mpsc;
 
 use crate::common::{View, node};
 
+/// The capacity of each channel, which is more than any test queues.
+const QUEUED_MAX: usize = 256;
+
 struct Tokio;
 
 impl Spawn for Tokio {
@@ -31,12 +34,13 @@ impl Spawn for Tokio {
     }
 }
 
-struct Sink(mpsc::UnboundedSender<Frame>, u16);
+struct Sink(mpsc::Sender<Frame>, u16);
 
 impl FrameSink for Sink {
     fn send<'a>(&'a mut self, frames: &'a [Frame]) -> BoxFuture<'a, Result<(), CarrierLost>> {
         let receive = |frame: &Frame| if self.1 < 8 { as_released(frame) } else { frame.clone() };
-        let sent = frames.iter().try_for_each(|frame| self.0.send(receive(frame)).map_err(|_| CarrierLost));
+        let sent =
+            frames.iter().try_for_each(|frame| self.0.try_send(receive(frame)).map_err(|_| CarrierLost));
         Box::pin(async move { sent })
     }
 
@@ -60,7 +64,7 @@ fn as_released(frame: &Frame) -> Frame {
     frame.clone()
 }
 
-struct Source(mpsc::UnboundedReceiver<Frame>);
+struct Source(mpsc::Receiver<Frame>);
 
 impl FrameSource for Source {
     fn next(&mut self) -> BoxFuture<'_, Result<Option<Frame>, CarrierLost>> {
@@ -68,14 +72,14 @@ impl FrameSource for Source {
     }
 }
 
-type Incoming = mpsc::UnboundedReceiver<(Lane, Stream)>;
+type Incoming = mpsc::Receiver<(Lane, Stream)>;
 
 struct End {
     id: LinkNumber,
     peer: Boot,
     role: Role,
     wire: u16,
-    opened: mpsc::UnboundedSender<(Lane, Stream)>,
+    opened: mpsc::Sender<(Lane, Stream)>,
 }
 
 impl Carrier for End {
@@ -96,10 +100,10 @@ impl Carrier for End {
     }
 
     fn open(&self, lane: Lane) -> BoxFuture<'static, Result<Stream, CarrierLost>> {
-        let ((there, from_here), (here, from_there)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let ((there, from_here), (here, from_there)) = (mpsc::channel(QUEUED_MAX), mpsc::channel(QUEUED_MAX));
         let stream =
             |to, from| Stream { sink: Box::new(Sink(to, self.wire)), source: Box::new(Source(from)) };
-        let opened = self.opened.send((lane, stream(here, from_here))).map_err(|_| CarrierLost);
+        let opened = self.opened.try_send((lane, stream(here, from_here))).map_err(|_| CarrierLost);
         let opened = opened.map(|()| stream(there, from_there));
         Box::pin(async move { opened })
     }
@@ -115,7 +119,7 @@ fn boot(name: &str) -> Boot {
 fn carrier_to(peer: &str, role: Role, wire: u16) -> (Arc<dyn Carrier>, Incoming) {
     static LINKS: AtomicU64 = AtomicU64::new(1);
     let (id, (opened, incoming)) =
-        (LinkNumber(LINKS.fetch_add(1, Ordering::Relaxed)), mpsc::unbounded_channel());
+        (LinkNumber(LINKS.fetch_add(1, Ordering::Relaxed)), mpsc::channel(QUEUED_MAX));
     (Arc::new(End { id, peer: boot(peer), role, wire, opened }), incoming)
 }
 
