@@ -141,7 +141,7 @@ fn changes_accepted_on_a_full_disk_survive_a_later_crash() {
         .until("all changes are stored", |fixture| fixture.status()["notices"] == Value::Array(Vec::new()));
     let occurrences = |text| fixture.log().matches(text).count();
     assert_eq!(
-        (occurrences("WARN phalanx::runtime::store_writer"), occurrences("the store works again")),
+        (occurrences("WARN phalanx_node::runtime::store_writer"), occurrences("the store works again")),
         (1, 1),
         "{}",
         fixture.log()

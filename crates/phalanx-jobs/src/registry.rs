@@ -82,7 +82,8 @@ impl JobHandlers {
     }
 
     /// Registers the handler of a built-in class, without checking the name or the class limit.
-    pub(crate) fn register_builtin<C: JobClass, H: JobHandler<C>>(&mut self, handler: H) -> ClassId {
+    #[doc(hidden)]
+    pub fn register_builtin<C: JobClass, H: JobHandler<C>>(&mut self, handler: H) -> ClassId {
         let job = Job { handler: Arc::new(handler), class: PhantomData };
         let name = job.name();
         self.classes.insert(C::NAME, Arc::new(job));

@@ -1,72 +1,36 @@
 #![doc = include_str!("../README.md")]
 #![doc = include_str!("exports.md")]
 
-mod assembly;
-mod config;
+mod builder;
 mod control;
 mod data;
-mod error;
 mod event;
 #[cfg(test)]
 mod exports_tests;
 mod jobs;
-mod link;
-mod metrics;
-mod panic_shutdown;
-mod peering;
+mod labels;
+mod missing;
 mod peers;
 pub mod prelude;
-mod ready;
-mod runtime;
 pub mod seams;
 mod secret_change;
-mod setup;
-mod shared;
-mod topics;
+mod services;
 #[cfg(test)]
 mod without_udp_tests;
 mod work;
 mod worker;
 mod workforce;
 
-pub use config::Config;
 pub use control::{Control, ControlBuilder};
 pub use data::{DataSets, SetChangeError};
-pub use error::{ConnectError, StartError};
 pub use event::events::{ClusterEvent, ClusterEvents, NumberedEvent};
 pub use jobs::{Job, JobChangeError, Jobs};
-pub use link::certificate::kept_login;
-pub use link::news::PublishError;
-pub use metrics::{
-    MetricFamily, MetricKind, MetricSeries, MetricValue, MetricsError, MetricsFormat, NodeMetrics,
-};
-pub use peering::discovery::StrategyView;
-pub use peering::mesh::{DiscoveryView, SocketView};
-pub use peering::operator::{Operator, OperatorError, OperatorListener, OperatorStream};
-pub use peering::operator_counts::OperatorCounts;
-pub use peering::operator_requests::OperatorQuestion;
+pub use labels::LabelsChangeError;
+pub use missing::{MissingTask, MissingWorker};
 pub use peers::IntoPeers;
 pub use phalanx_mqtt::{
     Action as TopicAction, ClientInfo, ClientsStatus, Identity, Rule as TopicRule, Version as MqttVersion,
     Who,
-};
-pub use ready::ReadyError;
-pub use runtime::environment::{Environment, SystemWallClock, WallClock};
-pub use runtime::meter::{Meter, SystemMeter};
-pub use runtime::notice::Notice;
-pub use runtime::spawn::TokioSpawn;
-pub use runtime::store::{FileStore, FileStoreError, MemoryStore, Store, StoreError};
-pub use secret_change::SecretChangeError;
-pub use shared::certificates::{CertificateChangeError, CertificateStatus, Certificates, OperatorToken};
-pub use shared::cluster::Ownership;
-pub use shared::formation::Formation;
-pub use shared::labels::LabelsChangeError;
-pub use shared::missing::{MissingTask, MissingWorker};
-pub use shared::sync_state::SyncState;
-pub use topics::{
-    Mqtt, MqttCertificate, MqttError, PublishMessage, RuleChangeError, Topic, TopicMessage,
-    TopicPublishError, TopicSubscribeError, TopicSubscriber, TopicValueError, Topics, TopicsStatus,
-    WebOrigin, WebOriginError, WorkerTopics,
 };
 pub use work::{
     MapArrivals, MapError, MapProgress, MapResults, MapTasks, RunError, RunTask, TooFewWorkers,
@@ -79,6 +43,12 @@ pub use workforce::{SubmitError, Workforce};
 pub use phalanx_base::{
     Address, AddressList, Boot, Entropy, Fence, Generation, Labels, NodeId, NodeStatus, Role, TraceParent,
     TraceParentError, Usage,
+};
+#[doc(inline)]
+pub use phalanx_broker::{
+    Mqtt, MqttCertificate, MqttError, PublishMessage, RuleChangeError, Topic, TopicMessage,
+    TopicPublishError, TopicSubscribeError, TopicSubscriber, TopicValueError, Topics, TopicsStatus,
+    WebOrigin, WebOriginError, WorkerTopics,
 };
 #[doc(inline)]
 pub use phalanx_data::{
@@ -115,6 +85,15 @@ pub use phalanx_jobs::{
 pub use phalanx_membership::driver::RemoveFailed;
 #[doc(inline)]
 pub use phalanx_membership::{ClusterView, Liveness, MemberEvent, MemberView};
+#[doc(inline)]
+pub use phalanx_node::{
+    CertificateChangeError, CertificateStatus, Certificates, Config, ConnectError, DiscoveryView,
+    Environment, FileStore, FileStoreError, Formation, MemoryStore, Meter, MetricFamily, MetricKind,
+    MetricSeries, MetricValue, MetricsError, MetricsFormat, NodeMetrics, Notice, Operator, OperatorCounts,
+    OperatorError, OperatorListener, OperatorQuestion, OperatorStream, OperatorToken, Ownership,
+    PublishError, ReadyError, SecretChangeError, SocketView, StartError, Store, StoreError, StrategyView,
+    SyncState, SystemMeter, SystemWallClock, TokioSpawn, WallClock, kept_login,
+};
 #[doc(inline)]
 pub use phalanx_placement::{
     Choice, Class, Explanation, Metric, Metrics, NeverPlaceable, Placement, Plan, Preferences, Purpose,

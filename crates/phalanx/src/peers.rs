@@ -4,8 +4,7 @@ use std::net::SocketAddr;
 
 use phalanx_base::{Address, AddressList, AddressListError};
 use phalanx_discovery::StaticPeers;
-
-use crate::setup::Setup;
+use phalanx_node::internal::Setup;
 
 /// Addresses of control nodes: a socket address, an [`Address`], a string such as
 /// `"10.0.0.1:7000, control-2"`, or a list of any of these.
@@ -109,15 +108,13 @@ impl<T: IntoPeers + Clone> IntoPeers for &Vec<T> {
     }
 }
 
-impl Setup {
-    /// Adds static discovery of these addresses. An invalid address is reported when the node starts.
-    pub(crate) fn peers(&mut self, peers: impl IntoPeers) {
-        let mut addresses = Vec::new();
-        match peers.add_to(&mut addresses) {
-            Ok(()) if addresses.is_empty() => {}
-            Ok(()) => self.discover(StaticPeers::new(addresses)),
-            Err(error) => self.record_error(error),
-        }
+/// Adds static discovery of these addresses. An invalid address is reported when the node starts.
+pub(crate) fn discover(setup: &mut Setup, peers: impl IntoPeers) {
+    let mut addresses = Vec::new();
+    match peers.add_to(&mut addresses) {
+        Ok(()) if addresses.is_empty() => {}
+        Ok(()) => setup.discover(StaticPeers::new(addresses)),
+        Err(error) => setup.record_error(error),
     }
 }
 

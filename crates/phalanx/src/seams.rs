@@ -29,6 +29,5 @@ pub use phalanx_transport::{
     Unreachable, Writable,
 };
 
-pub use crate::runtime::environment::WallClock;
-pub use crate::runtime::meter::Meter;
-pub use crate::runtime::store::{Store, StoreError};
+#[doc(inline)]
+pub use phalanx_node::{Meter, Store, StoreError, WallClock};

@@ -5,26 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::{Boot, Labels, NodeId, NodeStatus, Role};
-use phalanx_jobs::{Operation, OperationReply, Spawn, StopProgress, WorkerService, WorkerSettings};
+use phalanx_broker::WorkerTopics;
+use phalanx_broker::internal::Remote;
+use phalanx_jobs::{Operation, OperationReply, StopProgress};
+use phalanx_node::internal::{Running, Setup};
+use phalanx_node::{DiscoveryView, NodeMetrics, Notice, OperatorCounts, ReadyError, StartError};
 use phalanx_transport::{Credential, Login};
 use tokio::sync::watch;
 
-use crate::error::StartError;
+use crate::builder::node_builder;
 use crate::event::event_log::EventLog;
-use crate::event::events::{ClusterEvents, record_worker};
-use crate::link::news::News;
-use crate::metrics::NodeMetrics;
-use crate::panic_shutdown;
-use crate::peering::connectivity::ConnectivityReporter;
-use crate::peering::dial::{WorkerDial, WorkerPeers};
-use crate::peering::discovery::Discovery;
-use crate::peering::mesh::DiscoveryView;
-use crate::peering::node::{Node, Running, SHUTDOWN_GRACE};
-use crate::peering::operator_counts::OperatorCounts;
-use crate::runtime::notice::Notice;
-use crate::runtime::shutdown::ShutdownStage;
-use crate::setup::{Setup, node_builder};
-use crate::topics::{Remote, RemoteParts, WorkerTopics};
+use crate::event::events::ClusterEvents;
+use crate::{peers, services};
 
 /// The default listen address. A worker dials out, so any free port will do.
 const LISTEN: &str = "0.0.0.0:0";
@@ -51,11 +43,6 @@ const LISTEN: &str = "0.0.0.0:0";
 #[derive(Clone)]
 pub struct Worker {
     pub(crate) node: Arc<Running>,
-    pub(crate) log: EventLog,
-    /// Whether the builder was given a strategy for discovering control nodes.
-    pub(crate) has_strategy: bool,
-    discovery: watch::Receiver<Arc<DiscoveryView>>,
-    topics: WorkerTopics,
 }
 
 /// A builder for a [`Worker`].
@@ -88,7 +75,10 @@ impl Worker {
     /// Returns a builder for a worker in the named cluster. `credential` is the cluster's secret or a worker
     /// credential derived from it.
     pub fn builder(cluster: impl Into<String>, credential: impl Into<Credential>) -> WorkerBuilder {
-        WorkerBuilder { setup: Setup::new(cluster.into(), credential.into(), LISTEN), topics: Remote::new() }
+        WorkerBuilder {
+            setup: Setup::new(cluster.into(), credential.into(), LISTEN),
+            topics: Remote::default(),
+        }
     }
 
     /// Returns a builder for a worker that joins with an invitation from `phalanx invite worker`. The
@@ -103,9 +93,9 @@ impl Worker {
         setup.id = Some(login.passport().name.clone());
         setup.login = Some(login.clone());
         if !login.addresses().is_empty() {
-            setup.peers(login.addresses().to_vec());
+            peers::discover(&mut setup, login.addresses().to_vec());
         }
-        WorkerBuilder { setup, topics: Remote::new() }
+        WorkerBuilder { setup, topics: Remote::default() }
     }
 
     /// Returns the worker's name.
@@ -141,13 +131,13 @@ impl Worker {
     /// Returns a receiver for the state of the worker's discovery of control nodes.
     #[must_use]
     pub fn discovery(&self) -> watch::Receiver<Arc<DiscoveryView>> {
-        self.discovery.clone()
+        self.node.discovery.clone()
     }
 
     /// Returns this node's metrics, for monitoring systems such as Prometheus.
     #[must_use]
     pub fn metrics(&self) -> NodeMetrics {
-        NodeMetrics::for_worker(&self.node, self.discovery.clone())
+        self.node.metrics()
     }
 
     /// Returns the counters that an operator server updates for [`metrics`](Self::metrics).
@@ -160,7 +150,18 @@ impl Worker {
     /// [`Control::topics`](crate::Control::topics). No background work starts until the first use.
     #[must_use]
     pub fn topics(&self) -> WorkerTopics {
-        self.topics.clone()
+        self.node.service::<Remote>().topics()
+    }
+
+    /// Waits until the worker is ready: a control node hosts it, and it accepts requests and tasks.
+    /// Cancellation safe.
+    ///
+    /// # Errors
+    /// Returns [`ReadyError`] after ten seconds if no control node is reachable, after one second if the
+    /// worker is set to accept no tasks, and immediately if it has stopped. Unless it has stopped, the worker
+    /// keeps trying. To wait indefinitely, call this again or use [`wait_for`](Self::wait_for).
+    pub async fn wait_ready(&self) -> Result<(), ReadyError> {
+        self.node.wait_ready().await
     }
 
     /// Waits until the worker has the given status or stops. The control node that owns the worker learns of
@@ -227,14 +228,14 @@ impl Worker {
     /// broadcast to every node.
     #[must_use]
     pub fn subscribe(&self) -> ClusterEvents {
-        self.log.subscribe()
+        self.node.service::<EventLog>().subscribe()
     }
 
     /// Subscribes to this node's events. The stream starts with the retained events whose sequence numbers
     /// are greater than `number`. Pass 0 for all retained events.
     #[must_use]
     pub fn subscribe_since(&self, number: u64) -> ClusterEvents {
-        self.log.subscribe_since(number)
+        self.node.service::<EventLog>().subscribe_since(number)
     }
 
     /// Returns a receiver for the conditions on this worker that need an operator's attention. The list is
@@ -261,19 +262,6 @@ impl Worker {
         self.node.spawn.panic().cloned()
     }
 
-    fn shut_down_on_panic(&self) {
-        let (node, panicked) = (Arc::downgrade(&self.node), self.node.spawn.panicked());
-        let (log, discovery, topics) = (self.log.clone(), self.discovery.clone(), self.topics.clone());
-        let has_strategy = self.has_strategy;
-        self.node.spawn.spawn(Box::pin(async move {
-            panicked.await;
-            // If all handles were dropped, the worker has already stopped.
-            let Some(node) = node.upgrade() else { return };
-            let worker = Self { node: node.clone(), log, discovery, has_strategy, topics };
-            panic_shutdown::shut_down(node, worker.shutdown()).await;
-        }));
-    }
-
     /// Asks all tasks to stop, waits for them, and closes the links. The worker's status becomes `Stopping`,
     /// then `Stopped`.
     ///
@@ -283,21 +271,7 @@ impl Worker {
     /// Job supervisors restart the jobs' tasks on other workers. This worker waits up to a few seconds for
     /// the supervisors to learn how those tasks ended.
     pub async fn shutdown(&self) {
-        let me = &self.node.boot.node;
-        let grace = self.node.begin_shutdown().await;
-        ShutdownStage::Tasks.run_with_grace(me, grace, self.node.end_tasks(grace)).await;
-        ShutdownStage::Topics.run(me, self.topics.end()).await;
-        self.node.stop().await;
-    }
-}
-
-impl Node {
-    /// Asks each task to stop within its own grace period, and returns the longest of these.
-    pub(crate) async fn begin_shutdown(&self) -> Duration {
-        let mut longest = SHUTDOWN_GRACE;
-        let request_stop = async { longest = self.worker.stop_tasks_gracefully(SHUTDOWN_GRACE).await };
-        ShutdownStage::Tasks.run(&self.boot.node, request_stop).await;
-        longest
+        self.node.shutdown().await;
     }
 }
 
@@ -328,7 +302,7 @@ impl WorkerBuilder {
     /// ```
     #[must_use]
     pub fn topics(&self) -> WorkerTopics {
-        WorkerTopics::new(self.topics.clone())
+        self.topics.topics()
     }
 
     /// Starts the worker. It keeps looking for a control node for as long as it runs.
@@ -336,68 +310,25 @@ impl WorkerBuilder {
     /// # Errors
     /// Returns [`StartError`] if the worker cannot start. Nothing is left running.
     pub async fn start(self) -> Result<Worker, StartError> {
-        let base = self.setup.prepare(Role::Worker).await?;
-        let has_strategy = !base.strategies.is_empty();
-        let dial = WorkerDial::new(&base.environment, base.store_writer.clone());
-        let (connected, is_connected) = watch::channel(false);
-        let (discovery, found) =
-            Discovery::new(base.strategies.clone(), base.discover_context(), is_connected);
-        let wall_clock = &base.environment.wall_clock;
-        let reporter = ConnectivityReporter::new(Role::Worker, base.notices.clone(), wall_clock.clone());
-        let store = base.store_writer.clone();
-        let peers = WorkerPeers::new(found, connected, &base.environment, store, dial.dials(), reporter);
-        let log = EventLog::new(base.boot.generation, wall_clock.clone());
-        let (news, _) = News::new(
-            base.boot.clone(),
-            Role::Worker,
-            log.clone(),
-            base.links.clone(),
-            base.name_conflicts.clone(),
-        );
-        let settings = WorkerSettings {
-            identity: base.identity,
-            config: base.config.jobs.clone(),
-            jobs: base.jobs.clone(),
-            spawn: base.spawn.clone(),
-            observer: base.environment.observer.clone(),
-            finder: Some((base.config.finder.clone(), base.environment.entropy.bits64(), dial.clone())),
-        };
-        let worker = WorkerService::start_traced(settings, base.endpoint.wire_range().max, base.tracer);
-        let node = Arc::new(Node {
-            boot: base.boot,
-            endpoint: base.endpoint,
-            worker: worker.clone(),
-            control: None,
-            links: base.links,
-            name_conflicts: base.name_conflicts,
-            news,
-            spawn: base.spawn,
-            notices: base.notices,
-            storing: base.store_writer,
-            operator_counts: Arc::default(),
-        });
-        dial.set_node(&node);
-        node.spawn.spawn(Box::pin(node.clone().accept_links()));
-        node.spawn.spawn(Box::pin(record_worker(log.clone(), node.boot.node.clone(), worker.view())));
-        node.start_meter(base.environment.meter);
-        node.spawn.spawn(Box::pin(discovery.run()));
-        let discovery = peers.view();
-        node.spawn.spawn(Box::pin(peers.feed(worker)));
-        let topics = start_topics(self.topics, &node);
-        let worker = Worker { node: Arc::new(Running(node)), log, discovery, has_strategy, topics };
-        worker.metrics().serve(&base.metrics);
-        worker.shut_down_on_panic();
-        Ok(worker)
+        let mut cx = self.setup.prepare(Role::Worker).await?;
+        let log = EventLog::new(cx.boot.generation, cx.environment.wall_clock.clone());
+        let events = log.sink();
+        services::start_on_worker(&mut cx, log, self.topics);
+        Ok(Worker { node: cx.run_worker(events) })
     }
 }
 
-/// Connects the topics handle to the started worker.
-fn start_topics(topics: Remote, node: &Node) -> WorkerTopics {
-    topics.start(RemoteParts {
-        me: node.boot.node.clone(),
-        links: node.links.clone(),
-        view: node.worker.view(),
-        spawn: node.spawn.clone(),
-    });
-    WorkerTopics::new(topics)
+#[cfg(test)]
+mod tests {
+    use crate::{Control, Worker};
+
+    /// Applications may wait for a node in a spawned task.
+    #[test]
+    fn wait_ready_futures_are_send() {
+        fn assert_send(_: impl Send) {}
+        let _ = |control: &Control, worker: &Worker| {
+            assert_send(control.wait_ready());
+            assert_send(worker.wait_ready());
+        };
+    }
 }

@@ -13,7 +13,7 @@ use phalanx_placement::{
 use tokio::time::sleep;
 
 use crate::control::Control;
-use crate::data::ObjectLocation;
+use crate::data::{DataSets, ObjectLocation};
 
 /// The maximum number of retries for listing the workers. The listing is retried if it has no eligible worker
 /// and some control node did not respond.
@@ -184,14 +184,14 @@ impl Control {
     /// Queries every control node for the workers that it hosts. Returns a snapshot of these workers, from
     /// which the caller can choose one for a task or a key.
     pub async fn workforce(&self) -> Workforce {
-        Workforce::new(self.nodes().await, self.handles.entropy.bits64())
+        Workforce::new(self.nodes().await, self.node.environment.entropy.bits64())
     }
 
     /// Lists the workers, and locates the object that the requirements name, if any.
     async fn workforce_near(&self, requirements: &Requirements) -> (Workforce, Option<ObjectLocation>) {
         let mut workforce = self.workforce().await;
         let near = match requirements.object() {
-            Some(object) => Some(ObjectLocation::locate(&self.handles.data, object).await),
+            Some(object) => Some(ObjectLocation::locate(self.node.service::<DataSets>(), object).await),
             None => None,
         };
         near.iter().for_each(|near| workforce.note_object_location(near));

@@ -3,20 +3,15 @@
 use std::time::Duration;
 
 use phalanx_base::{Address, AddressList, Role};
-use phalanx_discovery::Announcement;
-use phalanx_jobs::{EventHandler, EventHandlers, JobClass, Spawn};
-use phalanx_membership::driver::drive;
-use phalanx_membership::{LocalMember, Membership};
+use phalanx_jobs::{EventHandler, JobClass};
+use phalanx_node::StartError;
+use phalanx_node::internal::{ControlContext, ControlOptions, Setup};
 use phalanx_transport::Credential;
 
 use super::Control;
-use crate::assembly::ControlComponents;
-use crate::error::StartError;
-use crate::link::advertised::AdvertisedAddresses;
-use crate::link::gossip::Gossip;
-use crate::setup::{Setup, node_builder};
-use crate::shared::cluster;
-use crate::shared::formation::{FORM_DEADLINE, FormationTracker};
+use crate::builder::node_builder;
+use crate::event::event_log::EventLog;
+use crate::services;
 
 /// The default listen address of a control node: all interfaces, port 7000.
 const LISTEN: &str = "0.0.0.0:7000";
@@ -43,13 +38,7 @@ const LISTEN: &str = "0.0.0.0:7000";
 #[must_use = "call start() to start the control node"]
 pub struct ControlBuilder {
     setup: Setup,
-    handlers: EventHandlers,
-    addresses: Option<AddressList>,
-    weight: u16,
-    zone: String,
-    expected_controls: usize,
-    form_deadline: Duration,
-    refuses_shared_key: bool,
+    options: ControlOptions,
 }
 
 impl Control {
@@ -57,13 +46,7 @@ impl Control {
     pub fn builder(cluster: impl Into<String>, secret: impl Into<Credential>) -> ControlBuilder {
         ControlBuilder {
             setup: Setup::new(cluster.into(), secret.into(), LISTEN),
-            handlers: EventHandlers::default(),
-            addresses: None,
-            weight: 1,
-            zone: String::new(),
-            expected_controls: 1,
-            form_deadline: FORM_DEADLINE,
-            refuses_shared_key: false,
+            options: ControlOptions::default(),
         }
     }
 }
@@ -76,7 +59,7 @@ impl ControlBuilder {
     /// interfaces and from the addresses at which other control nodes see it, and keeps them up to date.
     pub fn advertise(mut self, addresses: impl IntoIterator<Item = Address>) -> Self {
         match AddressList::new(addresses) {
-            Ok(addresses) => self.addresses = Some(addresses),
+            Ok(addresses) => self.options.addresses = Some(addresses),
             Err(error) => self.setup.record_error(error),
         }
         self
@@ -84,14 +67,14 @@ impl ControlBuilder {
 
     /// Sets the node's relative share of the workers. Defaults to 1.
     pub fn weight(mut self, weight: u16) -> Self {
-        self.weight = weight;
+        self.options.weight = weight;
         self
     }
 
     /// Sets the node's failure zone, such as a rack. A worker's standby control nodes are in other zones than
     /// its owner.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
-        self.zone = zone.into();
+        self.options.zone = zone.into();
         self
     }
 
@@ -99,7 +82,7 @@ impl ControlBuilder {
     /// share of the workers. Defaults to 1. This never stops a running cluster or keeps a node from joining
     /// one. See [`Control::formation`].
     pub fn expected_controls(mut self, count: usize) -> Self {
-        self.expected_controls = count;
+        self.options.expected_controls = count;
         self
     }
 
@@ -108,7 +91,7 @@ impl ControlBuilder {
     /// node that has served before waits at most ten seconds, and then serves with the control nodes that are
     /// present.
     pub fn form_deadline(mut self, deadline: Duration) -> Self {
-        self.form_deadline = deadline;
+        self.options.form_deadline = deadline;
         self
     }
 
@@ -116,7 +99,7 @@ impl ControlBuilder {
     /// [`Certificates::invite_worker`](crate::Certificates::invite_worker)), and rejects the shared worker
     /// credential. Set this on every control node.
     pub fn refuse_shared_worker_key(mut self) -> Self {
-        self.refuses_shared_key = true;
+        self.options.refuses_shared_key = true;
         self
     }
 
@@ -124,7 +107,7 @@ impl ControlBuilder {
     /// version that the workers run. A worker's events go to whichever control node hosts it, and a node
     /// without the handler acknowledges and drops them.
     pub fn events<C: JobClass>(mut self, handler: impl EventHandler<C>) -> Self {
-        let registered = self.handlers.register::<C, _>(handler);
+        let registered = self.options.handlers.register::<C, _>(handler);
         self.setup.note(registered);
         self
     }
@@ -134,34 +117,10 @@ impl ControlBuilder {
     /// # Errors
     /// Returns [`StartError`] if the node cannot start. Nothing is left running in that case.
     pub async fn start(self) -> Result<Control, StartError> {
-        let Self { setup, handlers, addresses, weight, zone, expected_controls, form_deadline, .. } = self;
-        let base = setup.prepare(Role::Control).await?;
-        let advertised = AdvertisedAddresses::new(base.endpoint.local_addr(), addresses);
-        let addresses = advertised.subscribe().borrow().clone();
-        let store = base.environment.store.as_ref();
-        let stored = cluster::stored_roster(store)?;
-        let now = tokio::time::Instant::now();
-        let forming =
-            FormationTracker::new(now, expected_controls, form_deadline, cluster::served_before(store));
-        let announcement = Announcement { boot: base.boot.clone(), addresses: addresses.clone() };
-        let local = LocalMember { boot: base.boot.clone(), addresses, weight, zone, stored };
-        let seed = base.environment.entropy.bits64();
-        let core = Membership::new(base.config.membership.clone(), local, seed, now.into_std())?;
-        let gossip = Gossip::new();
-        let (membership, driver) = drive(core, gossip.clone());
-        base.spawn.spawn(Box::pin(driver));
-        let components = ControlComponents {
-            handlers,
-            gossip,
-            membership,
-            announcement,
-            advertised,
-            expected_controls,
-            forming,
-            refuses_shared_key: self.refuses_shared_key,
-        };
-        let control = components.assemble(base);
-        control.shut_down_on_panic();
-        Ok(control)
+        let node = self.setup.prepare(Role::Control).await?;
+        let log = EventLog::new(node.boot.generation, node.environment.wall_clock.clone());
+        let mut cx = ControlContext::new(node, self.options, log.sink())?;
+        services::start_on_control(&mut cx, log);
+        Ok(Control { node: cx.run() })
     }
 }

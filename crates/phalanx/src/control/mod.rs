@@ -2,10 +2,9 @@
 //! and serves any call.
 //!
 //! This file has the accessors for status and events, and the queries about workers and their tasks.
-//! `builder` starts a control node, and `shutdown` stops it.
+//! `builder` starts a control node.
 
 mod builder;
-mod shutdown;
 
 use std::borrow::Borrow;
 use std::net::SocketAddr;
@@ -13,44 +12,31 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use phalanx_base::{Address, Boot, Entropy, Labels, NodeId};
+use phalanx_base::{Address, Boot, Labels, NodeId};
+use phalanx_broker::Topics;
 use phalanx_data::{DataNameError, DataSet, SetName};
-use phalanx_discovery::Resolver;
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{
-    ControlService, Directory, Forgotten, GatewayGuard, JobClass, Nodes, OperationError, Reason, Stream,
+    Directory, Drain, DrainOptions, Forgotten, GatewayGuard, JobClass, Nodes, OperationError, Reason, Stream,
     TaskEnding, TaskHandle, Tasks, WorkerHandle, WorkerInfo,
 };
 use phalanx_membership::ClusterView;
-use phalanx_membership::driver::{MembershipHandle, RemoveFailed};
+use phalanx_membership::driver::RemoveFailed;
+use phalanx_node::internal::{Owned, Running};
+use phalanx_node::{
+    Certificates, ConnectError, DiscoveryView, Formation, MetricFamily, MetricsError, NodeMetrics, Notice,
+    OperatorCounts, OperatorListener, Ownership, PublishError, ReadyError, SyncState,
+};
 use phalanx_transport::{ClusterId, WireRange};
 use tokio::sync::{broadcast, watch};
 
 use crate::data::DataSets;
-use crate::error::ConnectError;
 use crate::event::event_log::EventLog;
 use crate::event::events::ClusterEvents;
 use crate::jobs::Jobs;
-use crate::link::news::PublishError;
-use crate::metrics::NodeMetrics;
-use crate::peering::dial::connect;
-use crate::peering::mesh::DiscoveryView;
-use crate::peering::node::Running;
-use crate::peering::operator::OperatorListener;
-use crate::peering::operator_counts::OperatorCounts;
-use crate::runtime::notice::Notice;
-use crate::shared::certificates::Certificates;
-use crate::shared::cluster::Ownership;
-use crate::shared::formation::Formation;
-use crate::shared::labels::{LabelTable, LabelsChangeError};
-use crate::shared::locations::Locations;
-use crate::shared::metadata::MetadataHandle;
-use crate::shared::missing::{Missing, MissingWorker};
-use crate::shared::sync_state::SyncState;
-use crate::topics::Topics;
-
+use crate::labels::{LabelTable, LabelsChangeError};
+use crate::missing::{Missing, MissingWorker};
 pub use builder::ControlBuilder;
-pub(crate) use shutdown::ShutdownSignals;
 
 /// A handle to a running control node. Cheap to clone. The node stops when the last clone is dropped.
 ///
@@ -74,33 +60,6 @@ pub(crate) use shutdown::ShutdownSignals;
 #[derive(Clone)]
 pub struct Control {
     pub(crate) node: Arc<Running>,
-    pub(crate) handles: Arc<Handles>,
-}
-
-/// Handles to the components that implement the methods of [`Control`]. They do not keep the node running: it
-/// stops with its last [`Control`].
-#[derive(Clone)]
-pub(crate) struct Handles {
-    pub(crate) service: ControlService,
-    pub(crate) membership: MembershipHandle,
-    pub(crate) ownership: watch::Receiver<Ownership>,
-    pub(crate) resolver: Arc<dyn Resolver>,
-    pub(crate) entropy: Arc<dyn Entropy>,
-    /// The name and ID of the cluster.
-    pub(crate) cluster: Arc<(String, ClusterId)>,
-    pub(crate) formation: watch::Receiver<Formation>,
-    pub(crate) discovery: watch::Receiver<Arc<DiscoveryView>>,
-    pub(crate) log: EventLog,
-    pub(crate) operators: OperatorListener,
-    pub(crate) shutdown: Arc<ShutdownSignals>,
-    pub(crate) jobs: Jobs,
-    pub(crate) label_store: LabelTable,
-    pub(crate) locations: Arc<Locations>,
-    pub(crate) missing: Missing,
-    pub(crate) topics: Topics,
-    pub(crate) data: DataSets,
-    pub(crate) metadata: MetadataHandle,
-    pub(crate) certificates: Certificates,
 }
 
 impl Control {
@@ -125,19 +84,19 @@ impl Control {
     /// Returns the name of the node's cluster.
     #[must_use]
     pub fn cluster_name(&self) -> &str {
-        &self.handles.cluster.0
+        &self.node.cluster
     }
 
     /// Returns the cluster's ID, which is derived from its name and secret.
     #[must_use]
     pub fn cluster_id(&self) -> ClusterId {
-        self.handles.cluster.1
+        self.node.cluster_id
     }
 
     /// Returns a watch on whether the expected number of control nodes has joined.
     #[must_use]
     pub fn formation(&self) -> watch::Receiver<Formation> {
-        self.handles.formation.clone()
+        self.node.control().formation.clone()
     }
 
     /// Returns a watch on whether this node's job and label metadata is in sync with the other control nodes.
@@ -145,7 +104,7 @@ impl Control {
     /// since are visible once [`SyncState::is_whole`] is true.
     #[must_use]
     pub fn sync_state(&self) -> watch::Receiver<SyncState> {
-        self.handles.label_store.sync_state()
+        self.node.control().metadata.sync_state()
     }
 
     /// The former name of [`sync_state`](Self::sync_state).
@@ -158,7 +117,7 @@ impl Control {
     /// Returns a watch on the state of the node's discovery strategies and the addresses they have found.
     #[must_use]
     pub fn discovery(&self) -> watch::Receiver<Arc<DiscoveryView>> {
-        self.handles.discovery.clone()
+        self.node.discovery.clone()
     }
 
     /// Returns the address that the node's socket is bound to.
@@ -175,7 +134,7 @@ impl Control {
     /// Returns [`ConnectError`] if no link could be established. Nothing has changed in that case.
     pub async fn connect(&self, address: &str) -> Result<NodeId, ConnectError> {
         let address = Address::from_str(address)?;
-        connect(&self.node, self.handles.resolver.as_ref(), &address).await
+        self.node.connect(&address).await
     }
 
     /// Removes another control node from the cluster, such as one that has failed permanently, so that it no
@@ -185,19 +144,19 @@ impl Control {
     /// # Errors
     /// Returns [`RemoveFailed`] if the node was not removed. Nothing has changed in that case.
     pub async fn remove(&self, control: impl Borrow<NodeId>) -> Result<(), RemoveFailed> {
-        self.handles.membership.remove(control.borrow().clone()).await
+        self.node.control().membership.remove(control.borrow().clone()).await
     }
 
     /// Returns a watch on this node's view of the cluster's control nodes.
     #[must_use]
     pub fn cluster(&self) -> watch::Receiver<Arc<ClusterView>> {
-        self.handles.membership.view()
+        self.node.control().membership.view()
     }
 
     /// Returns a watch on this node's view of which control node owns each ring partition.
     #[must_use]
     pub fn ownership(&self) -> watch::Receiver<Ownership> {
-        self.handles.ownership.clone()
+        self.node.control().ownership.clone()
     }
 
     /// Returns a handle to the objects of a set, without checking that the set exists.
@@ -205,19 +164,19 @@ impl Control {
     /// # Errors
     /// Returns [`DataNameError`] if `set` is not a valid set name.
     pub fn data(&self, set: &str) -> Result<DataSet, DataNameError> {
-        Ok(self.handles.data.set(&SetName::new(set)?))
+        Ok(self.node.service::<DataSets>().set(&SetName::new(set)?))
     }
 
     /// Returns a handle for listing, creating and changing the cluster's data sets.
     #[must_use]
     pub fn data_sets(&self) -> DataSets {
-        self.handles.data.clone()
+        self.node.service::<DataSets>().clone()
     }
 
     /// Subscribes to future events about the control nodes and the workers that this node hosts.
     #[must_use]
     pub fn subscribe(&self) -> ClusterEvents {
-        self.handles.log.subscribe()
+        self.node.service::<EventLog>().subscribe()
     }
 
     /// Subscribes to this node's events after the one numbered `number`, including those that are still
@@ -226,7 +185,7 @@ impl Control {
     /// [`ClusterEvent::Gap`](crate::ClusterEvent::Gap).
     #[must_use]
     pub fn subscribe_since(&self, number: u64) -> ClusterEvents {
-        self.handles.log.subscribe_since(number)
+        self.node.service::<EventLog>().subscribe_since(number)
     }
 
     /// Broadcasts an application-defined message. Every connected node, including this one, receives it once
@@ -250,7 +209,7 @@ impl Control {
     /// Returns a handle to the cluster's jobs, which keep a declared number of tasks running.
     #[must_use]
     pub fn jobs(&self) -> Jobs {
-        self.handles.jobs.clone()
+        self.node.service::<Jobs>().clone()
     }
 
     /// Serves one stream from a client that is not a node, such as an operator's CLI, without checking
@@ -258,18 +217,18 @@ impl Control {
     /// ends. Dropping the future cancels the client's calls. The client's end of the stream is a
     /// [`Gateway`](phalanx_jobs::Gateway).
     pub async fn serve_gateway(&self, stream: Stream) {
-        self.handles.service.serve_gateway(stream).await;
+        self.node.control().service.serve_gateway(stream).await;
     }
 
     /// Like [`serve_gateway`](Self::serve_gateway), but permits only the calls that `guard` allows.
     pub async fn serve_gateway_guarded(&self, stream: Stream, guard: Arc<dyn GatewayGuard>) {
-        self.handles.service.serve_gateway_guarded(stream, guard).await;
+        self.node.control().service.serve_gateway_guarded(stream, guard).await;
     }
 
     /// Returns a handle for issuing and revoking the cluster's certificates.
     #[must_use]
     pub fn certificates(&self) -> Certificates {
-        self.handles.certificates.clone()
+        self.node.control().certificates.clone()
     }
 
     /// The former name of [`certificates`](Self::certificates).
@@ -283,7 +242,7 @@ impl Control {
     /// until this is first called.
     #[must_use]
     pub fn operators(&self) -> OperatorListener {
-        self.handles.operators.clone().listening()
+        self.node.control().listen_for_operators()
     }
 
     /// Runs a future next to the framework and resolves to its output, or to `None` if it panics or the node
@@ -302,6 +261,41 @@ impl Control {
         self.node.spawn.spawn_with_output(code)
     }
 
+    /// Waits until the control node is ready: the [expected](crate::ControlBuilder::expected_controls)
+    /// control nodes have joined, every worker can be assigned an owner, and the local worker accepts calls.
+    /// Cancellation safe.
+    ///
+    /// # Errors
+    /// Returns [`ReadyError`] if the expected control nodes have not joined within
+    /// [`form_deadline`](crate::ControlBuilder::form_deadline), or if this node is leaving or has stopped. A
+    /// running node still admits control nodes that join late, so this can be called again.
+    pub async fn wait_ready(&self) -> Result<(), ReadyError> {
+        self.node.wait_ready().await
+    }
+
+    /// Hands all of this node's workers over to other control nodes, and accepts no new ones. This cannot be
+    /// undone. The node stays in the cluster and keeps serving calls until [`shutdown`](Self::shutdown) or a
+    /// restart. The handover is transparent to callers and event handlers.
+    ///
+    /// The returned [`Drain`] reports progress and what blocks the remaining workers. Workers that remain at
+    /// the deadline are released and find a new owner themselves. Workers stay if no other control node can
+    /// take them.
+    ///
+    /// Returns once the other control nodes have been notified. The node keeps draining if the future or the
+    /// [`Drain`] is dropped.
+    pub async fn drain(&self, options: DrainOptions) -> Drain {
+        self.node.control().drain(options).await
+    }
+
+    /// Leaves the cluster gracefully. Hands every worker over to another control node within a minute, as
+    /// [`drain`](Self::drain) does, stops this node's tasks, waits for calls in flight, notifies the other
+    /// control nodes, and closes all links. Call `drain` first to set another deadline or to watch progress.
+    ///
+    /// If the future is dropped, the node stays partly shut down. Call this again to finish.
+    pub async fn shutdown(&self) {
+        self.node.shutdown().await;
+    }
+
     /// Waits until the node stops. Cancellation safe.
     ///
     /// The node can stop on its own, and then logs the reason. It stops if it is removed from the cluster, or
@@ -314,13 +308,22 @@ impl Control {
     /// Returns a handle for publishing and subscribing to topics, which span all control nodes.
     #[must_use]
     pub fn topics(&self) -> Topics {
-        self.handles.topics.clone()
+        self.node.service::<Topics>().clone()
     }
 
     /// Returns a handle to this node's metrics, for Prometheus and similar systems.
     #[must_use]
     pub fn metrics(&self) -> NodeMetrics {
-        NodeMetrics::for_control(&self.node, &self.handles)
+        self.node.metrics()
+    }
+
+    /// Fetches the metrics of any node in the cluster, for scrapers that cannot reach it directly. Dropping
+    /// the future cancels the request.
+    ///
+    /// # Errors
+    /// Returns [`MetricsError`] if the call fails or the response cannot be decoded.
+    pub async fn metrics_of(&self, node: impl Borrow<NodeId>) -> Result<Vec<MetricFamily>, MetricsError> {
+        NodeMetrics::ask(&self.worker(node.borrow())).await
     }
 
     /// Returns the counters in which the application's operator server records connections and actions for
@@ -345,7 +348,7 @@ impl Control {
     /// name only causes an error when the handle is used.
     #[must_use]
     pub fn worker(&self, id: impl Borrow<NodeId>) -> WorkerHandle {
-        self.handles.service.worker(id.borrow().clone())
+        self.node.control().service.worker(id.borrow().clone())
     }
 
     /// Returns a handle to a task that another caller started, through this or another control node. See
@@ -366,7 +369,7 @@ impl Control {
     /// that did not respond. A worker that has just connected or is being handed over may be absent. Lost
     /// workers are listed by [`missing`](Self::missing) instead.
     pub async fn nodes(&self) -> Nodes {
-        self.handles.service.nodes().await
+        self.node.control().service.nodes().await
     }
 
     /// Returns this node's list of missing workers, sorted by name. A worker is missing if it disconnected
@@ -377,18 +380,18 @@ impl Control {
     /// returned.
     #[must_use]
     pub fn missing(&self) -> Vec<Arc<MissingWorker>> {
-        self.handles.missing.table().list()
+        self.node.service::<Missing>().table.list()
     }
 
     /// Returns the record of a worker if it is [`missing`](Self::missing).
     #[must_use]
     pub fn missing_worker(&self, worker: impl Borrow<NodeId>) -> Option<Arc<MissingWorker>> {
-        self.handles.missing.table().find(worker.borrow())
+        self.node.service::<Missing>().table.find(worker.borrow())
     }
 
     /// Lists every running task in the cluster, and the nodes that did not respond.
     pub async fn tasks(&self) -> Tasks {
-        self.handles.service.tasks().await
+        self.node.control().service.tasks().await
     }
 
     /// Returns the control node that hosts a worker, according to the local copy of the location records.
@@ -396,12 +399,12 @@ impl Control {
     /// automatically and do not need this.
     #[must_use]
     pub fn location_of(&self, worker: impl Borrow<NodeId>) -> Option<NodeId> {
-        self.handles.locations.location(worker.borrow())
+        self.node.control().locations.location(worker.borrow())
     }
 
     /// Lists the workers that this node hosts or has recently been in contact with.
     pub async fn workers(&self) -> Vec<WorkerInfo> {
-        self.handles.service.workers().await
+        self.node.control().service.workers().await
     }
 
     /// Returns the exit status of a task for display: its state, its program's exit code or signal, and the
@@ -410,7 +413,7 @@ impl Control {
     /// for workers older than 0.1.2.
     #[must_use]
     pub fn task_ending(&self, worker: &NodeId, task: &TaskId) -> Option<TaskEnding> {
-        self.handles.service.task_ending(worker, task)
+        self.node.control().service.task_ending(worker, task)
     }
 
     /// Sets a worker's labels persistently. The labels are replicated to all control nodes and persisted. Of
@@ -430,7 +433,7 @@ impl Control {
         worker: impl Borrow<NodeId>,
         labels: Labels,
     ) -> Result<(), LabelsChangeError> {
-        self.handles.label_store.set(worker.borrow(), &labels).await
+        self.node.service::<LabelTable>().set(worker.borrow(), &labels).await
     }
 
     /// Removes the labels stored by [`set_labels`](Self::set_labels), if any. The worker keeps them until it
@@ -440,13 +443,13 @@ impl Control {
     /// # Errors
     /// Returns [`LabelsChangeError`] if the change cannot be recorded. Nothing has changed in that case.
     pub async fn clear_labels(&self, worker: impl Borrow<NodeId>) -> Result<(), LabelsChangeError> {
-        self.handles.label_store.clear(worker.borrow()).await
+        self.node.service::<LabelTable>().clear(worker.borrow()).await
     }
 
     /// Returns this node's copy of the labels that [`set_labels`](Self::set_labels) stored for a worker. For
     /// the worker's current labels, see [`nodes`](Self::nodes).
     pub async fn labels_of(&self, worker: impl Borrow<NodeId>) -> Option<Labels> {
-        self.handles.label_store.get(worker.borrow()).await
+        self.node.service::<LabelTable>().get(worker.borrow()).await
     }
 
     /// Drops the state that all control nodes keep for a permanently lost worker, so that calls to it fail
@@ -459,16 +462,16 @@ impl Control {
     /// be forgotten.
     pub async fn forget(&self, worker: impl Borrow<NodeId>) -> Forgotten {
         let worker = worker.borrow();
-        let here = self.handles.service.forget(worker).await;
+        let here = self.node.control().service.forget(worker).await;
         if here == Forgotten::Connected {
             return here;
         }
         // Query the other control nodes first, because they no longer know the worker once they are notified.
-        let host = self.handles.service.host_of(worker).await;
-        let was_missing = self.handles.missing.forget(worker).await;
+        let host = self.node.control().service.host_of(worker).await;
+        let was_missing = self.node.service::<Missing>().forget(worker).await;
         self.node.news.forget(worker.clone());
         if matches!(host, Err(Reason::NotConnected | Reason::NotFound))
-            && let Err(error) = self.handles.label_store.clear(worker).await
+            && let Err(error) = self.node.service::<LabelTable>().clear(worker).await
         {
             tracing::warn!(%worker, %error, "cannot remove the stored labels of a forgotten worker");
         }
@@ -489,24 +492,19 @@ impl Control {
     #[doc(hidden)]
     #[must_use]
     pub fn subscribe_forgotten(&self) -> broadcast::Receiver<NodeId> {
-        self.handles.missing.subscribe_forgotten()
+        self.node.control().subscribe_forgotten()
     }
 
     /// Sets or clears [`Notice::Provisioning`].
     #[doc(hidden)]
     pub fn set_provisioning_notice(&self, reason: Option<String>) {
-        let notices = &self.node.notices;
-        let current = notices.read().borrow().iter().find_map(|notice| match notice {
-            Notice::Provisioning { since_unix_ms, reason } => Some((*since_unix_ms, reason.clone())),
-            _ => None,
-        });
-        match (reason, current) {
-            (Some(reason), Some((_, shown))) if reason == shown => {}
-            (Some(reason), current) => {
-                let since_unix_ms = current.map_or_else(|| self.handles.log.unix_ms(), |(since, _)| since);
-                notices.set(Notice::Provisioning { since_unix_ms, reason });
-            }
-            (None, _) => drop(notices.clear(|notice| matches!(notice, Notice::Provisioning { .. }))),
-        }
+        self.node.notices.set_provisioning(self.node.environment.wall_clock.unix_ms(), reason);
+    }
+
+    /// Returns a tracker of the keys that this node owns. `ring_key` maps a key to its position on the ring.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn owned<K: Ord>(&self, ring_key: fn(&K) -> NodeId) -> Owned<K> {
+        self.node.control().owned(ring_key)
     }
 }

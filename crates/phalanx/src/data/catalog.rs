@@ -7,10 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use phalanx_base::NodeId;
 use phalanx_data::{KnownSet, Orders, Part, Places, PlacesNumber, Policy, SetName};
 use phalanx_metadata::{Entry, Rule};
+use phalanx_node::internal::{Mirror, TableSpec};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-
-use crate::shared::tables::{Mirror, TableSpec};
 
 /// The metadata table of each set's policy. The last writer wins.
 pub(crate) const POLICIES: TableSpec = ("data-sets", Rule::LastWriter);

@@ -15,12 +15,12 @@ use phalanx_data::{
 };
 use phalanx_jobs::{ControlService, JobClass, WorkerHandle};
 use phalanx_metadata::Key;
+use phalanx_node::WallClock;
+use phalanx_node::internal::{MetadataHandle, SetError, table};
 
+use super::SETS_MAX;
 use super::catalog::{POLICIES, REPLICA_SETS, SetCatalog, encode_replica_sets};
-use super::{SETS_MAX, SharedRepairStats};
-use crate::runtime::environment::WallClock;
-use crate::shared::metadata::{MetadataHandle, SetError};
-use crate::shared::tables::table;
+use super::stats::SharedRepairStats;
 
 /// The maximum number of workers that are queried for their replicas concurrently.
 const REPORTS_AT_ONCE: usize = 32;

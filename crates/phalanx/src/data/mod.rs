@@ -9,7 +9,9 @@ mod context;
 mod locality;
 mod removal;
 mod repair;
+mod replica_metrics;
 mod requests;
+mod service;
 mod stats;
 mod steps;
 
@@ -22,17 +24,13 @@ use phalanx_data::{
     Cluster, DataSet, Keeper, KnownSet, Orders, OrphanedSet, Part, Policy, PolicyError, ReplicaHealth,
     SetHealth, SetName, Stamp,
 };
+use phalanx_node::internal::SetError;
 
-use self::context::is_replica_class;
+use self::context::{DataContext, is_replica_class};
 use self::steps::ReplicaSetChanges;
-use crate::shared::metadata::SetError;
 
-pub(crate) use catalog::{POLICIES, REPLICA_SETS, SetCatalog};
-pub(crate) use context::DataContext;
 pub(crate) use locality::ObjectLocation;
-pub(crate) use repair::RepairDriver;
-pub(crate) use requests::SetRequestHandler;
-pub(crate) use stats::{RepairStats, SharedRepairStats};
+pub(crate) use replica_metrics::ReplicaMetrics;
 
 /// The maximum number of sets in a cluster, including removed ones.
 const SETS_MAX: usize = 1_000;
@@ -133,7 +131,7 @@ impl From<SetError> for SetChangeError {
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
-pub struct DataSets(pub(crate) Arc<DataContext>);
+pub struct DataSets(Arc<DataContext>);
 
 impl DataSets {
     /// Returns a handle to the objects of a set, without checking that the set exists.

@@ -13,16 +13,14 @@ use phalanx_data::wire::CopyError;
 use phalanx_data::{DataWorker, Keeper, KnownSet, NoAnswer, SetName, Step};
 use phalanx_jobs::Nodes;
 use phalanx_membership::ClusterView;
+use phalanx_node::internal::{ControlContext, Owned, hashed_key, until};
 use phalanx_placement::Metrics;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::context::{DataContext, Report, is_replica_class, record, reports};
 use super::steps::{Action, Outcome, RepairStep, ReplicaSetChanges};
-use crate::runtime::timer::until;
-use crate::shared::cluster::Ownership;
-use crate::shared::labels::with_assigned_labels;
-use crate::shared::sync_state::SyncState;
+use crate::labels::with_assigned_labels;
 
 /// The interval between polls of the workers while no repair is needed. In large clusters it grows with the
 /// number of storage workers.
@@ -46,12 +44,10 @@ enum Completion {
 /// The task that monitors and repairs the sets assigned to this control node.
 pub(crate) struct RepairDriver {
     context: Arc<DataContext>,
-    ownership: watch::Receiver<Ownership>,
+    owned: Owned<SetName>,
     view: watch::Receiver<Arc<ClusterView>>,
     changes: watch::Receiver<u64>,
-    sync_state: watch::Receiver<SyncState>,
     core: Keeper,
-    assigned: BTreeSet<SetName>,
     /// Sets whose new replica sets are being published.
     placing: BTreeSet<SetName>,
     /// The data sets for which a warning was already logged that they may mix objects from before and after a
@@ -67,19 +63,13 @@ pub(crate) struct RepairDriver {
 }
 
 impl RepairDriver {
-    pub(crate) fn new(
-        context: Arc<DataContext>,
-        ownership: watch::Receiver<Ownership>,
-        view: watch::Receiver<Arc<ClusterView>>,
-    ) -> Self {
+    pub(crate) fn new(cx: &ControlContext, context: Arc<DataContext>) -> Self {
         Self {
             changes: context.catalog.changes(),
-            sync_state: context.metadata.sync_state(),
             context,
-            ownership,
-            view,
+            owned: cx.owned(|set| hashed_key(&format!("data {set}"))),
+            view: cx.control.membership.view(),
             core: Keeper::default(),
-            assigned: BTreeSet::new(),
             placing: BTreeSet::new(),
             merged: BTreeSet::new(),
             waiting: VecDeque::new(),
@@ -104,14 +94,9 @@ impl RepairDriver {
                 Ok(()) => self.poll_soon(),
                 Err(_) => return false,
             },
-            // The node is assigned no sets until its metadata is in sync.
-            changed = self.sync_state.changed() => match changed {
-                Ok(()) => self.poll_soon(),
-                Err(_) => return false,
-            },
-            changed = self.ownership.changed() => match changed {
-                Ok(()) => self.poll_soon(),
-                Err(_) => return false,
+            changed = self.owned.changed() => match changed {
+                Some(_) => self.poll_soon(),
+                None => return false,
             },
             () = until(self.poll_at) => {
                 self.poll_at = None;
@@ -127,27 +112,17 @@ impl RepairDriver {
         self.poll_at = Some(self.poll_at.map_or(soon, |at| at.min(soon)));
     }
 
-    /// Returns the sets assigned to this node. There are none while it lacks a majority or has not synced its
-    /// metadata.
-    fn assigned_sets(&self) -> BTreeSet<SetName> {
-        let serves = self.view.borrow().majority && self.context.metadata.sync_state().borrow().has_synced;
-        let (ownership, me) = (self.ownership.borrow(), &self.view.borrow().local.node);
-        let is_mine = |name: &SetName| serves && ownership.acting_owner(&ring_key(name)).as_ref() == Some(me);
-        self.context.catalog.list().into_iter().map(|(name, _)| name).filter(is_mine).collect()
-    }
-
     /// Starts fetching the list of the cluster's workers, and asking each worker that stores data which
     /// replicas it holds.
     fn poll_workers(&mut self) {
-        let assigned = self.assigned_sets();
-        for released in self.assigned.difference(&assigned) {
-            self.core.handle_let_go(released);
+        let sets = self.context.catalog.list().into_iter().map(|(name, _)| name);
+        for lost in self.owned.update(self.owned.authority(), sets) {
+            self.core.handle_let_go(&lost);
         }
-        self.assigned = assigned;
-        if self.assigned.is_empty() {
+        if self.owned.keys().is_empty() {
             self.context.stats.update(BTreeMap::new());
         }
-        if self.is_polling || self.assigned.is_empty() {
+        if self.is_polling || self.owned.keys().is_empty() {
             // A change of the assigned sets triggers an earlier poll.
             self.poll_at = (!self.is_polling).then(|| Instant::now() + POLL_INTERVAL);
             return;
@@ -243,7 +218,7 @@ impl RepairDriver {
         self.waiting.clear();
         let may_replace = self.context.service.may_replace();
         let mut seen = BTreeMap::new();
-        for set in self.assigned.clone() {
+        for set in self.owned.keys().clone() {
             let Some(known) = self.context.catalog.set(&set) else { continue };
             if self.core.has_unrecorded_removal(&set, &known.policy) && self.merged.insert(set.clone()) {
                 tracing::warn!(
@@ -330,15 +305,4 @@ impl RepairDriver {
             self.poll_soon();
         }
     }
-}
-
-/// Hashes a data set's name to a node ID, so that the data set can be placed on the ring like a worker. The
-/// control nodes that would be that worker's owner and standbys become the data set's repair coordinator and
-/// standbys.
-fn ring_key(set: &SetName) -> NodeId {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(b"data ").update(set.as_str().as_bytes());
-    let mut bits = [0; 16];
-    bits.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
-    NodeId::from_bits(u128::from_le_bytes(bits))
 }

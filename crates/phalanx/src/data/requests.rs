@@ -2,14 +2,20 @@
 
 use bytes::Bytes;
 use phalanx_data::sets::{SETS_MAX, SetAnswer, SetQuestion, SetReply, SetRequest};
-use phalanx_jobs::{DataQuestions, JobHandler, Nothing, RequestContext};
+use phalanx_jobs::{JobHandler, Nothing, RequestContext};
+use phalanx_node::internal::builtin_class;
 
 use super::{DataSets, SetChangeError};
+
+builtin_class! {
+    /// The class of requests about data sets. Control nodes older than 0.1.6 lack it.
+    pub(super) DataClass = "phalanx.data"
+}
 
 /// The handler of requests to list, inspect and change sets.
 pub(crate) struct SetRequestHandler(pub(crate) DataSets);
 
-impl JobHandler<DataQuestions> for SetRequestHandler {
+impl JobHandler<DataClass> for SetRequestHandler {
     async fn request(&self, cx: RequestContext, query: Bytes) -> Result<Bytes, Nothing> {
         if let Some(request) = SetRequest::decode(&query) {
             return match self.reply(request).await {

@@ -10,9 +10,9 @@ use phalanx_data::wire::{CopyAnswer, CopyError, CopyQuestion};
 use phalanx_data::{
     Cluster, Comparison, Given, NoAnswer, Orders, Part, PartOf, Places, Released, SetName, ask, is_filling,
 };
+use phalanx_node::internal::SetError;
 
 use super::context::DataContext;
-use crate::shared::metadata::SetError;
 
 /// A repair step for one replica, with the replica set and policy under which it was planned.
 #[derive(Debug, Clone, PartialEq, Eq)]

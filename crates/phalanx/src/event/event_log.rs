@@ -9,11 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use phalanx_base::Generation;
 use phalanx_membership::MemberEvent;
+use phalanx_node::WallClock;
+use phalanx_node::internal::EventSink;
 use phalanx_supervision::{InstanceState, JobEvent};
 use tokio::sync::watch;
 
 use super::events::{ClusterEvent, ClusterEvents, NumberedEvent};
-use crate::runtime::environment::WallClock;
 
 /// The maximum number of buffered events: a few for every worker of a large control node.
 const EVENTS_MAX: usize = 16_384;
@@ -83,11 +84,6 @@ pub(crate) enum Read {
 }
 
 impl EventLog {
-    /// Returns the current time of the clock that timestamps events.
-    pub(crate) fn unix_ms(&self) -> u64 {
-        self.0.wall_clock.unix_ms()
-    }
-
     /// Creates the log for one run of a node. Its event numbers are higher than those of all earlier runs.
     pub(crate) fn new(generation: Generation, wall_clock: Arc<dyn WallClock>) -> Self {
         let floor = generation.unix_ms().saturating_mul(NUMBERS_PER_MS);
@@ -117,6 +113,12 @@ impl EventLog {
             number
         };
         self.0.last.send_replace(number);
+    }
+
+    /// Returns a sink that records named events as [`ClusterEvent::User`].
+    pub(crate) fn sink(&self) -> EventSink {
+        let log = self.clone();
+        Arc::new(move |from, name, payload| log.push(ClusterEvent::User { from, name, payload }))
     }
 
     /// Returns the event counters.

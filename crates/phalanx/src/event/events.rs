@@ -1,17 +1,13 @@
-//! The cluster event types, and the tasks that record them in a node's event log.
+//! The cluster event types, and the subscription that reads them.
 
 use bytes::Bytes;
 use phalanx_base::{Fence, NodeId, NodeStatus};
 use phalanx_jobs::wire::{ClassId, Instance, TaskId};
-use phalanx_jobs::{EndSummary, WorkerChange, WorkerView};
+use phalanx_jobs::{EndSummary, WorkerChange};
 use phalanx_membership::MemberEvent;
-use phalanx_membership::driver::Events;
-use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{broadcast, watch};
-use tokio::time::Instant;
+use tokio::sync::watch;
 
 use super::event_log::{EventLog, Read};
-use super::partition::PartitionDetector;
 
 /// An event in the cluster, as observed by one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -215,55 +211,5 @@ impl ClusterEvents {
                 Read::Empty => drop(self.last.changed().await),
             }
         }
-    }
-}
-
-/// Records a control node's membership and worker changes in `log` until the node stops.
-pub(crate) async fn record_control(
-    log: EventLog,
-    mut members: Events,
-    mut workers: broadcast::Receiver<WorkerChange>,
-) {
-    let _close_on_drop = CloseOnDrop(log.clone());
-    let mut partitions = PartitionDetector::default();
-    loop {
-        tokio::select! {
-            biased;
-            member = members.next() => {
-                let Some(event) = member else { return };
-                let derived = partitions.handle(Instant::now(), &event);
-                log.push(event.into());
-                derived.into_iter().for_each(|event| log.push(event));
-            }
-            worker = workers.recv() => match worker {
-                Ok(change) => log.push(change.into()),
-                Err(RecvError::Lagged(count)) => log.push(ClusterEvent::Missed { count }),
-                Err(RecvError::Closed) => return,
-            },
-        }
-    }
-}
-
-/// Records a worker's status changes in `log` until the worker stops.
-pub(crate) async fn record_worker(log: EventLog, worker: NodeId, mut view: watch::Receiver<WorkerView>) {
-    let _closes = CloseOnDrop(log.clone());
-    let mut last_status = None;
-    loop {
-        let status = view.borrow_and_update().status;
-        if last_status.replace(status) != Some(status) {
-            log.push(ClusterEvent::Worker { worker: worker.clone(), status, hosted: None });
-        }
-        if view.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Closes the log when the recording task ends, even if it is cancelled.
-struct CloseOnDrop(EventLog);
-
-impl Drop for CloseOnDrop {
-    fn drop(&mut self) {
-        self.0.close();
     }
 }

@@ -1,7 +1,8 @@
 //! Cluster events as one node observes them, and the log that buffers them for subscribers.
 //!
-//! News, the messages that control nodes broadcast, is implemented in `link`.
+//! News, the messages that control nodes broadcast, is implemented in `phalanx-node`.
 
 pub(crate) mod event_log;
 pub(crate) mod events;
 pub(crate) mod partition;
+mod recorder;

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use phalanx_base::NodeId;
 use phalanx_jobs::MISSED_TASKS_MAX;
 use phalanx_jobs::wire::{ClassId, Instance};
+use phalanx_node::internal::MetadataHandle;
 use phalanx_supervision::{Attempt, InstanceRecord, InstanceState};
 
 use super::records::{self, instance_text};
 use super::task_calls::task_of;
-use crate::shared::metadata::MetadataHandle;
-use crate::shared::missing::MissingTask;
+use crate::missing::MissingTask;
 
 /// Returns the job tasks that ran, or may have run, on `workers`, up to a limit per worker.
 pub(crate) async fn placed_on(

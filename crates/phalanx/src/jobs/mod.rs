@@ -5,35 +5,27 @@
 
 mod missing_tasks;
 mod records;
+mod service;
 mod supervisor;
 mod task_calls;
 mod workers;
 
 use std::sync::Arc;
 
-use phalanx_base::Entropy;
 use phalanx_jobs::wire::TaskId;
-use phalanx_jobs::{ControlService, EncodedTask, JobClass, PayloadError};
+use phalanx_jobs::{EncodedTask, JobClass, PayloadError};
 use phalanx_membership::ClusterView;
+use phalanx_node::internal::{MetadataHandle, Owned, SetError};
 use phalanx_placement::Class;
 use phalanx_supervision::{
     Count, InstanceRecord, JobName, JobSpec, JobState, JobStatus, SpecError, UpdateState,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
-use crate::data::DataSets;
 use crate::event::event_log::EventLog;
-use crate::shared::certificates::CertificateRegistry;
-use crate::shared::cluster::Ownership;
-use crate::shared::metadata::{MetadataHandle, SetError};
+
 pub(crate) use missing_tasks::placed_on;
 use records::StoredJob;
-pub(crate) use records::TABLES;
-pub(crate) use supervisor::{SupervisorDriver, is_supervised_by};
-
-/// The capacity of the queue that tells the job supervisor which workers an operator has told the cluster to
-/// forget.
-const FORGOTTEN_MAX: usize = 64;
 
 /// A snapshot of a job's spec and instances.
 ///
@@ -136,7 +128,8 @@ pub struct Jobs(Arc<Inner>);
 struct Inner {
     metadata: MetadataHandle,
     view: watch::Receiver<Arc<ClusterView>>,
-    forgotten: mpsc::Sender<phalanx_base::NodeId>,
+    owned: Owned<JobName>,
+    log: EventLog,
 }
 
 /// Converts a failure to serialize a job's task input into a [`SpecError`]. Failures other than the size
@@ -149,29 +142,7 @@ fn payload_to_spec_error(job: &JobName, error: &PayloadError) -> SpecError {
     SpecError::Body { length: usize::MAX }
 }
 
-/// The control node's services that the job supervisor uses.
-pub(crate) struct SupervisorContext {
-    pub(crate) service: ControlService,
-    pub(crate) ownership: watch::Receiver<Ownership>,
-    pub(crate) view: watch::Receiver<Arc<ClusterView>>,
-    pub(crate) log: EventLog,
-    pub(crate) entropy: Arc<dyn Entropy>,
-    pub(crate) data: DataSets,
-}
-
 impl Jobs {
-    /// Creates the jobs handle, and the driver that supervises this node's share of the jobs.
-    pub(crate) fn new(
-        metadata: MetadataHandle,
-        context: SupervisorContext,
-        certificates: Arc<CertificateRegistry>,
-    ) -> (Self, SupervisorDriver) {
-        let (forgotten, forgotten_receiver) = mpsc::channel(FORGOTTEN_MAX);
-        let view = context.view.clone();
-        let supervisor = SupervisorDriver::new(metadata.clone(), context, certificates, forgotten_receiver);
-        (Self(Arc::new(Inner { metadata, view, forgotten })), supervisor)
-    }
-
     /// Returns a spec for a job of class `C` with the default policies. Adjust it as needed, then
     /// [`apply`](Self::apply) it. By default, the job waits for a lost worker to return, and replaces its
     /// tasks only if [`JobSpec::on_lost`] allows it.
@@ -323,12 +294,6 @@ impl Jobs {
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.metadata.changes()
-    }
-
-    /// Notifies the supervisor that a worker, and every task on it, is permanently lost.
-    pub(crate) fn forget(&self, worker: phalanx_base::NodeId) {
-        // If the queue is full, the request is dropped and the operator has to repeat it.
-        let _ = self.0.forgotten.try_send(worker);
     }
 
     /// Returns the current spec of a job. Fails if the job does not exist or is being removed.

@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use phalanx_base::NodeId;
 use phalanx_metadata::{Key, Rule};
+use phalanx_node::internal::{MetadataHandle, TableSpec, table};
 use phalanx_supervision::{InstanceName, InstanceRecord, JobName, JobRecord, JobSpec};
 use serde::{Deserialize, Serialize};
-
-use crate::shared::metadata::MetadataHandle;
-use crate::shared::tables::{TableSpec, table};
 
 const JOBS: &str = "jobs";
 const INSTANCES: &str = "instances";

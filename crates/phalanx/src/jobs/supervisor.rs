@@ -8,31 +8,28 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use phalanx_base::{Boot, Generation, NodeId};
+use phalanx_base::{Generation, NodeId};
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{ControlService, Nodes};
 use phalanx_membership::ClusterView;
 use phalanx_metadata::Key;
+use phalanx_node::internal::{
+    Authority, CertificateRegistry, ControlContext, MetadataHandle, Owned, OwnershipChange, until,
+};
 use phalanx_supervision::{
     Action, End, HealthQuestion, InstanceName, InstanceRecord, InstanceState, JobError, JobEvent, JobName,
     JobRecord, JobSpec, Listing, Supervisor, Tag,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep};
 
-use super::SupervisorContext;
 use super::records::{self, Snapshot, StoredJob};
 use super::task_calls::{self, NotStarted, Start};
 use super::workers::Workers;
 use crate::data::{DataSets, ObjectLocation};
 use crate::event::event_log::EventLog;
 use crate::event::events::ClusterEvent;
-use crate::runtime::timer::until;
-use crate::shared::certificates::CertificateRegistry;
-use crate::shared::cluster::Ownership;
-use crate::shared::labels::with_assigned_labels;
-use crate::shared::metadata::MetadataHandle;
-use crate::shared::sync_state::SyncState;
+use crate::labels::with_assigned_labels;
 
 /// The interval at which the cluster's workers are listed while there are jobs to supervise. It is one second
 /// in a small cluster, and grows to two seconds with 10,000 workers, where listing is most of the cost of
@@ -62,34 +59,20 @@ enum Completion {
     Nothing,
 }
 
-/// Whether this node may supervise the jobs that the ring assigns to it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Authority {
-    /// The node lacks a majority and supervises no jobs. The majority side takes them over.
-    Minority,
-    /// The node is syncing its metadata. It takes on no new jobs, because it could otherwise start tasks that
-    /// other nodes have already started.
-    Syncing,
-    Serving,
-}
-
 /// The task that supervises the jobs assigned to this control node.
 pub(crate) struct SupervisorDriver {
     core: Supervisor,
-    me: Boot,
     metadata: MetadataHandle,
     service: ControlService,
     data: DataSets,
     objects: Objects,
     certificates: Arc<CertificateRegistry>,
-    ownership: watch::Receiver<Ownership>,
+    owned: Owned<JobName>,
     view: watch::Receiver<Arc<ClusterView>>,
     changes: watch::Receiver<u64>,
-    sync_state: watch::Receiver<SyncState>,
-    forgotten: mpsc::Receiver<NodeId>,
+    forgotten: broadcast::Receiver<NodeId>,
     log: EventLog,
     workers: Workers,
-    assigned: BTreeSet<JobName>,
     followed: BTreeMap<(Tag, NodeId), Follower>,
     job_record_writes: BTreeMap<JobName, CancelOnDrop>,
     work: FuturesUnordered<BoxFuture<'static, Completion>>,
@@ -103,30 +86,20 @@ pub(crate) struct SupervisorDriver {
 }
 
 impl SupervisorDriver {
-    pub(super) fn new(
-        metadata: MetadataHandle,
-        context: SupervisorContext,
-        certificates: Arc<CertificateRegistry>,
-        forgotten: mpsc::Receiver<NodeId>,
-    ) -> Self {
-        let SupervisorContext { service, ownership, view, log, entropy, data } = context;
-        let me = view.borrow().local.clone();
+    pub(super) fn new(cx: &ControlContext, owned: Owned<JobName>, log: EventLog, data: DataSets) -> Self {
         Self {
-            core: Supervisor::new(Instant::now().into_std(), entropy.bits64()),
-            me,
-            changes: metadata.changes(),
-            sync_state: metadata.sync_state(),
-            metadata,
-            service,
+            core: Supervisor::new(now(), cx.node.environment.entropy.bits64()),
+            metadata: cx.control.metadata.clone(),
+            service: cx.control.service.clone(),
             data,
             objects: Objects::default(),
-            certificates,
-            ownership,
-            view,
-            forgotten,
+            certificates: cx.control.registry.clone(),
+            owned,
+            view: cx.control.membership.view(),
+            changes: cx.control.metadata.changes(),
+            forgotten: cx.control.subscribe_forgotten(),
             log,
             workers: Workers::default(),
-            assigned: BTreeSet::new(),
             followed: BTreeMap::new(),
             job_record_writes: BTreeMap::new(),
             work: FuturesUnordered::new(),
@@ -157,23 +130,16 @@ impl SupervisorDriver {
                     self.emit_events();
                 }
             }
-            Some(node) = self.forgotten.recv() => self.core.handle_node_removed(now(), &node),
+            Ok(node) = self.forgotten.recv() => self.core.handle_node_removed(now(), &node),
             changed = self.changes.changed() => match changed {
                 Ok(()) => read_soon = true,
                 Err(_) => return false,
             },
-            changed = self.ownership.changed() => match changed {
-                Ok(()) => read_soon = true,
-                Err(_) => return false,
-            },
-            changed = self.sync_state.changed() => match changed {
+            changed = self.owned.changed() => match changed {
+                Some(OwnershipChange::Cluster) => read_soon = true,
                 // Read at once: jobs are waiting for the sync, and its state changes rarely.
-                Ok(()) => self.read_at = Some(Instant::now()),
-                Err(_) => return false,
-            },
-            changed = self.view.changed() => match changed {
-                Ok(()) => read_soon = true,
-                Err(_) => return false,
+                Some(OwnershipChange::Sync) => self.read_at = Some(Instant::now()),
+                None => return false,
             },
             () = until(timeout) => self.handle_time(),
         }
@@ -208,7 +174,7 @@ impl SupervisorDriver {
         let now = Instant::now();
         if self.read_at.is_some_and(|at| at <= now) {
             self.read_at = None;
-            let (metadata, authority) = (self.metadata.clone(), self.authority());
+            let (metadata, authority) = (self.metadata.clone(), self.owned.authority());
             self.work
                 .push(Box::pin(async move { Completion::Read(authority, Snapshot::read(&metadata).await) }));
         }
@@ -227,11 +193,10 @@ impl SupervisorDriver {
 
     fn handle(&mut self, done: Completion) {
         match done {
-            // A snapshot that was read before the sync finished must not count as synced.
-            Completion::Read(then, snapshot) => self.handle_read(then.min(self.authority()), snapshot),
+            Completion::Read(then, snapshot) => self.handle_read(then, snapshot),
             Completion::CaughtUp(snapshot) => {
                 self.pending_stalls -= 1;
-                self.handle_read(self.authority(), snapshot);
+                self.handle_read(self.owned.authority(), snapshot);
             }
             Completion::Polled(nodes, near) => {
                 let nodes = self.labelled(nodes, near);
@@ -274,36 +239,23 @@ impl SupervisorDriver {
         }
     }
 
-    fn authority(&self) -> Authority {
-        match (self.view.borrow().majority, self.sync_state.borrow().has_synced) {
-            (false, _) => Authority::Minority,
-            (true, false) => Authority::Syncing,
-            (true, true) => Authority::Serving,
-        }
-    }
-
     /// Starts supervising the jobs in `snapshot` that are assigned to this node, and stops supervising all
-    /// others.
-    fn handle_read(&mut self, authority: Authority, snapshot: Snapshot) {
+    /// others. `read_under` is the authority that the node had before it read the snapshot.
+    fn handle_read(&mut self, read_under: Authority, snapshot: Snapshot) {
         let Snapshot { jobs, mut instances, job_records } = snapshot;
         let now = now();
-        let ownership = self.ownership.borrow_and_update().clone();
-        let is_mine = |name: &JobName| {
-            let may_have = match authority {
-                Authority::Minority => false,
-                Authority::Syncing => self.assigned.contains(name),
-                Authority::Serving => true,
-            };
-            may_have && is_supervised_by(name, &ownership, &self.me.node)
-        };
-        let assigned: BTreeSet<JobName> = jobs.keys().filter(|name| is_mine(name)).cloned().collect();
-        for released in self.assigned.difference(&assigned) {
+        let before = self.owned.keys().len();
+        let lost = self.owned.update(read_under, jobs.keys().cloned());
+        if !lost.is_empty() || self.owned.keys().len() != before {
+            tracing::debug!(jobs = ?self.owned.keys(), "the jobs assigned to this node changed");
+        }
+        for released in &lost {
             self.core.handle_release(released);
             self.job_record_writes.remove(released);
             self.followed.retain(|(tag, _), _| tag.job != *released);
         }
         self.core.handle_may_replace(now, self.may_replace());
-        for (name, stored) in jobs.into_iter().filter(|(name, _)| assigned.contains(name)) {
+        for (name, stored) in jobs.into_iter().filter(|(name, _)| self.owned.keys().contains(name)) {
             let (spec, is_removed) = match stored {
                 StoredJob::Job(spec) => (spec, false),
                 StoredJob::Removing(spec) => (spec, true),
@@ -329,12 +281,8 @@ impl SupervisorDriver {
                 }
             }
         }
-        if self.assigned != assigned {
-            tracing::debug!(jobs = ?assigned, "the jobs assigned to this node changed");
-        }
-        self.assigned = assigned;
         self.send_stop_graces();
-        if !self.assigned.is_empty() && self.poll_at.is_none() {
+        if !self.owned.keys().is_empty() && self.poll_at.is_none() {
             self.poll_at = Some(Instant::now());
         }
     }
@@ -362,23 +310,8 @@ impl SupervisorDriver {
             self.core.handle_node_left(now, &node);
         }
         let interval = POLL_INTERVAL.max(POLL_INTERVAL_PER_WORKER.saturating_mul(workers));
-        self.poll_at = (!self.assigned.is_empty()).then(|| Instant::now() + interval);
+        self.poll_at = (!self.owned.keys().is_empty()).then(|| Instant::now() + interval);
     }
-}
-
-/// Returns whether the hash ring assigns a job to the control node `control`. That node supervises the job
-/// only while it can reach a majority of the control nodes and its metadata is in sync.
-pub(crate) fn is_supervised_by(job: &JobName, ownership: &Ownership, control: &NodeId) -> bool {
-    ownership.acting_owner(&ring_key(job)).as_ref() == Some(control)
-}
-
-/// Hashes a job's name to a node ID on the hash ring. This lets the ring assign an owner and standby control
-/// nodes to the job, just as it does for a worker.
-fn ring_key(job: &JobName) -> NodeId {
-    let hash = blake3::hash(job.as_str().as_bytes());
-    let mut bits = [0; 16];
-    bits.copy_from_slice(&hash.as_bytes()[..16]);
-    NodeId::from_bits(u128::from_le_bytes(bits))
 }
 
 fn now() -> std::time::Instant {
@@ -401,7 +334,7 @@ impl SupervisorDriver {
     fn objects_to_find(&mut self) -> BTreeSet<String> {
         let now = Instant::now();
         let (mut all, mut wanted) = (BTreeSet::new(), BTreeSet::new());
-        for job in self.assigned.iter().filter_map(|name| self.core.job(name)) {
+        for job in self.owned.keys().iter().filter_map(|name| self.core.job(name)) {
             let Some(object) = job.spec().requirements.object() else { continue };
             let is_known = self.objects.0.get(object).is_some_and(|(at, _)| now < *at + REFRESH_INTERVAL);
             if !is_known || job.records().any(|record| record.state == InstanceState::Pending) {

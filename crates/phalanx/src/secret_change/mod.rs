@@ -1,52 +1,11 @@
 //! Secret rotation on a running node.
 
-use phalanx_base::Role;
+use phalanx_node::SecretChangeError;
+
 use phalanx_transport::Credential;
 
 use crate::control::Control;
-use crate::event::event_log::EventLog;
-use crate::peering::node::Node;
-use crate::runtime::notice::Notice;
 use crate::worker::Worker;
-
-/// The reason why a node rejected new secrets and kept its current ones.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum SecretChangeError {
-    /// The new secrets belong to another cluster.
-    #[error(
-        "these are secrets of another cluster; put the new secret above the current one, as `phalanx \
-         secret rotate` does, and copy all lines"
-    )]
-    OtherCluster,
-    /// The new credential is not sufficient for the node's role.
-    #[error("the credential does not allow the role {role}; a control node needs the cluster's secret")]
-    #[non_exhaustive]
-    Role {
-        /// The node's role.
-        role: Role,
-    },
-}
-
-impl Node {
-    fn change_secrets(&self, to: &Credential) -> Result<(), SecretChangeError> {
-        let (credential, role) = (self.endpoint.credential(), self.endpoint.local_node().role);
-        if !to.may_be(role) {
-            return Err(SecretChangeError::Role { role });
-        }
-        if !credential.is_of_cluster(to) {
-            return Err(SecretChangeError::OtherCluster);
-        }
-        credential.replace(to);
-        self.notices.clear(|notice| matches!(notice, Notice::SecretsUnread { .. }));
-        Ok(())
-    }
-
-    fn note_unread_secrets(&self, log: &EventLog, reason: String) {
-        let since_unix_ms = log.unix_ms();
-        self.notices.set(Notice::SecretsUnread { since_unix_ms, reason });
-    }
-}
 
 impl Control {
     /// Replaces the node's secrets with others of the same cluster, such as those from
@@ -85,7 +44,7 @@ impl Control {
     /// Raises a [notice](Self::notices) that the application failed to read new secrets for this node. A
     /// successful [`change_secrets`](Self::change_secrets) clears it.
     pub fn note_unread_secrets(&self, why: impl Into<String>) {
-        self.node.note_unread_secrets(&self.handles.log, why.into());
+        self.node.note_unread_secrets(why.into());
     }
 }
 
@@ -102,7 +61,7 @@ impl Worker {
     /// Raises a notice for operators, which says that the application could not read this worker's new
     /// credential. See [`Control::note_unread_secrets`].
     pub fn note_unread_credential(&self, why: impl Into<String>) {
-        self.node.note_unread_secrets(&self.log, why.into());
+        self.node.note_unread_secrets(why.into());
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::{AnyError, Config, Topic, job_class, request_fn};
+use crate::{AnyError, Config, Notice, Role, Topic, job_class, request_fn};
 
 /// A timeout that is long enough for any step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -183,8 +183,8 @@ async fn secrets_that_would_disconnect_the_node_are_rejected() {
     let control = control("c1", &old, "127.0.0.1:0", &[]).await;
     let alone = both.present().clone();
     assert_eq!(control.change_secrets(alone), Err(SecretChangeError::OtherCluster));
-    let role = Role::Control;
-    assert_eq!(control.change_secrets(both.worker_credentials()), Err(SecretChangeError::Role { role }));
+    let refused = control.change_secrets(both.worker_credentials());
+    assert!(matches!(refused, Err(SecretChangeError::Role { role: Role::Control, .. })), "{refused:?}");
     let notices = control.notices();
     let has = |kind: fn(&Notice) -> bool| notices.borrow().iter().any(kind);
     control.note_unread_secrets("line 2: a typing error");

@@ -7,6 +7,7 @@ use phalanx_base::{Entropy, Generation, NodeId, TraceParent};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{ControlService, JobClass, Reason, WorkerHandle};
 use phalanx_membership::ClusterView;
+use phalanx_node::internal::NodeSpawn;
 use phalanx_placement::NeverPlaceable;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
@@ -16,7 +17,6 @@ use super::orphans::Orphans;
 use super::scheduler::{Next, Scheduler};
 use crate::control::Control;
 use crate::data::{DataSets, ObjectLocation};
-use crate::runtime::spawn::NodeSpawn;
 use crate::workforce::{Workforce, requiring};
 
 /// How long a task waits for a worker before the reason is logged.
@@ -59,11 +59,11 @@ pub(super) struct Slot {
 impl WorkerPool {
     pub(super) fn new<C: JobClass>(control: &Control, options: Options, per_worker_max: u32) -> Arc<Self> {
         let handles = NodeHandles {
-            service: control.handles.service.clone(),
+            service: control.node.control().service.clone(),
             spawn: control.node.spawn.clone(),
             view: control.cluster(),
-            entropy: control.handles.entropy.clone(),
-            data: control.handles.data.clone(),
+            entropy: control.node.environment.entropy.clone(),
+            data: control.node.service::<DataSets>().clone(),
         };
         let trace = handles.service.trace_here();
         let (class, requirements) = requiring::<C>(options.requirements.clone());

@@ -83,13 +83,10 @@ impl Provisioner {
     /// Returns whether this control node is responsible for starting and stopping worker machines. It must be
     /// ready, be in the majority, and be the node chosen for this work.
     fn is_responsible(&self) -> bool {
-        let control = &self.control;
         let work = NodeId::new(EVENT).expect("the name of the event is a valid name");
-        let is_in_sync = control.sync_state().borrow().is_whole && control.formation().borrow().is_formed();
-        let has_majority = control.cluster().borrow().majority;
-        is_in_sync
-            && has_majority
-            && control.ownership().borrow().acting_owner(&work).as_ref() == Some(control.id())
+        // A node that rejects the others' records because of its clock does not know the waiting jobs.
+        let is_in_sync = self.control.sync_state().borrow().is_whole;
+        is_in_sync && self.control.owned(NodeId::clone).owns(&work)
     }
 
     /// Records the machines that another control node starts and stops.

@@ -1,0 +1,118 @@
+//! The API for managing MQTT listeners, clients, passwords and access rules.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use phalanx_mqtt::{ClientInfo, Rule};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::rules::{RuleChangeError, RuleTable};
+use super::{Holder, Input, Mqtt, MqttError, Passwords, listen};
+use crate::Topics;
+
+/// The maximum number of clients per page.
+const PAGE_MAX: usize = 1_000;
+
+/// How long a stopping node waits for its MQTT clients to move away. The clients are disconnected within 25
+/// seconds, and their sessions then move as fast as other nodes accept them.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(40);
+
+impl Topics {
+    /// Starts a listener for MQTT 3.1.1 and 5 clients that runs until this control node stops. Returns its
+    /// local address. A node can have several listeners.
+    ///
+    /// If [access rules](Self::rules) apply, the listener first fetches them from the other control nodes,
+    /// which takes at most five seconds.
+    ///
+    /// ```no_run
+    /// # use phalanx_broker::{Mqtt, Topics};
+    /// # async fn example(topics: Topics) -> Result<(), Box<dyn std::error::Error>> {
+    /// let address = topics.listen_mqtt(Mqtt::tcp("127.0.0.1:1883".parse()?).open()).await?;
+    /// println!("mosquitto_sub -h {} -p {} -t 'plant/+/heat'", address.ip(), address.port());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`MqttError`] if the settings are invalid or the address cannot be bound.
+    pub async fn listen_mqtt(&self, mqtt: Mqtt) -> Result<SocketAddr, MqttError> {
+        listen(self.0.context(), self.0.clone(), &mqtt).await
+    }
+
+    /// Returns one page of this node's MQTT clients, sorted by ID and starting after `after`. An empty page
+    /// marks the end.
+    pub async fn mqtt_clients(&self, after: Option<&str>) -> Vec<ClientInfo> {
+        let after = after.map(str::to_owned);
+        self.query(|reply| Input::List { after, max: PAGE_MAX, reply }).await
+    }
+
+    /// Returns the MQTT client with this ID, if it is connected to this node or has a session here.
+    pub async fn mqtt_client(&self, id: &str) -> Option<ClientInfo> {
+        self.query(|reply| Input::Find(id.to_owned(), reply)).await
+    }
+
+    /// Disconnects an MQTT client of this node and discards its queued messages. Returns whether the client
+    /// existed. The client can reconnect; [revoke](Self::revoke) a rule to keep it from its topics.
+    pub async fn kick_mqtt_client(&self, id: &str) -> bool {
+        self.query(|reply| Input::Kick(id.to_owned(), reply)).await
+    }
+
+    /// Returns the password for the MQTT client `id`. It is the same on all control nodes until the cluster's
+    /// secret changes. It works for this ID only, with any user name. It does not authenticate the user name,
+    /// so rules for [users](phalanx_mqtt::Who::User) do not apply.
+    #[must_use]
+    pub fn mqtt_password(&self, id: &str) -> String {
+        Passwords::new(&*self.0.context().seal).derive(Holder::Client(id))
+    }
+
+    /// Returns the password for an MQTT user. It admits all of the user's clients, with the access that the
+    /// rules for this [user](phalanx_mqtt::Who::User) allow. Their IDs must start with the user name and a
+    /// colon, as in `anna:phone`, or be assigned by the server. User names cannot contain a colon.
+    #[must_use]
+    pub fn mqtt_user_password(&self, user: &str) -> String {
+        Passwords::new(&*self.0.context().seal).derive(Holder::User(user))
+    }
+
+    /// Disconnects all clients in batches, while other control nodes can still take over their sessions and
+    /// wills. Does not wait for clients that are not reading.
+    pub(crate) async fn disconnect_clients(&self) {
+        let _ = timeout(DISCONNECT_TIMEOUT, self.query(Input::Stop)).await;
+    }
+
+    /// Returns the access rules for MQTT clients. In addition, every client may use the topics under
+    /// `clients/<its ID>/`.
+    pub async fn rules(&self) -> Vec<Rule> {
+        self.rule_table().list().await
+    }
+
+    /// Adds an access rule on all control nodes. Returns once this node has recorded it.
+    ///
+    /// # Errors
+    /// Returns [`RuleChangeError`] if the rule cannot be recorded. Nothing has changed.
+    pub async fn allow(&self, rule: &Rule) -> Result<(), RuleChangeError> {
+        self.rule_table().allow(rule).await
+    }
+
+    /// Removes a rule identical to one added with [`allow`](Self::allow), and returns whether it existed.
+    /// This also affects messages that are already queued.
+    ///
+    /// # Errors
+    /// Returns [`RuleChangeError`] if the removal cannot be recorded. Nothing has changed.
+    pub async fn revoke(&self, rule: &Rule) -> Result<bool, RuleChangeError> {
+        self.rule_table().revoke(rule).await
+    }
+
+    fn rule_table(&self) -> RuleTable {
+        RuleTable::new(self.0.context().metadata.clone())
+    }
+
+    /// Sends a request to the broker. Returns the default value if the service is not running.
+    async fn query<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Input) -> T {
+        let (reply, response) = oneshot::channel();
+        if self.0.is_in_use() && self.0.send(request(reply).into()).await.is_ok() {
+            return response.await.unwrap_or_default();
+        }
+        T::default()
+    }
+}

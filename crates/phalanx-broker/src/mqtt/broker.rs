@@ -1,0 +1,324 @@
+//! The service's MQTT broker: drives the clients' core, and writes its output to their sockets.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use phalanx_base::{Boot, NodeId};
+use phalanx_mqtt::{
+    ClientInfo, ClientQuestion, ClientSettings, Clients, ClientsStatus, Connect, ConnectionId, Contested,
+    Malformed, Output, Packet, Peer, Rules,
+};
+use phalanx_topics::{Answer, Delivery, Exchange, Message, Now, Receipt};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::writers::{WriteOutcome, Writer, Writers};
+
+/// An input to the MQTT broker.
+pub(crate) enum Input {
+    /// A client has authenticated. Its read half closes when `alive` is dropped.
+    Opened {
+        connection: ConnectionId,
+        from: Peer,
+        connect: Box<Connect>,
+        writer: Writer,
+        /// Signalled once the client's packets may be read. Before that, the client's session may have to be
+        /// fetched from another node.
+        admitted: oneshot::Sender<()>,
+        alive: oneshot::Sender<()>,
+    },
+    Packets(ConnectionId, Vec<Packet>),
+    Malformed(ConnectionId, Malformed),
+    Lost(ConnectionId),
+    /// The access rules have changed.
+    Rules(Arc<Rules>),
+    /// Lists up to `max` clients, sorted by ID and starting after `after`.
+    List {
+        after: Option<String>,
+        max: usize,
+        reply: oneshot::Sender<Vec<ClientInfo>>,
+    },
+    Find(String, oneshot::Sender<Option<ClientInfo>>),
+    /// Disconnects a client and discards its session.
+    Kick(String, oneshot::Sender<bool>),
+    /// A request about clients from another control node. The reply is `None` if the request cannot be
+    /// decoded.
+    PeerRequest(Bytes, oneshot::Sender<Option<Bytes>>),
+    /// Disconnects all clients because the node is stopping. Replies once they have been notified and other
+    /// nodes have their wills.
+    Stop(oneshot::Sender<()>),
+}
+
+impl Input {
+    /// Returns the number of packets in this input, or 1 for other input.
+    pub(crate) fn packets(&self) -> usize {
+        match self {
+            Self::Packets(_, packets) => packets.len().max(1),
+            _ => 1,
+        }
+    }
+}
+
+/// The maximum number of outputs handled per iteration of the service's loop, so that publishers and other
+/// nodes are served in between.
+const OUTPUTS_MAX: usize = 1_000;
+
+/// A function that sends a request about clients to another control node.
+pub(crate) type SendRequest = Box<dyn Fn(NodeId, Bytes) -> BoxFuture<'static, Answer> + Send>;
+
+/// The completion of I/O that the broker started. It does not arrive through the inbox.
+pub(crate) enum Completion {
+    /// A write to a client has finished.
+    Written(ConnectionId, WriteOutcome),
+    /// Another control node has responded to a request.
+    Response(u64, Answer),
+}
+
+pub(crate) struct Broker {
+    clients: Clients,
+    writers: Writers,
+    /// The connections whose clients are waiting for their sessions.
+    waiting: BTreeMap<ConnectionId, oneshot::Sender<()>>,
+    send_request: SendRequest,
+    outgoing: FuturesUnordered<BoxFuture<'static, (u64, Answer)>>,
+    /// The reply channels of other control nodes' pending requests.
+    incoming: BTreeMap<u64, oneshot::Sender<Option<Bytes>>>,
+    request_count: u64,
+    alive: BTreeMap<ConnectionId, oneshot::Sender<()>>,
+    stopping: Option<oneshot::Sender<()>>,
+}
+
+impl Broker {
+    pub(crate) fn new(seed: u64, send_request: SendRequest) -> Self {
+        Self {
+            clients: Clients::new(ClientSettings::default(), seed),
+            writers: Writers::default(),
+            waiting: BTreeMap::new(),
+            send_request,
+            outgoing: FuturesUnordered::new(),
+            incoming: BTreeMap::new(),
+            request_count: 0,
+            alive: BTreeMap::new(),
+            stopping: None,
+        }
+    }
+
+    /// Returns statistics about all clients.
+    pub(crate) fn status(&self) -> ClientsStatus {
+        self.clients.status()
+    }
+
+    /// Updates the set of live control nodes.
+    pub(crate) fn handle_peers(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        me: &Boot,
+        live: &[Boot],
+        has_majority: bool,
+    ) {
+        self.clients.handle_peers(now, exchange, me, live, has_majority);
+    }
+
+    pub(crate) fn handle(&mut self, now: Now, exchange: &mut Exchange, input: Input) {
+        match input {
+            Input::Opened { connection, from, connect, writer, admitted, alive } => {
+                self.writers.add(connection, writer);
+                self.waiting.insert(connection, admitted);
+                self.alive.insert(connection, alive);
+                self.clients.connect(now, exchange, connection, from, *connect);
+            }
+            // Part of a packet has arrived, which shows that the client is alive.
+            Input::Packets(connection, packets) if packets.is_empty() => self.clients.heard(now, connection),
+            Input::Packets(connection, packets) => {
+                for packet in packets {
+                    self.clients.handle(now, exchange, connection, packet);
+                }
+            }
+            Input::Malformed(connection, malformed) => {
+                self.clients.malformed(now, exchange, connection, &malformed);
+            }
+            Input::Lost(connection) => self.lost(now, exchange, connection),
+            Input::Rules(rules) => self.clients.set_rules(rules),
+            // The caller may have stopped waiting.
+            Input::List { after, max, reply } => {
+                let _ = reply.send(self.clients.list(after.as_deref(), max));
+            }
+            Input::Find(id, reply) => {
+                let _ = reply.send(self.clients.find(&id));
+            }
+            Input::Kick(id, reply) => {
+                let _ = reply.send(self.clients.kick(now, exchange, &id));
+            }
+            Input::PeerRequest(request, reply) => {
+                self.request_count += 1;
+                if self.clients.handle_question(now, exchange, self.request_count, &request) {
+                    self.incoming.insert(self.request_count, reply);
+                } else {
+                    let _ = reply.send(None);
+                }
+            }
+            Input::Stop(gone) => {
+                self.clients.stop(now, exchange);
+                self.stopping = Some(gone);
+            }
+        }
+    }
+
+    /// Removes the deliveries for MQTT clients from `deliveries` and queues them.
+    pub(crate) fn deliver(&mut self, now: Now, deliveries: &mut Vec<Delivery>) {
+        self.clients.deliver(now, deliveries);
+    }
+
+    /// Like [`deliver`](Self::deliver), for messages from the control node `sender`.
+    pub(crate) fn deliver_from(&mut self, now: Now, sender: &NodeId, deliveries: &mut Vec<Delivery>) {
+        self.clients.deliver_from(now, sender, deliveries);
+    }
+
+    /// Handles a message that another node has retained.
+    pub(crate) fn handle_retained(&mut self, now: Now, exchange: &Exchange, message: &Arc<Message>) {
+        self.clients.hear_retained(now, exchange, message);
+    }
+
+    /// Returns the next message that an MQTT client published for an application's subscriber.
+    pub(crate) fn poll_delivery(&mut self) -> Option<Delivery> {
+        self.clients.poll_delivery()
+    }
+
+    /// Returns the next client ID that several clients are competing for.
+    pub(crate) fn poll_contested(&mut self) -> Option<Contested> {
+        self.clients.poll_contested()
+    }
+
+    pub(crate) fn settled(&mut self, now: Now, receipt: Receipt) {
+        self.clients.settled(now, receipt);
+    }
+
+    /// Writes pending output, up to `OUTPUTS_MAX` items. Returns the next deadline, which is `now` if output
+    /// remains.
+    pub(crate) fn flush(&mut self, now: Now, exchange: &mut Exchange) -> Option<Instant> {
+        if self.clients.poll_timeout().is_some_and(|at| at <= now.at) {
+            self.clients.handle_timeout(now, exchange);
+        }
+        for _ in 0..OUTPUTS_MAX {
+            let Some(output) = self.clients.poll_output(now, exchange) else {
+                self.flush_peers();
+                self.finish_stop(exchange);
+                return self.clients.poll_timeout().map(Instant::from_std);
+            };
+            match output {
+                Output::Admit(connection) => {
+                    // The connection may have been lost in the meantime.
+                    let _ = self.waiting.remove(&connection).map(|admitted| admitted.send(()));
+                }
+                Output::Send(connection, bytes) => match self.writers.write(connection, bytes) {
+                    WriteOutcome::Complete => self.clients.written(connection),
+                    WriteOutcome::Pending => {}
+                    WriteOutcome::Lost => self.lost(now, exchange, connection),
+                },
+                // Skip the final packet if the connection was already lost.
+                Output::Close(connection, final_packet) => {
+                    self.waiting.remove(&connection);
+                    if self.alive.remove(&connection).is_some() {
+                        self.writers.close(connection, final_packet);
+                    }
+                }
+            }
+        }
+        Some(Instant::from_std(now.at))
+    }
+
+    /// Sends pending requests and replies to other control nodes.
+    fn flush_peers(&mut self) {
+        while let Some(ClientQuestion { number, to, body }) = self.clients.poll_question() {
+            self.outgoing.push((self.send_request)(to, body).map(move |answer| (number, answer)).boxed());
+        }
+        while let Some((request, reply)) = self.clients.poll_reply() {
+            // A node that has stopped waiting will retry.
+            let _ = self.incoming.remove(&request).map(|sender| sender.send(Some(reply)));
+        }
+    }
+
+    /// Finishes a requested shutdown once all clients are disconnected, and their wills and sessions have
+    /// been handed over to other nodes.
+    fn finish_stop(&mut self, exchange: &Exchange) {
+        if self.stopping.is_some()
+            && self.alive.is_empty()
+            && self.writers.is_idle()
+            && self.clients.has_parted(exchange)
+            && let Some(gone) = self.stopping.take()
+        {
+            // The stopping node may have timed out.
+            let _ = gone.send(());
+        }
+    }
+
+    /// Waits for the next completed write or response. Cancellation safe.
+    pub(crate) async fn next_completion(&mut self) -> Completion {
+        tokio::select! {
+            biased;
+            Some((number, answer)) = self.outgoing.next() => Completion::Response(number, answer),
+            (connection, written) = self.writers.next() => Completion::Written(connection, written),
+        }
+    }
+
+    pub(crate) fn handle_completion(&mut self, now: Now, exchange: &mut Exchange, completion: Completion) {
+        match completion {
+            Completion::Response(number, answer) => {
+                self.clients.handle_answer(now, exchange, number, &answer)
+            }
+            Completion::Written(connection, WriteOutcome::Complete)
+                if self.alive.contains_key(&connection) =>
+            {
+                self.clients.written(connection);
+            }
+            // The read half was lost in the meantime.
+            Completion::Written(connection, WriteOutcome::Complete | WriteOutcome::Pending) => {
+                self.writers.remove(connection)
+            }
+            Completion::Written(connection, WriteOutcome::Lost) => self.lost(now, exchange, connection),
+        }
+    }
+
+    fn lost(&mut self, now: Now, exchange: &mut Exchange, connection: ConnectionId) {
+        self.writers.remove(connection);
+        self.waiting.remove(&connection);
+        if self.alive.remove(&connection).is_some() {
+            self.clients.lost(now, exchange, connection);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use phalanx_base::{Boot, Generation, NodeId};
+    use phalanx_mqtt::Decoder;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connection_that_ends_twice_leaves_no_state() {
+        let now = Now { at: Instant::now().into_std(), unix_ms: 1 };
+        let boot = Boot { node: NodeId::new("c").unwrap(), generation: Generation::next(1, None, 1) };
+        let (mut exchange, mut broker) = (
+            Exchange::new(now, boot, [0; 16], 1),
+            Broker::new(1, Box::new(|_, _| std::future::pending().boxed())),
+        );
+        let malformed = || Decoder::new().decode(&mut BytesMut::from(&b"GET / HTTP/1.1"[..])).unwrap_err();
+        for ends in [[true, false], [false, true], [false, false]] {
+            for is_lost in ends {
+                let connection = ConnectionId(1);
+                let end =
+                    if is_lost { Input::Lost(connection) } else { Input::Malformed(connection, malformed()) };
+                broker.handle(now, &mut exchange, end);
+                broker.flush(now, &mut exchange);
+            }
+            assert!(broker.writers.is_idle() && broker.alive.is_empty());
+        }
+    }
+}

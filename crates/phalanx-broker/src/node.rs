@@ -1,0 +1,55 @@
+//! Plugs topics and the MQTT server into a control node.
+
+use futures_util::future::BoxFuture;
+use phalanx_jobs::wire::Opening;
+use phalanx_node::internal::{ControlContext, Definition, Families, Service, StopPhase};
+
+use crate::inbox::Inbox;
+use crate::peer_client::{ClientClass, ShareClass, TopicClass};
+use crate::peer_handler::PeerHandler;
+use crate::service::ServiceContext;
+use crate::{Topics, metrics, mqtt};
+
+/// Adds the [`Topics`] service to a control node. Its task and its thread start on first use.
+pub fn start(cx: &mut ControlContext) {
+    let topics = Topics(Inbox::new(ServiceContext {
+        boot: cx.node.boot.clone(),
+        seal: cx.node.seal.clone(),
+        environment: cx.node.environment.clone(),
+        control: cx.control.service.clone(),
+        metadata: cx.control.metadata.clone(),
+        view: cx.control.membership.view(),
+        formation: cx.control.formation.clone(),
+        spawn: cx.node.spawn.clone(),
+        store_writer: cx.node.store_writer.clone(),
+        events: cx.events.clone(),
+    }));
+    cx.table(mqtt::RULES);
+    cx.class::<TopicClass>(PeerHandler(topics.0.clone()));
+    cx.class::<ClientClass>(PeerHandler(topics.0.clone()));
+    cx.class::<ShareClass>(PeerHandler(topics.0.clone()));
+    cx.add(topics.clone());
+    cx.worker_stream(Opening::Topics, move |link, stream| {
+        let (topics, worker, address) = (topics.clone(), link.peer().boot.node.clone(), link.remote());
+        Box::pin(async move { topics.serve_worker(&worker, address, stream).await })
+    });
+}
+
+#[doc(hidden)]
+impl Service for Topics {
+    fn metrics(&self) -> &'static [Definition] {
+        metrics::DEFINITIONS
+    }
+
+    fn collect<'a>(&'a self, families: &'a mut Families) -> BoxFuture<'a, ()> {
+        Box::pin(async { metrics::collect(families, &self.status_with(0).await) })
+    }
+
+    fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
+        match phase {
+            StopPhase::HandOver => Box::pin(self.disconnect_clients()),
+            StopPhase::Flush => Box::pin(self.store()),
+            StopPhase::Close => Box::pin(self.end()),
+        }
+    }
+}

@@ -1,0 +1,436 @@
+//! The task that owns a control node's topic state. It receives all input through its inbox and dispatches
+//! the resulting output.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use phalanx_base::{Boot, ClusterSeal, Entropy, NodeId};
+use phalanx_jobs::ControlService;
+use phalanx_membership::ClusterView;
+use phalanx_mqtt::Contested;
+use phalanx_node::internal::{Alarm, EventSink, MetadataHandle, NodeSpawn, StoreWriter, control_nodes};
+use phalanx_node::{Environment, Formation, WallClock};
+use phalanx_topics::{
+    Delivery, Exchange, Filter, Message, Now, Qos, Receipt, SubscriberId, Subscription, TopicName,
+};
+use tokio::sync::{mpsc, watch};
+use tokio::task::yield_now;
+use tokio::time::{Duration, Instant};
+
+use super::batch::Batch;
+use super::error::TopicPublishError;
+use super::input::{Done, Input, TopicsStatus};
+use super::log_throttle::LogThrottle;
+use super::mqtt::{self, Broker};
+use super::peer_client::{ClientClass, PeerClient, request_peer};
+use super::readers::Readers;
+use super::retained_store::RetainedStore;
+
+/// The name of the event that reports clients competing for one client ID.
+const CONTESTED: &str = "phalanx.mqtt.contested";
+
+/// How long a publisher waits for a live control node that does not respond. It is longer than failure
+/// detection takes.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The control node's components that the topics service uses.
+#[derive(Clone)]
+pub(crate) struct ServiceContext {
+    pub(crate) boot: Boot,
+    /// Signs data on behalf of the cluster. Only control nodes can do this.
+    pub(crate) seal: Arc<dyn ClusterSeal>,
+    pub(crate) environment: Environment,
+    pub(crate) control: ControlService,
+    /// The cluster metadata, which includes the access rules.
+    pub(crate) metadata: MetadataHandle,
+    pub(crate) view: watch::Receiver<Arc<ClusterView>>,
+    pub(crate) formation: watch::Receiver<Formation>,
+    pub(crate) spawn: Arc<NodeSpawn>,
+    pub(crate) store_writer: StoreWriter,
+    pub(crate) events: EventSink,
+}
+
+impl ServiceContext {
+    /// Derives the key for filter fingerprints. Only this cluster's control nodes can compute the key, and it
+    /// is never sent. It stays the same when the secret is rotated, so that nodes keep recognizing each
+    /// other's filters.
+    fn key(&self) -> [u8; 16] {
+        let seal = self.seal.lasting(b"phalanx topics 1").expect("a control node has the key of its cluster");
+        let mut key = [0; 16];
+        key.copy_from_slice(&blake3::derive_key("phalanx 2026 fingerprints of filters", &seal)[..16]);
+        key
+    }
+}
+
+/// The topics service of a control node.
+pub(super) struct Service {
+    exchange: Exchange,
+    readers: Readers,
+    /// The MQTT broker, created when the first client connects here or on another node.
+    broker: Option<Broker>,
+    boot: Boot,
+    control: ControlService,
+    events: EventSink,
+    input: mpsc::Receiver<Input>,
+    view: watch::Receiver<Arc<ClusterView>>,
+    wall_clock: Arc<dyn WallClock>,
+    entropy: Arc<dyn Entropy>,
+    retained_store: RetainedStore,
+    peer_client: PeerClient,
+    /// The application requests that are waiting for other control nodes to confirm them, each with its
+    /// deadline. The keys are issued in increasing order, so the first entry expires first.
+    waiting: BTreeMap<Receipt, (Done, Instant)>,
+    deliveries: Vec<Delivery>,
+    /// The subscribers that are waiting for other nodes' retained messages.
+    early: Vec<SubscriberId>,
+    /// Throttles warnings about MQTT clients' messages that could not be retained.
+    not_retained: LogThrottle,
+    is_stopped: bool,
+}
+
+impl Service {
+    pub(super) fn new(context: ServiceContext, input: mpsc::Receiver<Input>) -> Self {
+        let key = context.key();
+        let ServiceContext { boot, environment, control, view, store_writer, events, .. } = context;
+        let wall_clock = environment.wall_clock.clone();
+        let now = now(&*wall_clock);
+        let mut exchange = Exchange::new(now, boot.clone(), key, environment.entropy.bits64());
+        let retained_store =
+            RetainedStore::restore(now, &mut exchange, environment.store.as_ref(), store_writer);
+        Self {
+            exchange,
+            readers: Readers::default(),
+            broker: None,
+            boot,
+            control: control.clone(),
+            events,
+            input,
+            view,
+            wall_clock,
+            entropy: environment.entropy,
+            retained_store,
+            peer_client: PeerClient::new(control),
+            waiting: BTreeMap::new(),
+            deliveries: Vec::new(),
+            early: Vec::new(),
+            not_retained: LogThrottle::default(),
+            is_stopped: false,
+        }
+    }
+
+    /// Runs the service until the node stops.
+    pub(super) async fn run(mut self) {
+        self.handle_view();
+        let (mut batch, mut alarm) = (Batch::default(), Alarm::default());
+        let mut now = self.now();
+        while !self.is_stopped {
+            let next = self.dispatch_output(now);
+            let has_more = !batch.is_empty() || next.is_some_and(|at| at.into_std() <= now.at);
+            if has_more || batch.is_turn_over() {
+                batch.begin_turn();
+                // Let the socket readers run, and let the runtime poll which sockets are writable.
+                yield_now().await;
+            }
+            tokio::select! {
+                biased;
+                changed = self.view.changed() => match changed {
+                    Ok(()) => self.handle_view(),
+                    // The node has left its cluster.
+                    Err(_) => {
+                        let now = self.now();
+                        return self.retained_store.store(now, &self.exchange);
+                    }
+                },
+                Some(response) = self.peer_client.next() => response.apply(self.now(), &mut self.exchange),
+                // Handle completed writes before new input. Otherwise a client with a pending write would
+                // starve while other clients publish.
+                completion = next_completion(self.broker.as_mut()) => {
+                    let now = self.now();
+                    if let Some(broker) = &mut self.broker {
+                        broker.handle_completion(now, &mut self.exchange, completion);
+                    }
+                    if batch.is_empty() {
+                        // Take new input too, so that fast readers cannot starve it.
+                        let _ = batch.fill(&mut self.input).now_or_never();
+                    }
+                }
+                is_open = batch.fill(&mut self.input), if batch.is_empty() => {
+                    if !is_open {
+                        return;
+                    }
+                }
+                () = ready(()), if has_more => {}
+                () = alarm.wait(next) => {}
+            }
+            now = self.now();
+            while !self.is_stopped
+                && let Some(input) = batch.next()
+            {
+                self.handle(now, input);
+            }
+        }
+    }
+
+    fn now(&self) -> Now {
+        now(&*self.wall_clock)
+    }
+
+    fn handle_view(&mut self) {
+        let view = self.view.borrow_and_update().clone();
+        let (known, live) = control_nodes(&view);
+        let now = self.now();
+        self.exchange.handle_peers(now, &known, &live);
+        if let Some(broker) = &mut self.broker {
+            broker.handle_peers(
+                now,
+                &mut self.exchange,
+                &self.boot,
+                &live_boots(known, &live),
+                view.majority,
+            );
+        }
+    }
+
+    /// Returns the MQTT broker, creating it on first use.
+    fn broker(&mut self) -> &mut Broker {
+        self.broker.get_or_insert_with(|| {
+            let control = self.control.clone();
+            let send_request = move |to: NodeId, body: Bytes| {
+                let control = control.clone();
+                async move { request_peer::<ClientClass>(&control, &to, body).await }.boxed()
+            };
+            let mut broker = Broker::new(self.entropy.bits64(), Box::new(send_request));
+            let view = self.view.borrow().clone();
+            let (known, live) = control_nodes(&view);
+            let now = now(&*self.wall_clock);
+            let live = live_boots(known, &live);
+            broker.handle_peers(now, &mut self.exchange, &self.boot, &live, view.majority);
+            broker
+        })
+    }
+
+    fn handle(&mut self, now: Now, input: Input) {
+        match input {
+            Input::Subscribe { id, filter, queue, done } => {
+                // The highest QoS, so that messages are delivered with the QoS that they were published with.
+                let options = Subscription { qos: Qos::ExactlyOnce, ..Subscription::default() };
+                let waiting = self.exchange.subscribe(now, id, &filter, options).waiting;
+                self.readers.add(id, filter, queue);
+                self.wait_for(waiting, done);
+            }
+            Input::CatchUp(id) if self.exchange.knows_retained() => {
+                // Deliver newly arrived retained messages before the catch-up, or the subscriber would
+                // receive them twice.
+                self.deliver_retained(now);
+                self.readers.catch_up(now, &self.exchange, id);
+            }
+            Input::CatchUp(id) => self.early.push(id),
+            Input::Unsubscribe(id) => {
+                self.exchange.remove_subscriber(id);
+                self.readers.remove(id);
+            }
+            Input::Publish(message, done) => self.publish(now, message, done),
+            Input::PeerRequest(body, reply) => {
+                let answer = self.exchange.handle_question(now, &body, &mut self.deliveries);
+                // Deliver before replying, because the reply confirms that the subscribers have the messages.
+                if let (Some(broker), Some(sender)) = (&mut self.broker, self.exchange.last_sender()) {
+                    broker.deliver_from(now, sender, &mut self.deliveries);
+                }
+                self.readers.deliver(&mut self.deliveries);
+                let _ = reply.send(answer);
+            }
+            Input::ShareRequest(body, reply) => {
+                let _ = reply.send(self.exchange.handle_share_question(now, &body));
+            }
+            Input::Retained { filter, after, reply } => {
+                let _ = reply.send(page(now, &self.exchange, &filter, after));
+            }
+            Input::Status { filters_max, reply } => {
+                let filters = self.exchange.filters(filters_max).into_iter().collect();
+                let (exchange, missed) = (self.exchange.status(), self.readers.missed());
+                let clients = self.broker.as_ref().map(Broker::status).unwrap_or_default();
+                let _ = reply.send(TopicsStatus { exchange, filters, missed, clients });
+            }
+            Input::Mqtt(input) => {
+                self.broker();
+                if let Some(broker) = &mut self.broker {
+                    broker.handle(now, &mut self.exchange, input);
+                }
+                self.deliver_from_clients();
+            }
+            Input::Store(stored) => {
+                self.retained_store.store(now, &self.exchange);
+                let _ = stored.send(());
+            }
+            Input::End(stored) => {
+                self.retained_store.store(now, &self.exchange);
+                self.is_stopped = true;
+                let _ = stored.send(());
+            }
+        }
+    }
+
+    fn publish(&mut self, now: Now, message: Message, done: Option<Done>) {
+        // Clear any error from an MQTT client's message first, so that it is not attributed to this
+        // publisher.
+        self.report_not_retained();
+        let published = self.exchange.publish(now, None, message, &mut self.deliveries);
+        self.deliver(now);
+        let published = match self.exchange.poll_not_retained() {
+            Some((_, error)) => Err(TopicPublishError::NotRetained { reason: error.to_string() }),
+            None => published.map_err(TopicPublishError::from),
+        };
+        match (published, done) {
+            (Ok(waiting), Some(done)) => self.wait_for(waiting, done),
+            (Err(error), Some(done)) => {
+                let _ = done.send(Err(error));
+            }
+            (Ok(_), None) => {}
+            (Err(error), None) => tracing::debug!(%error, "cannot publish a QoS 0 message"),
+        }
+    }
+
+    /// Passes all pending deliveries to MQTT clients and applications.
+    fn deliver(&mut self, now: Now) {
+        if let Some(broker) = &mut self.broker {
+            broker.deliver(now, &mut self.deliveries);
+        }
+        self.readers.deliver(&mut self.deliveries);
+    }
+
+    /// Delivers the messages that MQTT clients have published to applications.
+    fn deliver_from_clients(&mut self) {
+        while let Some(delivery) = self.broker.as_mut().and_then(Broker::poll_delivery) {
+            self.deliveries.push(delivery);
+        }
+        self.readers.deliver(&mut self.deliveries);
+    }
+
+    /// Notifies `done` once the other control nodes have acknowledged the operation that `receipt` stands
+    /// for, or immediately if there is no receipt.
+    fn wait_for(&mut self, receipt: Option<Receipt>, done: Done) {
+        match receipt {
+            Some(receipt) => {
+                self.waiting.insert(receipt, (done, Instant::now() + CONFIRM_TIMEOUT));
+            }
+            None => {
+                let _ = done.send(Ok(()));
+            }
+        }
+    }
+
+    /// Takes the retained messages that have arrived from other nodes, and delivers them to the clients that
+    /// subscribed recently.
+    fn deliver_retained(&mut self, now: Now) {
+        while let Some(message) = self.exchange.poll_retained() {
+            self.readers.handle_retained(now, &message);
+            if let Some(broker) = &mut self.broker {
+                broker.handle_retained(now, &self.exchange, &message);
+            }
+        }
+    }
+
+    /// Logs a warning and emits an event for each MQTT client ID that several clients use at once, so that
+    /// they keep disconnecting each other.
+    fn report_contested(&mut self) {
+        while let Some(Contested { client, addresses: [one, other], .. }) =
+            self.broker.as_mut().and_then(Broker::poll_contested)
+        {
+            tracing::warn!(client = %client.escape_debug(), %one, %other, "several MQTT clients use the same client ID and keep disconnecting each other; give \
+                 each its own ID");
+            let payload = serde_json::json!({ "client": client, "addresses": [one, other] }).to_string();
+            (self.events)(self.boot.node.clone(), CONTESTED.to_owned(), payload.into());
+        }
+    }
+
+    fn report_not_retained(&mut self) {
+        if let Some((topic, error)) = self.exchange.poll_not_retained()
+            && let Some(count) = self.not_retained.record()
+        {
+            tracing::warn!(%topic, count, "messages from MQTT clients were delivered but not retained: {error}");
+        }
+    }
+
+    /// Handles timers and dispatches all pending output. Returns the next deadline.
+    fn dispatch_output(&mut self, now: Now) -> Option<Instant> {
+        if self.exchange.poll_timeout().is_some_and(|at| at <= now.at) {
+            self.exchange.handle_timeout(now);
+        }
+        self.deliver_retained(now);
+        if !self.early.is_empty() && self.exchange.knows_retained() {
+            for id in std::mem::take(&mut self.early) {
+                self.readers.catch_up(now, &self.exchange, id);
+            }
+        }
+        while let Some(receipt) = self.exchange.poll_settled() {
+            if let Some((done, _)) = self.waiting.remove(&receipt) {
+                let _ = done.send(Ok(()));
+            } else if let Some(broker) = &mut self.broker {
+                broker.settled(now, receipt);
+            }
+        }
+        while let Some(first) = self.waiting.first_entry().filter(|first| first.get().1.into_std() <= now.at)
+        {
+            let _ = first.remove().0.send(Err(TopicPublishError::Unconfirmed));
+        }
+        // Flush the broker after the steps above, because it sends their results. Flushing can in turn
+        // produce work for the steps below.
+        let clients = self.broker.as_mut().and_then(|broker| broker.flush(now, &mut self.exchange));
+        self.deliver_from_clients();
+        self.report_not_retained();
+        self.report_contested();
+        self.peer_client.send_all(now, &mut self.exchange);
+        let timeout = self.exchange.poll_timeout().map(Instant::from_std);
+        let confirmation = self.waiting.first_key_value().map(|(_, (_, until))| *until);
+        let catch_up = self.readers.expire(now).map(Instant::from_std);
+        let retained_store = self.retained_store.store_if_due(now, &self.exchange);
+        [timeout, confirmation, clients, catch_up, retained_store].into_iter().flatten().min()
+    }
+}
+
+/// Returns the entries of `known` whose nodes are in `live`.
+fn live_boots(known: Vec<Boot>, live: &[NodeId]) -> Vec<Boot> {
+    known.into_iter().filter(|boot| live.contains(&boot.node)).collect()
+}
+
+/// Waits for the broker's next completed write or response, or forever if there is no broker. Cancellation
+/// safe.
+async fn next_completion(broker: Option<&mut Broker>) -> mqtt::Completion {
+    match broker {
+        Some(broker) => broker.next_completion().await,
+        None => std::future::pending().await,
+    }
+}
+
+fn now(wall_clock: &dyn WallClock) -> Now {
+    Now { at: Instant::now().into_std(), unix_ms: wall_clock.unix_ms() }
+}
+
+/// The size in bytes at which a page of retained messages is complete. The page's last message may take it
+/// over this size.
+const PAGE_BYTES_MAX: usize = 512 << 10;
+
+/// The maximum number of retained messages per page.
+const PAGE_MAX: usize = 1_000;
+
+/// Returns the next page of retained messages that match `filter`, starting after the topic `after`.
+pub(super) fn page(
+    now: Now,
+    exchange: &Exchange,
+    filter: &Filter,
+    mut after: Option<TopicName>,
+) -> Vec<Arc<Message>> {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    while page.len() < PAGE_MAX
+        && bytes < PAGE_BYTES_MAX
+        && let Some(message) = exchange.next_retained(now, filter, after.as_ref())
+    {
+        bytes += message.bytes();
+        after = Some(message.topic.clone());
+        page.push(message);
+    }
+    page
+}

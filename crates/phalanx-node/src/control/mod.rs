@@ -1,0 +1,246 @@
+//! Starts a control node in two steps. [`ControlContext::new`] creates the kernel's handles, with which the
+//! services then start. [`ControlContext::run`] starts the kernel's tasks, and opens the node to its peers.
+
+mod background;
+mod peer_discovery;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use phalanx_base::{AddressList, NodeId, Spawn};
+use phalanx_jobs::wire::Opening;
+use phalanx_jobs::{ControlConfig, ControlService, EventHandlers, JobClass, JobHandler, Stream};
+use phalanx_membership::driver::{MembershipHandle, drive};
+use phalanx_membership::{LocalMember, Membership};
+use phalanx_transport::Link;
+use tokio::sync::{broadcast, mpsc, watch};
+use tokio::time::Instant;
+
+use crate::error::StartError;
+use crate::link::advertised::AdvertisedAddresses;
+use crate::link::gossip::Gossip;
+use crate::link::news::EventSink;
+use crate::peering::node::{ControlSide, LostWorker, Running, ShutdownSignals};
+use crate::peering::operator::Operators;
+use crate::peering::operator_requests::OperatorClass;
+use crate::service::Service;
+use crate::setup::NodeContext;
+use crate::shared::certificates::{self, CertificateRegistry, Certificates, Issuer};
+use crate::shared::cluster::{self, Ownership};
+use crate::shared::formation::{FORM_DEADLINE, FormationTracker};
+use crate::shared::locations::{self, Locations};
+use crate::shared::metadata::PendingMetadata;
+use crate::shared::owned::Owned;
+use crate::shared::tables::{Mirror, TableSpec};
+use background::OwnershipTasks;
+use peer_discovery::PeerDiscovery;
+
+/// The capacity of the queue of disconnected workers that wait to be redialled.
+const LOST_WORKERS_MAX: usize = 1_024;
+
+/// The capacity of each subscriber's queue of forgotten workers.
+const FORGOTTEN_MAX: usize = 256;
+
+/// The first wire version in which control nodes have built-in classes of their own.
+const CLASSES_SINCE: u16 = 2;
+
+/// The settings that only a control node has. The methods of `phalanx::ControlBuilder` describe them in full.
+pub struct ControlOptions {
+    /// The handlers of task events.
+    pub handlers: EventHandlers,
+    /// The advertised addresses, or `None` to detect them.
+    pub addresses: Option<AddressList>,
+    /// The node's relative share of the workers.
+    pub weight: u16,
+    /// The node's failure zone.
+    pub zone: String,
+    /// The number of control nodes that must join before a new cluster serves.
+    pub expected_controls: usize,
+    /// How long to wait for the expected control nodes.
+    pub form_deadline: Duration,
+    /// Whether every worker needs its own certificate.
+    pub refuses_shared_key: bool,
+}
+
+impl Default for ControlOptions {
+    fn default() -> Self {
+        Self {
+            handlers: EventHandlers::default(),
+            addresses: None,
+            weight: 1,
+            zone: String::new(),
+            expected_controls: 1,
+            form_deadline: FORM_DEADLINE,
+            refuses_shared_key: false,
+        }
+    }
+}
+
+/// A control node on which services can start. Its handles already work, but requests to the metadata wait
+/// until the node [runs](Self::run).
+pub struct ControlContext {
+    /// The components that every node has.
+    pub node: NodeContext,
+    /// The components that only a control node has.
+    pub control: ControlSide,
+    /// The sink for the named events of services.
+    pub events: EventSink,
+    metadata: PendingMetadata,
+    ownership: OwnershipTasks,
+    advertised: AdvertisedAddresses,
+    lost_workers: mpsc::Receiver<LostWorker>,
+}
+
+impl ControlContext {
+    /// Starts membership and the control service of the job layer, and creates the other handles.
+    ///
+    /// # Errors
+    /// Returns [`StartError`] if the store cannot be read or the membership configuration is invalid.
+    pub fn new(node: NodeContext, options: ControlOptions, events: EventSink) -> Result<Self, StartError> {
+        let advertised = AdvertisedAddresses::new(node.endpoint.local_addr(), options.addresses.clone());
+        let (gossip, addresses) = (Gossip::new(), advertised.subscribe().borrow().clone());
+        let membership = start_membership(&node, &options, addresses, gossip.clone())?;
+        let served_before = cluster::served_before(node.environment.store.as_ref());
+        let ControlOptions { handlers, expected_controls, form_deadline, refuses_shared_key, .. } = options;
+        let forming = FormationTracker::new(Instant::now(), expected_controls, form_deadline, served_before);
+        let (formation_sender, formation) = watch::channel(forming.formation());
+        let initial = Ownership::empty(&membership.view().borrow());
+        let locations = Arc::<Locations>::default();
+        let service = start_service(&node, handlers, &initial, locations.clone());
+        let (owners_sender, ownership) = watch::channel(initial);
+        let (metadata, pending) = PendingMetadata::new(node.environment.entropy.bits64());
+        let wall_clock = node.environment.wall_clock.clone();
+        let registry = CertificateRegistry::new(wall_clock, metadata.sync_state(), refuses_shared_key);
+        let (operators, listener, operator_handler) = Operators::new();
+        let (lost_sender, lost_workers) = mpsc::channel(LOST_WORKERS_MAX);
+        let control = ControlSide {
+            service,
+            membership,
+            ownership,
+            formation,
+            certificates: Certificates::new(
+                &node.cluster,
+                &node.endpoint,
+                metadata.clone(),
+                registry.clone(),
+            ),
+            metadata,
+            locations: locations.clone(),
+            registry: registry.clone(),
+            gossip,
+            lost_workers: lost_sender,
+            operators,
+            listener,
+            forgotten: broadcast::Sender::new(FORGOTTEN_MAX),
+            worker_streams: Vec::new(),
+            signals: ShutdownSignals::default(),
+        };
+        let ownership = OwnershipTasks { forming, expected_controls, formation_sender, owners_sender };
+        let mut cx = Self { node, control, events, metadata: pending, ownership, advertised, lost_workers };
+        cx.mirrored_table(locations::TABLE, locations);
+        cx.mirrored_table(certificates::TABLE, registry);
+        cx.class::<OperatorClass>(operator_handler);
+        Ok(cx)
+    }
+
+    /// Declares a metadata table, which all control nodes replicate.
+    pub fn table(&mut self, table: TableSpec) {
+        self.metadata.tables.add(table, None);
+    }
+
+    /// Declares a metadata table whose changes are applied to `mirror`.
+    pub fn mirrored_table(&mut self, table: TableSpec, mirror: Arc<dyn Mirror>) {
+        self.metadata.tables.add(table, Some(mirror));
+    }
+
+    /// Registers the handler of a [built-in class](crate::builtin_class), which other nodes then call on this
+    /// node's local worker.
+    pub fn class<C: JobClass>(&mut self, handler: impl JobHandler<C>) {
+        if self.node.endpoint.wire_range().max >= CLASSES_SINCE {
+            self.node.class::<C>(handler);
+        }
+    }
+
+    /// Serves each stream that a worker opens with `opening` as its first frame.
+    pub fn worker_stream(
+        &mut self,
+        opening: Opening,
+        serve: impl Fn(&Link, Stream) -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) {
+        self.control.worker_streams.push((opening, Box::new(serve)));
+    }
+
+    /// Returns a tracker of the keys that this node owns. See [`ControlSide::owned`].
+    pub fn owned<K: Ord>(&self, ring_key: fn(&K) -> NodeId) -> Owned<K> {
+        self.control.owned(ring_key)
+    }
+
+    /// Spawns a task that runs until the node stops. If it panics, the node shuts down.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.node.spawn.spawn(Box::pin(task));
+    }
+
+    /// Adds a service to the node. See [`NodeContext::add`].
+    pub fn add(&mut self, service: impl Service) {
+        self.node.add(service);
+    }
+
+    /// Starts the kernel's tasks, and returns the running node.
+    pub fn run(self) -> Arc<Running> {
+        let Self { node: mut cx, control, events, metadata, ownership, advertised, lost_workers } = self;
+        let view = control.membership.view();
+        let metadata = metadata.into_driver(cx.boot.clone(), &cx.environment, cx.store_writer.clone(), view);
+        let (context, strategies) = (cx.discover_context(), std::mem::take(&mut cx.strategies));
+        let (discovery_sender, discovery) = watch::channel(Arc::default());
+        let (running, forget_requests) = cx.into_node(Some(control), None, discovery, events);
+        let node = &running.0;
+        node.spawn.spawn(Box::pin(node.clone().follow_secrets()));
+        background::publish_locations(node);
+        node.spawn.spawn(Box::pin(metadata.run()));
+        background::open(node);
+        let addresses = background::track_addresses(node, advertised);
+        PeerDiscovery { strategies, context, addresses, lost_workers, discovery_sender }.start(node);
+        ownership.start(node);
+        node.spawn.spawn(Box::pin(background::forget_workers(node.clone(), forget_requests)));
+        let ControlSide { certificates, service, .. } = node.control();
+        node.spawn.spawn(Box::pin(Issuer::new(certificates.clone(), service.clone()).run()));
+        running
+    }
+}
+
+/// Starts failure detection and gossip, with the roster from before the last stop.
+fn start_membership(
+    node: &NodeContext,
+    options: &ControlOptions,
+    addresses: AddressList,
+    gossip: Gossip,
+) -> Result<MembershipHandle, StartError> {
+    let stored = cluster::stored_roster(node.environment.store.as_ref())?;
+    let (boot, weight, zone) = (node.boot.clone(), options.weight, options.zone.clone());
+    let local = LocalMember { boot, addresses, weight, zone, stored };
+    let seed = node.environment.entropy.bits64();
+    let core = Membership::new(node.config.membership.clone(), local, seed, Instant::now().into_std())?;
+    let (membership, driver) = drive(core, gossip);
+    node.spawn.spawn(Box::pin(driver));
+    Ok(membership)
+}
+
+/// Starts the control service of the job layer.
+fn start_service(
+    node: &NodeContext,
+    handlers: EventHandlers,
+    ownership: &Ownership,
+    directory: Arc<Locations>,
+) -> ControlService {
+    let settings = ControlConfig {
+        boot: node.boot.clone(),
+        config: node.config.jobs.clone(),
+        shards: node.environment.cores.get(),
+        handlers,
+        owners: ownership.owners(),
+        directory,
+        spawn: node.spawn.clone(),
+    };
+    ControlService::start_traced(settings, node.tracer.clone())
+}

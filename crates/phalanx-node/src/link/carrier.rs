@@ -1,0 +1,113 @@
+//! Adapts a transport link to the job layer's `Carrier` interface, passing frames through unchanged.
+
+use std::sync::{Arc, LazyLock};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use phalanx_base::{Boot, Lane, Role};
+use phalanx_jobs::wire::{FRAME_RULES, Frame};
+use phalanx_jobs::{Carrier, CarrierLost, FrameSink, FrameSource, LinkNumber, Stream};
+use phalanx_transport::{CloseReason, FrameCaps, FrameReceiver, FrameSender, Link};
+
+/// The size limit of each frame kind in the job protocol, in the transport's format.
+static CAPS: LazyLock<FrameCaps> = LazyLock::new(|| {
+    FRAME_RULES.iter().fold(FrameCaps::new(), |caps, rule| {
+        let bytes_max = u32::try_from(rule.bytes_max).expect("frame size limits are far below 4 GiB");
+        caps.with(rule.kind as u8, bytes_max)
+    })
+});
+
+/// The close code for a link that the job layer closes. The detail text gives the reason.
+const CLOSED_BY_JOBS: u16 = 1;
+
+struct LinkCarrier {
+    id: LinkNumber,
+    link: Link,
+}
+
+/// Wraps a link for use by the job layer.
+pub(crate) fn carrier(link: Link) -> Arc<dyn Carrier> {
+    Arc::new(LinkCarrier { id: link_id(&link), link })
+}
+
+/// Returns the number by which the job layer identifies a link.
+pub(crate) fn link_id(link: &Link) -> LinkNumber {
+    LinkNumber(link.id().as_u64())
+}
+
+/// Wraps the two halves of a transport stream for use by the job layer.
+pub fn stream(sender: FrameSender, receiver: FrameReceiver) -> Stream {
+    Stream { sink: Box::new(Sink(sender)), source: Box::new(Source(receiver)) }
+}
+
+impl Carrier for LinkCarrier {
+    fn id(&self) -> LinkNumber {
+        self.id
+    }
+
+    fn peer(&self) -> &Boot {
+        &self.link.peer().boot
+    }
+
+    fn role(&self) -> Role {
+        self.link.peer().role
+    }
+
+    fn wire(&self) -> u16 {
+        self.link.wire()
+    }
+
+    fn acknowledged(&self) -> Option<u64> {
+        self.link.acknowledged()
+    }
+
+    fn open(&self, lane: Lane) -> BoxFuture<'static, Result<Stream, CarrierLost>> {
+        let link = self.link.clone();
+        async move {
+            let (sender, receiver) = link.open(lane).await.map_err(|_| CarrierLost)?;
+            Ok(stream(sender, receiver))
+        }
+        .boxed()
+    }
+
+    fn close(&self, why: &str) {
+        self.link.close(CloseReason::Application { code: CLOSED_BY_JOBS, detail: why.to_owned() });
+    }
+}
+
+struct Sink(FrameSender);
+
+impl FrameSink for Sink {
+    fn send<'a>(&'a mut self, frames: &'a [Frame]) -> BoxFuture<'a, Result<(), CarrierLost>> {
+        async move {
+            let frames = frames.iter().map(|frame| (frame.kind, &frame.body));
+            self.0.send_each(frames).await.map_err(|_| CarrierLost)
+        }
+        .boxed()
+    }
+
+    fn finish(&mut self) {
+        // This fails only if the stream has already ended.
+        let _ = self.0.finish();
+    }
+}
+
+struct Source(FrameReceiver);
+
+impl FrameSource for Source {
+    fn next(&mut self) -> BoxFuture<'_, Result<Option<Frame>, CarrierLost>> {
+        async move {
+            let frame = self.0.next(&CAPS).await.map_err(|error| {
+                tracing::debug!(%error, "a stream ended early");
+                CarrierLost
+            })?;
+            Ok(frame.map(|frame| Frame { kind: frame.kind, body: frame.body }))
+        }
+        .boxed()
+    }
+
+    fn ready(&mut self) -> Option<Frame> {
+        let frame = self.0.ready(&CAPS)?;
+        Some(Frame { kind: frame.kind, body: frame.body })
+    }
+}

@@ -1,0 +1,358 @@
+//! Operator connections: clients that send requests to a control node over the network, and authenticate with
+//! the cluster's secret or a certificate.
+//!
+//! An operator is not a member of the cluster. It gets no gossip, hosts and runs nothing, and its link is not
+//! in the link table. The messages on its streams are defined in the crate `phalanx-operator`.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx_base::{Address, Boot, Generation, Host, Lane, NodeId, Role};
+use phalanx_jobs::wire::Frame;
+use phalanx_jobs::{CarrierLost, FrameSink, Stream};
+use phalanx_transport::{
+    AdmitAll, Certificate, CloseReason, Credential, Endpoint, EndpointConfig, FrameCaps, FrameReceiver,
+    FrameSender, Link, LinkLost, LocalNode, Login, Secret, StreamError,
+};
+use tokio::sync::{Mutex, SetOnce, mpsc};
+
+use super::dial::resolve_targets;
+use super::operator_requests::{OperatorQuestion, OperatorRequestHandler, REQUESTS_WAITING_MAX};
+use super::secrets::SECRET_RETIRED;
+use crate::error::{ConnectError, StartError};
+use crate::link::carrier;
+use crate::runtime::environment::Environment;
+use crate::shared::certificates::CERTIFICATE_INVALID;
+
+/// The capacity of the queue of operator streams that wait to be accepted.
+const STREAMS_WAITING_MAX: usize = 16;
+
+/// The frame kind of every operator message. The body identifies the type of the message.
+const MESSAGE: u8 = 1;
+
+/// The maximum size of a message in bytes, enough for one page of a long list.
+const MESSAGE_BYTES_MAX: u32 = 1 << 20;
+
+static CAPS: FrameCaps = FrameCaps::new().with(MESSAGE, MESSAGE_BYTES_MAX);
+
+/// A bidirectional message stream between an operator and a control node. It ends when either end is dropped.
+pub struct OperatorStream {
+    link: Link,
+    sender: FrameSender,
+    receiver: FrameReceiver,
+}
+
+impl OperatorStream {
+    /// The maximum size of a message in bytes.
+    pub const MESSAGE_BYTES_MAX: usize = MESSAGE_BYTES_MAX as usize;
+
+    /// Returns the name and generation of the peer.
+    #[must_use]
+    pub fn peer(&self) -> &Boot {
+        &self.link.peer().boot
+    }
+
+    /// Returns the peer's certificate, or `None` if it authenticated with the cluster's secret, which grants
+    /// all permissions.
+    #[must_use]
+    pub fn passport(&self) -> Option<&Arc<Certificate>> {
+        self.link.passport()
+    }
+
+    /// Returns the peer's network address.
+    #[must_use]
+    pub fn remote(&self) -> Option<SocketAddr> {
+        self.link.remote()
+    }
+
+    /// Sends a message. Not cancellation safe: a dropped call may have sent part of the message, which leaves
+    /// the stream unusable.
+    ///
+    /// # Errors
+    /// Returns [`StreamError`] if the stream has failed. It cannot be used afterwards.
+    pub async fn send(&mut self, message: Bytes) -> Result<(), StreamError> {
+        self.sender.send(MESSAGE, message).await
+    }
+
+    /// Closes the sending half, which signals that no more messages follow.
+    pub fn finish(&mut self) {
+        // This fails only if the stream has already ended.
+        let _ = self.sender.finish();
+    }
+
+    /// Converts the stream into one that carries the frames of calls and transfers, within the size limits of
+    /// their kinds. Both ends must first agree on this by a message. The returned stream keeps the link open.
+    #[must_use]
+    pub fn into_frames(self) -> Stream {
+        let Self { link, sender, receiver } = self;
+        let Stream { sink, source } = carrier::stream(sender, receiver);
+        Stream { sink: Box::new(SinkWithLink { sink, _link: link }), source }
+    }
+
+    /// Waits for the next message. Returns `None` once the peer has finished sending. Cancellation safe.
+    ///
+    /// # Errors
+    /// Returns [`StreamError`] if the stream has failed. It cannot be used afterwards.
+    pub async fn recv(&mut self) -> Result<Option<Bytes>, StreamError> {
+        Ok(self.receiver.next(&CAPS).await?.map(|frame| frame.body))
+    }
+}
+
+/// The sending half of a stream, which keeps its link open.
+struct SinkWithLink {
+    sink: Box<dyn FrameSink>,
+    _link: Link,
+}
+
+impl FrameSink for SinkWithLink {
+    fn send<'a>(&'a mut self, frames: &'a [Frame]) -> BoxFuture<'a, Result<(), CarrierLost>> {
+        self.sink.send(frames)
+    }
+
+    fn finish(&mut self) {
+        self.sink.finish();
+    }
+}
+
+/// Accepts the streams that operators open to a control node. Cheap to clone. Each stream goes to only one of
+/// the clones.
+#[derive(Clone)]
+pub struct OperatorListener(Arc<Listener>);
+
+struct Listener {
+    streams: Mutex<mpsc::Receiver<OperatorStream>>,
+    requests: Mutex<mpsc::Receiver<OperatorQuestion>>,
+    listens: Arc<AtomicBool>,
+    accepts_certificates: Arc<AtomicBool>,
+}
+
+impl OperatorListener {
+    /// Also admits operators that authenticate with a certificate. The application must then check their
+    /// permissions with [`OperatorStream::passport`]. Such operators are refused by default, because an
+    /// application that does not check permissions would let them do anything.
+    #[must_use]
+    pub fn with_passports(self) -> Self {
+        self.0.accepts_certificates.store(true, Ordering::Relaxed);
+        self
+    }
+
+    /// Waits for the next stream. Returns `None` once the node has stopped. Cancellation safe.
+    pub async fn accept(&self) -> Option<OperatorStream> {
+        self.0.streams.lock().await.recv().await
+    }
+
+    /// Waits for the next request from an operator that is connected to another control node. Returns `None`
+    /// once the node has stopped. Cancellation safe.
+    pub async fn question(&self) -> Option<OperatorQuestion> {
+        self.0.requests.lock().await.recv().await
+    }
+
+    /// Starts admitting operators.
+    pub(crate) fn listening(self) -> Self {
+        self.0.listens.store(true, Ordering::Relaxed);
+        self
+    }
+}
+
+/// Serves the links of operators. Operators are refused until the application starts listening for them.
+#[derive(Clone)]
+pub(crate) struct Operators {
+    streams: mpsc::Sender<OperatorStream>,
+    /// Whether the application has called `Control::operators`.
+    listens: Arc<AtomicBool>,
+    /// Whether the application checks the permissions in operators' certificates.
+    accepts_certificates: Arc<AtomicBool>,
+}
+
+/// The close code for an operator that the application does not accept.
+const OPERATOR_REFUSED: u16 = 2;
+
+impl Operators {
+    /// Creates the operator server, its listener, and the handler of requests that other control nodes
+    /// forward.
+    pub(crate) fn new() -> (Self, OperatorListener, OperatorRequestHandler) {
+        let (streams, receiver) = mpsc::channel(STREAMS_WAITING_MAX);
+        let (waiting, requests) = mpsc::channel(REQUESTS_WAITING_MAX);
+        let (listens, accepts_certificates) =
+            (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+        let listener = Listener {
+            streams: Mutex::new(receiver),
+            requests: Mutex::new(requests),
+            listens: listens.clone(),
+            accepts_certificates: accepts_certificates.clone(),
+        };
+        let requests = OperatorRequestHandler { waiting, listens: listens.clone() };
+        (Self { streams, listens, accepts_certificates }, OperatorListener(Arc::new(listener)), requests)
+    }
+
+    /// Queues an operator's streams for the listener until its link is lost.
+    pub(crate) async fn serve(self, link: Link) {
+        let refuse = |why: &str| {
+            tracing::warn!(peer = %link.peer().boot, why, "refused an operator");
+            link.close(CloseReason::Application { code: OPERATOR_REFUSED, detail: why.to_owned() });
+        };
+        if !self.listens.load(Ordering::Relaxed) {
+            return refuse("this application does not accept operator connections");
+        }
+        if link.passport().is_some() && !self.accepts_certificates.load(Ordering::Relaxed) {
+            return refuse(
+                "this application does not accept operator certificates: use the cluster's secret",
+            );
+        }
+        while let Ok((lane, sender, receiver)) = link.accept().await {
+            let stream = OperatorStream { link: link.clone(), sender, receiver };
+            if lane != Lane::Request || self.streams.try_send(stream).is_err() {
+                return refuse("too many concurrent operator requests: try again");
+            }
+        }
+    }
+}
+
+/// An operator's connection to a control node. It closes when the last clone and the last stream are dropped.
+#[derive(Clone)]
+pub struct Operator {
+    /// Keeps the link's endpoint open.
+    _endpoint: Arc<Endpoint>,
+    link: Link,
+}
+
+impl Operator {
+    /// Connects as an operator of the named cluster to the first control node in `addresses` that responds.
+    /// Must be called within a tokio runtime. Dropping the future cancels the attempt.
+    ///
+    /// # Errors
+    /// Returns the [`OperatorError`] of the last address if none can be reached.
+    pub async fn connect(
+        cluster: &str,
+        secret: &Secret,
+        addresses: &[Address],
+    ) -> Result<Self, OperatorError> {
+        Self::connect_by(cluster, secret, addresses).await
+    }
+
+    /// Like [`connect`](Self::connect), but with any control node credential, such as both
+    /// [`Secrets`](phalanx_transport::Secrets) of a cluster that is rotating its secret.
+    ///
+    /// # Errors
+    /// Returns the [`OperatorError`] of the last address if none can be reached.
+    pub async fn connect_by(
+        cluster: &str,
+        credential: impl Into<Credential>,
+        addresses: &[Address],
+    ) -> Result<Self, OperatorError> {
+        Self::connect_with(cluster, None, &credential.into(), addresses).await
+    }
+
+    /// Connects with the certificate in `login` to the first control node in `addresses` that responds. If
+    /// `addresses` is empty, those in the login are used. Must be called within a tokio runtime. Dropping the
+    /// future cancels the attempt.
+    ///
+    /// If the certificate is no longer valid, the link is closed just after this returns, and the first
+    /// stream fails with the reason.
+    ///
+    /// # Errors
+    /// Returns the [`OperatorError`] of the last address if none can be reached.
+    pub async fn connect_as(login: &Login, addresses: &[Address]) -> Result<Self, OperatorError> {
+        let addresses = if addresses.is_empty() { login.addresses() } else { addresses };
+        let name = login.passport().name.clone();
+        Self::connect_with(login.cluster(), Some(name), &login.into(), addresses).await
+    }
+
+    async fn connect_with(
+        cluster: &str,
+        name: Option<NodeId>,
+        credential: &Credential,
+        addresses: &[Address],
+    ) -> Result<Self, OperatorError> {
+        let environment = Environment::real().map_err(StartError::Runtime)?;
+        // Without a certificate, use a random name, so that each connection has its own identity.
+        let node = name.unwrap_or_else(|| NodeId::from_bits(environment.entropy.bits128()));
+        let generation = Generation::next(environment.wall_clock.unix_ms(), None, 0);
+        let boot = Boot { node, generation };
+        let local = LocalNode { cluster: cluster.to_owned(), boot, role: Role::Operator };
+        let mut last = OperatorError::NoAddress;
+        for address in addresses {
+            let found = resolve_targets(address, environment.resolver.as_ref()).await;
+            if found.is_empty() {
+                last = ConnectError::Unresolved { address: address.clone() }.into();
+            }
+            for target in found {
+                let socket = target.socket;
+                let endpoint = Endpoint::bind(
+                    EndpointConfig {
+                        listen_tls: false,
+                        listen_websocket: false,
+                        ..EndpointConfig::default()
+                    },
+                    local.clone(),
+                    credential.clone(),
+                    any_port(socket),
+                    &environment.seams(),
+                    Arc::new(AdmitAll),
+                )
+                .map_err(StartError::Bind)?;
+                if let Host::Name(name) = address.host() {
+                    endpoint.host_names().note(socket.ip(), name);
+                }
+                match target.dial(&endpoint, &SetOnce::new()).await {
+                    Ok(link) => return Ok(Self { _endpoint: Arc::new(endpoint), link }),
+                    Err(error) => last = ConnectError::Dial { socket, error }.into(),
+                }
+            }
+        }
+        Err(last)
+    }
+
+    /// Returns the name and generation of the connected control node.
+    #[must_use]
+    pub fn peer(&self) -> &Boot {
+        &self.link.peer().boot
+    }
+
+    /// Returns the reason if the control node closed the link because the certificate is invalid or the
+    /// secret was retired.
+    #[must_use]
+    pub fn refusal(&self) -> Option<String> {
+        match self.link.close_reason() {
+            Some(LinkLost::ClosedByPeer(CloseReason::Application {
+                code: CERTIFICATE_INVALID | SECRET_RETIRED,
+                detail,
+            })) => Some(detail),
+            _ => None,
+        }
+    }
+
+    /// Opens a stream to the control node. Cancellation safe.
+    ///
+    /// # Errors
+    /// Returns [`StreamError`] if the link is lost.
+    pub async fn open(&self) -> Result<OperatorStream, StreamError> {
+        let (sender, receiver) = self.link.open(Lane::Request).await.map_err(StreamError::Link)?;
+        Ok(OperatorStream { link: self.link.clone(), sender, receiver })
+    }
+}
+
+/// Returns the wildcard address with port 0 in the IP family of `peer`.
+fn any_port(peer: SocketAddr) -> SocketAddr {
+    match peer {
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    }
+}
+
+/// An error from connecting to a control node as an operator.
+#[derive(Debug, thiserror::Error)]
+pub enum OperatorError {
+    /// The list of addresses is empty.
+    #[error("no address of a control node was given")]
+    NoAddress,
+    /// The socket cannot be bound, or the cluster's name or secret is invalid.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// No control node responded, or the connection was refused.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+}

@@ -1,0 +1,17 @@
+//! The names under which the kernel keeps values in the node's store. Services define their own.
+
+pub(crate) const NODE_ID: &str = "node-id";
+/// The store key for the generation that the node must exceed at its next start.
+pub(crate) const GENERATION: &str = "generation";
+/// The store key for the generation with which this node last started. Its value can differ from that of
+/// [`GENERATION`], which may have been learned from another node with the same name.
+pub(crate) const BOOT: &str = "boot";
+pub(crate) const ROSTER: &str = "roster";
+pub(crate) const PEERS: &str = "peers";
+pub(crate) const OWNER: &str = "owner";
+pub(crate) const SERVED: &str = "served";
+pub(crate) const METADATA: &str = "metadata";
+/// A worker's certificate and private key.
+pub(crate) const LOGIN: &str = "login";
+/// The store key for a drain that must stay in effect after the worker restarts.
+pub(crate) const DRAIN: &str = "drain";

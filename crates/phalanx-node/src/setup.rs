@@ -1,0 +1,368 @@
+//! The builder settings and first startup steps that control nodes and workers share: choosing a name and a
+//! generation, and binding the socket.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use phalanx_base::{Boot, ClusterSeal, Generation, Labels, NodeId, Role, planted};
+use phalanx_discovery::{ClusterScope, Discover, DiscoverContext, DynDiscover};
+use phalanx_jobs::{
+    Dial, DrainKind, DrainStore, JobClass, JobHandler, JobHandlers, RegisterError, Tracer, WorkerIdentity,
+    WorkerService, WorkerSettings,
+};
+use phalanx_transport::{
+    BindError, ClusterId, Credential, Endpoint, EndpointConfig, LocalNode, Login, WireRange,
+};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::config::Config;
+use crate::error::StartError;
+use crate::link::certificate::{CertificateClass, WorkerCertificate};
+use crate::link::host_names::RecordingResolver;
+use crate::link::links::{LinkTable, SharedLinks};
+use crate::link::metrics_handler::{MetricsClass, MetricsHandler};
+use crate::link::name_conflicts::NameConflicts;
+use crate::link::news::{EventSink, News};
+use crate::peering::discovery::DiscoveryView;
+use crate::peering::node::{ControlSide, Node, Running};
+use crate::runtime::environment::Environment;
+use crate::runtime::notice::NoticeRegistry;
+use crate::runtime::spawn::NodeSpawn;
+use crate::runtime::store_writer::StoreWriter;
+use crate::runtime::stored;
+use crate::runtime::stored_drain::StoredDrain;
+use crate::service::{Service, Services};
+
+/// The settings that a builder has collected. The first error is kept and returned by `start`.
+pub struct Setup {
+    cluster: String,
+    credential: Credential,
+    /// The worker's invitation or certificate, if it has one.
+    pub login: Option<Login>,
+    /// The node's name, or `None` for the stored one or a random one.
+    pub id: Option<NodeId>,
+    /// The address to bind the socket to.
+    pub listen: String,
+    /// The labels of the node's worker.
+    pub labels: Labels,
+    /// The application's job handlers.
+    pub jobs: JobHandlers,
+    strategies: Vec<DynDiscover>,
+    /// The node's timeouts and limits.
+    pub config: Config,
+    /// The node's external dependencies, or `None` for the real ones.
+    pub environment: Option<Environment>,
+    /// The wire versions that the node offers.
+    pub wire: WireRange,
+    /// The tracer that records the spans of calls.
+    pub tracer: Option<Arc<dyn Tracer>>,
+    error: Option<StartError>,
+}
+
+/// A node that has a name, a generation and a bound socket, but does not run yet. Services are added to it.
+pub struct NodeContext {
+    /// The node's name and generation.
+    pub boot: Boot,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) links: SharedLinks,
+    pub(crate) name_conflicts: NameConflicts,
+    /// The spawner whose tasks end with the node.
+    pub spawn: Arc<NodeSpawn>,
+    pub(crate) notices: NoticeRegistry,
+    /// The write queue of the node's store.
+    pub store_writer: StoreWriter,
+    /// The node's external dependencies.
+    pub environment: Environment,
+    /// The identity that the node presents to its peers when it acts as a worker.
+    pub(crate) identity: WorkerIdentity,
+    pub(crate) jobs: JobHandlers,
+    pub(crate) tracer: Option<Arc<dyn Tracer>>,
+    pub(crate) strategies: Vec<DynDiscover>,
+    /// The handler that answers other nodes' requests for this node's metrics. It can answer once the metrics
+    /// have been set up.
+    pub(crate) metrics: MetricsHandler,
+    pub(crate) config: Config,
+    pub(crate) cluster: String,
+    cluster_id: ClusterId,
+    /// Signs and verifies data on behalf of the cluster. Only control nodes can sign.
+    pub seal: Arc<dyn ClusterSeal>,
+    services: Services,
+}
+
+impl Setup {
+    /// Creates the default settings for a node of `cluster`.
+    pub fn new(cluster: String, credential: Credential, listen: &str) -> Self {
+        Self {
+            cluster,
+            credential,
+            login: None,
+            id: None,
+            listen: listen.to_owned(),
+            labels: Labels::default(),
+            jobs: JobHandlers::default(),
+            strategies: Vec::new(),
+            config: Config::default(),
+            environment: None,
+            wire: WireRange::SUPPORTED,
+            tracer: None,
+            error: None,
+        }
+    }
+
+    /// Sets the node's name, or records why it is invalid.
+    pub fn set_id(&mut self, id: &str) {
+        match NodeId::new(id) {
+            Ok(id) if self.login.as_ref().is_some_and(|login| login.passport().name != id) => {
+                let message = format!("the invitation or certificate was not issued to a worker named {id}");
+                self.record_error(StartError::Runtime(std::io::Error::other(message)));
+            }
+            Ok(id) => self.id = Some(id),
+            Err(error) => self.record_error(error),
+        }
+    }
+
+    /// Adds a strategy for discovering control nodes.
+    pub fn discover(&mut self, strategy: impl Discover) {
+        self.strategies.push(DynDiscover::new(strategy));
+    }
+
+    /// Records the error of a failed handler registration.
+    pub fn note(&mut self, registered: Result<(), RegisterError>) {
+        if let Err(error) = registered {
+            self.record_error(error);
+        }
+    }
+
+    /// Keeps `error` for [`prepare`](Self::prepare), unless an earlier one is kept.
+    pub fn record_error(&mut self, error: impl Into<StartError>) {
+        self.error.get_or_insert(error.into());
+    }
+
+    /// Chooses the node's name and generation, and binds its socket.
+    ///
+    /// # Errors
+    /// Returns the first invalid setting, or the reason why the store or the socket cannot be used.
+    pub async fn prepare(self, role: Role) -> Result<NodeContext, StartError> {
+        if let Some(error) = self.error {
+            return Err(error);
+        }
+        if !self.credential.may_be(role) {
+            return Err(StartError::Role { role });
+        }
+        let listen: SocketAddr =
+            self.listen.parse().map_err(|_| StartError::Listen { given: self.listen.clone() })?;
+        let environment = self.environment.map_or_else(Environment::real, Ok).map_err(StartError::Runtime)?;
+        let spawn = Arc::new(NodeSpawn::new(environment.spawn.clone()));
+        let notices = NoticeRegistry::default();
+        let store_writer = StoreWriter::new(&environment, spawn.clone(), notices.clone());
+        let begin = |login| WorkerCertificate::load(login, &self.credential, &store_writer, &environment);
+        let certificate = self.login.map(begin).transpose()?;
+        let (boot, previous) = boot(self.id, &environment, &store_writer).await?;
+        let wall_clock = environment.wall_clock.clone();
+        let links = SharedLinks::new(LinkTable::new(boot.clone(), wall_clock.clone()));
+        let name_conflicts =
+            NameConflicts::new(boot.node.clone(), notices.clone(), wall_clock, spawn.clone());
+        let seal = self.credential.seal(&self.cluster).map_err(BindError::from)?;
+        let cluster_id = ClusterId::derive(&self.cluster, &self.credential).map_err(BindError::from)?;
+        let config = endpoint_config(self.config.endpoint, role);
+        let local = LocalNode { cluster: self.cluster.clone(), boot: boot.clone(), role };
+        let bind = Bind { wire: self.wire, config, local, previous, credential: self.credential, listen };
+        let for_socket = Environment { spawn: spawn.for_socket(), ..environment.clone() };
+        let endpoint = bind.run(for_socket, links.clone()).await?;
+        let resolver = RecordingResolver::new(environment.resolver.clone(), endpoint.host_names());
+        let environment = Environment { resolver, ..environment };
+        let (mut classes, mut jobs, metrics) = (self.jobs.names(), self.jobs, MetricsHandler::default());
+        let is_current_version = self.wire == WireRange::SUPPORTED;
+        classes.extend(is_current_version.then(|| jobs.register_builtin::<MetricsClass, _>(metrics.clone())));
+        classes.extend(certificate.map(|own| jobs.register_builtin::<CertificateClass, _>(own)));
+        let mut identity = WorkerIdentity { boot: boot.clone(), role, labels: self.labels, classes };
+        restore_drain(&environment, &store_writer, &mut identity, &mut jobs)?;
+        Ok(NodeContext {
+            boot,
+            endpoint,
+            links,
+            name_conflicts,
+            spawn,
+            notices,
+            store_writer,
+            environment,
+            identity,
+            jobs,
+            tracer: self.tracer,
+            metrics,
+            strategies: self.strategies,
+            config: self.config,
+            cluster: self.cluster,
+            cluster_id,
+            seal,
+            services: Services::new(),
+        })
+    }
+}
+
+/// Adapts the endpoint's configuration to the node's role.
+fn endpoint_config(mut config: EndpointConfig, role: Role) -> EndpointConfig {
+    if role == Role::Worker {
+        // Workers need no TCP listener, because they only dial out and advertise their own address only over
+        // QUIC.
+        (config.listen_tls, config.listen_websocket) = (false, false);
+    }
+    config
+}
+
+/// Enables persistent drains if the store is durable, and labels the node as drained if a drain is stored.
+fn restore_drain(
+    environment: &Environment,
+    store_writer: &StoreWriter,
+    identity: &mut WorkerIdentity,
+    jobs: &mut JobHandlers,
+) -> Result<(), StartError> {
+    if !environment.store.is_durable() {
+        return Ok(());
+    }
+    let drain = StoredDrain::load(environment.store.as_ref(), store_writer.clone(), &identity.boot.node)?;
+    if drain.is_drained() {
+        tracing::info!("this node is drained and accepts no tasks until you run `phalanx node ready`");
+        // If the label does not fit, the node still starts in standby.
+        DrainKind::Persistent.mark(&mut identity.labels);
+    }
+    jobs.persist_drains(Arc::new(drain));
+    Ok(())
+}
+
+/// The parameters for binding an endpoint.
+struct Bind {
+    wire: WireRange,
+    config: EndpointConfig,
+    local: LocalNode,
+    previous: Option<Generation>,
+    credential: Credential,
+    listen: SocketAddr,
+}
+
+impl Bind {
+    /// Binds the endpoint on the framework's runtime, because a socket belongs to the runtime that creates
+    /// it.
+    async fn run(self, environment: Environment, links: SharedLinks) -> Result<Endpoint, StartError> {
+        let (sender, endpoint) = oneshot::channel();
+        let spawn = environment.spawn.clone();
+        spawn.spawn(Box::pin(async move {
+            let Self { wire, config, local, previous, credential, listen } = self;
+            let (seams, admit) = (environment.seams(), Arc::new(links));
+            let bound = Endpoint::bind_speaking(wire, config, local, credential, listen, &seams, admit);
+            if let (Ok(endpoint), Some(previous)) = (&bound, previous) {
+                endpoint.follow(previous);
+            }
+            // The caller may have cancelled the start.
+            let _ = sender.send(bound);
+        }));
+        let stopped = |_| StartError::Runtime(std::io::Error::other("the node's threads have stopped"));
+        Ok(endpoint.await.map_err(stopped)??)
+    }
+}
+
+impl NodeContext {
+    /// Adds a service to the node. A node has at most one service of each type.
+    pub fn add(&mut self, service: impl Service) {
+        self.services.push(Box::new(service));
+    }
+
+    /// Registers the handler of a built-in class, and lists the class among those of the node's worker.
+    pub(crate) fn class<C: JobClass>(&mut self, handler: impl JobHandler<C>) {
+        self.identity.classes.push(self.jobs.register_builtin::<C, _>(handler));
+    }
+
+    /// Starts the node's worker service and builds the node, which has no links yet. A control node passes
+    /// `control`, and a worker passes `dial`. Also returns the queue of requests to forget a worker.
+    pub(crate) fn into_node(
+        self,
+        control: Option<ControlSide>,
+        dial: Option<Arc<dyn Dial>>,
+        discovery: watch::Receiver<Arc<DiscoveryView>>,
+        events: EventSink,
+    ) -> (Arc<Running>, mpsc::Receiver<NodeId>) {
+        let (links, name_conflicts) = (self.links.clone(), self.name_conflicts.clone());
+        let (news, forget_requests) =
+            News::new(self.boot.clone(), self.identity.role, events, links, name_conflicts);
+        let settings = WorkerSettings {
+            identity: self.identity,
+            config: self.config.jobs,
+            jobs: self.jobs,
+            spawn: self.spawn.clone(),
+            observer: self.environment.observer.clone(),
+            finder: dial.map(|dial| (self.config.finder, self.environment.entropy.bits64(), dial)),
+        };
+        let node = Arc::new(Running(Arc::new(Node {
+            worker: WorkerService::start_traced(settings, self.endpoint.wire_range().max, self.tracer),
+            boot: self.boot,
+            cluster: self.cluster,
+            cluster_id: self.cluster_id,
+            endpoint: self.endpoint,
+            environment: self.environment,
+            control,
+            links: self.links,
+            name_conflicts: self.name_conflicts,
+            discovery,
+            news,
+            spawn: self.spawn,
+            notices: self.notices,
+            storing: self.store_writer,
+            operator_counts: Arc::default(),
+            services: self.services,
+        })));
+        node.services.iter().for_each(|service| service.attach(&node));
+        node.metrics().serve(&self.metrics);
+        node.shut_down_on_panic();
+        (node, forget_requests)
+    }
+
+    /// Returns the context for this node's discovery strategies.
+    pub(crate) fn discover_context(&self) -> DiscoverContext {
+        let cluster = ClusterScope { id: self.cluster_id.to_string(), seal: self.seal.clone() };
+        DiscoverContext::new(self.environment.resolver.clone(), self.environment.entropy.clone())
+            .with_cluster(cluster)
+    }
+}
+
+/// Returns the node's name and new generation, and its previous generation if one is stored. The name is the
+/// given one, the stored one or a random one, in that order. The new generation is greater than the stored
+/// one, and is persisted before use.
+///
+/// The node starts even if the store cannot be written, for example on a full disk. The wall clock then makes
+/// the next generation greater. If the clock has also gone back, peers reject the restarted node and report
+/// the generation that it must exceed.
+async fn boot(
+    given: Option<NodeId>,
+    environment: &Environment,
+    store_writer: &StoreWriter,
+) -> Result<(Boot, Option<Generation>), StartError> {
+    let store = environment.store.as_ref();
+    let node = match given {
+        Some(id) => id,
+        None => match store.read(stored::NODE_ID)?.map(String::from_utf8) {
+            Some(Ok(name)) => NodeId::new(&name)?,
+            _ => {
+                let id = NodeId::from_bits(environment.entropy.bits128());
+                store_writer.put(stored::NODE_ID, id.as_str().as_bytes().to_vec());
+                id
+            }
+        },
+    };
+    let number = |name| -> Result<Option<u64>, StartError> {
+        Ok(store.read(name)?.and_then(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes))
+    };
+    let last = number(stored::GENERATION)?;
+    // Versions before 0.1.3 stored only `GENERATION`, which also served as `BOOT`.
+    let previous = number(stored::BOOT)?.or(last).map(Generation::from_u64);
+    let random = (environment.entropy.bits64() & 0xffff) as u16;
+    if let (true, Some(last)) = (planted!("same-generation"), last) {
+        return Ok((Boot { node, generation: Generation::from_u64(last) }, previous));
+    }
+    let generation =
+        Generation::next(environment.wall_clock.unix_ms(), last.map(Generation::from_u64), random);
+    for name in [stored::GENERATION, stored::BOOT] {
+        store_writer.put(name, generation.as_u64().to_le_bytes().to_vec());
+    }
+    store_writer.wait_idle().await;
+    Ok((Boot { node, generation }, previous))
+}

@@ -1,0 +1,286 @@
+//! The replicated directory of which control node hosts each worker.
+//!
+//! A worker's host writes a record under the worker's name. Records are ordered by the worker's generation
+//! and fencing token, so the latest one wins regardless of arrival order. A move therefore costs only one
+//! write, because the new host's record supersedes the former host's.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::{pending, ready};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx_base::{Boot, Fence, Generation, NodeId, Role};
+use phalanx_jobs::{ControlService, Directory, LOST_PROXY_KEPT};
+use phalanx_metadata::{Entry, Key, Order, Rule};
+use tokio::sync::Notify;
+use tokio::sync::futures::OwnedNotified;
+use tokio::time::Instant;
+
+use super::hosted::{HostedChange, HostedChanges};
+use super::metadata::{MetadataHandle, Ordered, SetError};
+use super::tables::{Mirror, TableSpec, table};
+use crate::link::links::SharedLinks;
+use crate::runtime::timer::until;
+
+/// The metadata table that records which control node hosts each worker. The record with the greatest
+/// generation and fencing token wins. A record's value is empty: the host is the node that wrote the record,
+/// and the metadata log already identifies the writer.
+pub(crate) const TABLE: TableSpec = ("locations", Rule::Greatest);
+
+/// The maximum number of workers that this node no longer hosts and whose location records still have to be
+/// removed. It equals the number of worker proxies that one proxy shard can hold. Beyond the limit, the
+/// oldest record stays in the directory, which only costs one extra location query.
+const LOST_MAX: usize = 65_536;
+
+fn key_of(worker: &NodeId) -> Key {
+    Key::of_node(table(TABLE.0), worker)
+}
+
+fn order_of(generation: Generation, fence: Fence) -> Order {
+    Order(generation.as_u64(), fence.0)
+}
+
+impl MetadataHandle {
+    /// Removes the location records of workers that left gracefully. If a record stayed, its worker would
+    /// count as lost once this node is gone.
+    ///
+    /// # Errors
+    /// Returns the first [`SetError`]. The other records are still removed.
+    pub async fn remove_locations(&self, left: Vec<(NodeId, Generation, Fence)>) -> Result<(), SetError> {
+        let tombstone = |(worker, generation, fence)| Ordered {
+            key: key_of(&worker),
+            order: order_of(generation, fence),
+            value: None,
+        };
+        self.write_ordered(left.into_iter().map(tombstone).collect()).await
+    }
+}
+
+/// The control node that hosts each worker, and the number of workers that each control node hosts.
+#[derive(Default)]
+struct Hosts {
+    by_worker: BTreeMap<NodeId, (Boot, Order)>,
+    counts: BTreeMap<Boot, usize>,
+}
+
+impl Hosts {
+    fn set(&mut self, worker: &NodeId, host: Option<(Boot, Order)>) {
+        let before = match &host {
+            Some(host) => self.by_worker.insert(worker.clone(), host.clone()),
+            None => self.by_worker.remove(worker),
+        };
+        if let Some((before, _)) = before
+            && let Some(count) = self.counts.get_mut(&before)
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.counts.remove(&before);
+            }
+        }
+        if let Some((host, _)) = host {
+            *self.counts.entry(host).or_default() += 1;
+        }
+    }
+}
+
+/// The local copy of the location table, used to route calls.
+#[derive(Default)]
+pub struct Locations {
+    hosts: RwLock<Hosts>,
+    /// A notifier for each worker for which a call is waiting until the worker moves to another control node.
+    /// `Notify` wakes the waiters in arrival order, whereas tokio's `watch` would wake them in arbitrary
+    /// order.
+    waited_for: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
+}
+
+/// The maximum number of workers for which calls can wait for a location update at the same time. It equals
+/// the number of worker proxies that one proxy shard can hold. Calls to further workers poll the other
+/// control nodes instead.
+const WAITED_FOR_MAX: usize = 65_536;
+
+impl Locations {
+    fn waited_for(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<Notify>>> {
+        self.waited_for.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn hosts(&self) -> RwLockWriteGuard<'_, Hosts> {
+        self.hosts.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the name and generation of each control node that is recorded as hosting a worker. This
+    /// includes nodes that have since stopped or restarted.
+    pub fn boots(&self) -> Vec<Boot> {
+        self.hosts.read().unwrap_or_else(PoisonError::into_inner).counts.keys().cloned().collect()
+    }
+
+    /// Returns the workers that were last recorded as hosted by the control node `host`, each with its
+    /// generation and fencing token.
+    pub fn hosted_by(&self, host: &Boot) -> Vec<(NodeId, Generation, Fence)> {
+        let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
+        let hosted = hosts.by_worker.iter().filter(|(_, (boot, _))| boot == host);
+        hosted
+            .map(|(worker, (_, Order(boot, fence)))| {
+                (worker.clone(), Generation::from_u64(*boot), Fence(*fence))
+            })
+            .collect()
+    }
+
+    /// Returns the control node that hosts a worker, and the worker's generation.
+    pub(crate) fn host_of(&self, worker: &NodeId) -> Option<(NodeId, Generation)> {
+        let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
+        hosts
+            .by_worker
+            .get(worker)
+            .map(|(host, Order(boot, _))| (host.node.clone(), Generation::from_u64(*boot)))
+    }
+
+    /// Returns a future that resolves when the worker's record changes, or `None` if too many workers are
+    /// being waited on.
+    fn listen(&self, worker: &NodeId) -> Option<OwnedNotified> {
+        let mut waited_for = self.waited_for();
+        if waited_for.len() >= WAITED_FOR_MAX {
+            waited_for.retain(|_, notify| Arc::strong_count(notify) > 1);
+        }
+        if waited_for.len() >= WAITED_FOR_MAX && !waited_for.contains_key(worker) {
+            return None;
+        }
+        Some(waited_for.entry(worker.clone()).or_default().clone().notified_owned())
+    }
+}
+
+impl Directory for Locations {
+    fn location(&self, worker: &NodeId) -> Option<NodeId> {
+        let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
+        hosts.by_worker.get(worker).map(|(host, _)| host.node.clone())
+    }
+
+    fn moved(&self, worker: &NodeId, known: Option<&NodeId>) -> BoxFuture<'static, ()> {
+        let notify = self.listen(worker);
+        // The worker may have moved before the listener was registered.
+        if self.location(worker).as_ref() != known {
+            return Box::pin(ready(()));
+        }
+        match notify {
+            Some(notify) => Box::pin(notify),
+            None => Box::pin(pending()),
+        }
+    }
+}
+
+impl Mirror for Locations {
+    fn changed(&self, name: &str, entry: Option<Entry<'_>>) {
+        let Ok(worker) = NodeId::new(name) else { return };
+        self.hosts().set(&worker, entry.map(|entry| (entry.origin.clone(), entry.order)));
+        let notify = self.waited_for().remove(&worker);
+        notify.iter().for_each(|notify| notify.notify_waiters());
+    }
+
+    fn replaced(&self, entries: &mut dyn Iterator<Item = Entry<'_>>) {
+        let mut all = Hosts::default();
+        for entry in entries {
+            if let Ok(worker) = NodeId::new(entry.key.name()) {
+                all.set(&worker, Some((entry.origin.clone(), entry.order)));
+            }
+        }
+        *self.hosts() = all;
+        let notify = std::mem::take(&mut *self.waited_for());
+        notify.values().for_each(|notify| notify.notify_waiters());
+    }
+}
+
+/// A worker that this node stopped hosting at time `at`.
+struct Lost {
+    at: Instant,
+    worker: NodeId,
+    order: Order,
+}
+
+/// The state that updates the worker location table when this node starts or stops hosting a worker.
+#[derive(Default)]
+struct Records {
+    /// The formerly hosted workers, oldest first.
+    lost: VecDeque<Lost>,
+}
+
+/// The task that records which workers this node hosts.
+pub(crate) struct LocationPublisher {
+    metadata: MetadataHandle,
+    hosted: HostedChanges,
+    records: Records,
+    links: SharedLinks,
+}
+
+impl LocationPublisher {
+    pub(crate) fn new(metadata: MetadataHandle, service: ControlService, links: SharedLinks) -> Self {
+        Self { metadata, hosted: HostedChanges::new(service), records: Records::default(), links }
+    }
+
+    /// Updates the location table until the node stops.
+    pub(crate) async fn run(mut self) {
+        loop {
+            let remove_at = self.records.remove_at();
+            let writes = tokio::select! {
+                biased;
+                changes = self.hosted.next() => match changes {
+                    Some(mut changes) => {
+                        let links = self.links.lock();
+                        // An implausible generation would outrank all later records for that name. Callers
+                        // find such a worker by querying the control nodes.
+                        changes.retain(|change| links.is_plausible(change.generation(), Role::Worker));
+                        drop(links);
+                        self.records.handle_changes(Instant::now(), changes)
+                    }
+                    None => return,
+                },
+                () = until(remove_at) => self.records.removals(Instant::now()),
+            };
+            if let Err(error) = self.metadata.write_ordered(writes).await {
+                tracing::warn!(%error, "cannot record worker locations; other control nodes will have to query for these \
+                     workers");
+            }
+        }
+    }
+}
+
+impl Records {
+    /// Returns the time at which the next record is due for removal.
+    fn remove_at(&self) -> Option<Instant> {
+        self.lost.front().map(|lost| lost.at + LOST_PROXY_KEPT)
+    }
+
+    /// Returns the directory records to write for workers that this node has begun to host. Schedules the
+    /// removal of the records of workers that it no longer hosts.
+    fn handle_changes(&mut self, now: Instant, changes: Vec<HostedChange>) -> Vec<Ordered> {
+        let mut writes = Vec::new();
+        for change in changes {
+            match change {
+                HostedChange::Began(worker) => {
+                    let order = order_of(worker.generation, worker.fence);
+                    writes.push(Ordered { key: key_of(&worker.node), order, value: Some(Bytes::new()) });
+                }
+                HostedChange::Ended(worker, generation, fence) => {
+                    if self.lost.len() >= LOST_MAX {
+                        self.lost.pop_front();
+                    }
+                    self.lost.push_back(Lost { at: now, worker, order: order_of(generation, fence) });
+                }
+            }
+        }
+        writes
+    }
+
+    /// Returns the writes that delete the location records of workers that have been gone for
+    /// `LOST_PROXY_KEPT`. If such a worker is hosted again, here or elsewhere, its new record outranks the
+    /// deletion and is unaffected.
+    fn removals(&mut self, now: Instant) -> Vec<Ordered> {
+        let mut removals = Vec::new();
+        while let Some(lost) = self.lost.pop_front_if(|lost| lost.at + LOST_PROXY_KEPT <= now) {
+            removals.push(Ordered { key: key_of(&lost.worker), order: lost.order, value: None });
+        }
+        removals
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,33 @@
+//! The list of the services that run on control nodes and workers.
+//!
+//! Services start in the listed order, and each phase of a shutdown runs in the reverse order.
+
+#[cfg(test)]
+mod tests;
+
+use phalanx_broker::internal::Remote;
+use phalanx_node::internal::{ControlContext, NodeContext};
+
+use crate::data::{DataSets, ReplicaMetrics};
+use crate::event::event_log::EventLog;
+use crate::jobs::Jobs;
+use crate::labels::LabelTable;
+use crate::missing::Missing;
+
+/// Starts the services of a control node.
+pub(crate) fn start_on_control(cx: &mut ControlContext, log: EventLog) {
+    cx.add(log.clone());
+    LabelTable::start(cx);
+    Missing::start(cx);
+    phalanx_broker::internal::start(cx);
+    cx.add(ReplicaMetrics);
+    let data = DataSets::start(cx);
+    Jobs::start(cx, log, data);
+}
+
+/// Starts the services of a worker.
+pub(crate) fn start_on_worker(cx: &mut NodeContext, log: EventLog, topics: Remote) {
+    cx.add(log);
+    cx.add(topics);
+    cx.add(ReplicaMetrics);
+}
