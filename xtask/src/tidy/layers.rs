@@ -40,6 +40,13 @@ const BELOW_DATA: &[&str] = &[BASE, "phalanx-jobs", "phalanx-placement"];
 const SUPERVISION: &str = "phalanx-supervision";
 const BELOW_SUPERVISION: &[&str] = &[BASE, "phalanx-placement"];
 
+/// The kernel of a node. It may depend on `BASE` and `SIBLINGS`, and so on no service.
+const KERNEL: &str = "phalanx-node";
+
+/// The crate that runs topics and the MQTT server on the kernel.
+const BROKER: &str = "phalanx-broker";
+const BELOW_BROKER: &[&str] = &[BASE, KERNEL, MQTT, "phalanx-topics"];
+
 const FACADE: &str = "phalanx";
 const SIMULATOR: &str = "phalanx-sim";
 /// The crate of the operator protocol. It is layered above the `phalanx` crate, so that it also works with a
@@ -138,7 +145,9 @@ fn is_known(name: &str) -> bool {
 }
 
 fn is_library_below_facade(name: &str) -> bool {
-    [BASE, SUPERVISION, MQTT, DATA].contains(&name) || SIBLINGS.contains(&name) || UPPER.contains(&name)
+    [BASE, SUPERVISION, MQTT, DATA, KERNEL, BROKER].contains(&name)
+        || SIBLINGS.contains(&name)
+        || UPPER.contains(&name)
 }
 
 /// Returns whether the package `from` may depend on the package `to`. A package may depend on itself, to
@@ -153,6 +162,8 @@ fn may_use(from: &str, to: &str) -> bool {
         SUPERVISION => BELOW_SUPERVISION.contains(&to),
         MQTT => BELOW_MQTT.contains(&to),
         DATA => BELOW_DATA.contains(&to),
+        KERNEL => to == BASE || SIBLINGS.contains(&to),
+        BROKER => BELOW_BROKER.contains(&to) || SIBLINGS.contains(&to),
         SIMULATOR | OPERATOR => is_library_below_facade(to) || to == FACADE,
         WEB => is_library_below_facade(to) || [FACADE, OPERATOR].contains(&to),
         PROGRAM => is_library_below_facade(to) || [FACADE, OPERATOR, WEB].contains(&to),
@@ -187,6 +198,9 @@ mod tests {
             ("phalanx-topics", "phalanx-metadata"),
             ("phalanx-telemetry", "phalanx-jobs"),
             ("phalanx", "phalanx-topics"),
+            ("phalanx-node", "phalanx-transport"),
+            ("phalanx-broker", "phalanx-node"),
+            ("phalanx", "phalanx-broker"),
             ("phalanx-sim", "phalanx"),
             ("phalanx-operator", "phalanx"),
             ("phalanx-cli", "phalanx"),
@@ -217,6 +231,14 @@ mod tests {
             ("phalanx-drivers", "phalanx-topics"),
             ("phalanx-drivers", "phalanx-transport"),
             ("phalanx-telemetry", "phalanx"),
+            ("phalanx-node", "phalanx-data"),
+            ("phalanx-node", "phalanx-supervision"),
+            ("phalanx-node", "phalanx-topics"),
+            ("phalanx-node", "phalanx-mqtt"),
+            ("phalanx-node", "phalanx-broker"),
+            ("phalanx-node", "phalanx"),
+            ("phalanx-data", "phalanx-node"),
+            ("phalanx-broker", "phalanx"),
             ("phalanx", "phalanx-sim"),
             ("phalanx", "phalanx-operator"),
             ("phalanx-operator", "phalanx-cli"),

@@ -9,6 +9,7 @@ mod archives;
 mod biased_select;
 mod cycles;
 mod headers;
+mod kernel;
 mod layers;
 mod layout;
 mod lexer;
@@ -86,6 +87,7 @@ fn violations(workspace: &Workspace, sources: &Sources) -> Result<Vec<Violation>
     found.extend(archives::check(workspace, sources));
     found.extend(pages::check(workspace)?);
     found.extend(program::check(workspace)?);
+    found.extend(kernel::check(sources));
     found.extend(seams::check(sources));
     found.extend(biased_select::check(sources));
     found.extend(actors::check(sources));
