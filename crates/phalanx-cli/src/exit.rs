@@ -9,7 +9,7 @@ use phalanx::TaskError;
 use phalanx::{CallError, OperatorRole};
 #[cfg(feature = "files")]
 pub(crate) use phalanx_operator::forms::driver_disabled;
-use phalanx_operator::forms::{Code, Trouble};
+use phalanx_operator::forms::{ApiError, Code};
 use phalanx_operator::{AskError, ConnectError, Denied};
 
 /// The reason for the CLI's exit code. The numeric codes are stable, because scripts depend on them.
@@ -146,13 +146,13 @@ impl From<Code> for Exit {
     }
 }
 
-impl From<Trouble> for Failure {
-    fn from(error: Trouble) -> Self {
+impl From<ApiError> for Failure {
+    fn from(error: ApiError) -> Self {
         Self { exit: error.code.into(), message: error.message }
     }
 }
 
-impl From<Failure> for Trouble {
+impl From<Failure> for ApiError {
     fn from(failure: Failure) -> Self {
         let code = match failure.exit {
             Exit::Usage => Code::Usage,
@@ -167,29 +167,29 @@ impl From<Failure> for Trouble {
 
 impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
-        Trouble::from(error).into()
+        ApiError::from(error).into()
     }
 }
 
 impl From<AskError> for Failure {
     fn from(error: AskError) -> Self {
-        Trouble::from(error).into()
+        ApiError::from(error).into()
     }
 }
 
 impl<E> From<CallError<E>> for Failure
 where
-    CallError<E>: Into<Trouble>,
+    CallError<E>: Into<ApiError>,
 {
     fn from(error: CallError<E>) -> Self {
-        Into::<Trouble>::into(error).into()
+        Into::<ApiError>::into(error).into()
     }
 }
 
 #[cfg(any(feature = "process", feature = "docker"))]
 impl<E: fmt::Debug + fmt::Display> From<TaskError<E>> for Failure {
     fn from(error: TaskError<E>) -> Self {
-        Trouble::of_task(&error).into()
+        ApiError::of_task(&error).into()
     }
 }
 

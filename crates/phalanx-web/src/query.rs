@@ -1,6 +1,6 @@
 //! Converts a URL's query string to the parameters of a request.
 
-use phalanx_operator::forms::{Trouble, value_of};
+use phalanx_operator::forms::{ApiError, value_of};
 use serde_json::{Map, Value};
 
 /// The default number of rows in a page. A query may ask for up to `ROWS_MAX`.
@@ -24,14 +24,14 @@ impl Query {
 
     /// Returns the JSON object of the parameters, with the types that the schema `request` gives them. The last
     /// value of a repeated parameter counts, unless it is a list. A list that has `limit` is always paged.
-    pub(crate) fn to_json(&self, path: &str, request: &Value) -> Result<Value, Trouble> {
+    pub(crate) fn to_json(&self, path: &str, request: &Value) -> Result<Value, ApiError> {
         let mut parameters = Map::new();
         for (name, text) in &self.0 {
             let Some(schema) = request["properties"].get(name) else {
                 return Err(unknown(name, path, request));
             };
             let value =
-                |schema| typed(text, schema).map_err(|error| Trouble::usage(format!("{name}: {error}")));
+                |schema| typed(text, schema).map_err(|error| ApiError::usage(format!("{name}: {error}")));
             let slot = parameters.entry(name).or_insert_with(|| Value::Array(Vec::new()));
             match (schema.get("items"), slot) {
                 (Some(item), Value::Array(list)) => list.push(value(item)?),
@@ -40,7 +40,7 @@ impl Query {
         }
         let is_missing = |name: &&String| is_required(request, name) && !parameters.contains_key(*name);
         if let Some(name) = properties(request).map(|(name, _)| name).find(is_missing) {
-            return Err(Trouble::usage(format!("the parameter {name} is missing: add ?{name}=")));
+            return Err(ApiError::usage(format!("the parameter {name} is missing: add ?{name}=")));
         }
         if request["properties"].get("limit").is_some() {
             let limit = parameters.get("limit").and_then(Value::as_u64).unwrap_or(ROWS_DEFAULT);
@@ -76,10 +76,10 @@ fn typed(text: &str, schema: &Value) -> Result<Value, String> {
     }
 }
 
-fn unknown(name: &str, path: &str, request: &Value) -> Trouble {
+fn unknown(name: &str, path: &str, request: &Value) -> ApiError {
     let known: Vec<&str> = properties(request).map(|(name, _)| name.as_str()).collect();
     let known = if known.is_empty() { "no parameters".to_owned() } else { known.join(", ") };
-    Trouble::usage(format!("unknown parameter {name}: v1/{path} takes {known}"))
+    ApiError::usage(format!("unknown parameter {name}: v1/{path} takes {known}"))
 }
 
 #[cfg(test)]

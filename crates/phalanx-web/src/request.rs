@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, Method};
 use axum::response::Response;
 use futures_util::stream::BoxStream;
 use phalanx_operator::api::{Context, Entry, Notice};
-use phalanx_operator::forms::{Code, Trouble};
+use phalanx_operator::forms::{ApiError, Code};
 use serde_json::Value;
 
 use crate::auth::AuthSession;
@@ -30,7 +30,7 @@ pub(crate) struct ApiRequest {
 }
 
 /// Invokes an operation, and returns its response with its position in a longer list.
-pub(crate) async fn invoke(entry: &Entry, cx: Context, parameters: Value) -> Result<(Value, Page), Trouble> {
+pub(crate) async fn invoke(entry: &Entry, cx: Context, parameters: Value) -> Result<(Value, Page), ApiError> {
     let page = Arc::new(Mutex::new(Page::default()));
     let reported = page.clone();
     let cx = cx.with_notices(move |notice| {
@@ -44,10 +44,13 @@ pub(crate) async fn invoke(entry: &Entry, cx: Context, parameters: Value) -> Res
 
 impl ApiRequest {
     /// Responds with a server-sent event stream. Fails if the limit of concurrent streams is reached.
-    pub(crate) fn stream(self, messages: BoxStream<'static, Message>) -> Result<Response, Trouble> {
+    pub(crate) fn stream(self, messages: BoxStream<'static, Message>) -> Result<Response, ApiError> {
         let permit = self.shared.streams.clone().try_acquire_owned();
         let permit = permit.map_err(|_| {
-            Trouble::new(Code::Unreachable, "too many open streams on this server: close some dashboard tabs")
+            ApiError::new(
+                Code::Unreachable,
+                "too many open streams on this server: close some dashboard tabs",
+            )
         })?;
         Ok(send(messages, self.session, permit))
     }

@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use phalanx_operator::forms::{Code, Trouble};
+use phalanx_operator::forms::{ApiError, Code};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
@@ -50,7 +50,7 @@ pub(crate) fn page_response(query: &Query, body: &impl Serialize, page: Page) ->
     response
 }
 
-pub(crate) fn error_response(error: &Trouble) -> Response {
+pub(crate) fn error_response(error: &ApiError) -> Response {
     let status = match error.code {
         Code::Usage => StatusCode::BAD_REQUEST,
         Code::NotFound => StatusCode::NOT_FOUND,

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use phalanx_operator::api::{Entry, Schemas, Spec, operations, parse};
-use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::ApiError;
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
 use serde::de::DeserializeOwned;
@@ -22,7 +22,7 @@ pub(crate) trait Endpoint: DeserializeOwned + JsonSchema + Send + 'static {
     /// The JSON response, or the data of one server-sent event.
     type Response: JsonSchema;
 
-    fn respond(self, request: ApiRequest) -> impl Future<Output = Result<Response, Trouble>> + Send;
+    fn respond(self, request: ApiRequest) -> impl Future<Output = Result<Response, ApiError>> + Send;
 }
 
 /// The form of a route's bodies.
@@ -40,7 +40,7 @@ pub(crate) enum Media {
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
     Operation(&'static Entry),
-    Endpoint(fn(ApiRequest, Value) -> BoxFuture<'static, Result<Response, Trouble>>),
+    Endpoint(fn(ApiRequest, Value) -> BoxFuture<'static, Result<Response, ApiError>>),
 }
 
 #[derive(Clone, Copy)]

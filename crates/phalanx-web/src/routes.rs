@@ -12,7 +12,7 @@ use axum::response::Response;
 use axum::routing::{any, get};
 use bytes::Bytes;
 use phalanx_operator::api::Input;
-use phalanx_operator::forms::{Code, Trouble};
+use phalanx_operator::forms::{ApiError, Code};
 use serde_json::Value;
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
@@ -113,13 +113,13 @@ async fn dispatch(shared: Arc<Shared>, request: Request) -> Response {
 }
 
 /// Reserves memory for a request body of up to `bytes_max` bytes. Fails if too little is left.
-fn reserve_memory(shared: &Shared, bytes_max: usize) -> Result<Option<SemaphorePermit<'_>>, Trouble> {
+fn reserve_memory(shared: &Shared, bytes_max: usize) -> Result<Option<SemaphorePermit<'_>>, ApiError> {
     let mebibytes = u32::try_from(bytes_max.div_ceil(1 << 20)).unwrap_or(u32::MAX);
     if mebibytes == 0 {
         return Ok(None);
     }
     let full = "too many request bodies are in flight: retry in a moment";
-    shared.bodies.try_acquire_many(mebibytes).map(Some).map_err(|_| Trouble::new(Code::Unreachable, full))
+    shared.bodies.try_acquire_many(mebibytes).map(Some).map_err(|_| ApiError::new(Code::Unreachable, full))
 }
 
 /// Calls a read-only route directly, without an HTTP request.
@@ -128,9 +128,9 @@ pub(crate) async fn call_read_only(
     path: &str,
     query: &str,
     session: AuthSession,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ApiError> {
     let route =
-        read_route(path).ok_or_else(|| Trouble::new(Code::NotFound, format!("no route v1/{path}")))?;
+        read_route(path).ok_or_else(|| ApiError::new(Code::NotFound, format!("no route v1/{path}")))?;
     run(shared, route, query, session, Request::new(Body::empty())).await
 }
 
@@ -140,11 +140,11 @@ async fn run(
     query: &str,
     session: AuthSession,
     request: Request,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ApiError> {
     if route.spec.issues_credential && matches!(shared.connector, Connector::Remote(..)) {
         let message = "`phalanx ui` issues no credentials, which would outlive it: use the CLI, or the API of a \
                        control node";
-        return Err(Trouble::new(Code::Denied, message));
+        return Err(ApiError::new(Code::Denied, message));
     }
     let query = Query::new(query);
     let (in_query, bytes_max) = match route.spec.input {
@@ -163,7 +163,7 @@ async fn run(
     let body = read_body(body, bytes_max).await?;
     if route.spec.input == Input::Json {
         parameters = serde_json::from_slice(&body)
-            .map_err(|error| Trouble::usage(format!("the request body is not valid JSON: {error}")))?;
+            .map_err(|error| ApiError::usage(format!("the request body is not valid JSON: {error}")))?;
     }
     let cx = shared.connector.context(&session.user).await?.with_cache_age(CACHE_AGE).with_body(body);
     match route.handler {
@@ -178,15 +178,15 @@ async fn run(
     }
 }
 
-async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Trouble> {
+async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ApiError> {
     if bytes_max == 0 {
         return Ok(Bytes::new());
     }
     let too_large = format!("the request body is larger than {bytes_max} bytes");
     if body.size_hint().lower() > bytes_max as u64 {
-        return Err(Trouble::usage(too_large));
+        return Err(ApiError::usage(too_large));
     }
     let read = timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await;
-    let read = read.map_err(|_| Trouble::usage("timed out reading the request body"))?;
-    read.map_err(|_| Trouble::usage(format!("{too_large}, or was cut off")))
+    let read = read.map_err(|_| ApiError::usage("timed out reading the request body"))?;
+    read.map_err(|_| ApiError::usage(format!("{too_large}, or was cut off")))
 }

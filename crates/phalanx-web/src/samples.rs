@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use phalanx::{CallOptions, MetricFamily, MetricValue, NodeId, NodeMetrics};
 use phalanx_operator::api::{Context, Snapshot};
-use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::ApiError;
 use phalanx_operator::{Liveness, Node};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -116,7 +116,7 @@ fn rates(before: Counts, now: Counts, seconds: f64) -> (f64, f64) {
 
 impl Samples {
     /// Returns the latest sample, or takes a new one if that is older than `INTERVAL`.
-    pub(crate) async fn latest(&self, cx: &Context, snapshot: &Snapshot) -> Result<Arc<Sample>, Trouble> {
+    pub(crate) async fn latest(&self, cx: &Context, snapshot: &Snapshot) -> Result<Arc<Sample>, ApiError> {
         let mut history = self.0.lock().await;
         let age = history.last.as_ref().map(|(at, _)| at.elapsed());
         if let (Some(age), Some(Some(newest))) = (age, history.samples.back())
@@ -213,7 +213,7 @@ impl History {
 }
 
 /// Queries the call counters of the live control nodes. Omits those that do not respond.
-async fn query_counts(cx: &Context, snapshot: &Snapshot) -> Result<BTreeMap<NodeId, Counts>, Trouble> {
+async fn query_counts(cx: &Context, snapshot: &Snapshot) -> Result<BTreeMap<NodeId, Counts>, ApiError> {
     let members = snapshot.members();
     let is_live = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
     let calls = cx.calls().await?;

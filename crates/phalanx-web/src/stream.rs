@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, unfold};
-use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::ApiError;
 use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
@@ -39,7 +39,7 @@ impl Message {
 
     /// Creates the final message of a stream that has failed.
     #[cfg_attr(not(feature = "process"), expect(dead_code, reason = "only program logs end with an error"))]
-    pub(crate) fn error(error: &Trouble) -> Self {
+    pub(crate) fn error(error: &ApiError) -> Self {
         Self::with_event(
             "error",
             json!(ErrorBody { error: error.message.clone(), code: error.code.number() }),

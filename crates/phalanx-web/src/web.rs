@@ -6,7 +6,7 @@ use axum::Router;
 use axum::http::request::Parts;
 use futures_util::future::BoxFuture;
 use phalanx::WebOrigin;
-use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::ApiError;
 use phalanx_operator::{Client, Door, Operated, Visitor};
 use tokio::sync::Semaphore;
 
@@ -51,7 +51,7 @@ impl Web {
     /// this process.
     #[doc(hidden)]
     pub fn through(
-        connect: impl Fn() -> BoxFuture<'static, Result<Client, Trouble>> + Send + Sync + 'static,
+        connect: impl Fn() -> BoxFuture<'static, Result<Client, ApiError>> + Send + Sync + 'static,
     ) -> Self {
         Self {
             connector: Connector::Remote(Arc::new(connect), Arc::default()),

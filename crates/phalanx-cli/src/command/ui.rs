@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use phalanx::{OperatorRole, Permissions, SystemEntropy};
 use phalanx_base::Entropy;
-use phalanx_operator::forms::{TimeSpan, Trouble};
+use phalanx_operator::forms::{ApiError, TimeSpan};
 use phalanx_operator::{Client, Visitor};
 use phalanx_web::{HttpServer, Web, bearer, is_same};
 use tokio::sync::{Mutex, watch};
@@ -93,7 +93,7 @@ struct NodeConnection {
 }
 
 impl NodeConnection {
-    async fn client(&self) -> Result<Client, Trouble> {
+    async fn client(&self) -> Result<Client, ApiError> {
         let mut first = self.client.lock().await;
         if let Ok(client) = first.another().await {
             return Ok(client);

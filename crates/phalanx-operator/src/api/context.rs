@@ -14,7 +14,7 @@ use super::snapshot::NodeCache;
 use super::{ApiOperation, Snapshot, envelope};
 use crate::caller::Caller;
 use crate::client::Target;
-use crate::forms::Trouble;
+use crate::forms::ApiError;
 use crate::handler::control_only;
 use crate::server::Service;
 use crate::{Calls, Client, Door, Operated, Visitor};
@@ -124,13 +124,13 @@ impl Context {
     ///
     /// # Errors
     /// Returns the operation's error, or the reason why it was refused or its outcome is unknown.
-    pub async fn invoke<O: ApiOperation>(&self, operation: O) -> Result<O::Response, Trouble> {
+    pub async fn invoke<O: ApiOperation>(&self, operation: O) -> Result<O::Response, ApiError> {
         let result = match &self.target {
             Target::InProcess(service, caller) if O::SPEC.runs_in_node => {
                 self.run_in_node(service, caller, operation).await
             }
             _ => {
-                let parameters = serde_json::to_value(&operation).map_err(Trouble::usage)?;
+                let parameters = serde_json::to_value(&operation).map_err(ApiError::usage)?;
                 match envelope::send(self, &O::SPEC, parameters).await? {
                     Some(response) => serde_json::from_value(response).map_err(envelope::unreadable),
                     None => operation.run(self).await,
@@ -151,7 +151,7 @@ impl Context {
         service: &Service,
         caller: &Caller,
         operation: O,
-    ) -> Result<O::Response, Trouble> {
+    ) -> Result<O::Response, ApiError> {
         let change = O::SPEC.is_change().then(|| (O::SPEC.action, operation.subject()));
         let required = operation.permission();
         let entry = service.admit_change(caller, &required, change, || O::SPEC.name.to_owned()).await?;
@@ -164,7 +164,9 @@ impl Context {
             counts.note(O::SPEC.action, result.is_ok());
             result
         });
-        running.await.map_err(|_| Trouble::failed("the operation was interrupted; its outcome is unknown"))?
+        running
+            .await
+            .map_err(|_| ApiError::failed("the operation was interrupted; its outcome is unknown"))?
     }
 
     /// Returns the context of an authorized operation. Its requests are still limited to the caller's
@@ -189,11 +191,11 @@ impl Context {
     }
 
     /// Returns the control node that runs the operation. Only the operation's own permission guards its use.
-    pub(super) fn control(&self) -> Result<&Control, Trouble> {
+    pub(super) fn control(&self) -> Result<&Control, ApiError> {
         match &self.node {
             Some(Operated::Control(control)) => Ok(control),
             Some(Operated::Worker { worker, .. }) => Err(control_only(worker).into()),
-            None => Err(Trouble::failed(
+            None => Err(ApiError::failed(
                 "this node is too old for the request: upgrade it, or connect to an upgraded one",
             )),
         }
@@ -203,7 +205,7 @@ impl Context {
     ///
     /// # Errors
     /// Fails if the node is unreachable.
-    pub async fn client(&self) -> Result<Client, Trouble> {
+    pub async fn client(&self) -> Result<Client, ApiError> {
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).take();
         match idle {
             Some(client) => Ok(client),
@@ -215,7 +217,7 @@ impl Context {
     ///
     /// # Errors
     /// Fails if the node is unreachable, or is not a control node.
-    pub async fn calls(&self) -> Result<Calls, Trouble> {
+    pub async fn calls(&self) -> Result<Calls, ApiError> {
         let calls = Calls::start(self.target.clone()).await?;
         Ok(self.trace.into_iter().fold(calls, Calls::in_trace))
     }
@@ -224,7 +226,7 @@ impl Context {
     ///
     /// # Errors
     /// Fails if the node is unreachable, or is not a control node.
-    pub async fn snapshot(&self) -> Result<Arc<Snapshot>, Trouble> {
+    pub async fn snapshot(&self) -> Result<Arc<Snapshot>, ApiError> {
         self.state.nodes.get(self, self.cache_age).await
     }
 

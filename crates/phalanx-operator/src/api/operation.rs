@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Context, Requirement};
-use crate::forms::Trouble;
+use crate::forms::ApiError;
 
 /// A request that an operator can make.
 ///
@@ -33,7 +33,7 @@ pub trait ApiOperation: Serialize + DeserializeOwned + JsonSchema + Send + 'stat
     }
 
     /// Does the work. Callers use [`Context::invoke`].
-    fn run(self, cx: &Context) -> impl Future<Output = Result<Self::Response, Trouble>> + Send;
+    fn run(self, cx: &Context) -> impl Future<Output = Result<Self::Response, ApiError>> + Send;
 }
 
 /// The HTTP method of an operation. Every method but `Get` makes a change.
@@ -180,7 +180,7 @@ pub struct Entry {
     /// The schemas of the operation's request and response.
     pub schemas: Schemas,
     /// Invokes the operation with parameters in JSON.
-    pub invoke: fn(Context, Value) -> BoxFuture<'static, Result<Value, Trouble>>,
+    pub invoke: fn(Context, Value) -> BoxFuture<'static, Result<Value, ApiError>>,
 }
 
 impl Entry {
@@ -190,7 +190,7 @@ impl Entry {
             schemas: Schemas::of::<O, O::Response>(),
             invoke: |cx, parameters| {
                 Box::pin(async move {
-                    serde_json::to_value(cx.invoke(parse::<O>(parameters)?).await?).map_err(Trouble::failed)
+                    serde_json::to_value(cx.invoke(parse::<O>(parameters)?).await?).map_err(ApiError::failed)
                 })
             },
         }
@@ -201,9 +201,9 @@ impl Entry {
 ///
 /// # Errors
 /// Returns a usage error that names the invalid parameter.
-pub fn parse<T: DeserializeOwned>(parameters: Value) -> Result<T, Trouble> {
+pub fn parse<T: DeserializeOwned>(parameters: Value) -> Result<T, ApiError> {
     serde_path_to_error::deserialize(parameters).map_err(|error| match error.path().iter().next() {
-        Some(parameter) => Trouble::usage(format!("{parameter}: {}", error.inner())),
-        None => Trouble::usage(error.inner()),
+        Some(parameter) => ApiError::usage(format!("{parameter}: {}", error.inner())),
+        None => ApiError::usage(error.inner()),
     })
 }

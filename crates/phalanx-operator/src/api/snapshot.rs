@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::Context;
 use super::nodes::NodeRecords;
-use crate::forms::Trouble;
+use crate::forms::ApiError;
 use crate::{ControlStatus, Member, MissingNode, Node, Nodes, Part, Status};
 
 /// The cluster's nodes and the serving node's status at one time.
@@ -25,7 +25,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    async fn fetch(cx: &Context) -> Result<Arc<Self>, Trouble> {
+    async fn fetch(cx: &Context) -> Result<Arc<Self>, ApiError> {
         let mut client = cx.client().await?;
         let (nodes, status) = (client.nodes().await?, client.status().await?);
         // An older node closes the connection on this request, in which case no missing workers are listed.
@@ -85,7 +85,7 @@ impl NodeCache {
     }
 
     /// Returns a snapshot that is at most `age_max` old. Concurrent callers share one refresh.
-    pub(super) async fn get(&self, cx: &Context, age_max: Duration) -> Result<Arc<Snapshot>, Trouble> {
+    pub(super) async fn get(&self, cx: &Context, age_max: Duration) -> Result<Arc<Snapshot>, ApiError> {
         if age_max.is_zero() {
             return Snapshot::fetch(cx).await;
         }

@@ -4,7 +4,7 @@ use std::fmt::{Debug, Display};
 
 use phalanx::{CallError, Reason, TaskError};
 
-use super::{Trouble, code_of};
+use super::{ApiError, code_of};
 
 /// Returns the message for a worker that lacks a driver. `key` is the configuration key that enables it.
 #[must_use]
@@ -12,7 +12,7 @@ pub fn driver_disabled(key: &str) -> String {
     format!("the worker does not run this job class: set {key} in the worker's configuration")
 }
 
-impl Trouble {
+impl ApiError {
     /// Converts the error of a call to the driver that the configuration key `key` enables.
     pub fn of_driver_call<E>(error: &CallError<E>, key: &str, describe: impl FnOnce(&E) -> String) -> Self {
         match error {
@@ -34,7 +34,7 @@ impl Trouble {
 }
 
 #[cfg(feature = "process")]
-impl From<CallError<phalanx_drivers::process::ProcessError>> for Trouble {
+impl From<CallError<phalanx_drivers::process::ProcessError>> for ApiError {
     fn from(error: CallError<phalanx_drivers::process::ProcessError>) -> Self {
         Self::of_driver_call(&error, "drivers.process.programs", ToString::to_string)
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Size;
 use crate::{AskError, ConnectError, Denied, Failure, FailureKind};
 
-/// The category of a [`Trouble`]. Scripts rely on the corresponding exit codes.
+/// The category of an [`ApiError`]. Scripts rely on the corresponding exit codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Code {
@@ -43,14 +43,14 @@ impl Code {
 
 /// An error of a CLI command or an HTTP API request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trouble {
+pub struct ApiError {
     /// The category of the error.
     pub code: Code,
     /// A human-readable description of the problem and its remedy.
     pub message: String,
 }
 
-impl Trouble {
+impl ApiError {
     /// Creates an error from its category and message.
     pub fn new(code: Code, message: impl fmt::Display) -> Self {
         Self { code, message: message.to_string() }
@@ -83,15 +83,15 @@ impl Trouble {
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for ApiError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Trouble {}
+impl std::error::Error for ApiError {}
 
-impl From<ConnectError> for Trouble {
+impl From<ConnectError> for ApiError {
     fn from(error: ConnectError) -> Self {
         if let Some(rejection) = certificate_error(&error) {
             return rejection;
@@ -108,7 +108,7 @@ impl From<ConnectError> for Trouble {
 
 /// Returns a [`Code::Denied`] error if the connection failed because the node rejected or does not support
 /// the certificate.
-fn certificate_error(error: &ConnectError) -> Option<Trouble> {
+fn certificate_error(error: &ConnectError) -> Option<ApiError> {
     let why = match error {
         ConnectError::Lost(error) => error.to_string(),
         ConnectError::Network(OperatorError::Connect(phalanx::ConnectError::Dial { socket, error })) => {
@@ -119,7 +119,7 @@ fn certificate_error(error: &ConnectError) -> Option<Trouble> {
                 DialError::Version { ours, theirs } if ours.common(*theirs).is_some() => {
                     let problem = "is older than 0.1.6 and does not support certificates: upgrade it, or connect \
                          to another one";
-                    return Some(Trouble::new(
+                    return Some(ApiError::new(
                         Code::Denied,
                         format!("the control node at {socket} {problem}"),
                     ));
@@ -129,7 +129,7 @@ fn certificate_error(error: &ConnectError) -> Option<Trouble> {
         }
         _ => return None,
     };
-    Denied::is_told_by(&why).then(|| Trouble::new(Code::Denied, why))
+    Denied::is_told_by(&why).then(|| ApiError::new(Code::Denied, why))
 }
 
 fn network_error_code(error: &OperatorError) -> Code {
@@ -146,7 +146,7 @@ fn network_error_code(error: &OperatorError) -> Code {
     }
 }
 
-impl From<AskError> for Trouble {
+impl From<AskError> for ApiError {
     fn from(error: AskError) -> Self {
         let code = match &error {
             AskError::Failed(failure) => match failure.kind {
@@ -162,19 +162,19 @@ impl From<AskError> for Trouble {
     }
 }
 
-impl From<Failure> for Trouble {
+impl From<Failure> for ApiError {
     fn from(failure: Failure) -> Self {
         AskError::Failed(failure).into()
     }
 }
 
-impl From<CallError<Nothing>> for Trouble {
+impl From<CallError<Nothing>> for ApiError {
     fn from(error: CallError<Nothing>) -> Self {
         Self::of_call(&error, |_| "the call failed".to_owned())
     }
 }
 
-impl From<DataError> for Trouble {
+impl From<DataError> for ApiError {
     fn from(error: DataError) -> Self {
         let code = match &error {
             DataError::NotFound(_) | DataError::NoSet(_) => Code::NotFound,
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn messages_refer_to_configuration_and_use_readable_sizes() {
-        let refused = Trouble::from(CallError::<Nothing>::NotExecuted(Reason::NoSuchClass));
+        let refused = ApiError::from(CallError::<Nothing>::NotExecuted(Reason::NoSuchClass));
         assert!(refused.message.contains("[drivers]"), "{refused}");
         let large = told(&Reason::TooLarge { bytes: 10 << 20, bytes_max: 1 << 20 });
         assert!(large.contains("10.0 MiB") && large.contains("1.0 MiB"), "{large}");

@@ -38,7 +38,7 @@ pub use phalanx_base::{TimeSpan, TimeSpanError};
 
 pub use dedup::Deduplicator;
 pub use driver_error::driver_disabled;
-pub use error::{Code, Trouble, code_of, told as reason_told};
+pub use error::{ApiError, Code, code_of, told as reason_told};
 pub use event::{EventView, event, event_name};
 pub use exit_status::{Ending, UNJUDGED, exit_told_in};
 pub use health::health;

@@ -7,7 +7,7 @@ use phalanx::{Metric, Preferences, Ranking, Requirements, Selector};
 use phalanx_data::object_of;
 use phalanx_placement::Class;
 
-use super::Trouble;
+use super::ApiError;
 
 /// The user's options that determine on which worker a task runs.
 #[derive(Debug, Clone)]
@@ -147,7 +147,7 @@ impl Choice {
     ///
     /// # Errors
     /// Fails if the selector and the object name together are too long.
-    pub fn requirements(&self, class: Option<Class>) -> Result<Requirements, Trouble> {
+    pub fn requirements(&self, class: Option<Class>) -> Result<Requirements, ApiError> {
         let requirements = Requirements {
             class,
             selector: self.selector.clone().unwrap_or_default(),
@@ -156,7 +156,7 @@ impl Choice {
             ..Requirements::default()
         };
         match &self.near {
-            Some(object) => requirements.near(object).map_err(Trouble::usage),
+            Some(object) => requirements.near(object).map_err(ApiError::usage),
             None => Ok(requirements),
         }
     }
@@ -165,7 +165,7 @@ impl Choice {
     ///
     /// # Errors
     /// Fails if there are too many preferences.
-    pub fn preferences(&self) -> Result<Preferences, Trouble> {
+    pub fn preferences(&self) -> Result<Preferences, ApiError> {
         let ranking = match self.rank {
             Rank::LeastLoaded => Ranking::LeastLoaded(self.by),
             Rank::Pack => Ranking::Pack(self.by),
@@ -177,7 +177,7 @@ impl Choice {
             .prefer
             .iter()
             .try_fold(ranked, |ranked, (selector, weight)| ranked.prefer(selector.clone(), *weight));
-        preferred.map_err(Trouble::usage)
+        preferred.map_err(ApiError::usage)
     }
 }
 

@@ -9,7 +9,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 use phalanx::{CallOptions, NodeId, OperationError, TaskId, TaskNote, WorkerHandle};
 
-use super::error::{Code, Trouble};
+use super::error::{ApiError, Code};
 use super::task_name::{Fit, TaskName, shown};
 use super::task_row::Row;
 use crate::{Calls, Client, Nodes};
@@ -99,7 +99,7 @@ pub fn unlisted(nodes: &Nodes) -> Vec<(NodeId, String)> {
 }
 
 /// Resolves a task name to a single task and its worker.
-pub async fn find(client: &mut Client, calls: &Calls, name: &TaskName) -> Result<(NodeId, TaskId), Trouble> {
+pub async fn find(client: &mut Client, calls: &Calls, name: &TaskName) -> Result<(NodeId, TaskId), ApiError> {
     if let Some(resolved) = name.whole() {
         return Ok(resolved);
     }
@@ -134,7 +134,7 @@ fn unique_match(
     name: &TaskName,
     tasks: Vec<(NodeId, TaskId)>,
     unreachable: &[(NodeId, String)],
-) -> Result<(NodeId, TaskId), Trouble> {
+) -> Result<(NodeId, TaskId), ApiError> {
     let fit = |(worker, task): &(NodeId, TaskId)| name.fits(worker, task);
     let best = tasks.iter().map(fit).max().unwrap_or(Fit::Not);
     let mut found: Vec<_> = tasks.into_iter().filter(|task| best != Fit::Not && fit(task) == best).collect();
@@ -151,14 +151,14 @@ fn unique_match(
                 }
             };
             let message = format!("no task {name}: list all tasks with `phalanx task ls --all`{missing}");
-            Err(Trouble::new(Code::NotFound, message))
+            Err(ApiError::new(Code::NotFound, message))
         }
         (Some(last), false) => {
             found.push(last);
             let names =
                 found.iter().take(NAMED_MAX).map(|(worker, task)| shown(worker, task)).collect::<Vec<_>>();
             let more = if found.len() > NAMED_MAX { " and others" } else { "" };
-            Err(Trouble::usage(format!(
+            Err(ApiError::usage(format!(
                 "{name} is ambiguous: it matches {}{more}; give more of the name",
                 names.join(" or ")
             )))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use phalanx::{Count, InstanceRecord, InstanceState, JobName, JobSpec, LostPolicy, NodeId, Requirements};
 
-use super::error::{Code, Trouble};
+use super::error::{ApiError, Code};
 use super::workers::Workers;
 use crate::api::jobs::{GetJobUpdate, JobUpdate};
 use crate::api::{Context, Text};
@@ -19,7 +19,7 @@ pub type Waits = BTreeMap<JobName, String>;
 const REASONS_MAX: usize = 50;
 
 /// Explains what a job is waiting for, or why it has failed. Returns `None` if nothing is wrong.
-pub async fn reason(client: &mut Client, details: &JobDetails) -> Result<Option<String>, Trouble> {
+pub async fn reason(client: &mut Client, details: &JobDetails) -> Result<Option<String>, ApiError> {
     explain(client, details, &mut None).await
 }
 
@@ -28,7 +28,7 @@ pub async fn reason(client: &mut Client, details: &JobDetails) -> Result<Option<
 pub async fn reasons(
     client: &mut Client,
     jobs: impl IntoIterator<Item = &JobLine>,
-) -> Result<BTreeMap<JobName, String>, Trouble> {
+) -> Result<BTreeMap<JobName, String>, ApiError> {
     let is_unsettled = |job: &&JobLine| !matches!(job.status.as_str(), "placed" | "complete" | "stopped");
     let names: Vec<JobName> =
         jobs.into_iter().filter(is_unsettled).take(REASONS_MAX).map(|job| job.name.clone()).collect();
@@ -48,7 +48,7 @@ async fn explain(
     client: &mut Client,
     details: &JobDetails,
     workers: &mut Option<Workers>,
-) -> Result<Option<String>, Trouble> {
+) -> Result<Option<String>, ApiError> {
     if details.status == "unknown" {
         return Ok(Some(
             "this control node has no majority, so it does not know which tasks are running".to_owned(),

@@ -4,7 +4,7 @@ use phalanx::{Metrics, NodeId, NodeStatus, Preferences, Requirements};
 use phalanx_base::Entropy;
 use phalanx_placement::{Class, Explanation, WorkerView, explain};
 
-use super::error::{Code, Trouble};
+use super::error::{ApiError, Code};
 use crate::{Node, Nodes};
 
 /// Parses a job class from `name/version`, the format in which workers list their classes.
@@ -57,10 +57,10 @@ impl Workers {
         &self,
         requirements: &Requirements,
         preferences: &Preferences,
-    ) -> Result<Vec<NodeId>, Trouble> {
+    ) -> Result<Vec<NodeId>, ApiError> {
         match self.explain(requirements, preferences).decision {
             Ok(choice) => Ok(choice.ranked().iter().map(|ranked| ranked.node.clone()).collect()),
-            Err(never) => Err(Trouble::new(
+            Err(never) => Err(ApiError::new(
                 Code::NotFound,
                 format!(
                     "no worker matches: {never}; `phalanx task explain` shows the reason for each worker"

@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use phalanx_data::{DataError, Reading};
-use phalanx_operator::forms::{Code, Trouble};
+use phalanx_operator::forms::{ApiError, Code};
 
 use crate::response::{empty, error_with_status};
 
@@ -28,7 +28,7 @@ pub(super) async fn respond(
     method: &Method,
     request: &HeaderMap,
     reading: Reading,
-) -> Result<Response, Trouble> {
+) -> Result<Response, ApiError> {
     let (length, may_be_stale) = (reading.entry().bytes(), reading.may_be_stale());
     let etag =
         format!("\"{}\"", reading.entry().digest().map(|digest| digest.to_string()).unwrap_or_default());
@@ -66,7 +66,7 @@ pub(super) async fn respond(
     Ok(response)
 }
 
-async fn content(method: &Method, reading: Reading, range: Range<u64>) -> Result<Response, Trouble> {
+async fn content(method: &Method, reading: Reading, range: Range<u64>) -> Result<Response, ApiError> {
     let length = range.end - range.start;
     let mut reading = reading.range(range);
     let mut response = Response::new(Body::empty());

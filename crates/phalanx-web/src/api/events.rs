@@ -10,7 +10,7 @@ use futures_util::stream::{FuturesUnordered, iter, unfold};
 use phalanx::{NodeId, SystemWallClock, WallClock};
 use phalanx_operator::api::topics::live_controls;
 use phalanx_operator::api::{Context, Spec, Text};
-use phalanx_operator::forms::{Deduplicator, EventView, ReorderBuffer, Since, Trouble};
+use phalanx_operator::forms::{ApiError, Deduplicator, EventView, ReorderBuffer, Since};
 use phalanx_operator::{Calls, Client, EventPage, EventsAsked, Failure, FailureKind};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -50,7 +50,7 @@ impl Endpoint for StreamEvents {
     const MEDIA: Media = Media::Events;
     type Response = EventView;
 
-    async fn respond(self, request: ApiRequest) -> Result<Response, Trouble> {
+    async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
         let follower = EventFollower::new(&request.cx, self).await?;
         let batches = unfold(follower, |mut follower| async move {
             let messages = follower.next().await?;
@@ -81,7 +81,7 @@ struct EventFollower {
 }
 
 impl EventFollower {
-    async fn new(cx: &Context, request: StreamEvents) -> Result<Self, Trouble> {
+    async fn new(cx: &Context, request: StreamEvents) -> Result<Self, ApiError> {
         let (mut client, calls) = (cx.client().await?, cx.calls().await?);
         let (within, single_node) = match request.since.map(|since| since.0) {
             Some(Since::Number(number)) => (Duration::ZERO, Some((client.status().await?.node.node, number))),
@@ -112,7 +112,7 @@ impl EventFollower {
     }
 
     /// Refreshes the list of control nodes, and starts polling those that have no poll in flight.
-    async fn refresh_members(&mut self) -> Result<(), Trouble> {
+    async fn refresh_members(&mut self) -> Result<(), ApiError> {
         let status = self.client.status().await?;
         self.members = match &self.single_node {
             Some((node, _)) => BTreeSet::from([node.clone()]),

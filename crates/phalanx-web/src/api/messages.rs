@@ -6,7 +6,7 @@ use futures_util::stream::unfold;
 use phalanx::OperatorRole;
 use phalanx_operator::api::topics::{MessageView, subscribe};
 use phalanx_operator::api::{Method, Spec, Text};
-use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::ApiError;
 use phalanx_topics::Filter;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -28,7 +28,7 @@ impl Endpoint for StreamMessages {
     const MEDIA: Media = Media::Events;
     type Response = MessageView;
 
-    async fn respond(self, request: ApiRequest) -> Result<Response, Trouble> {
+    async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
         let filters = self.filter.into_iter().map(|filter| filter.0).collect();
         let stream = unfold(subscribe(&request.cx, filters).await?, |mut messages| async move {
             let message = messages.next().await.ok()??;

@@ -6,7 +6,7 @@ use phalanx::OperatorRole::Run;
 use phalanx_data::DataSet;
 use phalanx_operator::api::data::{DataPath, RemovedObjects, StoredObject};
 use phalanx_operator::api::{Method, Spec, Text};
-use phalanx_operator::forms::{Code, Trouble};
+use phalanx_operator::forms::{ApiError, Code};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -33,7 +33,7 @@ impl Endpoint for DownloadObject {
     const MEDIA: Media = Media::Download;
     type Response = ();
 
-    async fn respond(self, request: ApiRequest) -> Result<Response, Trouble> {
+    async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
         let reading = set_of(&self.name, &request).await?.open(&self.name.path).await?;
         download::respond(&request.method, &request.headers, reading).await
     }
@@ -53,7 +53,7 @@ impl Endpoint for UploadObject {
     const MEDIA: Media = Media::Upload;
     type Response = StoredObject;
 
-    async fn respond(self, request: ApiRequest) -> Result<Response, Trouble> {
+    async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
         if let Some(refusal) = refuse_conditional(&request) {
             return Ok(refusal);
         }
@@ -77,7 +77,7 @@ impl Endpoint for RemoveObject {
     const MEDIA: Media = Media::Json;
     type Response = RemovedObjects;
 
-    async fn respond(self, request: ApiRequest) -> Result<Response, Trouble> {
+    async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
         if let Some(refusal) = refuse_conditional(&request) {
             return Ok(refusal);
         }
@@ -87,9 +87,9 @@ impl Endpoint for RemoveObject {
 }
 
 /// Returns the set that holds `object`. Fails if `object` is a set or a directory.
-async fn set_of(object: &DataPath, request: &ApiRequest) -> Result<DataSet, Trouble> {
+async fn set_of(object: &DataPath, request: &ApiRequest) -> Result<DataSet, ApiError> {
     if object.is_directory() {
-        return Err(Trouble::usage(format!("{object} is not an object name: use SET/NAME")));
+        return Err(ApiError::usage(format!("{object} is not an object name: use SET/NAME")));
     }
     Ok(request.cx.calls().await?.data(object.set.clone()))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::response::Response;
 use phalanx::NodeId;
 use phalanx_operator::api::{Snapshot, Spec, Text};
-use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::ApiError;
 use phalanx_operator::{Liveness, Member};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -58,7 +58,7 @@ impl Endpoint for GetOverview {
     const MEDIA: Media = Media::Json;
     type Response = Overview;
 
-    async fn respond(self, request: ApiRequest) -> Result<Response, Trouble> {
+    async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
         let (snapshot, now) = sample(&request).await?;
         let jobs = request.cx.client().await?.jobs().await?;
         let control = |member: &Member| ControlSummary {
@@ -100,13 +100,13 @@ impl Endpoint for GetMetrics {
     const MEDIA: Media = Media::Json;
     type Response = MetricHistory;
 
-    async fn respond(self, request: ApiRequest) -> Result<Response, Trouble> {
+    async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
         sample(&request).await?;
         Ok(json_response(&request.shared.samples.history(self.node.as_deref()).await))
     }
 }
 
-async fn sample(request: &ApiRequest) -> Result<(Arc<Snapshot>, Arc<Sample>), Trouble> {
+async fn sample(request: &ApiRequest) -> Result<(Arc<Snapshot>, Arc<Sample>), ApiError> {
     let snapshot = request.cx.clone().with_cache_age(CACHE_AGE).snapshot().await?;
     let sample = request.shared.samples.latest(&request.cx, &snapshot).await?;
     Ok((snapshot, sample))

@@ -8,7 +8,7 @@ use phalanx_drivers::process::{Exit, LogState};
 use phalanx_operator::api::tasks::program::{RETRY_TIMEOUT, read_log};
 use phalanx_operator::api::tasks::resolve;
 use phalanx_operator::api::{Method, Spec, Text};
-use phalanx_operator::forms::{TaskLogEvent, TaskName, Trouble};
+use phalanx_operator::forms::{ApiError, TaskLogEvent, TaskName};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -35,7 +35,7 @@ impl Endpoint for StreamTaskLog {
     const MEDIA: Media = Media::Events;
     type Response = TaskLogEvent;
 
-    async fn respond(self, request: ApiRequest) -> Result<Response, Trouble> {
+    async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
         let (worker, task) = resolve(&request.cx, &self.task).await?;
         let options = CallOptions { idempotent: true, patience: RETRY_TIMEOUT, ..CallOptions::default() };
         let log = LogReader { worker: worker.with(options), task, follow: self.follow };
@@ -58,7 +58,7 @@ struct LogReader {
 
 impl LogReader {
     /// Returns the messages of the page at `from`, and the offset of the next page unless the stream ends.
-    async fn page(&self, from: u64, waits: bool) -> Result<(Vec<Message>, Option<u64>), Trouble> {
+    async fn page(&self, from: u64, waits: bool) -> Result<(Vec<Message>, Option<u64>), ApiError> {
         let (page, reason) = read_log(&self.worker, &self.task, from, waits).await?;
         let gap = page.gap.map(|gap| TaskLogEvent::gap(gap, &reason));
         let exit = match page.state {

@@ -7,7 +7,7 @@ use axum::response::Response;
 use futures_util::StreamExt;
 use futures_util::stream::{iter, unfold};
 use phalanx_operator::api::{Context, Spec};
-use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::ApiError;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
@@ -60,13 +60,13 @@ pub(super) struct WatchList {
 type Rows = (Vec<(String, Value)>, Option<usize>);
 
 /// Returns the page of the list at `path` that the query selects.
-async fn rows(cx: &Context, path: &str, query: &Query) -> Result<Rows, Trouble> {
+async fn rows(cx: &Context, path: &str, query: &Query) -> Result<Rows, ApiError> {
     let key =
         [("nodes", "node"), ("tasks", "task"), ("jobs", "name")].into_iter().find(|(list, _)| *list == path);
     let (Some((_, key)), Some((Route { handler: Handler::Operation(entry), .. }, schema))) =
         (key, read_route(path))
     else {
-        return Err(Trouble::usage("list: use nodes, tasks or jobs"));
+        return Err(ApiError::usage("list: use nodes, tasks or jobs"));
     };
     let (body, page) = invoke(entry, cx.clone(), query.known_to(schema).to_json(path, schema)?).await?;
     let rows = body.get(path).unwrap_or(&body).as_array().into_iter().flatten();
@@ -110,7 +110,7 @@ impl Endpoint for WatchList {
     const MEDIA: Media = Media::Events;
     type Response = Value;
 
-    async fn respond(self, request: ApiRequest) -> Result<Response, Trouble> {
+    async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
         let (cx, list) = (request.cx.clone().with_cache_age(CACHE_AGE), self.list.trim().to_lowercase());
         let (changes, mut sent) = (cx.changes(), SentState::default());
         let mut first = sent.update(rows(&cx, &list, &request.query).await?);

@@ -15,7 +15,7 @@ use std::time::Duration;
 use phalanx::{
     ClusterEvent, Control, Entropy, NodeId, NodeSummary, OperatorRole, Permissions, SystemEntropy,
 };
-use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::ApiError;
 use phalanx_operator::forms::leaving::{DrainKind, Leaving, Listener};
 use phalanx_operator::{Door, Visitor};
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ struct Provisioner {
     cluster: String,
     plan: Plan,
     is_acting: bool,
-    drains: JoinSet<(NodeId, Result<(), Trouble>)>,
+    drains: JoinSet<(NodeId, Result<(), ApiError>)>,
     draining: BTreeMap<NodeId, AbortHandle>,
 }
 
@@ -173,7 +173,7 @@ impl Provisioner {
         self.draining.insert(worker, drain);
     }
 
-    async fn handle_drained(&mut self, worker: &NodeId, outcome: Result<(), Trouble>) {
+    async fn handle_drained(&mut self, worker: &NodeId, outcome: Result<(), ApiError>) {
         // The drain may have ended just before it was cancelled.
         if self.draining.remove(worker).is_some() {
             match outcome {
@@ -183,7 +183,7 @@ impl Provisioner {
         }
     }
 
-    fn keep(&mut self, worker: &NodeId, reason: &Trouble) {
+    fn keep(&mut self, worker: &NodeId, reason: &ApiError) {
         tracing::info!(%worker, %reason, "cannot drain an idle worker; will retry later");
         self.plan.handle_drain_failed(now(), worker);
     }
@@ -238,7 +238,7 @@ impl Provisioner {
 
 /// Creates the operation that drains a worker. `phalanx node drain` uses the same operation, so the same
 /// safety checks apply.
-async fn drain_operation(control: &Control, worker: &NodeId) -> Result<Leaving<Quiet>, Trouble> {
+async fn drain_operation(control: &Control, worker: &NodeId) -> Result<Leaving<Quiet>, ApiError> {
     let client =
         Door::new(control).client(Visitor::new("provision", Permissions::new(OperatorRole::Admin))).await?;
     Ok(Leaving::new(client, worker, Quiet).await?.with_kind(DrainKind::ScaleDown))
@@ -248,7 +248,7 @@ async fn drain_operation(control: &Control, worker: &NodeId) -> Result<Leaving<Q
 struct Quiet;
 
 impl Listener for Quiet {
-    fn hear(&mut self, _: &Value, _: &[String], _: bool) -> Result<(), Trouble> {
+    fn hear(&mut self, _: &Value, _: &[String], _: bool) -> Result<(), ApiError> {
         Ok(())
     }
 }

@@ -10,7 +10,7 @@ mod upload;
 use clap::{Args, Subcommand};
 use phalanx_data::{DataError, DataSet};
 use phalanx_operator::api::data::DataPath;
-use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::ApiError;
 
 use crate::exit::Failure;
 use crate::target::Target;
@@ -76,12 +76,12 @@ async fn connect(target: &Target, path: &DataPath) -> Result<DataSet, Failure> {
 
 impl From<DataError> for Failure {
     fn from(error: DataError) -> Self {
-        Trouble::from(error).into()
+        ApiError::from(error).into()
     }
 }
 
 impl From<phalanx_operator::Failure> for Failure {
     fn from(failure: phalanx_operator::Failure) -> Self {
-        Trouble::from(failure).into()
+        ApiError::from(failure).into()
     }
 }

@@ -9,7 +9,7 @@ use phalanx::NodeId;
 use phalanx_drivers::docker::load;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::docker::{ImageView, ListImages, PullImage};
-use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::ApiError;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, stdin};
 
@@ -95,7 +95,7 @@ impl Load {
             Box::new(file.map_err(|error| Failure::usage(format!("{}: {error}", self.file.display())))?)
         };
         let worker = self.target.calls().await?.worker(&self.node);
-        let loaded = load(&worker, chunks(archive)).await.map_err(Trouble::from)?;
+        let loaded = load(&worker, chunks(archive)).await.map_err(ApiError::from)?;
         match self.format.output {
             Format::Json => print_json(&json!({"images": loaded})),
             Format::Table => print(&loaded.iter().map(|image| format!("{image}\n")).collect::<String>()),

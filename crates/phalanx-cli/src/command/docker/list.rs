@@ -53,7 +53,7 @@ fn table(containers: &[ContainerView]) -> Table {
 mod tests {
     use phalanx_drivers::docker::{Listed, Orphan};
     use phalanx_operator::api::docker::ContainerList;
-    use phalanx_operator::forms::Trouble;
+    use phalanx_operator::forms::ApiError;
     use serde_json::json;
 
     use super::*;
@@ -81,7 +81,7 @@ mod tests {
         ];
         let containers = containers.map(|listed| ContainerView::new(&id("worker-1"), listed));
         let mut list = ContainerList::new(containers.to_vec());
-        list.add_unreachable(&id("worker-2"), &Trouble::failed("the deadline passed"));
+        list.add_unreachable(&id("worker-2"), &ApiError::failed("the deadline passed"));
         insta::assert_snapshot!(format!("{}\n{:#}", table(&containers).render(false), json!(list)));
         assert!(list.error.unwrap().message.starts_with("worker-2 did not respond"));
         insta::assert_snapshot!(table(&containers).at_widths());

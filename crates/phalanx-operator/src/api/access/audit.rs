@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::topics::controls::{Responses, sort_and_limit};
 use crate::api::{ApiOperation, Context, Method, Notice, Spec, Text};
 use crate::audit::AuditQuery;
-use crate::forms::{Since, Trouble, time};
+use crate::forms::{ApiError, Since, time};
 use crate::message::{ReplyV2, RequestV2};
 use crate::{AskError, AuditEntry, Calls, Failure, FailureKind};
 
@@ -59,10 +59,10 @@ impl ApiOperation for ListAuditEntries {
     const SPEC: Spec = Spec::new("list_audit_entries", Method::Get, "audit", Admin).in_caller();
     type Response = AuditEntryList;
 
-    async fn run(self, cx: &Context) -> Result<AuditEntryList, Trouble> {
+    async fn run(self, cx: &Context) -> Result<AuditEntryList, ApiError> {
         let since = self.since.map_or(SINCE_DEFAULT, |since| since.0).unix_ms(SystemWallClock.unix_ms());
         let since =
-            since.ok_or_else(|| Trouble::usage("since: expected a duration such as 1d, or a time"))?;
+            since.ok_or_else(|| ApiError::usage("since: expected a duration such as 1d, or a time"))?;
         let since_unix_ms = self.after.map_or(since, |after| after.saturating_add(1));
         let query = AuditQuery { since_unix_ms, who: self.who, after: None };
         let responses =

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::audit::{AuditEntryList, AuditEntryView, ListAuditEntries};
 use super::{ApiOperation, Context, Entry, Method, Spec, Text};
-use crate::forms::{TimeSpan, Trouble, time};
+use crate::forms::{ApiError, TimeSpan, time};
 use crate::{AskError, FailureKind, OperatorPassport};
 
 pub(super) const OPERATIONS: &[Entry] = &[
@@ -33,10 +33,10 @@ const TOKENS_UNSUPPORTED: &str =
     "this control node runs an older version that does not support tokens: connect to an upgraded one";
 
 /// Converts a request's error, with the message `unsupported` if the node is too old for the request.
-fn explain<T>(result: Result<T, AskError>, unsupported: &str) -> Result<T, Trouble> {
+fn explain<T>(result: Result<T, AskError>, unsupported: &str) -> Result<T, ApiError> {
     match result {
         Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => {
-            Err(Trouble::failed(unsupported))
+            Err(ApiError::failed(unsupported))
         }
         result => Ok(result?),
     }
@@ -46,10 +46,10 @@ fn explain<T>(result: Result<T, AskError>, unsupported: &str) -> Result<T, Troub
 ///
 /// # Errors
 /// Returns a usage error if the list is invalid, or the role is not `run`.
-pub fn permissions(role: OperatorRole, classes: &[String]) -> Result<Permissions, Trouble> {
+pub fn permissions(role: OperatorRole, classes: &[String]) -> Result<Permissions, ApiError> {
     match classes {
         [] => Ok(Permissions::new(role)),
-        classes => Permissions::for_classes(role, classes).map_err(Trouble::usage),
+        classes => Permissions::for_classes(role, classes).map_err(ApiError::usage),
     }
 }
 
@@ -64,10 +64,10 @@ pub fn role_and_classes(permissions: Option<&Permissions>) -> (Option<String>, O
 ///
 /// # Errors
 /// Returns a usage error that starts with the parameter's name.
-pub fn invitation_lifetime(within: Option<Text<TimeSpan>>) -> Result<Duration, Trouble> {
+pub fn invitation_lifetime(within: Option<Text<TimeSpan>>) -> Result<Duration, ApiError> {
     let within = within.map_or(INVITATION_LIFETIME_DEFAULT, |within| within.0);
     if within.is_zero() || *within > Certificates::INVITATION_LIFE_MAX {
-        return Err(Trouble::usage(format!("within {within}: must be between 1s and 24h")));
+        return Err(ApiError::usage(format!("within {within}: must be between 1s and 24h")));
     }
     Ok(*within)
 }
@@ -118,7 +118,7 @@ impl ApiOperation for InviteOperator {
     const SPEC: Spec = Spec::post("invite_operator", "operator/invite", Admin).in_caller().credential();
     type Response = InvitationView;
 
-    async fn run(self, cx: &Context) -> Result<InvitationView, Trouble> {
+    async fn run(self, cx: &Context) -> Result<InvitationView, ApiError> {
         let (permissions, lifetime) =
             (permissions(*self.role, &self.classes)?, invitation_lifetime(self.within)?);
         let invitation = cx.client().await?.invite(self.name.0, permissions, lifetime).await;
@@ -143,7 +143,7 @@ impl ApiOperation for InviteWorker {
     const SPEC: Spec = Spec::post("invite_worker", "worker/invite", Admin).in_caller().credential();
     type Response = InvitationView;
 
-    async fn run(self, cx: &Context) -> Result<InvitationView, Trouble> {
+    async fn run(self, cx: &Context) -> Result<InvitationView, ApiError> {
         let lifetime = invitation_lifetime(self.within)?;
         let invitation = cx.client().await?.invite_worker(self.name.0, lifetime).await;
         Ok(InvitationView::new(explain(invitation, CERTIFICATES_UNSUPPORTED)?, self.reach))
@@ -182,7 +182,7 @@ impl ApiOperation for ListCertificates {
     const SPEC: Spec = Spec::new("list_certificates", Method::Get, "certificates", Admin);
     type Response = Vec<CertificateView>;
 
-    async fn run(self, cx: &Context) -> Result<Vec<CertificateView>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<CertificateView>, ApiError> {
         let certificates = explain(cx.client().await?.passports().await, CERTIFICATES_UNSUPPORTED)?;
         let now = SystemWallClock.unix_ms();
         let views = certificates.iter().map(|certificate| {
@@ -229,7 +229,7 @@ impl ApiOperation for RevokeAccess {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<RevokedName, Trouble> {
+    async fn run(self, cx: &Context) -> Result<RevokedName, ApiError> {
         let (name, mut client) = (self.name.0, cx.client().await?);
         explain(client.revoke(name.clone()).await, CERTIFICATES_UNSUPPORTED)?;
         // The revocation stands even if this request fails, as it may for operators who revoke themselves.
@@ -272,7 +272,7 @@ pub struct TokenView {
     pub until: String,
 }
 
-fn token_view(created: Result<(String, OperatorToken), AskError>) -> Result<TokenView, Trouble> {
+fn token_view(created: Result<(String, OperatorToken), AskError>) -> Result<TokenView, ApiError> {
     let (token, claims) = explain(created, TOKENS_UNSUPPORTED)?;
     let (may, classes) = role_and_classes(Some(&claims.rights));
     let (name, until) = (claims.name.to_string(), time(claims.until_unix_ms));
@@ -289,7 +289,7 @@ impl ApiOperation for CreateToken {
         format!("{} {permissions}", self.name)
     }
 
-    async fn run(self, cx: &Context) -> Result<TokenView, Trouble> {
+    async fn run(self, cx: &Context) -> Result<TokenView, ApiError> {
         let permissions = permissions(*self.role, &self.classes)?;
         let lifetime = self.within.map_or(TOKEN_LIFETIME_DEFAULT, |within| within.0);
         token_view(cx.client().await?.make_token_of(self.name.0, permissions, *lifetime).await)
@@ -306,6 +306,6 @@ pub async fn create_own_token(
     cx: &Context,
     permissions: Option<Permissions>,
     lifetime: Duration,
-) -> Result<TokenView, Trouble> {
+) -> Result<TokenView, ApiError> {
     token_view(cx.client().await?.make_token(permissions, lifetime).await)
 }

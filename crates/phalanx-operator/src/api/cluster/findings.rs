@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ApiOperation, Context, Spec};
-use crate::forms::{Trouble, reasons};
+use crate::forms::{ApiError, reasons};
 use crate::{Calls, Client, Facts, Finding, JobFacts, Liveness, Part, examine};
 
 /// The maximum number of workers whose metrics are collected: enough to reveal a problem that affects all of
@@ -41,7 +41,7 @@ impl ApiOperation for ListFindings {
     const SPEC: Spec = Spec::get("list_findings", "findings");
     type Response = Vec<FindingView>;
 
-    async fn run(self, cx: &Context) -> Result<Vec<FindingView>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<FindingView>, ApiError> {
         Ok(FindingView::all(&gather(cx.client().await?).await?))
     }
 }
@@ -63,7 +63,7 @@ impl FindingView {
 
 /// Collects diagnostic facts from the connected node, and through it from the other nodes. Facts that an
 /// older node cannot provide are omitted.
-pub async fn gather(mut client: Client) -> Result<Facts, Trouble> {
+pub async fn gather(mut client: Client) -> Result<Facts, ApiError> {
     let mut facts = Facts::default();
     let status = client.status().await?;
     if let Part::Control(control) = &status.part {
@@ -93,7 +93,7 @@ async fn collect_metrics(
     facts: &mut Facts,
     client: &mut Client,
     controls: &BTreeSet<NodeId>,
-) -> Result<(), Trouble> {
+) -> Result<(), ApiError> {
     let calls = client.calls().await?;
     let nodes = client.nodes().await?.nodes.into_iter().map(|node| node.node);
     let workers = nodes.filter(|node| !controls.contains(node)).take(WORKERS_MAX);

@@ -15,7 +15,7 @@ pub use self::findings::{FindingView, ListFindings, gather};
 pub use self::status::{ControlView, DiscoveryView, GetDiscovery, GetStatus, MemberView, StatusView};
 use super::{ApiOperation, Context, Entry, Notice, Spec, Text};
 use crate::REQUEST_BYTES_MAX;
-use crate::forms::Trouble;
+use crate::forms::ApiError;
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<GetStatus>(),
@@ -55,7 +55,7 @@ impl ApiOperation for JoinCluster {
         self.address.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
     }
 
-    async fn run(self, cx: &Context) -> Result<Vec<JoinOutcome>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<JoinOutcome>, ApiError> {
         let addresses = self.address.into_iter().map(|address| address.0).collect();
         let outcomes = cx.client().await?.join(addresses).await?.into_iter().map(|joined| JoinOutcome {
             address: joined.address.to_string(),
@@ -85,7 +85,7 @@ impl ApiOperation for LeaveCluster {
     const SPEC: Spec = Spec::post("leave_cluster", "cluster/leave", Admin).in_caller();
     type Response = LeftNode;
 
-    async fn run(self, cx: &Context) -> Result<LeftNode, Trouble> {
+    async fn run(self, cx: &Context) -> Result<LeftNode, ApiError> {
         let mut client = cx.client().await?;
         let node = client.status().await?.node.node.to_string();
         client.leave().await?;
@@ -93,7 +93,7 @@ impl ApiOperation for LeaveCluster {
             let lines = vec![format!("{node} is leaving")];
             cx.notify(Notice::Progress { json: serde_json::Value::Null, lines, is_last: true });
             timeout(LEAVE_TIMEOUT, client.closed()).await.map_err(|_| {
-                Trouble::failed("timed out waiting for the node to leave: see its log for the cause")
+                ApiError::failed("timed out waiting for the node to leave: see its log for the cause")
             })?;
         }
         Ok(LeftNode { node, left: true })
@@ -122,7 +122,7 @@ impl ApiOperation for RemoveControlNode {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<RemovedNode, Trouble> {
+    async fn run(self, cx: &Context) -> Result<RemovedNode, ApiError> {
         cx.client().await?.remove(self.name.0.clone()).await?;
         Ok(RemovedNode { node: self.name.to_string(), removed: true })
     }
@@ -146,7 +146,7 @@ impl ApiOperation for Broadcast {
     const SPEC: Spec = Spec::post("broadcast", "cluster/publish", Admin).with_body(REQUEST_BYTES_MAX);
     type Response = BroadcastMessage;
 
-    async fn run(self, cx: &Context) -> Result<BroadcastMessage, Trouble> {
+    async fn run(self, cx: &Context) -> Result<BroadcastMessage, ApiError> {
         cx.client().await?.publish(&self.name, cx.body()).await?;
         Ok(BroadcastMessage { name: self.name, payload_bytes: cx.body().len() })
     }

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ApiOperation, Context, Spec};
-use crate::forms::{Trouble, time, word};
+use crate::forms::{ApiError, time, word};
 use crate::{ControlStatus, Formation, Member, NodeNotice, Part, Status};
 
 /// Get the serving node's status and its view of the cluster.
@@ -16,7 +16,7 @@ impl ApiOperation for GetStatus {
     const SPEC: Spec = Spec::get("get_status", "status");
     type Response = StatusView;
 
-    async fn run(self, cx: &Context) -> Result<StatusView, Trouble> {
+    async fn run(self, cx: &Context) -> Result<StatusView, ApiError> {
         let mut client = cx.client().await?;
         let status = client.status().await?;
         Ok(StatusView::new(&status, &client.notices().await?))
@@ -33,7 +33,7 @@ impl ApiOperation for GetDiscovery {
     const SPEC: Spec = Spec::get("get_discovery", "discovery");
     type Response = DiscoveryView;
 
-    async fn run(self, cx: &Context) -> Result<DiscoveryView, Trouble> {
+    async fn run(self, cx: &Context) -> Result<DiscoveryView, ApiError> {
         Ok(GetStatus {}.run(cx).await?.control.map(|control| control.discovery).unwrap_or_default())
     }
 }

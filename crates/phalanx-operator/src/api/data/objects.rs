@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::views::ObjectVersion;
 use super::{DataPath, DataSetView, ObjectView};
 use crate::api::{ApiOperation, Context, Method, Notice, Spec, Text};
-use crate::forms::Trouble;
+use crate::forms::ApiError;
 
 /// Maximum number of concurrent object removals.
 const REMOVE_CONCURRENCY: usize = 32;
@@ -47,7 +47,7 @@ impl ApiOperation for ListData {
     const SPEC: Spec = Spec::get("list_data", "data").in_caller();
     type Response = Vec<DataRow>;
 
-    async fn run(self, cx: &Context) -> Result<Vec<DataRow>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<DataRow>, ApiError> {
         let calls = cx.calls().await?;
         let Some(place) = &self.place else {
             let sets = calls.data_sets().await?;
@@ -57,12 +57,12 @@ impl ApiOperation for ListData {
                 .collect());
         };
         if self.delimiter.as_ref().is_some_and(|delimiter| delimiter != "/") {
-            return Err(Trouble::usage("delimiter: only / is supported"));
+            return Err(ApiError::usage("delimiter: only / is supported"));
         }
         // The cursor is the name of an object, or of a directory with its slash.
         let start =
             self.after.as_deref().map(|after| ObjectName::new(after.strip_suffix('/').unwrap_or(after)));
-        let start = start.transpose().map_err(|error| Trouble::usage(format!("after: {error}")))?;
+        let start = start.transpose().map_err(|error| ApiError::usage(format!("after: {error}")))?;
         let prefix = place.prefix();
         let listing = calls.data(place.set.clone()).list_after(&prefix, start.as_ref()).await?;
         let (rows, next) = self.page(listing, &prefix).await?;
@@ -119,7 +119,7 @@ impl ApiOperation for ListObjectVersions {
     const SPEC: Spec = Spec::new("list_object_versions", Method::Get, "data/history", Run).in_caller();
     type Response = Vec<ObjectVersion>;
 
-    async fn run(self, cx: &Context) -> Result<Vec<ObjectVersion>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<ObjectVersion>, ApiError> {
         let DataPath { set, path } = self.name.0;
         let versions = cx.calls().await?.data(set).history(&path).await?;
         Ok(versions.iter().map(|version| (&version.entry).into()).collect())
@@ -144,7 +144,7 @@ impl ApiOperation for RemoveObjects {
     const SPEC: Spec = Spec::new("remove_objects", Method::Delete, "data/objects", Run).in_caller();
     type Response = RemovedObjects;
 
-    async fn run(self, cx: &Context) -> Result<RemovedObjects, Trouble> {
+    async fn run(self, cx: &Context) -> Result<RemovedObjects, ApiError> {
         let set = &cx.calls().await?.data(self.place.set.clone());
         let mut listing = set.list(&self.place.prefix()).await?;
         let objects =

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{OrphanedSetView, data_permission};
 use crate::api::{ApiOperation, Context, Requirement, Spec, Text};
-use crate::forms::{Code, Trouble};
+use crate::forms::{ApiError, Code};
 
 /// Verify every replica of every object against its hash.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -44,7 +44,7 @@ impl ApiOperation for ScrubData {
     const SPEC: Spec = Spec::post("scrub_data", "data/scrub", Run).in_caller();
     type Response = ScrubReport;
 
-    async fn run(self, cx: &Context) -> Result<ScrubReport, Trouble> {
+    async fn run(self, cx: &Context) -> Result<ScrubReport, ApiError> {
         let calls = cx.calls().await?;
         let sets = match self.set.as_deref() {
             Some(set) => vec![set.clone()],
@@ -52,12 +52,12 @@ impl ApiOperation for ScrubData {
         };
         let mut report = ScrubReport::default();
         for set in sets {
-            let Some(workers) = calls.data(set.clone()).scrub().await.map_err(Trouble::failed)? else {
+            let Some(workers) = calls.data(set.clone()).scrub().await.map_err(ApiError::failed)? else {
                 if self.set.is_none() {
                     continue;
                 }
                 let message = format!("set {set} not found: run `phalanx data ls` to list the sets");
-                return Err(Trouble::new(Code::NotFound, message));
+                return Err(ApiError::new(Code::NotFound, message));
             };
             if calls.data_set_health(&set).await?.unavailable().next().is_some() {
                 report.unavailable.push(set.to_string());
@@ -102,7 +102,7 @@ impl ApiOperation for AcknowledgeLostIndex {
         self.node.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<AcknowledgedIndexLoss, Trouble> {
+    async fn run(self, cx: &Context) -> Result<AcknowledgedIndexLoss, ApiError> {
         cx.calls().await?.acknowledge_lost_data_index(&self.node).await?;
         Ok(AcknowledgedIndexLoss { node: self.node.to_string(), acknowledged: true })
     }
@@ -117,7 +117,7 @@ impl ApiOperation for ListOrphanedSets {
     const SPEC: Spec = Spec::get("list_orphaned_sets", "data/orphans");
     type Response = Vec<OrphanedSetView>;
 
-    async fn run(self, cx: &Context) -> Result<Vec<OrphanedSetView>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<OrphanedSetView>, ApiError> {
         Ok(cx.calls().await?.orphaned_data_sets().await?.into_iter().map(Into::into).collect())
     }
 }
@@ -154,7 +154,7 @@ impl ApiOperation for AdoptDataSet {
         self.set.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<AdoptedDataSet, Trouble> {
+    async fn run(self, cx: &Context) -> Result<AdoptedDataSet, ApiError> {
         let found = cx.calls().await?.adopt_data_set(&self.set, self.force).await?.map(Into::into);
         Ok(AdoptedDataSet { set: self.set.to_string(), adopted: true, found })
     }
@@ -187,7 +187,7 @@ impl ApiOperation for AcceptDataLoss {
         self.set.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<AcceptedDataLoss, Trouble> {
+    async fn run(self, cx: &Context) -> Result<AcceptedDataLoss, ApiError> {
         let shards = cx.calls().await?.accept_data_loss(&self.set).await?;
         Ok(AcceptedDataLoss { set: self.set.to_string(), shards: shards.into_iter().map(u8::from).collect() })
     }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{DataSetHealth, DataSetView, data_permission};
 use crate::Calls;
 use crate::api::{ApiOperation, Context, Method, Requirement, Spec, Text};
-use crate::forms::{TimeSpan, Trouble};
+use crate::forms::{ApiError, TimeSpan};
 
 /// Interval between checks of a move's progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ impl ApiOperation for CreateDataSet {
         self.set.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<DataSetView, Trouble> {
+    async fn run(self, cx: &Context) -> Result<DataSetView, ApiError> {
         let calls = cx.calls().await?;
         let sets = if self.change { calls.data_sets().await? } else { Vec::new() };
         let current = sets.into_iter().find(|(set, _)| *set == *self.set);
@@ -82,7 +82,7 @@ impl CreateDataSet {
     ///
     /// # Errors
     /// Returns a usage error if the resulting policy is invalid.
-    pub fn applied_to(&self, mut policy: Policy) -> Result<Policy, Trouble> {
+    pub fn applied_to(&self, mut policy: Policy) -> Result<Policy, ApiError> {
         for setting in &self.unset {
             match setting {
                 DataSetSetting::Keep => policy.keep_ms = None,
@@ -91,7 +91,7 @@ impl CreateDataSet {
             }
         }
         if let Some(rank) = &self.rank {
-            policy.rank = parse_rank(rank).map_err(|error| Trouble::usage(format!("rank: {error}")))?;
+            policy.rank = parse_rank(rank).map_err(|error| ApiError::usage(format!("rank: {error}")))?;
         }
         let milliseconds = |time: Text<TimeSpan>| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         policy.copies = self.replicas.unwrap_or(policy.copies);
@@ -99,7 +99,7 @@ impl CreateDataSet {
         policy.selector = self.r#where.as_deref().cloned().unwrap_or(policy.selector);
         policy.keep_ms = self.keep.map(milliseconds).or(policy.keep_ms);
         policy.replace_after_ms = self.replace_after.map_or(policy.replace_after_ms, milliseconds);
-        policy.check().map_err(Trouble::usage)?;
+        policy.check().map_err(ApiError::usage)?;
         Ok(policy)
     }
 }
@@ -139,7 +139,7 @@ impl ApiOperation for RemoveDataSet {
         self.set.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<RemovedDataSet, Trouble> {
+    async fn run(self, cx: &Context) -> Result<RemovedDataSet, ApiError> {
         cx.calls().await?.remove_data_set(&self.set).await?;
         Ok(RemovedDataSet { set: self.set.to_string(), removed: true })
     }
@@ -157,7 +157,7 @@ impl ApiOperation for GetDataSetHealth {
     const SPEC: Spec = Spec::get("get_data_set_health", "data/health");
     type Response = DataSetHealth;
 
-    async fn run(self, cx: &Context) -> Result<DataSetHealth, Trouble> {
+    async fn run(self, cx: &Context) -> Result<DataSetHealth, ApiError> {
         Ok(DataSetHealth::new(&self.set, &cx.calls().await?.data_set_health(&self.set).await?))
     }
 }
@@ -189,11 +189,11 @@ impl ApiOperation for MoveDataSet {
     const SPEC: Spec = Spec::post("move_data_set", "data/move", Run).in_caller();
     type Response = DataSetExclusion;
 
-    async fn run(self, cx: &Context) -> Result<DataSetExclusion, Trouble> {
+    async fn run(self, cx: &Context) -> Result<DataSetExclusion, ApiError> {
         let (worker, avoided) = match (self.from, self.allow) {
             (Some(worker), None) => (worker.0, true),
             (None, Some(worker)) => (worker.0, false),
-            _ => return Err(Trouble::usage("specify the worker with either ?from= or ?allow=")),
+            _ => return Err(ApiError::usage("specify the worker with either ?from= or ?allow=")),
         };
         let calls = cx.calls().await?;
         calls.avoid_data_worker(&self.set, worker.clone(), avoided).await?;
@@ -209,7 +209,7 @@ async fn wait_for_move(
     set: &SetName,
     worker: &NodeId,
     limit: TimeSpan,
-) -> Result<(), Trouble> {
+) -> Result<(), ApiError> {
     let start = Instant::now();
     loop {
         let shards = calls.data_set_status(set).await?;
@@ -221,7 +221,7 @@ async fn wait_for_move(
         }
         if start.elapsed() >= *limit {
             let (count, noun) = (remaining.len(), if remaining.len() == 1 { "shard" } else { "shards" });
-            return Err(Trouble::failed(format!(
+            return Err(ApiError::failed(format!(
                 "{worker} still holds {count} {noun} of {set} after {limit} ({remaining:?}): check that another \
                  worker has free capacity"
             )));

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::api::{ApiOperation, Context, Method, Spec, Text};
-use crate::forms::{Code, MountWord, PortWord, PullWord, TaskName, TimeSpan, Trouble, find, hex, shown};
+use crate::forms::{ApiError, Code, MountWord, PortWord, PullWord, TaskName, TimeSpan, find, hex, shown};
 
 /// Interval between checks of whether the worker has accepted a container.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -111,7 +111,7 @@ impl ApiOperation for RunContainer {
     const SPEC: Spec = Spec::post("run_container", "docker/container/run", Run).with_json().in_caller();
     type Response = StartedContainer;
 
-    async fn run(self, cx: &Context) -> Result<StartedContainer, Trouble> {
+    async fn run(self, cx: &Context) -> Result<StartedContainer, ApiError> {
         let worker = cx.calls().await?.worker(&self.node.0);
         let container = start(&worker, self.into()).await?;
         Ok(StartedContainer {
@@ -125,7 +125,7 @@ impl ApiOperation for RunContainer {
 ///
 /// # Errors
 /// Fails if the worker is unreachable, or cannot start the container.
-pub async fn start(worker: &WorkerHandle, spec: docker::Run) -> Result<Container, Trouble> {
+pub async fn start(worker: &WorkerHandle, spec: docker::Run) -> Result<Container, ApiError> {
     let container = docker::run(worker, spec).await?;
     let reader = worker.clone().with(CallOptions { patience: START_RETRY_TIMEOUT, ..CallOptions::default() });
     let started = async {
@@ -140,7 +140,7 @@ pub async fn start(worker: &WorkerHandle, spec: docker::Run) -> Result<Container
     };
     tokio::select! {
         biased;
-        end = container.finished() => { end.map_err(|error| Trouble::of_task(&error))?; }
+        end = container.finished() => { end.map_err(|error| ApiError::of_task(&error))?; }
         started = started => started?,
     }
     Ok(container)
@@ -200,7 +200,7 @@ impl ApiOperation for ExecInContainer {
     const SPEC: Spec = Spec::post("exec_in_container", "docker/container/exec", Run).with_json().in_caller();
     type Response = ContainerExecOutput;
 
-    async fn run(self, cx: &Context) -> Result<ContainerExecOutput, Trouble> {
+    async fn run(self, cx: &Context) -> Result<ContainerExecOutput, ApiError> {
         let calls = cx.calls().await?;
         let (node, task) = find(&mut cx.client().await?, &calls, &self.task).await?;
         let deadline = self.timeout.map_or(EXEC_TIMEOUT, |Text(timeout)| timeout.0);
@@ -233,19 +233,19 @@ impl ApiOperation for RemoveContainer {
     const SPEC: Spec = Spec::new("remove_container", Method::Delete, "docker/container", Run).in_caller();
     type Response = RemovedContainer;
 
-    async fn run(self, cx: &Context) -> Result<RemovedContainer, Trouble> {
+    async fn run(self, cx: &Context) -> Result<RemovedContainer, ApiError> {
         let Self { node, container: prefix } = self;
         let worker = cx.calls().await?.worker(&node.0);
         let mut orphans = docker::orphans(&worker).await?;
         orphans.retain(|orphan| orphan.container.starts_with(&prefix));
         let Some(orphan) = orphans.pop() else {
-            return Err(Trouble::new(
+            return Err(ApiError::new(
                 Code::NotFound,
                 format!("{node} has no container {prefix} without a task"),
             ));
         };
         if !orphans.is_empty() {
-            return Err(Trouble::usage(format!(
+            return Err(ApiError::usage(format!(
                 "{prefix} matches several containers: use a longer ID prefix"
             )));
         }

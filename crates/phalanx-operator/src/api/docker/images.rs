@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{created, with_query_timeout};
 use crate::api::{ApiOperation, Context, Method, Spec, Text};
-use crate::forms::Trouble;
+use crate::forms::ApiError;
 
 /// List the Docker images on a worker that its configuration allows.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -36,7 +36,7 @@ impl ApiOperation for ListImages {
     const SPEC: Spec = Spec::new("list_images", Method::Get, "docker/images", Run).in_caller();
     type Response = Vec<ImageView>;
 
-    async fn run(self, cx: &Context) -> Result<Vec<ImageView>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<ImageView>, ApiError> {
         let worker = with_query_timeout(cx.calls().await?.worker(&self.node.0));
         Ok(images(&worker).await?.into_iter().map(Into::into).collect())
     }
@@ -62,7 +62,7 @@ impl ApiOperation for PullImage {
     const SPEC: Spec = Spec::post("pull_image", "docker/image/pull", Run).in_caller();
     type Response = PulledImage;
 
-    async fn run(self, cx: &Context) -> Result<PulledImage, Trouble> {
+    async fn run(self, cx: &Context) -> Result<PulledImage, ApiError> {
         let id = pull(&cx.calls().await?.worker(&self.node.0), &self.image).await?;
         Ok(PulledImage { image: self.image, id })
     }

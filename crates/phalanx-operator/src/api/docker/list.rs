@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{created, with_query_timeout};
 use crate::Calls;
 use crate::api::{ApiOperation, Context, Method, Spec, Text};
-use crate::forms::{Code, TaskName, Trouble, find, shown};
+use crate::forms::{ApiError, Code, TaskName, find, shown};
 
 /// Maximum numbers of workers and of containers that are queried concurrently. Each query is a request to a
 /// Docker daemon.
@@ -36,7 +36,7 @@ pub struct ContainerList<T> {
     pub silent: Vec<String>,
     /// The errors of those nodes, one per line.
     #[serde(skip)]
-    pub error: Option<Trouble>,
+    pub error: Option<ApiError>,
 }
 
 impl<T> ContainerList<T> {
@@ -47,9 +47,9 @@ impl<T> ContainerList<T> {
     }
 
     /// Records that a node did not respond. The list's error is `NotFound` only if that holds for each node.
-    pub fn add_unreachable(&mut self, node: &NodeId, reason: &Trouble) {
+    pub fn add_unreachable(&mut self, node: &NodeId, reason: &ApiError) {
         let line = format!("{node} did not respond, so its containers are not listed: {reason}");
-        let error = self.error.get_or_insert_with(|| Trouble::new(Code::NotFound, ""));
+        let error = self.error.get_or_insert_with(|| ApiError::new(Code::NotFound, ""));
         error.code = if reason.code == Code::NotFound { error.code } else { Code::Failed };
         error.message.extend([if self.silent.is_empty() { "" } else { "\n" }, &line]);
         self.silent.push(node.to_string());
@@ -97,7 +97,7 @@ impl ApiOperation for ListContainers {
     const SPEC: Spec = Spec::new("list_containers", Method::Get, "docker/containers", Run).in_caller();
     type Response = ContainerList<ContainerView>;
 
-    async fn run(self, cx: &Context) -> Result<Self::Response, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Self::Response, ApiError> {
         let workers = self.node.into_iter().map(|node| node.0).collect();
         let ContainerList { containers, silent, error } = query(cx, &cx.calls().await?, workers).await?;
         let containers = containers.into_iter().map(|(node, listed)| ContainerView::new(&node, listed));
@@ -115,12 +115,12 @@ async fn query(
     cx: &Context,
     calls: &Calls,
     mut workers: Vec<NodeId>,
-) -> Result<ContainerList<(NodeId, Listed)>, Trouble> {
+) -> Result<ContainerList<(NodeId, Listed)>, ApiError> {
     let mut found = ContainerList::new(Vec::new());
     if workers.is_empty() {
         let nodes = cx.client().await?.nodes().await?;
         for node in &nodes.silent {
-            found.add_unreachable(node, &Trouble::failed("cannot list its workers"));
+            found.add_unreachable(node, &ApiError::failed("cannot list its workers"));
         }
         workers.extend(nodes.nodes.into_iter().filter(|node| has_class(&node.classes)).map(|node| node.node));
     }
@@ -171,7 +171,7 @@ impl ApiOperation for GetContainerStats {
     const SPEC: Spec = Spec::new("get_container_stats", Method::Get, "docker/stats", Run).in_caller();
     type Response = ContainerList<ContainerUsage>;
 
-    async fn run(self, cx: &Context) -> Result<Self::Response, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Self::Response, ApiError> {
         let calls = cx.calls().await?;
         let (mut tasks, mut usage) = (Vec::<(NodeId, TaskId)>::new(), ContainerList::new(Vec::new()));
         if self.task.is_empty() {

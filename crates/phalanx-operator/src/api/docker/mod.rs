@@ -13,7 +13,7 @@ pub use self::containers::{ContainerExecOutput, ExecInContainer, RemoveContainer
 pub use self::images::{ImageView, ListImages, PullImage};
 pub use self::list::{ContainerList, ContainerUsage, ContainerView, GetContainerStats, ListContainers};
 use super::Entry;
-use crate::forms::{Trouble, time};
+use crate::forms::{ApiError, time};
 
 /// Timeout for a query to a worker. An unreachable worker is reported instead of waited for.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,13 +38,13 @@ fn created(created_s: u64) -> String {
     time(created_s.saturating_mul(1_000))
 }
 
-impl From<CallError<DockerError>> for Trouble {
+impl From<CallError<DockerError>> for ApiError {
     fn from(error: CallError<DockerError>) -> Self {
         Self::of_driver_call(&error, "drivers.docker.images", ToString::to_string)
     }
 }
 
-impl From<ImageError> for Trouble {
+impl From<ImageError> for ApiError {
     fn from(error: ImageError) -> Self {
         match error {
             ImageError::Start(error) => error.into(),

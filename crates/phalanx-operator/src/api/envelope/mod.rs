@@ -16,7 +16,7 @@ use super::{Context, Notice, Spec, operations};
 use crate::caller::Caller;
 use crate::channel::Channel;
 use crate::client::Target;
-use crate::forms::Trouble;
+use crate::forms::ApiError;
 use crate::limits::PAGE_BYTES_MAX;
 use crate::message::{Envelope, ReplyV2, RequestV2};
 use crate::server::Service;
@@ -38,11 +38,15 @@ enum Line {
     /// A [`Notice`], which a client skips if it does not know its kind.
     Notice(Value),
     Response(Value),
-    Error(Trouble),
+    Error(ApiError),
 }
 
 /// Has the node run an operation. Returns `None` if the operation must run in this process instead.
-pub(super) async fn send(cx: &Context, spec: &Spec, mut parameters: Value) -> Result<Option<Value>, Trouble> {
+pub(super) async fn send(
+    cx: &Context,
+    spec: &Spec,
+    mut parameters: Value,
+) -> Result<Option<Value>, ApiError> {
     if !spec.runs_in_node {
         return Ok(None);
     }
@@ -78,8 +82,8 @@ pub(super) async fn send(cx: &Context, spec: &Spec, mut parameters: Value) -> Re
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-pub(super) fn unreadable(error: serde_json::Error) -> Trouble {
-    Trouble::failed(format!("{} ({error})", AskError::Unexpected))
+pub(super) fn unreadable(error: serde_json::Error) -> ApiError {
+    ApiError::failed(format!("{} ({error})", AskError::Unexpected))
 }
 
 /// Serves `message` if it is an operation that this node runs, and returns whether it is.
@@ -100,7 +104,7 @@ pub(crate) async fn serve(
         .with_trace(envelope.trace.and_then(|trace| trace.parse().ok()))
         .with_notices(move |notice| drop(sender.try_send(notice)));
     let mut running = std::pin::pin!(async {
-        (entry.invoke)(cx, serde_json::from_str(&envelope.parameters).map_err(Trouble::usage)?).await
+        (entry.invoke)(cx, serde_json::from_str(&envelope.parameters).map_err(ApiError::usage)?).await
     });
     let result = loop {
         tokio::select! {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::file::{FILE_BYTES_MAX, spec_in_body};
 use crate::JobDetails;
 use crate::api::{ApiOperation, Context, Method, Requirement, Spec, Text};
-use crate::forms::Trouble;
+use crate::forms::ApiError;
 use crate::job::change_failure;
 
 /// The versions of a job after a change.
@@ -35,7 +35,7 @@ impl ApiOperation for ApplyJob {
     const SPEC: Spec = Spec::new("apply_job", Method::Put, "job", Run).with_body(FILE_BYTES_MAX);
     type Response = JobVersion;
 
-    async fn run(self, cx: &Context) -> Result<JobVersion, Trouble> {
+    async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
         let spec = spec_in_body(cx)?;
         Ok(cx.client().await?.apply_job(spec).await?.into())
     }
@@ -63,11 +63,11 @@ impl ApiOperation for ScaleJob {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<JobVersion, Trouble> {
+    async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
         let mut client = cx.client().await?;
         let spec = client.job(self.name.0).await?.spec;
         if spec.count == Count::PerNode {
-            return Err(Trouble::failed(format!(
+            return Err(ApiError::failed(format!(
                 "cannot scale {}: it is a per-node job; apply it with a numeric count instead",
                 spec.name
             )));
@@ -96,7 +96,7 @@ impl ApiOperation for StopJob {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<JobVersion, Trouble> {
+    async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
         let mut client = cx.client().await?;
         let spec = client.job(self.name.0).await?.spec;
         Ok(client.apply_job(JobSpec { stopped: true, ..spec }).await?.into())
@@ -123,7 +123,7 @@ impl ApiOperation for StartJob {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<JobVersion, Trouble> {
+    async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
         let mut client = cx.client().await?;
         let JobDetails { spec, instances, more, .. } = client.job(self.name.0).await?;
         let may_have_failed = more > 0 || instances.iter().any(|record| record.has_failed(&spec));
@@ -155,18 +155,18 @@ impl ApiOperation for RestartJob {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<JobVersion, Trouble> {
+    async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
         let restarted = restarting_node(cx)?.jobs().restart(&self.name).await;
         Ok(restarted.map_err(|error| change_failure(&error))?.into())
     }
 }
 
 /// Like [`Context::control`], but the error for a node older than 0.1.13 names the workaround.
-fn restarting_node(cx: &Context) -> Result<&Control, Trouble> {
+fn restarting_node(cx: &Context) -> Result<&Control, ApiError> {
     if cx.is_in_node() {
         return cx.control();
     }
-    Err(Trouble::failed(
+    Err(ApiError::failed(
         "this control node cannot restart or retry instances: upgrade it, or use `phalanx job stop` and then \
          `phalanx job start`",
     ))
@@ -199,7 +199,7 @@ impl ApiOperation for RemoveJob {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<RemovedJob, Trouble> {
+    async fn run(self, cx: &Context) -> Result<RemovedJob, ApiError> {
         cx.client().await?.remove_job(self.name.0.clone()).await?;
         Ok(RemovedJob { name: self.name.to_string(), gone: false })
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::toml_table;
 use crate::api::{ApiOperation, Context, Spec, Text};
-use crate::forms::{Size, Trouble, file_of, is_redacted, job_of};
+use crate::forms::{ApiError, Size, file_of, is_redacted, job_of};
 use crate::{AskError, FailureKind};
 
 /// The size limit of a job file. The cluster would reject a larger job anyway.
@@ -19,21 +19,21 @@ pub const FILE_BYTES_MAX: usize = 64 << 10;
 ///
 /// # Errors
 /// Returns a usage error with one line per problem. Each has `source`, and the line number or key.
-pub fn parse_job_file(source: &str, bytes: &[u8]) -> Result<JobSpec, Trouble> {
+pub fn parse_job_file(source: &str, bytes: &[u8]) -> Result<JobSpec, ApiError> {
     if bytes.len() > FILE_BYTES_MAX {
         let limit = Size(FILE_BYTES_MAX as u64);
-        return Err(Trouble::usage(format!("{source}: too large for a job file: the limit is {limit}")));
+        return Err(ApiError::usage(format!("{source}: too large for a job file: the limit is {limit}")));
     }
-    let text = saved_text(bytes).map_err(|error| Trouble::usage(format!("{source}: {error}")))?;
-    let table =
-        toml_table(&text).map_err(|(line, message)| Trouble::usage(format!("{source}:{line}: {message}")))?;
+    let text = saved_text(bytes).map_err(|error| ApiError::usage(format!("{source}: {error}")))?;
+    let table = toml_table(&text)
+        .map_err(|(line, message)| ApiError::usage(format!("{source}:{line}: {message}")))?;
     job_of(table).map_err(|errors| {
         let lines: Vec<String> = errors.iter().map(|error| format!("{source}: {error}")).collect();
-        Trouble::usage(lines.join("\n"))
+        ApiError::usage(lines.join("\n"))
     })
 }
 
-pub(super) fn spec_in_body(cx: &Context) -> Result<JobSpec, Trouble> {
+pub(super) fn spec_in_body(cx: &Context) -> Result<JobSpec, ApiError> {
     parse_job_file("job file", &cx.body())
 }
 
@@ -61,7 +61,7 @@ impl ApiOperation for ShowJob {
     const SPEC: Spec = Spec::get("show_job", "job/file");
     type Response = JobDefinition;
 
-    async fn run(self, cx: &Context) -> Result<JobDefinition, Trouble> {
+    async fn run(self, cx: &Context) -> Result<JobDefinition, ApiError> {
         let spec = cx.client().await?.job(self.name.0).await?.spec;
         let file = file_of(&spec);
         Ok(JobDefinition {
@@ -109,7 +109,7 @@ impl ApiOperation for DiffJob {
     const SPEC: Spec = Spec::post("diff_job", "job/diff", Read).with_body(FILE_BYTES_MAX);
     type Response = JobDiff;
 
-    async fn run(self, cx: &Context) -> Result<JobDiff, Trouble> {
+    async fn run(self, cx: &Context) -> Result<JobDiff, ApiError> {
         let new = spec_in_body(cx)?;
         let current = match cx.client().await?.job(new.name.clone()).await {
             Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => None,

@@ -17,7 +17,7 @@ pub use self::file::{DiffJob, FILE_BYTES_MAX, JobDiff, JobEffect, ShowJob, parse
 pub use self::toml_file::toml_table;
 pub use self::views::{HealthCheckView, JobCount, JobDescription, JobInstance, JobSummary, RunTimes};
 use super::{ApiOperation, Context, Entry, Notice, Spec, Text};
-use crate::forms::{Trouble, reason, reasons};
+use crate::forms::{ApiError, reason, reasons};
 use crate::job::change_failure;
 use crate::{Calls, JobLine};
 
@@ -59,7 +59,7 @@ impl ApiOperation for ListJobs {
     const SPEC: Spec = Spec::get("list_jobs", "jobs");
     type Response = Vec<JobSummary>;
 
-    async fn run(self, cx: &Context) -> Result<Vec<JobSummary>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<JobSummary>, ApiError> {
         let mut client = cx.client().await?;
         let mut jobs = client.jobs().await?;
         jobs.retain(|job| {
@@ -89,7 +89,7 @@ impl ApiOperation for DescribeJob {
     const SPEC: Spec = Spec::get("describe_job", "job");
     type Response = JobDescription;
 
-    async fn run(self, cx: &Context) -> Result<JobDescription, Trouble> {
+    async fn run(self, cx: &Context) -> Result<JobDescription, ApiError> {
         let mut client = cx.client().await?;
         let details = client.job(self.name.0).await?;
         let waits = reason(&mut client, &details).await?;
@@ -131,7 +131,7 @@ impl ApiOperation for GetJobUpdate {
     const SPEC: Spec = Spec::get("get_job_update", "job/update");
     type Response = JobUpdate;
 
-    async fn run(self, cx: &Context) -> Result<JobUpdate, Trouble> {
+    async fn run(self, cx: &Context) -> Result<JobUpdate, ApiError> {
         let jobs = cx.control()?.jobs();
         let job = jobs.job(&self.name).await;
         let job = job.ok_or_else(|| change_failure(&JobChangeError::NotFound(self.name.0)))?;

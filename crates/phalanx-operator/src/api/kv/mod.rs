@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec, Text};
-use crate::forms::{Code, Size, Trouble, hex};
+use crate::forms::{ApiError, Code, Size, hex};
 
 pub(super) const OPERATIONS: &[Entry] =
     &[Entry::of::<ListKeys>(), Entry::of::<GetKey>(), Entry::of::<PutKey>(), Entry::of::<RemoveKey>()];
@@ -68,7 +68,7 @@ impl ApiOperation for ListKeys {
     const SPEC: Spec = Spec::new("list_keys", Method::Get, "kv/keys", Run).in_caller();
     type Response = Vec<KeyView>;
 
-    async fn run(self, cx: &Context) -> Result<Vec<KeyView>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<KeyView>, ApiError> {
         let (client, limit) = (client(cx, &self.node).await?, self.limit.unwrap_or(usize::MAX));
         let (mut keys, mut has_more) = (Vec::<KeyView>::new(), true);
         while has_more && keys.len() < limit {
@@ -112,7 +112,7 @@ impl ApiOperation for GetKey {
     const SPEC: Spec = Spec::new("get_key", Method::Get, "kv/key", Run).in_caller();
     type Response = KeyValue;
 
-    async fn run(self, cx: &Context) -> Result<KeyValue, Trouble> {
+    async fn run(self, cx: &Context) -> Result<KeyValue, ApiError> {
         let found = client(cx, &self.node).await?.get(&self.key).await?;
         let found = found.ok_or_else(|| key_not_found(&self.node, &self.key))?;
         Ok(KeyValue {
@@ -150,12 +150,14 @@ impl ApiOperation for PutKey {
     const SPEC: Spec = Spec::new("put_key", Method::Put, "kv/key", Run).with_body(VALUE_BYTES_CEILING);
     type Response = StoredKey;
 
-    async fn run(self, cx: &Context) -> Result<StoredKey, Trouble> {
+    async fn run(self, cx: &Context) -> Result<StoredKey, ApiError> {
         let condition = match (self.if_version, self.if_absent) {
             (None, false) => Condition::Always,
             (None, true) => Condition::Absent,
             (Some(Text(KeyVersion(version))), false) => Condition::Is(version),
-            (Some(_), true) => return Err(Trouble::usage("if_absent and if_version conflict: use only one")),
+            (Some(_), true) => {
+                return Err(ApiError::usage("if_absent and if_version conflict: use only one"));
+            }
         };
         let version = client(cx, &self.node).await?.put_if(&self.key, cx.body(), condition).await?;
         Ok(StoredKey { key: self.key, version: Text(KeyVersion(version)) })
@@ -184,7 +186,7 @@ impl ApiOperation for RemoveKey {
     const SPEC: Spec = Spec::new("remove_key", Method::Delete, "kv/key", Run).in_caller();
     type Response = RemovedKey;
 
-    async fn run(self, cx: &Context) -> Result<RemovedKey, Trouble> {
+    async fn run(self, cx: &Context) -> Result<RemovedKey, ApiError> {
         let condition = self.if_version.map_or(Condition::Always, |Text(version)| Condition::Is(version.0));
         if !client(cx, &self.node).await?.delete(&self.key, condition).await? {
             return Err(key_not_found(&self.node, &self.key));
@@ -193,18 +195,18 @@ impl ApiOperation for RemoveKey {
     }
 }
 
-async fn client(cx: &Context, node: &NodeId) -> Result<KvClient, Trouble> {
+async fn client(cx: &Context, node: &NodeId) -> Result<KvClient, ApiError> {
     Ok(KvClient::new(cx.calls().await?.worker(node)))
 }
 
-fn key_not_found(node: &NodeId, key: &str) -> Trouble {
-    Trouble::new(
+fn key_not_found(node: &NodeId, key: &str) -> ApiError {
+    ApiError::new(
         Code::NotFound,
         format!("{node} has no key {key:?}: run `phalanx kv ls {node}` to list its keys"),
     )
 }
 
-impl From<CallError<KvError>> for Trouble {
+impl From<CallError<KvError>> for ApiError {
     fn from(error: CallError<KvError>) -> Self {
         Self::of_driver_call(&error, "drivers.kv.enabled", message)
     }
@@ -245,7 +247,7 @@ mod tests {
 
     #[test]
     fn limit_errors_name_the_configuration_key() {
-        let disabled = Trouble::from(CallError::<KvError>::NotExecuted(Reason::NoSuchClass));
+        let disabled = ApiError::from(CallError::<KvError>::NotExecuted(Reason::NoSuchClass));
         assert!(disabled.message.contains("drivers.kv.enabled"), "{disabled}");
         for (error, fragments) in [
             (

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::topics::controls::{Responses, check_complete, sort_and_limit, topics_response};
 use super::{ApiOperation, Context, Entry, Notice, Spec};
-use crate::forms::{Code, Trouble, time};
+use crate::forms::{ApiError, Code, time};
 use crate::message::{ReplyV2, RequestV2};
 use crate::mqtt::{MqttReply, MqttRequest};
 use crate::{AskError, Calls, Failure, FailureKind, MqttClient};
@@ -97,7 +97,7 @@ impl ApiOperation for ListMqttClients {
     const SPEC: Spec = Spec::get("list_mqtt_clients", "mqtt/clients").in_caller();
     type Response = MqttClientList;
 
-    async fn run(self, cx: &Context) -> Result<MqttClientList, Trouble> {
+    async fn run(self, cx: &Context) -> Result<MqttClientList, ApiError> {
         let responses = Responses::query(cx, |calls, node| self.fetch(calls, node)).await?;
         let responses = responses.skip_unsupported(|text| cx.warn(text))?;
         let silent = responses.silent();
@@ -130,10 +130,10 @@ impl ListMqttClients {
     }
 }
 
-fn not_found(client: &str) -> Trouble {
+fn not_found(client: &str) -> ApiError {
     let message =
         format!("no control node has an MQTT client {client:?}: run `phalanx mqtt ls` to list the clients");
-    Trouble::new(Code::NotFound, message)
+    ApiError::new(Code::NotFound, message)
 }
 
 /// Get an MQTT client's sessions.
@@ -156,7 +156,7 @@ impl ApiOperation for DescribeMqttClient {
     const SPEC: Spec = Spec::get("describe_mqtt_client", "mqtt/client");
     type Response = MqttClientDescription;
 
-    async fn run(self, cx: &Context) -> Result<MqttClientDescription, Trouble> {
+    async fn run(self, cx: &Context) -> Result<MqttClientDescription, ApiError> {
         let id = self.client.as_str();
         let responses =
             Responses::query(cx, |calls, node| async move { calls.mqtt_client_of(&node, id).await });
@@ -196,7 +196,7 @@ impl ApiOperation for KickMqttClient {
         self.client.clone()
     }
 
-    async fn run(self, cx: &Context) -> Result<KickedMqttClient, Trouble> {
+    async fn run(self, cx: &Context) -> Result<KickedMqttClient, ApiError> {
         let id = self.client.as_str();
         let responses =
             Responses::query(cx, |calls, node| async move { calls.kick_mqtt_client_of(&node, id).await });
@@ -239,7 +239,7 @@ impl ApiOperation for ShowMqttPassword {
         self.client.clone()
     }
 
-    async fn run(self, cx: &Context) -> Result<MqttCredentials, Trouble> {
+    async fn run(self, cx: &Context) -> Result<MqttCredentials, ApiError> {
         let password = topics_response(cx, cx.client().await?.mqtt_password(&self.client).await).await?;
         Ok(MqttCredentials { client: Some(self.client), user: None, password })
     }
@@ -275,8 +275,8 @@ impl ApiOperation for ShowMqttUserPassword {
         self.user.clone()
     }
 
-    async fn run(self, cx: &Context) -> Result<MqttCredentials, Trouble> {
-        let user = user_name(&self.user).map_err(|error| Trouble::usage(format!("user: {error}")))?;
+    async fn run(self, cx: &Context) -> Result<MqttCredentials, ApiError> {
+        let user = user_name(&self.user).map_err(|error| ApiError::usage(format!("user: {error}")))?;
         let password = topics_response(cx, cx.client().await?.mqtt_user_password(&user).await).await?;
         Ok(MqttCredentials { client: None, user: Some(user), password })
     }

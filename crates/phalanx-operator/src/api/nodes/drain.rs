@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::api::{ApiOperation, Context, Entry, Notice, Spec, Text};
 use crate::forms::leaving::{DrainKind, DrainProgress, Leaving, Listener, explain};
-use crate::forms::{Code, TimeSpan, Trouble, shown};
+use crate::forms::{ApiError, Code, TimeSpan, shown};
 
 pub(in crate::api) const OPERATIONS: &[Entry] = &[
     Entry::of::<DrainNode>(),
@@ -63,7 +63,7 @@ impl ApiOperation for DrainNode {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<DrainProgress, Trouble> {
+    async fn run(self, cx: &Context) -> Result<DrainProgress, ApiError> {
         let deadline = self.deadline.map_or(DEADLINE, |deadline| **deadline);
         let force = self.force.then(|| self.grace.map_or(JobSpec::STOP_GRACE, |grace| **grace));
         let kind = if self.persist { DrainKind::PersistRequested } else { DrainKind::UntilRestart };
@@ -95,7 +95,7 @@ impl ApiOperation for StopNode {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<DrainProgress, Trouble> {
+    async fn run(self, cx: &Context) -> Result<DrainProgress, ApiError> {
         let deadline = self.deadline;
         let stop = move |mut worker: Leaving<_>| async move {
             match deadline {
@@ -119,7 +119,7 @@ impl ApiOperation for GetNodeProgress {
     const SPEC: Spec = Spec::get("get_node_progress", "node/progress");
     type Response = DrainProgress;
 
-    async fn run(self, cx: &Context) -> Result<DrainProgress, Trouble> {
+    async fn run(self, cx: &Context) -> Result<DrainProgress, ApiError> {
         let worker = cx.calls().await?.worker(&self.name.0);
         let mut progress = DrainProgress::new(&self.name, &worker.stop_progress().await?);
         if progress.tasks > 0 {
@@ -154,11 +154,11 @@ impl ApiOperation for WaitForNode {
     const SPEC: Spec = Spec::get("wait_for_node", "node/wait");
     type Response = StoppedNode;
 
-    async fn run(self, cx: &Context) -> Result<StoppedNode, Trouble> {
+    async fn run(self, cx: &Context) -> Result<StoppedNode, ApiError> {
         let (node, key) = (self.name.to_string(), (self.name.0, self.stop));
         let mut progress = cx.state.drains.watch(&key).ok_or_else(|| {
             let work = if self.stop { "stop" } else { "drain" };
-            Trouble::new(
+            ApiError::new(
                 Code::NotFound,
                 format!("this control node has no {work} of {node}: start one first"),
             )
@@ -180,8 +180,8 @@ impl ApiOperation for WaitForNode {
     }
 }
 
-fn cancelled(node: &NodeId) -> Trouble {
-    Trouble::failed(format!("the drain was cancelled: {node} was made ready"))
+fn cancelled(node: &NodeId) -> ApiError {
+    ApiError::failed(format!("the drain was cancelled: {node} was made ready"))
 }
 
 /// A worker, and whether it is being stopped instead of drained.
@@ -193,11 +193,11 @@ struct Progress {
     reports: VecDeque<Notice>,
     /// The number of reports so far.
     count: usize,
-    outcome: Option<(Instant, Result<(), Trouble>)>,
+    outcome: Option<(Instant, Result<(), ApiError>)>,
 }
 
 impl Listener for watch::Sender<Progress> {
-    fn hear(&mut self, json: &Value, lines: &[String], is_last: bool) -> Result<(), Trouble> {
+    fn hear(&mut self, json: &Value, lines: &[String], is_last: bool) -> Result<(), ApiError> {
         let report = Notice::Progress { json: json.clone(), lines: lines.to_vec(), is_last };
         if self.borrow().reports.back() != Some(&report) {
             self.send_modify(|progress| {
@@ -211,11 +211,11 @@ impl Listener for watch::Sender<Progress> {
 }
 
 /// Starts `work` in the background in place of an earlier one, and returns its first progress report.
-async fn start<Work: Future<Output = Result<(), Trouble>> + Send + 'static>(
+async fn start<Work: Future<Output = Result<(), ApiError>> + Send + 'static>(
     cx: &Context,
     key: Key,
     work: impl FnOnce(Leaving<watch::Sender<Progress>>) -> Work,
-) -> Result<DrainProgress, Trouble> {
+) -> Result<DrainProgress, ApiError> {
     let (node, (sender, mut progress)) = (key.0.clone(), watch::channel(Progress::default()));
     let work = work(Leaving::new(cx.client().await?, &node, sender.clone()).await?);
     let name = node.clone();
@@ -230,7 +230,7 @@ async fn start<Work: Future<Output = Result<(), Trouble>> + Send + 'static>(
     drop(progress.wait_for(|progress| progress.count > 0 || progress.outcome.is_some()).await);
     let Progress { mut reports, outcome, .. } = progress.borrow().clone();
     match (reports.pop_front(), outcome) {
-        (Some(Notice::Progress { json, .. }), _) => serde_json::from_value(json).map_err(Trouble::failed),
+        (Some(Notice::Progress { json, .. }), _) => serde_json::from_value(json).map_err(ApiError::failed),
         (_, Some((_, Err(error)))) => Err(error),
         _ => Ok(DrainProgress::new(&node, &cx.calls().await?.worker(&node).stop_progress().await?)),
     }
@@ -255,7 +255,7 @@ impl Drains {
         key: Key,
         progress: watch::Receiver<Progress>,
         work: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ApiError> {
         let mut all = self.all();
         let ended_at = |running: &Running| running.progress.borrow().outcome.as_ref().map(|(at, _)| *at);
         if all.len() >= RUNNING_MAX {
@@ -266,7 +266,7 @@ impl Drains {
         {
             let message =
                 format!("this control node already runs {RUNNING_MAX} drains: wait, or use another one");
-            return Err(Trouble::new(Code::Unreachable, message));
+            return Err(ApiError::new(Code::Unreachable, message));
         }
         all.insert(key, Running { progress, _task: AbortOnDropHandle::new(tokio::spawn(work)) });
         Ok(())

@@ -16,7 +16,7 @@ pub use self::views::{
     InstanceView, LastSeen, NodeDescription, NodeRecords, NodeView, UsageView, WorkerView,
 };
 use super::{ApiOperation, Context, Entry, Notice, Snapshot, Spec, Text};
-use crate::forms::{Trouble, word};
+use crate::forms::{ApiError, word};
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListNodes>(),
@@ -54,7 +54,7 @@ impl ApiOperation for ListNodes {
     const SPEC: Spec = Spec::get("list_nodes", "nodes");
     type Response = NodeList;
 
-    async fn run(self, cx: &Context) -> Result<NodeList, Trouble> {
+    async fn run(self, cx: &Context) -> Result<NodeList, ApiError> {
         let (list, page) = self.select(&*cx.snapshot().await?);
         cx.notify(page);
         Ok(list)
@@ -98,7 +98,7 @@ impl ApiOperation for DescribeNode {
     const SPEC: Spec = Spec::get("describe_node", "node");
     type Response = NodeDescription;
 
-    async fn run(self, cx: &Context) -> Result<NodeDescription, Trouble> {
+    async fn run(self, cx: &Context) -> Result<NodeDescription, ApiError> {
         let mut client = cx.client().await?;
         let details = client.node(self.name.0.clone()).await?;
         let missing = if details.lost.is_some() { client.missing_node(self.name.0).await? } else { None };
@@ -128,7 +128,7 @@ impl ApiOperation for ReadyNode {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<NodeStatusChange, Trouble> {
+    async fn run(self, cx: &Context) -> Result<NodeStatusChange, ApiError> {
         let status = cx.calls().await?.worker(&self.name.0).take_tasks().await?;
         cx.state.drains.cancel(&self.name);
         Ok(NodeStatusChange { node: self.name.to_string(), status: word(status) })
@@ -151,7 +151,7 @@ impl ApiOperation for StandbyNode {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<NodeStatusChange, Trouble> {
+    async fn run(self, cx: &Context) -> Result<NodeStatusChange, ApiError> {
         let status = cx.calls().await?.worker(&self.name.0).standby().await?;
         Ok(NodeStatusChange { node: self.name.to_string(), status: word(status) })
     }
@@ -192,19 +192,19 @@ impl ApiOperation for LabelNode {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<NodeLabels, Trouble> {
+    async fn run(self, cx: &Context) -> Result<NodeLabels, ApiError> {
         let (node, name) = (self.name.to_string(), self.name.0);
         if self.reset {
             cx.client().await?.set_labels(name, None).await?;
             return Ok(NodeLabels { node, labels: None, reset: Some(true) });
         }
         if self.change.is_empty() {
-            return Err(Trouble::usage("the parameter change is missing: add ?change=gpu, or ?reset=true"));
+            return Err(ApiError::usage("the parameter change is missing: add ?change=gpu, or ?reset=true"));
         }
         let worker = cx.calls().await?.worker(&name);
         let labels =
             self.change.iter().try_fold(worker.labels().await?, |labels, change| change.apply(labels));
-        let labels = labels.map_err(Trouble::usage)?;
+        let labels = labels.map_err(ApiError::usage)?;
         if !self.until_restart {
             // The label that marks a drain must not become permanent.
             let mut permanent = labels.clone();
@@ -239,7 +239,7 @@ impl ApiOperation for ForgetNode {
         self.name.to_string()
     }
 
-    async fn run(self, cx: &Context) -> Result<ForgottenNode, Trouble> {
+    async fn run(self, cx: &Context) -> Result<ForgottenNode, ApiError> {
         cx.client().await?.forget(self.name.0.clone()).await?;
         Ok(ForgottenNode { node: self.name.to_string(), forgotten: true })
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::TaskView;
 use crate::Node;
 use crate::api::{ApiOperation, Context, Notice, Spec, Text};
-use crate::forms::{ASKED_AT_ONCE_MAX, Row, TaskName, Trouble, class, query_workers, unlisted};
+use crate::forms::{ASKED_AT_ONCE_MAX, ApiError, Row, TaskName, class, query_workers, unlisted};
 
 /// The maximum number of workers for which a page queries every worker. In a larger cluster, a page of running
 /// tasks skips the workers that last reported no tasks, and so can miss a task that has just started.
@@ -50,8 +50,8 @@ impl ApiOperation for ListTasks {
     const SPEC: Spec = Spec::get("list_tasks", "tasks").in_caller();
     type Response = TaskList;
 
-    async fn run(self, cx: &Context) -> Result<TaskList, Trouble> {
-        let abbreviated = || Trouble::usage("after: give the full name of a task");
+    async fn run(self, cx: &Context) -> Result<TaskList, ApiError> {
+        let abbreviated = || ApiError::usage("after: give the full name of a task");
         let after = self.after.as_ref().map(|name| name.whole().ok_or_else(abbreviated)).transpose()?;
         let calls = cx.calls().await?;
         let (mut workers, reported, mut silent) = self.workers(cx).await?;
@@ -98,7 +98,7 @@ impl ApiOperation for ListTasks {
 impl ListTasks {
     /// Returns the workers to query, the number of running tasks that they last reported, and the control nodes
     /// that did not list their workers.
-    async fn workers(&self, cx: &Context) -> Result<(Vec<NodeId>, usize, Vec<(NodeId, String)>), Trouble> {
+    async fn workers(&self, cx: &Context) -> Result<(Vec<NodeId>, usize, Vec<(NodeId, String)>), ApiError> {
         // For the CLI, an unknown or disconnected worker is an error. For a page, it is a filter without matches.
         if let (Some(only), None, None) = (&self.node, &self.r#where, self.limit) {
             return Ok((vec![only.0.clone()], 0, Vec::new()));

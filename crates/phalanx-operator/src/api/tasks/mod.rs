@@ -18,7 +18,7 @@ pub use self::list::{ListTasks, TaskList};
 pub use self::placement::{ExplainPlacement, PlacementExplanation, WaitingJob, WorkerVerdict};
 pub use self::views::{ProgramExitView, TaskDescription, TaskView};
 use super::{ApiOperation, Context, Entry, Spec, Text};
-use crate::forms::{Code, Ending, TaskName, TimeSpan, Trouble, find, shown};
+use crate::forms::{ApiError, Code, Ending, TaskName, TimeSpan, find, shown};
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListTasks>(),
@@ -46,7 +46,7 @@ const MARGIN: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Fails if the name matches no task, or several.
-pub async fn resolve(cx: &Context, name: &TaskName) -> Result<(WorkerHandle, TaskId), Trouble> {
+pub async fn resolve(cx: &Context, name: &TaskName) -> Result<(WorkerHandle, TaskId), ApiError> {
     let calls = cx.calls().await?;
     let (node, task) = find(&mut cx.client().await?, &calls, name).await?;
     Ok((calls.worker(node), task))
@@ -64,12 +64,12 @@ impl ApiOperation for DescribeTask {
     const SPEC: Spec = Spec::get("describe_task", "task");
     type Response = TaskDescription;
 
-    async fn run(self, cx: &Context) -> Result<TaskDescription, Trouble> {
+    async fn run(self, cx: &Context) -> Result<TaskDescription, ApiError> {
         let (worker, task) = resolve(cx, &self.task).await?;
         let Some(details) = worker.task_details(&task).await? else {
             let message =
                 format!("{} has no task {}, or no longer has a record of it", worker.id(), self.task);
-            return Err(Trouble::new(Code::NotFound, message));
+            return Err(ApiError::new(Code::NotFound, message));
         };
         let (program, status) = program_and_status(&worker, &details).await;
         Ok(TaskDescription::new(worker.id(), details, program, status))
@@ -118,7 +118,7 @@ impl ApiOperation for StopTask {
     const SPEC: Spec = Spec::post("stop_task", "task/stop", Run).in_caller();
     type Response = StoppedTask;
 
-    async fn run(self, cx: &Context) -> Result<StoppedTask, Trouble> {
+    async fn run(self, cx: &Context) -> Result<StoppedTask, ApiError> {
         let grace = self.grace.map_or(GRACE_DEFAULT, |grace| grace.0.into());
         let (worker, task) = resolve(cx, &self.task).await?;
         worker.stop_task(&task, grace).await?;
@@ -138,7 +138,7 @@ impl ApiOperation for KillTask {
     const SPEC: Spec = Spec::post("kill_task", "task/kill", Run).in_caller();
     type Response = StoppedTask;
 
-    async fn run(self, cx: &Context) -> Result<StoppedTask, Trouble> {
+    async fn run(self, cx: &Context) -> Result<StoppedTask, ApiError> {
         let (worker, task) = resolve(cx, &self.task).await?;
         worker.kill_task(&task).await?;
         until_ended(&worker, &task, Duration::ZERO).await
@@ -146,7 +146,7 @@ impl ApiOperation for KillTask {
 }
 
 /// Waits until a task has ended. Fails if it still runs [`MARGIN`] after its grace period.
-async fn until_ended(worker: &WorkerHandle, task: &TaskId, grace: Duration) -> Result<StoppedTask, Trouble> {
+async fn until_ended(worker: &WorkerHandle, task: &TaskId, grace: Duration) -> Result<StoppedTask, ApiError> {
     let (name, started) = (shown(worker.id(), task), Instant::now());
     let status = loop {
         match worker.task_details(task).await? {
@@ -155,7 +155,7 @@ async fn until_ended(worker: &WorkerHandle, task: &TaskId, grace: Duration) -> R
             Some(_) if started.elapsed() < grace.saturating_add(MARGIN) => {}
             Some(_) => {
                 let message = format!("{name} has not ended: kill it with `phalanx task kill {name}`");
-                return Err(Trouble::failed(message));
+                return Err(ApiError::failed(message));
             }
         }
         sleep(POLL_INTERVAL).await;

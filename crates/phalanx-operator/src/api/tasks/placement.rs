@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ApiOperation, Context, Spec, Text};
-use crate::forms::{By, Choice, Object, Preferred, Rank, Trouble, Waits, Workers, class_of, reasons};
+use crate::forms::{ApiError, By, Choice, Object, Preferred, Rank, Waits, Workers, class_of, reasons};
 
 /// Explain which worker would run a task, and why the others would not.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -70,14 +70,14 @@ impl ApiOperation for ExplainPlacement {
     const SPEC: Spec = Spec::get("explain_placement", "explain");
     type Response = PlacementExplanation;
 
-    async fn run(self, cx: &Context) -> Result<PlacementExplanation, Trouble> {
+    async fn run(self, cx: &Context) -> Result<PlacementExplanation, ApiError> {
         let (class, choice) = self.into_choice()?;
         let class_name = format!("{}/{}", class.name, class.version);
         let (requirements, preferences) = (choice.requirements(Some(class))?, choice.preferences()?);
         let mut client = cx.client().await?;
         let mut workers = Workers::new(client.nodes().await?);
         if let Some(object) = &choice.near {
-            let (set, name) = object_of(object).map_err(Trouble::usage)?;
+            let (set, name) = object_of(object).map_err(ApiError::usage)?;
             match cx.calls().await?.data(set).whereabouts(name.as_str()).await {
                 Ok(holders) => workers = workers.near(object, &holders.workers),
                 // Every worker is then shown as lacking the object.
@@ -93,9 +93,9 @@ impl ApiOperation for ExplainPlacement {
 
 impl ExplainPlacement {
     /// Validates the options, and applies their defaults.
-    pub(super) fn into_choice(self) -> Result<(Class, Choice), Trouble> {
+    pub(super) fn into_choice(self) -> Result<(Class, Choice), ApiError> {
         if self.used_max.is_some_and(|percent| percent > 100) {
-            return Err(Trouble::usage("used_max: use a number from 0 to 100"));
+            return Err(ApiError::usage("used_max: use a number from 0 to 100"));
         }
         let choice = Choice {
             selector: self.r#where.map(|Text(selector)| selector),
@@ -110,7 +110,7 @@ impl ExplainPlacement {
             tasks_max: self.tasks_max,
             used_max: self.used_max,
         };
-        Ok((class_of(self.class.as_deref().unwrap_or("process/1")).map_err(Trouble::usage)?, choice))
+        Ok((class_of(self.class.as_deref().unwrap_or("process/1")).map_err(ApiError::usage)?, choice))
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::{ExplainPlacement, resolve};
 use crate::api::{ApiOperation, Context, Spec, Text};
-use crate::forms::{Code, TaskName, Trouble, Why, Workers, code_of, shown, signal_number};
+use crate::forms::{ApiError, Code, TaskName, Why, Workers, code_of, shown, signal_number};
 
 /// How long requests for a program's output are retried during a reconnect or a failover.
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -89,7 +89,7 @@ impl ApiOperation for RunTask {
     const SPEC: Spec = Spec::post("run_task", "task/run", OperatorRole::Run).in_caller().with_json();
     type Response = StartedTask;
 
-    async fn run(self, cx: &Context) -> Result<StartedTask, Trouble> {
+    async fn run(self, cx: &Context) -> Result<StartedTask, ApiError> {
         let (worker, program) = self.start(cx).await?;
         Ok(StartedTask::new(&worker, &program))
     }
@@ -100,9 +100,9 @@ impl RunTask {
     ///
     /// # Errors
     /// Fails if the request is invalid, no worker matches, or the worker does not start the program.
-    pub async fn start(mut self, cx: &Context) -> Result<(WorkerHandle, Program), Trouble> {
+    pub async fn start(mut self, cx: &Context) -> Result<(WorkerHandle, Program), ApiError> {
         if self.command.is_empty() {
-            return Err(Trouble::usage("command: give a program and its arguments"));
+            return Err(ApiError::usage("command: give a program and its arguments"));
         }
         let worker = select_worker(cx, self.node.take(), self.placement.take().unwrap_or_default()).await?;
         let program = start(&worker, self.into_run(), |warning| cx.warn(warning)).await?;
@@ -129,14 +129,14 @@ async fn select_worker(
     cx: &Context,
     node: Option<Text<NodeId>>,
     placement: ExplainPlacement,
-) -> Result<WorkerHandle, Trouble> {
+) -> Result<WorkerHandle, ApiError> {
     let (class, choice) = placement.into_choice()?;
     if node.is_some() && choice.selector.is_some() {
-        return Err(Trouble::usage("give either node or placement.where, not both"));
+        return Err(ApiError::usage("give either node or placement.where, not both"));
     }
     let (calls, mut input) = (cx.calls().await?, None);
     if let Some(object) = &choice.near {
-        let (set, name) = object_of(object).map_err(Trouble::usage)?;
+        let (set, name) = object_of(object).map_err(ApiError::usage)?;
         let set = calls.data(set);
         let holders = set.whereabouts(name.as_str()).await?;
         input = Some((set, name, holders));
@@ -151,7 +151,7 @@ async fn select_worker(
             workers.ranked(&choice.requirements(Some(class))?, &choice.preferences()?)?
         }
     };
-    let mut last_error = Trouble::failed("no worker was selected");
+    let mut last_error = ApiError::failed("no worker was selected");
     for node in candidates {
         let Some((set, name, holders)) = &input else { return Ok(calls.worker(node)) };
         match set.hold(name.as_str(), &holders.entry, &node).await {
@@ -170,7 +170,7 @@ pub async fn start(
     worker: &WorkerHandle,
     request: Run,
     warn: impl FnOnce(String),
-) -> Result<Program, Trouble> {
+) -> Result<Program, ApiError> {
     let program = run(worker, request).await?;
     let reader = worker.clone().with(CallOptions { patience: RETRY_TIMEOUT, ..CallOptions::default() });
     let started = async {
@@ -184,7 +184,7 @@ pub async fn start(
     };
     let disk_error = tokio::select! {
         biased;
-        end = program.finished() => end.map(|_| None).map_err(|error| Trouble::of_task(&error))?,
+        end = program.finished() => end.map(|_| None).map_err(|error| ApiError::of_task(&error))?,
         started = started => started?,
     };
     if let Some(error) = disk_error {
@@ -213,9 +213,9 @@ impl ApiOperation for SignalTask {
     const SPEC: Spec = Spec::post("signal_task", "task/signal", OperatorRole::Run).in_caller();
     type Response = TaskReference;
 
-    async fn run(self, cx: &Context) -> Result<TaskReference, Trouble> {
+    async fn run(self, cx: &Context) -> Result<TaskReference, ApiError> {
         let signal =
-            signal_number(&self.signal).map_err(|error| Trouble::usage(format!("signal: {error}")))?;
+            signal_number(&self.signal).map_err(|error| ApiError::usage(format!("signal: {error}")))?;
         let (program, task) = find_program(cx, &self.task).await?;
         program.signal(signal).await?;
         Ok(task)
@@ -238,7 +238,7 @@ impl ApiOperation for WriteTaskInput {
         Spec::post("write_task_input", "task/write", OperatorRole::Run).with_body(INPUT_BYTES_MAX);
     type Response = TaskReference;
 
-    async fn run(self, cx: &Context) -> Result<TaskReference, Trouble> {
+    async fn run(self, cx: &Context) -> Result<TaskReference, ApiError> {
         let ((program, task), mut rest) = (find_program(cx, &self.task).await?, cx.body());
         while !rest.is_empty() {
             write(&program, rest.split_to(rest.len().min(WRITE_BYTES_MAX))).await?;
@@ -254,7 +254,7 @@ impl ApiOperation for WriteTaskInput {
 ///
 /// # Errors
 /// Fails unless the name matches exactly one task, and that task runs a program.
-pub async fn find_program(cx: &Context, name: &TaskName) -> Result<(Program, TaskReference), Trouble> {
+pub async fn find_program(cx: &Context, name: &TaskName) -> Result<(Program, TaskReference), ApiError> {
     let (worker, task) = resolve(cx, name).await?;
     let handle = worker.task::<Process>(&task).await?;
     Ok((Program::of(&worker, handle), TaskReference { task: shown(worker.id(), &task) }))
@@ -305,7 +305,7 @@ pub async fn read_log(
     task: &TaskId,
     from: u64,
     waits: bool,
-) -> Result<(Page, Why), Trouble> {
+) -> Result<(Page, Why), ApiError> {
     let wait = if waits { PAGE_WAIT } else { Duration::ZERO };
     let page = follow(worker, task, from, wait).await?;
     let disk_error = match page.gap {

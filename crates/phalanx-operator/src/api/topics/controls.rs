@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use phalanx::NodeId;
 
 use crate::api::Context;
-use crate::forms::{Code, Trouble};
+use crate::forms::{ApiError, Code};
 use crate::{AskError, Calls, Denied, Failure, FailureKind, Liveness, Part, Status};
 
 /// Returns the control nodes that are alive or suspect. A worker's status has none.
@@ -24,7 +24,7 @@ pub(crate) struct Responses<T> {
 
 impl<T> Responses<T> {
     /// Sends a query to every live control node. Fails if the operator lacks the permission for it.
-    pub(crate) async fn query<F>(cx: &Context, query: impl Fn(Calls, NodeId) -> F) -> Result<Self, Trouble>
+    pub(crate) async fn query<F>(cx: &Context, query: impl Fn(Calls, NodeId) -> F) -> Result<Self, ApiError>
     where
         F: Future<Output = Result<T, Failure>>,
     {
@@ -37,7 +37,7 @@ impl<T> Responses<T> {
             match result {
                 Ok(response) => responses.received.push((node, response)),
                 Err(failure) if Denied::is_told_by(&failure.message) => {
-                    return Err(Trouble::new(Code::Denied, failure));
+                    return Err(ApiError::new(Code::Denied, failure));
                 }
                 Err(failure) => responses.failed.push((node, failure)),
             }
@@ -47,13 +47,13 @@ impl<T> Responses<T> {
 
     /// Warns of each node that failed, and ignores those that are too old to have topics. Fails if only such
     /// nodes responded.
-    pub(crate) fn skip_unsupported(self, warn: impl Fn(String)) -> Result<Self, Trouble> {
+    pub(crate) fn skip_unsupported(self, warn: impl Fn(String)) -> Result<Self, ApiError> {
         let (older, failed): (Vec<_>, Vec<_>) =
             self.failed.into_iter().partition(|(_, failure)| failure.kind == FailureKind::NotUnderstood);
         failed.iter().for_each(|(node, failure)| warn(format!("{node} did not respond: {failure}")));
         let older: Vec<String> = older.iter().map(|(node, _)| unsupported(node)).collect();
         if self.received.is_empty() && !older.is_empty() {
-            return Err(Trouble::failed(older.join("\n")));
+            return Err(ApiError::failed(older.join("\n")));
         }
         older.into_iter().for_each(warn);
         Ok(Self { received: self.received, failed })
@@ -68,12 +68,12 @@ impl<T> Responses<T> {
 ///
 /// # Errors
 /// Returns an error that names the `silent` nodes, if there are any.
-pub fn check_complete(silent: &[String]) -> Result<(), Trouble> {
+pub fn check_complete(silent: &[String]) -> Result<(), ApiError> {
     if silent.is_empty() {
         return Ok(());
     }
     let names = silent.join(", ");
-    Err(Trouble::failed(format!(
+    Err(ApiError::failed(format!(
         "the output is incomplete because these control nodes did not respond: {names}"
     )))
 }
@@ -97,10 +97,10 @@ fn unsupported(node: &NodeId) -> String {
 }
 
 /// Converts the result of a request about topics. Names the connected node if it is too old for the request.
-pub(crate) async fn topics_response<T>(cx: &Context, result: Result<T, AskError>) -> Result<T, Trouble> {
+pub(crate) async fn topics_response<T>(cx: &Context, result: Result<T, AskError>) -> Result<T, ApiError> {
     match result {
         Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => {
-            Err(Trouble::failed(unsupported(&cx.client().await?.status().await?.node.node)))
+            Err(ApiError::failed(unsupported(&cx.client().await?.status().await?.node.node)))
         }
         result => Ok(result?),
     }

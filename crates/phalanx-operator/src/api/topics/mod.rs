@@ -17,7 +17,7 @@ pub use self::rules::{
     AllowTopics, ListTopicRules, RevokeTopics, RuleParameters, TopicRuleChange, TopicRuleView,
 };
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec, Text};
-use crate::forms::{Code, TimeSpan, Trouble, hex};
+use crate::forms::{ApiError, Code, TimeSpan, hex};
 use crate::{MessageStream, NodeTopics, Publication, REQUEST_BYTES_MAX, ToldMessage};
 
 pub(super) const OPERATIONS: &[Entry] = &[
@@ -100,7 +100,7 @@ impl ApiOperation for ListTopics {
     const SPEC: Spec = Spec::get("list_topics", "topics");
     type Response = TopicList;
 
-    async fn run(self, cx: &Context) -> Result<TopicList, Trouble> {
+    async fn run(self, cx: &Context) -> Result<TopicList, ApiError> {
         let mut responses =
             Responses::query(cx, |calls, node| async move { calls.topics_of(&node).await }).await?;
         if self.skip_unsupported {
@@ -138,7 +138,7 @@ impl ApiOperation for PublishMessage {
     const SPEC: Spec = Spec::post("publish_message", "topics/publish", Run).with_body(PAYLOAD_BYTES_MAX);
     type Response = PublishedMessage;
 
-    async fn run(self, cx: &Context) -> Result<PublishedMessage, Trouble> {
+    async fn run(self, cx: &Context) -> Result<PublishedMessage, ApiError> {
         let (topic, qos) = (self.topic.to_string(), self.qos.unwrap_or(1));
         let publication = Publication {
             topic: self.topic.0,
@@ -147,7 +147,7 @@ impl ApiOperation for PublishMessage {
                 0 => Qos::AtMostOnce,
                 1 => Qos::AtLeastOnce,
                 2 => Qos::ExactlyOnce,
-                _ => return Err(Trouble::usage("qos: use 0, 1 or 2")),
+                _ => return Err(ApiError::usage("qos: use 0, 1 or 2")),
             },
             is_retained: self.retain,
             expires_after_ms: self.expires.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
@@ -212,12 +212,12 @@ impl ApiOperation for ListRetainedMessages {
     const SPEC: Spec = Spec::new("list_retained_messages", Method::Get, "topics/retained", Run).in_caller();
     type Response = Vec<MessageView>;
 
-    async fn run(self, cx: &Context) -> Result<Vec<MessageView>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<MessageView>, ApiError> {
         let (filter, after) = (self.filter.0, self.after.map(|after| after.0));
         let is_single_topic = after.is_none() && TopicName::new(filter.as_str()).is_ok();
         let mut page = topics_response(cx, cx.client().await?.retained(filter.clone(), after).await).await?;
         if page.is_empty() && is_single_topic {
-            return Err(Trouble::new(Code::NotFound, format!("{filter} has no retained message")));
+            return Err(ApiError::new(Code::NotFound, format!("{filter} has no retained message")));
         }
         page.truncate(self.limit.unwrap_or(usize::MAX));
         cx.notify(Notice::Page { total: None, next: page.last().map(|last| last.topic.to_string()) });
@@ -229,6 +229,6 @@ impl ApiOperation for ListRetainedMessages {
 ///
 /// # Errors
 /// Fails if the node is unreachable or too old, or refuses the subscription.
-pub async fn subscribe(cx: &Context, filters: Vec<Filter>) -> Result<MessageStream, Trouble> {
+pub async fn subscribe(cx: &Context, filters: Vec<Filter>) -> Result<MessageStream, ApiError> {
     topics_response(cx, cx.client().await?.messages(filters).await).await
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controls::topics_response;
 use crate::api::{ApiOperation, Context, Method, Spec, Text};
-use crate::forms::{Code, Trouble};
+use crate::forms::{ApiError, Code};
 use crate::mqtt::WireRule;
 
 /// List the topic access rules.
@@ -53,7 +53,7 @@ impl ApiOperation for ListTopicRules {
     const SPEC: Spec = Spec::get("list_topic_rules", "topics/rules");
     type Response = Vec<TopicRuleView>;
 
-    async fn run(self, cx: &Context) -> Result<Vec<TopicRuleView>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<TopicRuleView>, ApiError> {
         let rules = topics_response(cx, cx.client().await?.topic_rules().await).await?;
         Ok(rules.iter().map(TopicRuleView::from).collect())
     }
@@ -87,14 +87,14 @@ impl RuleParameters {
     ///
     /// # Errors
     /// Returns a usage error if the filter is invalid, or the parameters conflict.
-    pub fn rule(&self) -> Result<Rule, Trouble> {
+    pub fn rule(&self) -> Result<Rule, ApiError> {
         let who = match (&self.client, &self.user, &self.worker, self.workers) {
             (None, None, None, false) => Who::Anyone,
             (Some(id), None, None, false) => Who::Client(id.clone()),
             (None, Some(name), None, false) => Who::User(name.clone()),
             (None, None, Some(worker), false) => Who::Worker(worker.to_string()),
             (None, None, None, true) => Who::AnyWorker,
-            _ => return Err(Trouble::usage("use only one of client, user, worker and workers")),
+            _ => return Err(ApiError::usage("use only one of client, user, worker and workers")),
         };
         let action = match (self.publish, self.subscribe) {
             (true, false) => Action::Publish,
@@ -102,7 +102,7 @@ impl RuleParameters {
             _ => Action::Both,
         };
         Rule::new(who, action, &self.filter)
-            .map_err(|error| Trouble::usage(format!("invalid topic filter {:?}: {error}", self.filter)))
+            .map_err(|error| ApiError::usage(format!("invalid topic filter {:?}: {error}", self.filter)))
     }
 
     fn subject(&self) -> String {
@@ -134,7 +134,7 @@ impl ApiOperation for AllowTopics {
         self.0.subject()
     }
 
-    async fn run(self, cx: &Context) -> Result<TopicRuleChange, Trouble> {
+    async fn run(self, cx: &Context) -> Result<TopicRuleChange, ApiError> {
         let rule = self.0.rule()?;
         topics_response(cx, cx.client().await?.allow_topics(&rule).await).await?;
         Ok(TopicRuleChange { rule: (&rule).into(), allowed: Some(true), revoked: None })
@@ -153,10 +153,10 @@ impl ApiOperation for RevokeTopics {
         self.0.subject()
     }
 
-    async fn run(self, cx: &Context) -> Result<TopicRuleChange, Trouble> {
+    async fn run(self, cx: &Context) -> Result<TopicRuleChange, ApiError> {
         let rule = self.0.rule()?;
         if !topics_response(cx, cx.client().await?.revoke_topics(&rule).await).await? {
-            return Err(Trouble::new(
+            return Err(ApiError::new(
                 Code::NotFound,
                 "no such rule: run `phalanx topic rules` to list the rules",
             ));

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{ApiOperation, Context, Entry, Method, Spec, Text};
-use crate::forms::{Code, Size, Trouble, hex};
+use crate::forms::{ApiError, Code, Size, hex};
 
 /// Size limit of a function's input, which must fit in one message.
 pub const INPUT_BYTES_MAX: usize = 1 << 20;
@@ -66,7 +66,7 @@ impl ApiOperation for ListModules {
     const SPEC: Spec = Spec::new("list_modules", Method::Get, "wasm/modules", Run).in_caller();
     type Response = Vec<ModuleView>;
 
-    async fn run(self, cx: &Context) -> Result<Vec<ModuleView>, Trouble> {
+    async fn run(self, cx: &Context) -> Result<Vec<ModuleView>, ApiError> {
         Ok(client(cx, &self.node).await?.list().await?.into_iter().map(Into::into).collect())
     }
 }
@@ -93,7 +93,7 @@ impl ApiOperation for SwitchModule {
     const SPEC: Spec = Spec::post("switch_module", "wasm/module/switch", Run).in_caller();
     type Response = ModuleDefault;
 
-    async fn run(self, cx: &Context) -> Result<ModuleDefault, Trouble> {
+    async fn run(self, cx: &Context) -> Result<ModuleDefault, ApiError> {
         client(cx, &self.node).await?.switch(&self.module, &self.version).await?;
         Ok(ModuleDefault { module: self.module, default: self.version })
     }
@@ -115,7 +115,7 @@ impl ApiOperation for RollBackModule {
     const SPEC: Spec = Spec::post("roll_back_module", "wasm/module/rollback", Run).in_caller();
     type Response = ModuleDefault;
 
-    async fn run(self, cx: &Context) -> Result<ModuleDefault, Trouble> {
+    async fn run(self, cx: &Context) -> Result<ModuleDefault, ApiError> {
         let Self { node, module, from } = self;
         let client = client(cx, &node).await?;
         let from = match from {
@@ -124,7 +124,7 @@ impl ApiOperation for RollBackModule {
                 let known = client.list().await?.into_iter().find(|known| known.module == module);
                 let current = known.and_then(|mut known| known.defaults.pop());
                 current
-                    .ok_or_else(|| Trouble::new(Code::NotFound, format!("{node} has no module {module}")))?
+                    .ok_or_else(|| ApiError::new(Code::NotFound, format!("{node} has no module {module}")))?
             }
         };
         Ok(ModuleDefault { default: client.roll_back(&module, &from).await?, module })
@@ -154,7 +154,7 @@ impl ApiOperation for RemoveModule {
     const SPEC: Spec = Spec::new("remove_module", Method::Delete, "wasm/module", Run).in_caller();
     type Response = RemovedModule;
 
-    async fn run(self, cx: &Context) -> Result<RemovedModule, Trouble> {
+    async fn run(self, cx: &Context) -> Result<RemovedModule, ApiError> {
         client(cx, &self.node).await?.remove(&self.module, &self.version).await?;
         Ok(RemovedModule { module: self.module, version: self.version, removed: true })
     }
@@ -189,7 +189,7 @@ impl ApiOperation for CallModule {
     const SPEC: Spec = Spec::post("call_module", "wasm/module/call", Run).with_body(INPUT_BYTES_MAX);
     type Response = ModuleOutput;
 
-    async fn run(self, cx: &Context) -> Result<ModuleOutput, Trouble> {
+    async fn run(self, cx: &Context) -> Result<ModuleOutput, ApiError> {
         let entry = wasm::Entry { module: self.module, version: self.version, function: self.function };
         let returned = client(cx, &self.node).await?.call(entry, cx.body()).await?;
         Ok(ModuleOutput {
@@ -202,11 +202,11 @@ impl ApiOperation for CallModule {
     }
 }
 
-async fn client(cx: &Context, node: &NodeId) -> Result<WasmClient, Trouble> {
+async fn client(cx: &Context, node: &NodeId) -> Result<WasmClient, ApiError> {
     Ok(WasmClient::new(cx.calls().await?.worker(node)))
 }
 
-impl From<CallError<WasmError>> for Trouble {
+impl From<CallError<WasmError>> for ApiError {
     fn from(error: CallError<WasmError>) -> Self {
         Self::of_driver_call(&error, "drivers.wasm.signers", |error| match error {
             WasmError::TooLarge { bytes, bytes_max } => format!(

@@ -5,7 +5,7 @@ use std::fmt;
 use phalanx::{NodeId, NodeInfo, TaskInfo, WorkerHandle};
 
 use super::replicas::Replicas;
-use crate::forms::Trouble;
+use crate::forms::ApiError;
 use crate::{Calls, Client};
 
 /// Returns whether a task is an instance of a per-node job. Such a task supports the node's other work, so it
@@ -32,7 +32,7 @@ pub(super) enum Obstacle {
     Tasks(usize),
     Replicas(Replicas),
     /// A node could not confirm whether the worker holds replicas.
-    Unknown(Trouble),
+    Unknown(ApiError),
 }
 
 impl Clearance {
@@ -41,7 +41,7 @@ impl Clearance {
         client: &Client,
         calls: &Calls,
         worker: &WorkerHandle,
-    ) -> Result<Self, Trouble> {
+    ) -> Result<Self, ApiError> {
         let info = worker.info().await?;
         let (per_node, work): (Vec<_>, Vec<_>) =
             worker.tasks().await?.into_iter().partition(|task| is_per_node(worker.id(), task));

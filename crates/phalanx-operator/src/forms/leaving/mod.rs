@@ -25,7 +25,7 @@ use replicas::Replicas;
 pub use replicas::stores_replicas;
 pub use summary::Account;
 
-use super::{Ending, Trouble};
+use super::{ApiError, Ending};
 use crate::{Calls, Client};
 
 /// The interval between polls of a worker's progress.
@@ -47,7 +47,7 @@ pub trait Listener {
     ///
     /// # Errors
     /// Fails if the report cannot be delivered, which ends the operation.
-    fn hear(&mut self, view: &Value, lines: &[String], is_last: bool) -> Result<(), Trouble>;
+    fn hear(&mut self, view: &Value, lines: &[String], is_last: bool) -> Result<(), ApiError>;
 }
 
 /// A controller that drains or stops one worker, and reports the progress to a [`Listener`].
@@ -66,7 +66,7 @@ impl<L: Listener> Leaving<L> {
     ///
     /// # Errors
     /// Fails if the worker does not respond.
-    pub async fn new(client: Client, node: &NodeId, listener: L) -> Result<Self, Trouble> {
+    pub async fn new(client: Client, node: &NodeId, listener: L) -> Result<Self, ApiError> {
         let options = CallOptions { idempotent: true, patience: RETRY_TIMEOUT, ..CallOptions::default() };
         let calls = client.calls().await?;
         let worker = calls.worker(node).with(options);
@@ -77,7 +77,7 @@ impl<L: Listener> Leaving<L> {
     }
 
     /// Adds the worker's running tasks to `seen`.
-    async fn record_tasks(&mut self) -> Result<(), Trouble> {
+    async fn record_tasks(&mut self) -> Result<(), ApiError> {
         let tasks = self.worker.tasks().await?;
         self.seen.extend(tasks.into_iter().map(|task| (task.task, task.instance)));
         Ok(())
@@ -94,9 +94,9 @@ impl<L: Listener> Leaving<L> {
     /// `force` as their grace period.
     ///
     /// # Errors
-    /// Returns a [`Trouble`] unless the worker is safe to remove. A worker that still holds replicas is not,
+    /// Returns an [`ApiError`] unless the worker is safe to remove. A worker that still holds replicas is not,
     /// even with `force`.
-    pub async fn drain(&mut self, deadline: Duration, force: Option<Duration>) -> Result<(), Trouble> {
+    pub async fn drain(&mut self, deadline: Duration, force: Option<Duration>) -> Result<(), ApiError> {
         let mut clearance = self.wait_for_clearance(Instant::now() + deadline).await?;
         let grace_max = force.filter(|_| clearance.obstacle.is_some()).unwrap_or(Duration::MAX);
         if let Some(grace) = force.filter(|_| !clearance.work.is_empty()) {
@@ -137,15 +137,15 @@ impl<L: Listener> Leaving<L> {
                 )
             }
         };
-        Err(Trouble::failed(message))
+        Err(ApiError::failed(message))
     }
 
     /// Stops all tasks, and reports how each ended. Replicas stay on the worker, and the listener gets a
     /// warning about them.
     ///
     /// # Errors
-    /// Returns a [`Trouble`] if a request fails or tasks keep running.
-    pub async fn stop(&mut self, grace: Duration) -> Result<(), Trouble> {
+    /// Returns an [`ApiError`] if a request fails or tasks keep running.
+    pub async fn stop(&mut self, grace: Duration) -> Result<(), ApiError> {
         self.stop_and_wait(grace).await?;
         self.report_stop().await
     }
@@ -153,15 +153,15 @@ impl<L: Listener> Leaving<L> {
     /// Like [`stop`](Self::stop), but a task of a job gets the job's `stop-grace`, and only other tasks get `default_grace`.
     ///
     /// # Errors
-    /// Returns a [`Trouble`] if a request fails or tasks keep running.
-    pub async fn stop_gracefully(&mut self, default_grace: Duration) -> Result<(), Trouble> {
+    /// Returns an [`ApiError`] if a request fails or tasks keep running.
+    pub async fn stop_gracefully(&mut self, default_grace: Duration) -> Result<(), ApiError> {
         self.record_tasks().await?;
         let longest = self.worker.stop_tasks_gracefully(default_grace).await?;
         self.wait_until_stopped(longest).await?;
         self.report_stop().await
     }
 
-    async fn report_stop(&mut self) -> Result<(), Trouble> {
+    async fn report_stop(&mut self) -> Result<(), ApiError> {
         let (info, node) = (self.worker.info().await?, self.worker.id());
         if let Some(obstacle) = Obstacle::from_replicas(&self.client, &self.calls, &self.worker, &info).await
         {
@@ -174,26 +174,26 @@ impl<L: Listener> Leaving<L> {
     /// Checks that the worker is still drained and is safe to remove.
     ///
     /// # Errors
-    /// Returns a [`Trouble`] that explains why the worker must keep running.
-    pub async fn confirm_drained(&mut self) -> Result<(), Trouble> {
+    /// Returns an [`ApiError`] that explains why the worker must keep running.
+    pub async fn confirm_drained(&mut self) -> Result<(), ApiError> {
         let Clearance { info, obstacle, .. } = self.clearance().await?;
         let node = self.worker.id();
         match obstacle {
-            Some(obstacle) => Err(Trouble::failed(format!("{node} must keep running: {obstacle}"))),
+            Some(obstacle) => Err(ApiError::failed(format!("{node} must keep running: {obstacle}"))),
             None if info.status == NodeStatus::Stopped => Ok(()),
-            None => Err(Trouble::failed(format!("{node} is no longer drained: it is {}", info.status))),
+            None => Err(ApiError::failed(format!("{node} is no longer drained: it is {}", info.status))),
         }
     }
 
-    async fn clearance(&mut self) -> Result<Clearance, Trouble> {
+    async fn clearance(&mut self) -> Result<Clearance, ApiError> {
         Clearance::query(&self.client, &self.calls, &self.worker).await
     }
 
-    async fn begin_drain(&mut self) -> Result<(), Trouble> {
+    async fn begin_drain(&mut self) -> Result<(), ApiError> {
         if self.worker.drain_as(self.kind).await?.is_some() {
             return Ok(());
         }
-        Err(Trouble::failed(format!(
+        Err(ApiError::failed(format!(
             "{} cannot persist a drain, so the drain was not started: it needs version 0.1.13 or later \
              and a writable data-dir",
             self.worker.id()
@@ -201,7 +201,7 @@ impl<L: Listener> Leaving<L> {
     }
 
     /// Drains the worker until it is safe to remove or the deadline has passed, and reports the progress.
-    async fn wait_for_clearance(&mut self, deadline: Instant) -> Result<Clearance, Trouble> {
+    async fn wait_for_clearance(&mut self, deadline: Instant) -> Result<Clearance, ApiError> {
         let mut boot = self.worker.info().await?.boot;
         self.begin_drain().await?;
         let (mut reported, mut waits_for_data) = (None, false);
@@ -209,7 +209,7 @@ impl<L: Listener> Leaving<L> {
             let clearance = self.clearance().await?;
             let (info, node) = (&clearance.info, self.worker.id().clone());
             if info.status == NodeStatus::Ready && info.boot == boot {
-                return Err(Trouble::failed(format!("the drain was cancelled: {node} was made ready")));
+                return Err(ApiError::failed(format!("the drain was cancelled: {node} was made ready")));
             }
             if info.status == NodeStatus::Ready {
                 // The worker has restarted, and may have taken new work.
@@ -250,7 +250,7 @@ impl<L: Listener> Leaving<L> {
 
     /// Stops the tasks of jobs that run one instance on every node. Each task gets its job's grace period,
     /// capped at `grace_max`.
-    async fn stop_per_node(&mut self, tasks: &[TaskInfo], grace_max: Duration) -> Result<(), Trouble> {
+    async fn stop_per_node(&mut self, tasks: &[TaskInfo], grace_max: Duration) -> Result<(), ApiError> {
         if tasks.is_empty() {
             return Ok(());
         }
@@ -267,7 +267,7 @@ impl<L: Listener> Leaving<L> {
     }
 
     /// Stops these tasks, each with its grace period, and waits until they have ended.
-    async fn stop_each(&mut self, tasks: BTreeMap<TaskId, Duration>) -> Result<(), Trouble> {
+    async fn stop_each(&mut self, tasks: BTreeMap<TaskId, Duration>) -> Result<(), ApiError> {
         for (task, grace) in &tasks {
             match self.worker.stop_task(task, *grace).await {
                 Err(error) if error.reason() != Some(&Reason::NoSuchTask) => return Err(error.into()),
@@ -282,20 +282,20 @@ impl<L: Listener> Leaving<L> {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                return Err(Trouble::failed(words(self.worker.id(), &progress)));
+                return Err(ApiError::failed(words(self.worker.id(), &progress)));
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn stop_and_wait(&mut self, grace: Duration) -> Result<(), Trouble> {
+    async fn stop_and_wait(&mut self, grace: Duration) -> Result<(), ApiError> {
         // Include tasks that have started since the last poll.
         self.record_tasks().await?;
         self.worker.stop_tasks(grace).await?;
         self.wait_until_stopped(grace).await
     }
 
-    async fn wait_until_stopped(&mut self, grace: Duration) -> Result<(), Trouble> {
+    async fn wait_until_stopped(&mut self, grace: Duration) -> Result<(), ApiError> {
         let deadline = Instant::now() + grace + MARGIN;
         loop {
             let progress = self.worker.stop_progress().await?;
@@ -304,13 +304,13 @@ impl<L: Listener> Leaving<L> {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                return Err(Trouble::failed(words(self.worker.id(), &progress)));
+                return Err(ApiError::failed(words(self.worker.id(), &progress)));
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn report_progress(&mut self, progress: &StopProgress) -> Result<(), Trouble> {
+    fn report_progress(&mut self, progress: &StopProgress) -> Result<(), ApiError> {
         let node = self.worker.id();
         self.listener.hear(
             &json!(DrainProgress::new(node, progress)),
@@ -320,7 +320,7 @@ impl<L: Listener> Leaving<L> {
     }
 
     /// Reports each remaining task, with the reason why it has not moved.
-    async fn report_remaining(&mut self, progress: &StopProgress) -> Result<(), Trouble> {
+    async fn report_remaining(&mut self, progress: &StopProgress) -> Result<(), ApiError> {
         let tasks = self.worker.tasks().await?;
         // Use a new connection, because a node closes one that was idle for a minute.
         let remaining = remaining_tasks::explain(&mut self.client.another().await?, tasks).await?;
@@ -332,7 +332,7 @@ impl<L: Listener> Leaving<L> {
     }
 
     /// Reports the outcome of every task that was observed on the worker while it was stopping.
-    async fn report_summary(&mut self) -> Result<(), Trouble> {
+    async fn report_summary(&mut self) -> Result<(), ApiError> {
         let left: BTreeSet<TaskId> = self.worker.tasks().await?.into_iter().map(|task| task.task).collect();
         let ended = exit_statuses(&self.worker).await?;
         let seen = std::mem::take(&mut self.seen);

@@ -8,7 +8,7 @@ use phalanx::{
 };
 use serde_json::{Value, json};
 
-use crate::forms::{Trouble, Workers, shown};
+use crate::forms::{ApiError, Workers, shown};
 use crate::{AskError, Client, FailureKind, JobDetails};
 
 /// A task that is still running on a draining worker.
@@ -46,7 +46,7 @@ impl Staying {
 pub(super) async fn jobs_of(
     client: &mut Client,
     instances: impl Iterator<Item = &Instance>,
-) -> Result<BTreeMap<JobName, JobDetails>, Trouble> {
+) -> Result<BTreeMap<JobName, JobDetails>, ApiError> {
     let names: BTreeSet<JobName> = instances.filter_map(|instance| instance.job().parse().ok()).collect();
     let mut jobs = BTreeMap::new();
     for name in names {
@@ -62,7 +62,7 @@ pub(super) async fn jobs_of(
 ///
 /// # Errors
 /// Fails if the node does not respond.
-pub async fn explain(client: &mut Client, tasks: Vec<TaskInfo>) -> Result<Vec<Staying>, Trouble> {
+pub async fn explain(client: &mut Client, tasks: Vec<TaskInfo>) -> Result<Vec<Staying>, ApiError> {
     let workers = Workers::new(client.nodes().await?);
     let jobs = jobs_of(client, tasks.iter().filter_map(|task| task.instance.as_ref())).await?;
     let why = |instance: &Instance| match jobs.iter().find(|(name, _)| name.as_str() == instance.job()) {

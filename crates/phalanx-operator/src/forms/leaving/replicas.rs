@@ -7,7 +7,7 @@ use phalanx_data::wire::{CopyAnswer, CopyQuestion, NAMES_MAX};
 use phalanx_data::{Copies, PARTS, Part, SetName};
 use serde_json::{Value, json};
 
-use crate::forms::Trouble;
+use crate::forms::ApiError;
 use crate::{Calls, Client, FailureKind, Liveness};
 
 /// The maximum number of shards per set that a message lists.
@@ -37,7 +37,7 @@ impl Replicas {
         calls: &Calls,
         worker: &WorkerHandle,
         info: &NodeInfo,
-    ) -> Result<Self, Trouble> {
+    ) -> Result<Self, ApiError> {
         let placed = match calls.data_parts_at(worker.id()).await {
             Ok(placed) => placed,
             // A control node older than 0.1.6 has no sets.
@@ -57,11 +57,11 @@ impl Replicas {
 
     /// Returns shards that have entries on the worker's disk. The result can be incomplete, because the
     /// worker's report is read only up to the first page that lists such a shard.
-    async fn stored(worker: &WorkerHandle) -> Result<Self, Trouble> {
+    async fn stored(worker: &WorkerHandle) -> Result<Self, ApiError> {
         let (mut stored, mut after) = (Self::default(), None);
         for _ in 0..PAGES_MAX {
             let response = worker.request::<Copies>(CopyQuestion::Report { after }).await;
-            let response = response.map_err(|error| Trouble::of_call(&error, ToString::to_string))?;
+            let response = response.map_err(|error| ApiError::of_call(&error, ToString::to_string))?;
             let CopyAnswer::Report { copies: replicas, .. } = response else { break };
             for replica in replicas.iter().filter(|replica| replica.size.entries > 0) {
                 stored.0.entry(replica.of.set.clone()).or_default().push(replica.of.part);
@@ -71,7 +71,7 @@ impl Replicas {
             }
             after = replicas.last().map(|replica| replica.of.clone());
         }
-        Err(Trouble::failed("the worker sent an invalid replica report"))
+        Err(ApiError::failed("the worker sent an invalid replica report"))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -88,12 +88,12 @@ impl Replicas {
 
 /// Checks that the connected control node's view of replica placement is complete. Fails if another control
 /// node may have placed replicas without its knowledge.
-async fn check_control_nodes(client: &mut Client) -> Result<(), Trouble> {
+async fn check_control_nodes(client: &mut Client) -> Result<(), ApiError> {
     let status = client.status().await?;
     let name = &status.node.node;
     let control = match &status.part {
         crate::Part::Control(control) if status.ready && control.majority => control,
-        _ => return Err(Trouble::failed(format!("{name} is {}", status.explanation))),
+        _ => return Err(ApiError::failed(format!("{name} is {}", status.explanation))),
     };
     let unreachable = client.nodes().await?.silent;
     let mut live = control
@@ -101,7 +101,7 @@ async fn check_control_nodes(client: &mut Client) -> Result<(), Trouble> {
         .iter()
         .filter(|member| matches!(member.liveness, Liveness::Alive | Liveness::Suspect));
     match live.find(|member| unreachable.contains(&member.node.node)) {
-        Some(member) => Err(Trouble::failed(format!("control node {} does not respond", member.node.node))),
+        Some(member) => Err(ApiError::failed(format!("control node {} does not respond", member.node.node))),
         None => Ok(()),
     }
 }

@@ -15,7 +15,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use phalanx::{Address, Entropy, OperatorRole, Permissions, Secret, SystemEntropy};
-use phalanx_operator::forms::Trouble;
+use phalanx_operator::forms::ApiError;
 use phalanx_operator::{Client, Visitor};
 use phalanx_web::{HttpServer, Record, Recorder, Web, bearer, is_same};
 use serde_json::json;
@@ -133,7 +133,7 @@ fn parse_addresses(addresses: &[String]) -> Vec<Address> {
 }
 
 impl Connector {
-    async fn client(&self) -> Result<Client, Trouble> {
+    async fn client(&self) -> Result<Client, ApiError> {
         let mut last = self.last.lock().await;
         if let Some(known) = &*last
             && let Ok(client) = known.another().await
