@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 
 use crate::audit::AuditLog;
 use crate::handler::RequestOrigin;
-use crate::server::handle_authorized;
+use crate::service::handle_authorized;
 use crate::{FailureKind, Operated, Reply};
 
 /// The maximum number of forwarded requests in flight. Most of them are long polls for events.

@@ -38,6 +38,7 @@ mod poll_now;
 mod readiness;
 mod served_node;
 mod server;
+mod service;
 mod socket;
 mod status;
 mod subscription;

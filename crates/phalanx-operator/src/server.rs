@@ -1,36 +1,25 @@
-//! The node's side of the protocol: accepts operators' connections, and serves each in its own task.
+//! Accepts operators' connections, and serves each in its own task.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
-use phalanx::{ClusterEvents, Control, OperatorListener, WireRange};
+use phalanx::OperatorListener;
 use tokio::net::UnixStream;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::audit::{AuditLog, PendingEntry};
-use crate::caller::{CallGuard, Caller};
+use crate::audit::AuditLog;
+use crate::caller::Caller;
 use crate::channel::Channel;
-use crate::forwarded;
-use crate::handler::{RequestOrigin, Response};
-use crate::message::{ReplyV2, RequestV2};
-use crate::permissions::{AnyRequest, Requirement};
-use crate::poll_now::poll_now;
-use crate::subscription::Subscription;
-use crate::wire::{VERSION, WireError};
-use crate::{Door, Failure, FailureKind, Operated, Reply, Request, Socket};
+use crate::service::Service;
+use crate::{Door, FailureKind, Operated, Reply, Socket, forwarded};
 
 /// The maximum number of concurrent operator connections: enough for people and scripts with a few transfers
 /// each.
 const CONNECTIONS_MAX: usize = 128;
-
-/// How long an operator's connection may be idle before it is closed.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout for sending a busy reply. It is short because the send blocks the accept loop.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -47,7 +36,7 @@ pub struct Server {
     leave: CancellationToken,
     panicked: CancellationToken,
     listening: JoinHandle<()>,
-    service: Service,
+    door: Door,
 }
 
 impl Server {
@@ -62,8 +51,8 @@ impl Server {
     #[must_use = "dropping the server stops it"]
     pub fn start_audited(node: impl Into<Operated>, socket: Option<Socket>, audit: AuditLog) -> Self {
         let (stop, leave) = (CancellationToken::new(), CancellationToken::new());
-        let service = Service::new(node.into(), audit, Some(leave.clone()));
-        let serving = service.clone();
+        let door = Door::from_service(Service::new(node.into(), audit, Some(leave.clone())));
+        let serving = door.clone();
         let (stopped, panicked) = (stop.clone(), CancellationToken::new());
         let on_panic = panicked.clone();
         let listening = tokio::spawn(async move {
@@ -72,14 +61,14 @@ impl Server {
                 on_panic.cancel();
             }
         });
-        Self { stop: stop.drop_guard(), leave, panicked, listening, service }
+        Self { stop: stop.drop_guard(), leave, panicked, listening, door }
     }
 
     /// Returns an in-process entry point for operators that the application has authenticated itself. Their
     /// requests go to the server's audit log.
     #[must_use]
     pub fn door(&self) -> Door {
-        Door::from_service(self.service.clone())
+        self.door.clone()
     }
 
     /// Waits until an operator has asked the node to leave. That operator's connection stays open until the
@@ -102,41 +91,19 @@ impl Server {
     }
 }
 
-/// The state that all operator connections share.
-#[derive(Clone)]
-pub(crate) struct Service {
-    node: Operated,
-    audit: AuditLog,
-    /// The token to cancel when an operator asks the node to leave, or `None` if operators are not allowed to
-    /// ask for that.
-    leave: Option<CancellationToken>,
-    #[cfg(feature = "json")]
-    pub(crate) state: Arc<crate::api::State>,
-}
-
-impl Service {
-    pub(crate) fn new(node: Operated, audit: AuditLog, leave: Option<CancellationToken>) -> Self {
-        Self {
-            node,
-            audit,
-            leave,
-            #[cfg(feature = "json")]
-            state: Arc::default(),
-        }
-    }
-
-    pub(crate) fn node(&self) -> &Operated {
-        &self.node
-    }
-
+impl Door {
     async fn listen(self, socket: Option<Socket>) {
         // Accept certificate holders too, because `admit` checks the permissions for each request.
-        let mut network = self.node.operators().map(OperatorListener::with_passports);
+        let mut network = self.service.node.operators().map(OperatorListener::with_passports);
         let mut connections = JoinSet::new();
         // Dropping the set aborts the task when this function ends.
         let mut forwarding = JoinSet::new();
         if let Some(operators) = network.clone() {
-            forwarding.spawn(forwarded::serve(self.node.clone(), self.audit.clone(), operators));
+            forwarding.spawn(forwarded::serve(
+                self.service.node.clone(),
+                self.service.audit.clone(),
+                operators,
+            ));
         }
         loop {
             tokio::select! {
@@ -166,7 +133,8 @@ impl Service {
     /// Spawns a task for the connection, or sends a busy reply if the connection limit is reached.
     async fn spawn_connection(&self, mut channel: Channel, connections: &mut JoinSet<()>) {
         if connections.len() < CONNECTIONS_MAX {
-            connections.spawn(self.clone().serve_as(Caller::from_channel(&channel), channel));
+            let caller = Caller::from_channel(&channel);
+            connections.spawn(self.service.clone().serve_as(caller, channel, self.operations()));
             return;
         }
         let text = format!(
@@ -177,201 +145,6 @@ impl Service {
             let _ = timeout(REFUSAL_TIMEOUT, channel.send(bytes)).await;
         }
     }
-
-    /// Serves an operator until either end closes the connection.
-    pub(crate) async fn serve_as(self, caller: Caller, mut channel: Channel) {
-        let _connected = (!caller.is_internal).then(|| self.node.operator_counts().connect());
-        match self.serve_requests(&caller, &mut channel).await {
-            Ok(Some(control)) => {
-                let guard = Arc::new(CallGuard { caller, audit: self.audit.clone() });
-                control.serve_gateway_guarded(channel.into_frames(), guard).await;
-            }
-            Ok(None) => {}
-            Err(reason) => tracing::debug!(%reason, "operator connection ended"),
-        }
-    }
-
-    /// Decodes a request. For a version 2 `Calls` request, also returns the highest wire version that both
-    /// ends support.
-    fn decode_request(&self, bytes: &[u8]) -> Result<(Request, Option<u16>), WireError> {
-        let ours = self.node.wire_max();
-        match RequestV2::decode(bytes) {
-            Ok(RequestV2::Calls { wire }) if ours >= 2 => Ok((Request::Calls, Some(wire.min(ours)))),
-            _ => Ok((Request::decode(bytes)?, None)),
-        }
-    }
-
-    /// Authorizes an encoded request, as [`admit_change`](Self::admit_change) does.
-    pub(crate) async fn admit(
-        &self,
-        caller: &Caller,
-        message: &[u8],
-    ) -> Result<Option<PendingEntry>, Failure> {
-        // The handler rejects a request that cannot be decoded.
-        let Ok(request) = AnyRequest::decode(message) else { return Ok(None) };
-        self.admit_change(caller, &request.requirement(), request.audit_action(), || request.subject()).await
-    }
-
-    /// Authorizes a request. If it makes a `change`, which is an action and its object, records that in the
-    /// audit log first, and returns the pending entry. A read is recorded only if it is denied, under `name`.
-    pub(crate) async fn admit_change(
-        &self,
-        caller: &Caller,
-        required: &Requirement,
-        change: Option<(&'static str, String)>,
-        name: impl FnOnce() -> String,
-    ) -> Result<Option<PendingEntry>, Failure> {
-        let event = change.map(|(action, object)| caller.audit_event(action, object, false));
-        if let Err(failure) = caller.authorize(&self.node, required).await {
-            self.audit.record_denied(&event.unwrap_or_else(|| caller.audit_event("ask", name(), false)));
-            return Err(failure);
-        }
-        let pending = event.filter(|_| !caller.is_recorded).map(|event| self.audit.begin(event)).transpose();
-        pending.map_err(|text| Failure::new(FailureKind::Refused, text))
-    }
-
-    async fn handle_v2(&self, caller: &Caller, message: &[u8]) -> Option<Result<Bytes, WireError>> {
-        let needs_caller = |request: &_| matches!(request, RequestV2::Passports(_) | RequestV2::Tokens(_));
-        let Some(request) = RequestV2::decode(message).ok().filter(needs_caller) else {
-            return handle_authorized(&self.node, &self.audit, message, RequestOrigin::Direct).await;
-        };
-        if self.node.wire_max() < WireRange::SUPPORTED.max {
-            return None;
-        }
-        let reply = match request {
-            RequestV2::Passports(request) => {
-                self.node.handle_certificates(request, caller.certificate()).await.map(ReplyV2::Passports)
-            }
-            RequestV2::Tokens(request) => self.node.handle_tokens(request, caller).map(ReplyV2::Tokens),
-            _ => return None,
-        };
-        Some(match reply {
-            Ok(reply) => reply.encode(),
-            Err(failure) => Reply::Failed(failure).encode(),
-        })
-    }
-
-    async fn handle(&self, request: Request) -> Response {
-        match self.node.handle(request).await {
-            Response::Leave if self.leave.is_none() => {
-                let text = "cannot make this node leave: its application does not let operators stop it; stop \
-                     the application instead";
-                Response::Replies(vec![Reply::failed(FailureKind::Refused, text)])
-            }
-            response => response,
-        }
-    }
-
-    /// Handles requests one at a time until the operator disconnects, is idle for too long, or sends an
-    /// invalid message. Returns the control node if the connection switches to gateway frames.
-    async fn serve_requests(
-        &self,
-        caller: &Caller,
-        channel: &mut Channel,
-    ) -> io::Result<Option<Box<Control>>> {
-        loop {
-            let received = timeout(IDLE_TIMEOUT, channel.receive()).await;
-            let Some(bytes) = received.map_err(io::Error::other)?? else { return Ok(None) };
-            #[cfg(feature = "json")]
-            if crate::api::serve(self, caller, &bytes, channel).await? {
-                continue;
-            }
-            let audit_entry = match self.admit(caller, &bytes).await {
-                Ok(audit_entry) => audit_entry,
-                Err(failure) => {
-                    send(channel, &Reply::Failed(failure)).await?;
-                    continue;
-                }
-            };
-            if let Some(subscription) = Subscription::from_request(&self.node, &bytes) {
-                return subscription.serve(channel).await.map(|()| None);
-            }
-            if let Some(response) = self.handle_v2(caller, &bytes).await {
-                finish_audit(audit_entry, response.as_ref().is_ok_and(|response| !is_failure(response)));
-                channel.deliver(response).await?;
-                continue;
-            }
-            let (request, wire) = match self.decode_request(&bytes) {
-                Ok(decoded) => decoded,
-                Err(error) => {
-                    let failed = Reply::failed(FailureKind::NotUnderstood, error.to_string());
-                    return send(channel, &failed).await.map(|()| None);
-                }
-            };
-            let audited_action = request.action().filter(|_| !caller.is_recorded);
-            let response = self.handle(request).await;
-            if let Some(action) = audited_action {
-                self.node.operator_counts().note(action, response.is_success());
-            }
-            finish_audit(audit_entry, response.is_success());
-            match response {
-                Response::Replies(replies) => {
-                    for reply in replies {
-                        send(channel, &caller.redact(reply)).await?;
-                    }
-                }
-                Response::Events { events, from_now } => {
-                    return stream_events(channel, &self.node, events, from_now).await.map(|()| None);
-                }
-                Response::Calls(control) => {
-                    let node = control.boot().clone();
-                    match wire {
-                        Some(wire) => channel.deliver(ReplyV2::Calls { node, wire }.encode()).await?,
-                        None => send(channel, &Reply::Calls(node)).await?,
-                    }
-                    return Ok(Some(control));
-                }
-                Response::Leave => return self.leave_cluster(channel).await.map(|()| None),
-            }
-        }
-    }
-
-    /// Confirms a request to leave the cluster, and starts the shutdown.
-    async fn leave_cluster(&self, channel: &mut Channel) -> io::Result<()> {
-        send(channel, &Reply::Leaving).await?;
-        self.leave.iter().for_each(CancellationToken::cancel);
-        // Keep the connection open: closing it signals that the node has left.
-        channel.receive().await?;
-        Ok(())
-    }
-}
-
-/// Records the result of a request in its audit log entry, if it has one.
-fn finish_audit(audit_entry: Option<PendingEntry>, is_success: bool) {
-    if let Some(audit_entry) = audit_entry {
-        audit_entry.end(is_success);
-    }
-}
-
-/// Returns whether an encoded reply to a request of protocol version 2 is a failure. The version byte shows
-/// this, because failures are always encoded in protocol version 1.
-fn is_failure(response: &[u8]) -> bool {
-    response.first() == Some(&VERSION)
-}
-
-/// Handles a request of protocol version 2 whose result does not depend on the caller's identity. The request
-/// must already be authorized, by this node or by the one that forwarded it.
-pub(crate) async fn handle_authorized(
-    node: &Operated,
-    audit: &AuditLog,
-    message: &[u8],
-    origin: RequestOrigin,
-) -> Option<Result<Bytes, WireError>> {
-    let Ok(RequestV2::Audit(request)) = RequestV2::decode(message) else {
-        return node.handle_v2(message, origin).await;
-    };
-    if node.wire_max() < WireRange::SUPPORTED.max {
-        return None;
-    }
-    let (audit, name) = (audit.clone(), node.boot().node.clone());
-    let read = tokio::task::spawn_blocking(move || audit.read(name, &request)).await;
-    Some(match read.map_err(io::Error::other).flatten() {
-        Ok(reply) => ReplyV2::Audit(reply).encode(),
-        Err(error) => {
-            let text = format!("cannot read the audit log of {}: {error}", node.boot().node);
-            Reply::failed(FailureKind::Refused, text).encode()
-        }
-    })
 }
 
 async fn accept_local(socket: Option<&Socket>) -> io::Result<UnixStream> {
@@ -386,49 +159,4 @@ async fn accept_remote(network: Option<&OperatorListener>) -> Option<phalanx::Op
         Some(network) => network.accept().await,
         None => std::future::pending().await,
     }
-}
-
-/// Streams events until the operator disconnects or sends a message, or the node stops.
-async fn stream_events(
-    channel: &mut Channel,
-    node: &Operated,
-    mut events: ClusterEvents,
-    from_now: bool,
-) -> io::Result<()> {
-    let mut is_caught_up = from_now;
-    if from_now {
-        send(channel, &Reply::CaughtUp).await?;
-    }
-    loop {
-        let next = if is_caught_up {
-            tokio::select! {
-                biased;
-                _ = channel.receive() => return Ok(()),
-                next = events.next_numbered() => next,
-            }
-        } else {
-            match poll_now(events.next_numbered()).await {
-                Some(next) => next,
-                None => {
-                    is_caught_up = true;
-                    send(channel, &Reply::CaughtUp).await?;
-                    continue;
-                }
-            }
-        };
-        let Some(next) = next else { return Ok(()) };
-        send(channel, &Reply::Event(node.convert_event(next))).await?;
-    }
-}
-
-async fn send(channel: &mut Channel, reply: &Reply) -> io::Result<()> {
-    let bytes = match reply.encode() {
-        Ok(bytes) => bytes,
-        // Only a status with absurdly long names exceeds the size limit.
-        Err(error) => {
-            let text = format!("the reply is too large: {error}");
-            Reply::failed(FailureKind::Refused, text).encode().map_err(io::Error::other)?
-        }
-    };
-    channel.deliver(Ok(bytes)).await
 }

@@ -60,6 +60,9 @@ fn operation(route: &Route, request: &Value, generator: &mut SchemaGenerator) ->
             },
         },
     });
+    if *media == Media::Download {
+        add_ranges(&mut operation);
+    }
     let body = match spec.input {
         Input::Query => return operation,
         Input::Json => json!({"application/json": {"schema": request}}),
@@ -67,6 +70,17 @@ fn operation(route: &Route, request: &Value, generator: &mut SchemaGenerator) ->
     };
     operation["requestBody"] = json!({"required": true, "content": body});
     operation
+}
+
+/// Adds the headers and responses of range requests and conditional requests.
+fn add_ranges(operation: &mut Value) {
+    let header = |name| json!({"name": name, "in": "header", "schema": {"type": "string"}});
+    if let Some(parameters) = operation["parameters"].as_array_mut() {
+        parameters.extend(["Range", "If-Range", "If-Match", "If-None-Match"].map(header));
+    }
+    let responses = &mut operation["responses"];
+    responses["206"] = json!({"description": "The requested range.", "content": responses["200"]["content"]});
+    responses["304"] = json!({"description": "The object matches If-None-Match."});
 }
 
 fn parameters(request: &Value) -> Vec<Value> {
@@ -94,11 +108,12 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::route::Handler;
 
     #[test]
     fn each_route_is_unique_and_documented() {
         let (mut names, mut routes) = (BTreeSet::new(), BTreeSet::new());
-        for (Route { spec, .. }, request) in ROUTES.iter() {
+        for (Route { spec, handler, .. }, request) in ROUTES.iter() {
             let name = spec.name;
             assert!(
                 names.insert(name) && routes.insert((spec.method.as_str(), spec.path)),
@@ -108,13 +123,11 @@ mod tests {
             assert_ne!(description(request), "", "{name} needs a doc comment");
             for (parameter, schema) in properties(request) {
                 assert_ne!(description(schema), "", "{parameter} of {name} needs a doc comment");
-                // Such values are not sent to the node.
-                assert_ne!(schema["default"], true, "{parameter} of {name} must default to false");
-                let is_flag = schema["type"] == "boolean";
-                assert!(
-                    !(is_flag && is_required(request, parameter)),
-                    "{parameter} of {name} needs a default"
-                );
+                // The value false is not sent to the node, so it must be the same as no value.
+                let is_flag = schema["type"] == "boolean" || schema["type"][0] == "boolean";
+                if is_flag && matches!(handler, Handler::Operation(_)) {
+                    assert_eq!(schema["default"], false, "{parameter} of {name} must default to false");
+                }
             }
         }
     }

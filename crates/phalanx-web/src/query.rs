@@ -1,5 +1,7 @@
 //! Converts a URL's query string to the parameters of a request.
 
+use percent_encoding::percent_decode_str;
+use phalanx_operator::api::Spec;
 use phalanx_operator::forms::{ApiError, value_of};
 use serde_json::{Map, Value};
 
@@ -7,14 +9,23 @@ use serde_json::{Map, Value};
 const ROWS_DEFAULT: u64 = 100;
 const ROWS_MAX: u64 = 1_000;
 
-/// The parameters of a query string. A name may be repeated, and a parameter with an empty value is ignored.
+/// The released routes that make a change. As every read does, they ignore an empty parameter and take the last
+/// of repeated ones. Other changes refuse both, because an unset shell variable must not drop a condition.
+const LENIENT: &str = "cluster/join cluster/leave cluster/publish cluster/remove data job job/scale job/start \
+    job/stop node/drain node/forget node/label node/ready node/standby node/stop task/kill task/signal task/stop \
+    topics/publish";
+
+/// The parameters of a query string.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {
-    pub(crate) fn new(text: &str) -> Self {
-        let pairs = form_urlencoded::parse(text.as_bytes()).into_owned();
-        Self(pairs.filter(|(_, value)| !value.is_empty()).collect())
+    pub(crate) fn new(text: &str) -> Result<Self, ApiError> {
+        // Lossy decoding would make different names equal.
+        percent_decode_str(text)
+            .decode_utf8()
+            .map_err(|_| ApiError::usage("the query is not valid UTF-8"))?;
+        Ok(Self(form_urlencoded::parse(text.as_bytes()).into_owned().collect()))
     }
 
     /// Returns the query without the parameters that the schema `request` lacks.
@@ -22,14 +33,22 @@ impl Query {
         Self(self.0.iter().filter(|(name, _)| request["properties"].get(name).is_some()).cloned().collect())
     }
 
-    /// Returns the JSON object of the parameters, with the types that the schema `request` gives them. The last
-    /// value of a repeated parameter counts, unless it is a list. A list that has `limit` is always paged.
-    pub(crate) fn to_json(&self, path: &str, request: &Value) -> Result<Value, ApiError> {
-        let mut parameters = Map::new();
-        for (name, text) in &self.0 {
+    /// Returns the JSON object of the parameters, with the types that the schema `request` gives them. A list
+    /// that has `limit` is always paged.
+    pub(crate) fn to_json(&self, spec: &Spec, request: &Value) -> Result<Value, ApiError> {
+        let (path, mut parameters) = (spec.path, Map::new());
+        let is_strict = spec.is_change() && !LENIENT.split(' ').any(|lenient| lenient == path);
+        for (name, text) in self.0.iter().filter(|(_, text)| is_strict || !text.is_empty()) {
             let Some(schema) = request["properties"].get(name) else {
                 return Err(unknown(name, path, request));
             };
+            if is_strict
+                && (text.is_empty() || parameters.contains_key(name) && schema.get("items").is_none())
+            {
+                return Err(ApiError::usage(format!(
+                    "{name}: give one value that is not empty, or leave it out"
+                )));
+            }
             let value =
                 |schema| typed(text, schema).map_err(|error| ApiError::usage(format!("{name}: {error}")));
             let slot = parameters.entry(name).or_insert_with(|| Value::Array(Vec::new()));
@@ -90,28 +109,28 @@ mod tests {
     use super::*;
     use crate::route::ROUTES;
 
-    fn parameters(path: &str, query: &Query) -> Result<Value, String> {
-        let (_, request) = ROUTES.iter().find(|(route, _)| route.spec.path == path).unwrap();
-        query.to_json(path, request).map_err(|error| error.message)
+    fn parameters(path: &str, query: &str) -> Result<Value, String> {
+        let (route, request) = ROUTES.iter().find(|(route, _)| route.spec.path == path).unwrap();
+        Query::new(query).and_then(|query| query.to_json(&route.spec, request)).map_err(|error| error.message)
     }
 
     #[test]
     fn values_get_the_types_of_the_schema() {
-        let query = Query::new("where=gpu%20%26%26+zone%3Da&limit=7&limit=9&after=&status=007");
+        let query = "where=gpu%20%26%26+zone%3Da&limit=7&limit=9&after=&status=007";
         let nodes = json!({"where": "gpu && zone=a", "limit": 9, "status": "007"});
-        assert_eq!(parameters("nodes", &query), Ok(nodes));
+        assert_eq!(parameters("nodes", query), Ok(nodes));
         assert_eq!(
-            parameters("nodes", &Query::new(&query.with("after", "a/b#1"))).unwrap()["after"],
+            parameters("nodes", &Query::new(query).unwrap().with("after", "a/b#1")).unwrap()["after"],
             "a/b#1"
         );
         let label = json!({"name": "w", "change": ["a", "b-"], "reset": true});
-        assert_eq!(parameters("node/label", &Query::new("name=w&change=a&change=b-&reset=Yes")), Ok(label));
+        assert_eq!(parameters("node/label", "name=w&change=a&change=b-&reset=Yes&until_restart="), Ok(label));
     }
 
     #[test]
     fn lists_are_always_paged() {
         for (query, limit) in [("", 100), ("limit=0", 1), ("limit=99999", 1_000)] {
-            assert_eq!(parameters("nodes", &Query::new(query)), Ok(json!({"limit": limit})));
+            assert_eq!(parameters("nodes", query), Ok(json!({"limit": limit})));
         }
     }
 
@@ -121,10 +140,13 @@ mod tests {
             ("node", "", "the parameter name is missing: add ?name="),
             ("node", "name=w&nmae=w", "unknown parameter nmae: v1/node takes name"),
             ("status", "a=1", "unknown parameter a: v1/status takes no parameters"),
+            ("token/create", "name=e&role=run&classes=", "classes: give one value"),
+            ("token/create", "name=e&role=read&role=admin", "role: give one value"),
+            ("node", "name=caf%E9", "the query is not valid UTF-8"),
             ("nodes", "limit=-1", "limit: use a whole number"),
             ("node/label", "name=w&reset=maybe", "reset: use true or false"),
         ] {
-            let error = parameters(path, &Query::new(query)).unwrap_err();
+            let error = parameters(path, query).unwrap_err();
             assert!(error.starts_with(start), "{error}");
         }
     }

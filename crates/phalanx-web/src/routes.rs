@@ -146,13 +146,13 @@ async fn run(
                        control node";
         return Err(ApiError::new(Code::Denied, message));
     }
-    let query = Query::new(query);
+    let query = Query::new(query)?;
     let (in_query, bytes_max) = match route.spec.input {
         Input::Query => (schema, 0),
         Input::Json => (&Value::Null, JSON_BYTES_MAX),
         Input::Bytes(bytes_max) => (schema, bytes_max),
     };
-    let mut parameters = query.to_json(route.spec.path, in_query)?;
+    let mut parameters = query.to_json(&route.spec, in_query)?;
     let (parts, body) = request.into_parts();
     let (memory_bytes, upload, body) = match route.media {
         Media::Upload => (Upload::memory_bytes(&body, bytes_max), Upload::new(body), Body::empty()),

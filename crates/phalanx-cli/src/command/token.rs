@@ -52,11 +52,12 @@ impl Create {
     async fn run(self) -> Result<(), Failure> {
         let Self { name, role, classes, within, target, format } = self;
         let permissions = role.map(|role| permissions(role, &classes)).transpose()?;
+        let cx = target.context().await?;
         let created = match (name, role) {
-            (None, _) => create_own_token(&target.context().await?, permissions, *within).await?,
+            (None, _) => create_own_token(&cx, permissions, *within).await?,
             (Some(name), Some(role)) => {
                 let within = Some(Text(within));
-                target.invoke(CreateToken { name: Text(name), role: Text(role), classes, within }).await?
+                cx.invoke(CreateToken { name: Text(name), role: Text(role), classes, within }).await?
             }
             (Some(name), None) => {
                 return Err(Failure::usage(format!(

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::agents::{TestEnv, eventually};
+use crate::agents::{Running, TestEnv, eventually};
 use crate::workers::{Cluster, start_worker, via_control};
 
 #[test]
@@ -120,13 +120,7 @@ fn a_drain_keeps_its_deadline_after_the_cli_is_killed() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);
     sleepers(&env, 1, "1000");
-    let drain = |deadline| {
-        let arguments = ["node", "drain", "worker-1", "--force", "--deadline", deadline, "-o", "json"];
-        let mut running = env.start(&via_control(&arguments, &[]), Stdio::null());
-        // The first report shows that the node has started the drain.
-        running.child().stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-        running
-    };
+    let drain = |deadline| start_drain(&env, deadline);
     let waiting = drain("1h");
     // The later drain replaces the deadline of the earlier one, whose command then reports the outcome.
     drain("3s").signal(Signal::KILL);
@@ -140,6 +134,45 @@ fn a_drain_keeps_its_deadline_after_the_cli_is_killed() {
     eventually("the task is stopped without a client", || {
         (cluster.cli(&["task", "ls", "-o", "json"]).json()["tasks"] == serde_json::json!([])).then_some(())
     });
+}
+
+/// Starts draining `worker-1` with `--force`, and returns once the node has reported the first progress.
+fn start_drain(env: &TestEnv, deadline: &str) -> Running {
+    let arguments = ["node", "drain", "worker-1", "--force", "--deadline", deadline, "-o", "json"];
+    let mut running = env.start(&via_control(&arguments, &[]), Stdio::null());
+    running.child().stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    running
+}
+
+#[test]
+fn a_drain_outlasts_a_graceful_restart_of_the_worker() {
+    let env = TestEnv::new();
+    let mut cluster = Cluster::start(&env);
+    let run = ["task", "run", "worker-1", "--keep"];
+    let task = env.run(&via_control(&run, &["sleep", "1000"])).exits_with(0).out;
+    let waiting = start_drain(&env, "1h");
+    cluster.worker.signal(Signal::TERM);
+    cluster.worker.wait();
+    cluster.worker = env
+        .agent("worker-1", &["--role", "worker", "--config", "worker.toml", "--discover", &cluster.listen]);
+    eventually("the worker is drained again", || (cluster.status() == "standby").then_some(()));
+    cluster.cli(&["task", "kill", task.trim()]).exits_with(0);
+    waiting.wait().exits_with(0);
+}
+
+#[test]
+fn a_forced_drain_bounds_the_grace_period_of_per_node_jobs() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let script = format!("trap '' TERM; touch {}; while :; do sleep 0.1; done", env.path("up").display());
+    let process = format!("[process]\nprogram = \"sh\"\narguments = [\"-c\", {script:?}]");
+    let job = format!("name = \"collector\"\ncount = \"per-node\"\nstop-grace = \"1h\"\n{process}");
+    fs::write(env.path("job.toml"), job).unwrap();
+    cluster.cli(&["job", "apply", "job.toml"]).exits_with(0);
+    eventually("the task ignores SIGTERM", || env.path("up").exists().then_some(()));
+    cluster.cli(&["node", "drain", "worker-1", "--deadline", "500000000000years"]).exits_with(2);
+    cluster.cli(&["node", "stop", "worker-1", "--deadline", "500000000000years"]).exits_with(2);
+    cluster.cli(&["node", "drain", "worker-1", "--deadline", "1s", "--force", "--grace", "1s"]).exits_with(0);
 }
 
 #[test]

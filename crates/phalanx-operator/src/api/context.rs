@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::nodes::drain::Drains;
+use super::drains::Drains;
 use super::snapshot::NodeCache;
 use super::{ApiOperation, Snapshot, envelope};
 use crate::caller::Caller;
 use crate::client::Target;
 use crate::forms::ApiError;
 use crate::handler::control_only;
-use crate::server::Service;
-use crate::{Calls, Client, Door, Operated, Visitor};
+use crate::service::Service;
+use crate::{Calls, Client, Operated};
 
 /// The state that outlives one operation. Dropping it ends the drains that are running.
 #[derive(Default)]
@@ -65,15 +65,6 @@ pub struct Context {
     notices: Arc<dyn Fn(Notice) + Send + Sync>,
 }
 
-impl Door {
-    /// Returns the context in which `user` invokes operations.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn context(&self, user: &Visitor) -> Context {
-        Context::of(self.target(user), self.0.state.clone())
-    }
-}
-
 impl Context {
     /// Creates a context for the node that `client` is connected to. `state` serves the operations that run in
     /// this process.
@@ -83,7 +74,7 @@ impl Context {
         Self { idle: Arc::new(Mutex::new(Some(client))), ..Self::of(target, state) }
     }
 
-    pub(super) fn of(target: Target, state: Arc<State>) -> Self {
+    pub(crate) fn of(target: Target, state: Arc<State>) -> Self {
         Self {
             target,
             idle: Arc::default(),
@@ -157,7 +148,7 @@ impl Context {
         let entry = service.admit_change(caller, &required, change, || O::SPEC.name.to_owned()).await?;
         let cx = self.inside(service, caller, O::SPEC.is_change());
         let Some(entry) = entry else { return operation.run(&cx).await };
-        let counts = service.node().operator_counts();
+        let counts = service.node.operator_counts();
         let running = tokio::spawn(async move {
             let result = operation.run(&cx).await;
             entry.end(result.is_ok());
@@ -172,11 +163,9 @@ impl Context {
     /// Returns the context of an authorized operation. Its requests are still limited to the caller's
     /// permissions.
     fn inside(&self, service: &Service, caller: &Caller, is_recorded: bool) -> Self {
-        let (mut service, mut caller) = (service.clone(), caller.clone());
+        let (service, mut caller) = (service.clone(), caller.clone());
         (caller.is_internal, caller.is_recorded) = (true, is_recorded);
-        // A drain keeps its client, which must not in turn keep the state that owns the drain.
-        service.state = Arc::default();
-        let node = Some(service.node().clone());
+        let node = Some(service.node.clone());
         Self {
             target: Target::InProcess(Box::new(service), caller),
             idle: Arc::default(),

@@ -13,6 +13,7 @@ mod context;
 pub mod data;
 #[cfg(feature = "docker")]
 pub mod docker;
+mod drains;
 mod envelope;
 pub mod jobs;
 #[cfg(feature = "kv")]
@@ -28,9 +29,8 @@ pub mod topics;
 pub mod wasm;
 
 pub use context::{Context, Notice, State};
-pub(crate) use envelope::serve;
 pub use operation::{ApiOperation, Entry, Input, Method, Schemas, Spec, parse};
-pub use snapshot::Snapshot;
+pub use snapshot::{NodeRecords, Snapshot};
 pub use text::Text;
 
 pub use crate::permissions::Requirement;

@@ -65,7 +65,7 @@ pub enum Input {
     Query,
     /// The body is the JSON object of the parameters.
     Json,
-    /// The parameters are in the query. The body has at most this many bytes, and is [`Context::body`].
+    /// The parameters are in the query. The body has at most this many bytes.
     Bytes(usize),
 }
 

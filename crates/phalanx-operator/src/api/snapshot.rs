@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use phalanx::NodeId;
+use phalanx::{NodeId, NodeStatus};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use super::Context;
-use super::nodes::NodeRecords;
-use crate::forms::ApiError;
+use crate::forms::{ApiError, word};
 use crate::{ControlStatus, Member, MissingNode, Node, Nodes, Part, Status};
 
 /// The cluster's nodes and the serving node's status at one time.
@@ -64,6 +63,25 @@ impl Snapshot {
                 .or_insert(NodeRecords { missing: Some(worker), ..NodeRecords::default() });
         }
         all
+    }
+}
+
+/// The records of one node: as a hosted worker, as a control node, and as a missing worker.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct NodeRecords<'a> {
+    pub worker: Option<&'a Node>,
+    pub member: Option<&'a Member>,
+    pub missing: Option<&'a MissingNode>,
+}
+
+impl NodeRecords<'_> {
+    /// Returns a worker's status, or else a control node's liveness, or else `not-connected` for a missing
+    /// worker.
+    #[must_use]
+    pub fn state(&self) -> Option<String> {
+        let hosted = self.worker.map(|worker| word(worker.status));
+        let member = || self.member.map(|member| member.liveness.as_str().to_owned());
+        hosted.or_else(member).or_else(|| self.missing.map(|_| word(NodeStatus::NotConnected)))
     }
 }
 

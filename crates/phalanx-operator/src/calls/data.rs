@@ -24,6 +24,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// that.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 
+/// The first wire version whose nodes understand a [`SetRequest`].
+const SET_REQUESTS_WIRE: u16 = 8;
+
 impl Calls {
     /// Returns a handle to the objects of a set. Their bytes are relayed through the gateway node.
     #[must_use]
@@ -218,7 +221,18 @@ impl Calls {
     }
 
     async fn request_sets(&self, request: SetRequest) -> Result<SetReply, Failure> {
+        // The gateway of an earlier release would demand the admin role for a request that it does not know.
+        if self.wire < SET_REQUESTS_WIRE {
+            return Err(self.unsupported("0.1.13"));
+        }
         SetReply::decode(&self.call_data(request.encode(), "0.1.13").await?).ok_or_else(unexpected)
+    }
+
+    fn unsupported(&self, since: &str) -> Failure {
+        let node = &self.node;
+        let text =
+            format!("{node} does not support this request: use a control node of version {since} or later");
+        Failure::new(FailureKind::NotUnderstood, text)
     }
 
     /// Sends an encoded data request to the gateway node. `since` is the first version that supports the
@@ -229,11 +243,7 @@ impl Calls {
         match response {
             Ok(response) => Ok(response),
             Err(error) if matches!(error.reason(), Some(Reason::NoSuchClass | Reason::NotSupported)) => {
-                let text = format!(
-                    "{} does not support this request: use a control node of version {since} or later",
-                    self.node
-                );
-                Err(Failure::new(FailureKind::NotUnderstood, text))
+                Err(self.unsupported(since))
             }
             Err(error) => {
                 let refusal = error.reason().and_then(Reason::gateway_refusal).map(str::to_owned);

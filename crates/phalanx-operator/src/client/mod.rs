@@ -25,7 +25,7 @@ pub use self::topics::MessageStream;
 use crate::caller::Caller;
 use crate::channel::Channel;
 use crate::message::{ReplyV2, RequestV2};
-use crate::server::Service;
+use crate::service::Service;
 use crate::wire::WireError;
 use crate::{Calls, Failure, FailureKind, NodeNotice, Reply, Request, Status};
 
@@ -104,7 +104,7 @@ impl Client {
                 })?;
                 Channel::Network(Box::new(stream))
             }
-            Target::InProcess(service, caller) => service.open(caller)?,
+            Target::InProcess(service, caller) => service.open(caller).map_err(ConnectError::Lost)?,
         };
         Ok(Self { channel, target })
     }

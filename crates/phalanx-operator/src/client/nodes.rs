@@ -15,7 +15,9 @@ impl Client {
     /// Returns an [`AskError`] if the request fails.
     pub async fn nodes(&mut self) -> Result<Nodes, AskError> {
         if let Target::InProcess(service, caller) = &self.target {
-            return timeout(REPLY_TIMEOUT, service.nodes(caller)).await.map_err(|_| AskError::TimedOut)?;
+            return Ok(timeout(REPLY_TIMEOUT, service.nodes(caller))
+                .await
+                .map_err(|_| AskError::TimedOut)??);
         }
         let mut all = Nodes::default();
         let mut reply = self.request(Request::Nodes).await?;

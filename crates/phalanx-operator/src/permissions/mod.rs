@@ -45,7 +45,7 @@ pub enum Requirement {
     Invitation,
 }
 
-const READ: Requirement = Requirement::Role(OperatorRole::Read);
+pub(crate) const READ: Requirement = Requirement::Role(OperatorRole::Read);
 const ADMIN: Requirement = Requirement::Role(OperatorRole::Admin);
 
 fn class<C: JobClass>() -> Requirement {

@@ -41,7 +41,7 @@ pub(super) struct StreamEvents {
     /// A duration such as 10m, a time, or an event number of the serving node. By default, only new events are
     /// sent.
     since: Option<Text<Since>>,
-    /// Set to false to end the stream after the past events.
+    /// Set to false to end the stream after the past events. Defaults to true.
     follow: Option<bool>,
 }
 

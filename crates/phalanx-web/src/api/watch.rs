@@ -28,7 +28,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const CHANGE_DELAY: Duration = Duration::from_millis(200);
 
 /// Stream a page of a list and its changes: `rows` events have new and changed rows, `gone` events the keys of
-/// removed rows, and `total` events the row count.
+/// removed rows, `total` events the row count, and `silent` events the nodes whose rows are missing because
+/// they do not respond.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(
@@ -56,21 +57,29 @@ pub(super) struct WatchList {
     limit: Option<usize>,
 }
 
-/// One page of a list: the rows with their keys, and the row count of all pages.
-type Rows = (Vec<(String, Value)>, Option<usize>);
+/// One page of a list.
+#[derive(Default)]
+struct Rows {
+    /// The rows with their keys.
+    rows: Vec<(String, Value)>,
+    /// The row count of all pages.
+    total: Option<usize>,
+    silent: Vec<Value>,
+}
 
 /// Returns the page of the list at `path` that the query selects.
 async fn rows(cx: &Context, path: &str, query: &Query) -> Result<Rows, ApiError> {
     let key =
         [("nodes", "node"), ("tasks", "task"), ("jobs", "name")].into_iter().find(|(list, _)| *list == path);
-    let (Some((_, key)), Some((Route { handler: Handler::Operation(entry), .. }, schema))) =
+    let (Some((_, key)), Some((Route { spec, handler: Handler::Operation(entry), .. }, schema))) =
         (key, read_route(path))
     else {
         return Err(ApiError::usage("list: use nodes, tasks or jobs"));
     };
-    let (body, page) = invoke(entry, cx.clone(), query.known_to(schema).to_json(path, schema)?).await?;
+    let (body, page) = invoke(entry, cx.clone(), query.known_to(schema).to_json(spec, schema)?).await?;
     let rows = body.get(path).unwrap_or(&body).as_array().into_iter().flatten();
-    Ok((rows.filter_map(|row| Some((row[key].as_str()?.to_owned(), row.clone()))).collect(), page.total))
+    let rows = rows.filter_map(|row| Some((row[key].as_str()?.to_owned(), row.clone()))).collect();
+    Ok(Rows { rows, total: page.total, silent: body["silent"].as_array().cloned().unwrap_or_default() })
 }
 
 /// The rows and total that were last sent to a viewer.
@@ -78,12 +87,17 @@ async fn rows(cx: &Context, path: &str, query: &Query) -> Result<Rows, ApiError>
 struct SentState {
     rows: BTreeMap<String, Value>,
     total: Option<usize>,
+    silent: Vec<Value>,
 }
 
 impl SentState {
     /// Records a page as sent, and returns the messages for its differences from the previous one.
-    fn update(&mut self, (rows, total): Rows) -> VecDeque<Message> {
+    fn update(&mut self, Rows { rows, total, silent }: Rows) -> VecDeque<Message> {
         let mut messages = VecDeque::new();
+        if self.silent != silent {
+            self.silent.clone_from(&silent);
+            messages.push_back(Message::with_event("silent", silent.into()));
+        }
         let keys: Vec<String> = rows.iter().map(|(key, _)| key.clone()).collect();
         let gone: Vec<String> = self.rows.keys().filter(|key| !keys.contains(key)).cloned().collect();
         let is_new = |(key, row): &(String, Value)| self.rows.get(key) != Some(row);
@@ -143,7 +157,18 @@ mod tests {
 
     fn page(rows: &[(&str, u8)], total: usize) -> Rows {
         let rows = rows.iter().map(|(key, state)| ((*key).to_owned(), (*state).into())).collect();
-        (rows, Some(total))
+        Rows { rows, total: Some(total), silent: Vec::new() }
+    }
+
+    #[test]
+    fn unreachable_nodes_are_reported_until_they_respond() {
+        let mut sent = SentState::default();
+        let mut update =
+            |silent: &[Value]| Vec::from(sent.update(Rows { silent: silent.to_vec(), ..Rows::default() }));
+        for silent in [vec![Value::from("c2")], Vec::new()] {
+            assert_eq!(update(&silent), [Message::with_event("silent", silent.clone().into())]);
+            assert_eq!(update(&silent), []);
+        }
     }
 
     #[test]

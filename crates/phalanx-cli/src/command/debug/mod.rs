@@ -12,9 +12,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use phalanx::{MetricsFormat, SystemWallClock, WallClock};
+use phalanx_operator::api::NodeRecords;
 use phalanx_operator::api::cluster::{FindingView, StatusView, gather};
 use phalanx_operator::api::jobs::JobSummary;
-use phalanx_operator::api::nodes::{NodeRecords, NodeView};
+use phalanx_operator::api::nodes::NodeView;
 use phalanx_operator::{Client, Facts, MissingNode, Node, Part};
 use serde_json::{Value, json};
 

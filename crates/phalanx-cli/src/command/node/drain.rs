@@ -35,8 +35,8 @@ The worker refuses new tasks. Job instances and replicas move to other workers, 
 completion, and tasks of per-node jobs are stopped last. Exit code 0 means that the machine can be removed. \
 At the deadline, the command lists what is left and exits with 1. With --force it stops the remaining tasks \
 instead, but still exits with 1 if replicas are left. The control node runs the drain, so it continues if \
-this command is interrupted. It ends with `phalanx node ready` or, without --persist, when the worker \
-restarts.
+this command is interrupted. The worker stays drained until `phalanx node ready` or, without --persist, \
+until it restarts after the drain has finished.
 Example: phalanx node drain camera-7 --deadline 10m --force")]
 pub(crate) struct Drain {
     /// Name of the worker

@@ -236,8 +236,8 @@ fn description(description: &NodeDescription, width: Option<usize>) -> String {
 #[cfg(test)]
 mod tests {
     use phalanx::NodeStatus;
+    use phalanx_operator::api::NodeRecords;
     use phalanx_operator::api::Snapshot;
-    use phalanx_operator::api::nodes::NodeRecords;
     use phalanx_operator::{MissingNode, NodeDetails, Part};
     use serde_json::json;
 

@@ -50,6 +50,7 @@ fn a_set_is_created_inspected_and_removed() {
         ("DELETE", "set?set=s"),
         ("POST", "move?set=s&from=control-1"),
         ("POST", "adopt?set=s"),
+        ("POST", "scrub?set=s"),
         ("POST", "accept-loss?set=s"),
         ("POST", "acknowledge?node=control-1"),
     ] {

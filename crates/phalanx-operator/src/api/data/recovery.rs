@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{OrphanedSetView, data_permission};
+use crate::Denied;
 use crate::api::{ApiOperation, Context, Requirement, Spec, Text};
 use crate::forms::{ApiError, Code};
 
@@ -59,6 +60,10 @@ impl ApiOperation for ScrubData {
                 let message = format!("set {set} not found: run `phalanx data ls` to list the sets");
                 return Err(ApiError::new(Code::NotFound, message));
             };
+            let mut errors = workers.values().filter_map(|scrubbed| scrubbed.error.as_ref());
+            if let Some(denial) = errors.find(|error| Denied::is_told_by(error)) {
+                return Err(ApiError::new(Code::Denied, denial));
+            }
             if calls.data_set_health(&set).await?.unavailable().next().is_some() {
                 report.unavailable.push(set.to_string());
             }

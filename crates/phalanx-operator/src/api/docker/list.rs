@@ -132,7 +132,10 @@ async fn query(
     while let Some((node, response)) = responses.next().await {
         match response {
             Ok(listed) => found.containers.extend(listed.into_iter().map(|listed| (node.clone(), listed))),
-            Err(error) => found.add_unreachable(&node, &error.into()),
+            Err(error) => match ApiError::from(error) {
+                denial @ ApiError { code: Code::Denied, .. } => return Err(denial),
+                error => found.add_unreachable(&node, &error),
+            },
         }
     }
     Ok(found)

@@ -3,23 +3,25 @@
 //! The answer is a sequence of JSON lines, split into chunks that fit a reply. The last line has the result.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use phalanx::WireRange;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::{Context, Notice, Spec, operations};
+use super::{Context, Notice, Spec, State, operations};
 use crate::caller::Caller;
 use crate::channel::Channel;
 use crate::client::Target;
 use crate::forms::ApiError;
 use crate::limits::PAGE_BYTES_MAX;
 use crate::message::{Envelope, ReplyV2, RequestV2};
-use crate::server::Service;
+use crate::service::{Operations, Service};
 use crate::{AskError, FailureKind};
 
 /// The interval of keep-alives while an operation runs. A client waits a minute for each chunk.
@@ -86,8 +88,20 @@ pub(super) fn unreadable(error: serde_json::Error) -> ApiError {
     ApiError::failed(format!("{} ({error})", AskError::Unexpected))
 }
 
-/// Serves `message` if it is an operation that this node runs, and returns whether it is.
-pub(crate) async fn serve(
+impl Operations for Arc<State> {
+    fn serve<'a>(
+        &'a self,
+        service: &'a Service,
+        caller: &'a Caller,
+        message: &'a [u8],
+        channel: &'a mut Channel,
+    ) -> BoxFuture<'a, io::Result<bool>> {
+        Box::pin(serve(self, service, caller, message, channel))
+    }
+}
+
+async fn serve(
+    state: &Arc<State>,
     service: &Service,
     caller: &Caller,
     message: &[u8],
@@ -95,12 +109,12 @@ pub(crate) async fn serve(
 ) -> io::Result<bool> {
     let Ok(RequestV2::Operation(envelope)) = RequestV2::decode(message) else { return Ok(false) };
     let entry = operations().find(|entry| entry.spec.name == envelope.name && entry.spec.runs_in_node);
-    let Some(entry) = entry.filter(|_| service.node().wire_max() >= WireRange::SUPPORTED.max) else {
+    let Some(entry) = entry.filter(|_| service.node.wire_max() >= WireRange::SUPPORTED.max) else {
         return Ok(false);
     };
     let (sender, mut notices) = mpsc::channel::<Notice>(NOTICES_MAX);
     let target = Target::InProcess(Box::new(service.clone()), caller.clone());
-    let cx = Context::of(target, service.state.clone())
+    let cx = Context::of(target, state.clone())
         .with_trace(envelope.trace.and_then(|trace| trace.parse().ok()))
         .with_notices(move |notice| drop(sender.try_send(notice)));
     let mut running = std::pin::pin!(async {

@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use std::sync::Arc;
-
 use phalanx::{Config, Control, MetricsFormat, OperatorRole, Permissions, Secret};
 use serde_json::json;
 
@@ -23,7 +21,7 @@ struct Node {
 impl Node {
     async fn start(wire: u16) -> Self {
         let builder =
-            Control::builder("media", &Secret::random()).id("c1").listen("127.0.0.1:0").speaking(wire);
+            Control::builder("media", Secret::random()).id("c1").listen("127.0.0.1:0").speaking(wire);
         let control = builder.config(Config::local()).start().await.unwrap();
         let directory = tempfile::tempdir().unwrap();
         let socket = Socket::bind(directory.path().join("media.sock")).await.unwrap();

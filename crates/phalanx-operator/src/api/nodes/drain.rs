@@ -1,21 +1,19 @@
 //! Operations that drain or stop a worker. The work continues in the node after the response, so that its
 //! deadline does not depend on the client.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use phalanx::OperatorRole::Admin;
 use phalanx::{JobSpec, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_util::task::AbortOnDropHandle;
 
+use crate::api::drains::{Key, Progress};
 use crate::api::{ApiOperation, Context, Entry, Notice, Spec, Text};
-use crate::forms::leaving::{DrainKind, DrainProgress, Leaving, Listener, explain};
+use crate::forms::leaving::{DrainKind, DrainProgress, Leaving, explain};
 use crate::forms::{ApiError, Code, TimeSpan, shown};
 
 pub(in crate::api) const OPERATIONS: &[Entry] = &[
@@ -27,14 +25,14 @@ pub(in crate::api) const OPERATIONS: &[Entry] = &[
 
 const DEADLINE: Duration = Duration::from_secs(600);
 
-/// The maximum number of drains and stops that run at once. Each holds four file descriptors.
-const RUNNING_MAX: usize = 256;
-
-/// Once more than `RUNNING_MAX` drains and stops are recorded, outcomes older than this are discarded.
-const OUTCOME_KEPT: Duration = Duration::from_secs(60);
-
-/// The number of recent progress reports that are kept for a client that starts waiting late.
-const REPORTS_MAX: usize = 32;
+/// Returns a parameter's duration, unless it is so long that adding it to the clock could overflow.
+fn bounded(name: &str, span: Option<Text<TimeSpan>>) -> Result<Option<Duration>, ApiError> {
+    const MAX: Duration = Duration::from_secs(1_000 * 366 * 24 * 3_600);
+    match span.map(|span| **span) {
+        Some(span) if span > MAX => Err(ApiError::usage(format!("{name}: use at most 1000years"))),
+        span => Ok(span),
+    }
+}
 
 /// Start draining a worker: job tasks and replicas move to other workers, and other tasks run to completion.
 /// The drain continues after the response, and replaces an earlier one.
@@ -64,8 +62,8 @@ impl ApiOperation for DrainNode {
     }
 
     async fn run(self, cx: &Context) -> Result<DrainProgress, ApiError> {
-        let deadline = self.deadline.map_or(DEADLINE, |deadline| **deadline);
-        let force = self.force.then(|| self.grace.map_or(JobSpec::STOP_GRACE, |grace| **grace));
+        let deadline = bounded("deadline", self.deadline)?.unwrap_or(DEADLINE);
+        let force = self.force.then_some(bounded("grace", self.grace)?.unwrap_or(JobSpec::STOP_GRACE));
         let kind = if self.persist { DrainKind::PersistRequested } else { DrainKind::UntilRestart };
         let drain =
             move |worker: Leaving<_>| async move { worker.with_kind(kind).drain(deadline, force).await };
@@ -96,10 +94,10 @@ impl ApiOperation for StopNode {
     }
 
     async fn run(self, cx: &Context) -> Result<DrainProgress, ApiError> {
-        let deadline = self.deadline;
+        let deadline = bounded("deadline", self.deadline)?;
         let stop = move |mut worker: Leaving<_>| async move {
             match deadline {
-                Some(deadline) => worker.stop(**deadline).await,
+                Some(deadline) => worker.stop(deadline).await,
                 None => worker.stop_gracefully(JobSpec::STOP_GRACE).await,
             }
         };
@@ -156,8 +154,8 @@ impl ApiOperation for WaitForNode {
 
     async fn run(self, cx: &Context) -> Result<StoppedNode, ApiError> {
         let (node, key) = (self.name.to_string(), (self.name.0, self.stop));
+        let work = if self.stop { "stop" } else { "drain" };
         let mut progress = cx.state.drains.watch(&key).ok_or_else(|| {
-            let work = if self.stop { "stop" } else { "drain" };
             ApiError::new(
                 Code::NotFound,
                 format!("this control node has no {work} of {node}: start one first"),
@@ -172,41 +170,18 @@ impl ApiOperation for WaitForNode {
                 return outcome.map(|()| StoppedNode { node });
             }
             if progress.changed().await.is_err() {
-                // The work was aborted. Follow the one that has replaced it, if there is one.
-                let next = cx.state.drains.watch(&key).filter(|next| !next.same_channel(&progress));
-                (progress, sent) = (next.ok_or_else(|| cancelled(&key.0))?, 0);
+                // Follow the work that has replaced this one, if there is any.
+                let error = match cx.state.drains.watch(&key) {
+                    Some(next) if !next.same_channel(&progress) => {
+                        (progress, sent) = (next, 0);
+                        continue;
+                    }
+                    Some(_) => format!("the {work} of {node} ended unexpectedly: see the control node's log"),
+                    None => format!("the {work} was cancelled: {node} was made ready"),
+                };
+                return Err(ApiError::failed(error));
             }
         }
-    }
-}
-
-fn cancelled(node: &NodeId) -> ApiError {
-    ApiError::failed(format!("the drain was cancelled: {node} was made ready"))
-}
-
-/// A worker, and whether it is being stopped instead of drained.
-type Key = (NodeId, bool);
-
-#[derive(Clone, Default)]
-struct Progress {
-    /// The latest reports, oldest first.
-    reports: VecDeque<Notice>,
-    /// The number of reports so far.
-    count: usize,
-    outcome: Option<(Instant, Result<(), ApiError>)>,
-}
-
-impl Listener for watch::Sender<Progress> {
-    fn hear(&mut self, json: &Value, lines: &[String], is_last: bool) -> Result<(), ApiError> {
-        let report = Notice::Progress { json: json.clone(), lines: lines.to_vec(), is_last };
-        if self.borrow().reports.back() != Some(&report) {
-            self.send_modify(|progress| {
-                progress.reports.push_back(report);
-                progress.reports.drain(..progress.reports.len().saturating_sub(REPORTS_MAX));
-                progress.count += 1;
-            });
-        }
-        Ok(())
     }
 }
 
@@ -233,58 +208,5 @@ async fn start<Work: Future<Output = Result<(), ApiError>> + Send + 'static>(
         (Some(Notice::Progress { json, .. }), _) => serde_json::from_value(json).map_err(ApiError::failed),
         (_, Some((_, Err(error)))) => Err(error),
         _ => Ok(DrainProgress::new(&node, &cx.calls().await?.worker(&node).stop_progress().await?)),
-    }
-}
-
-/// The drain and the stop that is running or last ran for each worker.
-#[derive(Default)]
-pub(in crate::api) struct Drains(Mutex<BTreeMap<Key, Running>>);
-
-struct Running {
-    progress: watch::Receiver<Progress>,
-    _task: AbortOnDropHandle<()>,
-}
-
-impl Drains {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<Key, Running>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn spawn(
-        &self,
-        key: Key,
-        progress: watch::Receiver<Progress>,
-        work: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<(), ApiError> {
-        let mut all = self.all();
-        let ended_at = |running: &Running| running.progress.borrow().outcome.as_ref().map(|(at, _)| *at);
-        if all.len() >= RUNNING_MAX {
-            all.retain(|_, running| ended_at(running).is_none_or(|at| at.elapsed() < OUTCOME_KEPT));
-        }
-        if all.iter().filter(|(other, running)| **other != key && ended_at(running).is_none()).count()
-            >= RUNNING_MAX
-        {
-            let message =
-                format!("this control node already runs {RUNNING_MAX} drains: wait, or use another one");
-            return Err(ApiError::new(Code::Unreachable, message));
-        }
-        all.insert(key, Running { progress, _task: AbortOnDropHandle::new(tokio::spawn(work)) });
-        Ok(())
-    }
-
-    fn watch(&self, key: &Key) -> Option<watch::Receiver<Progress>> {
-        self.all().get(key).map(|running| running.progress.clone())
-    }
-
-    /// Cancels the drain and the stop of a worker that accepts tasks again.
-    pub(super) fn cancel(&self, node: &NodeId) {
-        self.all().retain(|(other, _), _| other != node);
-    }
-
-    /// Returns the error message if whichever of the worker's drain and stop ended last has failed.
-    fn error(&self, node: &NodeId) -> Option<String> {
-        let outcome = |stop| self.watch(&(node.clone(), stop))?.borrow().outcome.clone();
-        let (_, last) = [false, true].into_iter().filter_map(outcome).max_by_key(|(at, _)| *at)?;
-        last.err().map(|error| error.message)
     }
 }

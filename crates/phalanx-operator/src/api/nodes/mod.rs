@@ -12,10 +12,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::label_change::LabelChange;
-pub use self::views::{
-    InstanceView, LastSeen, NodeDescription, NodeRecords, NodeView, UsageView, WorkerView,
-};
-use super::{ApiOperation, Context, Entry, Notice, Snapshot, Spec, Text};
+pub use self::views::{InstanceView, LastSeen, NodeDescription, NodeView, UsageView, WorkerView};
+use super::{ApiOperation, Context, Entry, NodeRecords, Notice, Snapshot, Spec, Text};
 use crate::forms::{ApiError, word};
 
 pub(super) const OPERATIONS: &[Entry] = &[

@@ -1,32 +1,13 @@
 //! The JSON views of nodes.
 
-use phalanx::{Instance, Labels, NodeStatus, Usage};
+use phalanx::{Instance, Labels, Usage};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::api::Text;
 use crate::api::cluster::MemberView;
+use crate::api::{NodeRecords, Text};
 use crate::forms::{time, word};
-use crate::{Member, MissingNode, Node, NodeDetails};
-
-/// The records of one node: as a hosted worker, as a control node, and as a missing worker.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct NodeRecords<'a> {
-    pub worker: Option<&'a Node>,
-    pub member: Option<&'a Member>,
-    pub missing: Option<&'a MissingNode>,
-}
-
-impl NodeRecords<'_> {
-    /// Returns a worker's status, or else a control node's liveness, or else `not-connected` for a missing
-    /// worker.
-    #[must_use]
-    pub fn state(&self) -> Option<String> {
-        let hosted = self.worker.map(|worker| word(worker.status));
-        let member = || self.member.map(|member| member.liveness.as_str().to_owned());
-        hosted.or_else(member).or_else(|| self.missing.map(|_| word(NodeStatus::NotConnected)))
-    }
-}
+use crate::{MissingNode, NodeDetails};
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct NodeView {

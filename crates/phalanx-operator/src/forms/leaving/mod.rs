@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use phalanx::{
-    CallOptions, EndedTask, Instance, JobName, JobSpec, NodeId, NodeStatus, OperationError, Reason,
+    Boot, CallOptions, EndedTask, Instance, JobName, JobSpec, NodeId, NodeStatus, OperationError, Reason,
     StopProgress, TaskId, TaskInfo, WorkerHandle,
 };
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ use replicas::Replicas;
 pub use replicas::stores_replicas;
 pub use summary::Account;
 
-use super::{ApiError, Ending};
+use super::{ApiError, Code, Ending};
 use crate::{Calls, Client};
 
 /// The interval between polls of a worker's progress.
@@ -59,6 +59,20 @@ pub struct Leaving<L> {
     kind: DrainKind,
     /// Every task seen on the worker, with the job instance that it belongs to.
     seen: BTreeMap<TaskId, Option<Instance>>,
+}
+
+/// The state that a drain keeps between its checks.
+struct DrainState {
+    /// The run of the worker that was last put on standby.
+    boot: Boot,
+    /// The last report about the worker's replicas.
+    reported: Option<String>,
+    waits_for_data: bool,
+}
+
+/// Returns whether a worker of this version keeps its drain label when it is relabelled.
+fn keeps_drain_label(version: &str) -> bool {
+    version.strip_prefix("0.1.").and_then(|patch| patch.parse::<u32>().ok()).is_none_or(|patch| patch >= 13)
 }
 
 impl<L: Listener> Leaving<L> {
@@ -97,8 +111,8 @@ impl<L: Listener> Leaving<L> {
     /// Returns an [`ApiError`] unless the worker is safe to remove. A worker that still holds replicas is not,
     /// even with `force`.
     pub async fn drain(&mut self, deadline: Duration, force: Option<Duration>) -> Result<(), ApiError> {
-        let mut clearance = self.wait_for_clearance(Instant::now() + deadline).await?;
-        let grace_max = force.filter(|_| clearance.obstacle.is_some()).unwrap_or(Duration::MAX);
+        let until = Instant::now() + deadline;
+        let mut clearance = self.wait_for_clearance(until).await?;
         if let Some(grace) = force.filter(|_| !clearance.work.is_empty()) {
             self.record_tasks().await?;
             if clearance.per_node.is_empty() {
@@ -111,6 +125,7 @@ impl<L: Listener> Leaving<L> {
             clearance = self.clearance().await?;
         }
         if clearance.obstacle.is_none() || force.is_some() {
+            let grace_max = force.map_or(Duration::MAX, |grace| (until - Instant::now()) + grace);
             self.stop_per_node(&clearance.per_node, grace_max).await?;
             self.stop_and_wait(Duration::ZERO).await?;
             self.report_summary().await?;
@@ -202,50 +217,66 @@ impl<L: Listener> Leaving<L> {
 
     /// Drains the worker until it is safe to remove or the deadline has passed, and reports the progress.
     async fn wait_for_clearance(&mut self, deadline: Instant) -> Result<Clearance, ApiError> {
-        let mut boot = self.worker.info().await?.boot;
+        let mut state =
+            DrainState { boot: self.worker.info().await?.boot, reported: None, waits_for_data: false };
         self.begin_drain().await?;
-        let (mut reported, mut waits_for_data) = (None, false);
+        let mut seen_at = Instant::now();
         loop {
-            let clearance = self.clearance().await?;
-            let (info, node) = (&clearance.info, self.worker.id().clone());
-            if info.status == NodeStatus::Ready && info.boot == boot {
-                return Err(ApiError::failed(format!("the drain was cancelled: {node} was made ready")));
-            }
-            if info.status == NodeStatus::Ready {
-                // The worker has restarted, and may have taken new work.
-                boot = info.boot.clone();
-                self.begin_drain().await?;
-                continue;
-            }
-            if DrainKind::of(&info.labels).is_none() {
-                // Start the drain again, because a worker older than 0.1.13 loses its drain label when a
-                // control node relabels it.
-                self.begin_drain().await?;
-            }
-            if !waits_for_data {
-                let progress = self.worker.stop_progress().await?;
-                self.report_progress(&progress)?;
-            }
-            waits_for_data = clearance.work.is_empty();
-            match &clearance.obstacle {
-                None if reported.is_some() => {
-                    let none = Replicas::default();
-                    self.listener.hear(&none.to_json(), &[format!("{node}: {none}")], true)?;
+            match self.poll_drain(&mut state).await {
+                Ok(clearance) if clearance.obstacle.is_none() || Instant::now() >= deadline => {
+                    return Ok(clearance);
                 }
-                None | Some(Obstacle::Tasks(_)) => {}
-                Some(obstacle) => {
-                    let line = format!("{node}: {obstacle}");
-                    if reported.replace(line.clone()).as_ref() != Some(&line) {
-                        self.listener.hear(&obstacle.to_json(), &[line], false)?;
-                    }
+                Ok(_) => seen_at = Instant::now(),
+                // Calls to a worker that has shut down gracefully fail at once, but it may be restarting.
+                Err(error) if error.code == Code::Unreachable && seen_at.elapsed() < RETRY_TIMEOUT => {
+                    sleep(POLL_INTERVAL).await;
+                    continue;
                 }
+                Err(error) => return Err(error),
             }
-            if clearance.obstacle.is_none() || Instant::now() >= deadline {
-                return Ok(clearance);
-            }
-            let interval = if waits_for_data { DATA_INTERVAL } else { POLL_INTERVAL };
+            let interval = if state.waits_for_data { DATA_INTERVAL } else { POLL_INTERVAL };
             sleep(interval.min(deadline - Instant::now())).await;
         }
+    }
+
+    /// Checks a draining worker once, and reports the progress. Drains the worker again if it has restarted.
+    async fn poll_drain(&mut self, state: &mut DrainState) -> Result<Clearance, ApiError> {
+        let node = self.worker.id().clone();
+        let mut clearance = self.clearance().await?;
+        while clearance.info.boot != state.boot {
+            // The worker may have taken new work.
+            self.begin_drain().await?;
+            state.boot = clearance.info.boot;
+            clearance = self.clearance().await?;
+        }
+        let (info, is_marked) = (&clearance.info, DrainKind::of(&clearance.info.labels).is_some());
+        // Only `ready` removes the label, even if the worker is on standby again by now. The exception is a
+        // worker of an earlier release, which also loses the label when a control node relabels it.
+        if info.status == NodeStatus::Ready || !is_marked && keeps_drain_label(&info.version) {
+            return Err(ApiError::failed(format!("the drain was cancelled: {node} was made ready")));
+        }
+        if !is_marked {
+            self.begin_drain().await?;
+        }
+        if !state.waits_for_data {
+            let progress = self.worker.stop_progress().await?;
+            self.report_progress(&progress)?;
+        }
+        state.waits_for_data = clearance.work.is_empty();
+        match &clearance.obstacle {
+            None if state.reported.is_some() => {
+                let none = Replicas::default();
+                self.listener.hear(&none.to_json(), &[format!("{node}: {none}")], true)?;
+            }
+            None | Some(Obstacle::Tasks(_)) => {}
+            Some(obstacle) => {
+                let line = format!("{node}: {obstacle}");
+                if state.reported.replace(line.clone()).as_ref() != Some(&line) {
+                    self.listener.hear(&obstacle.to_json(), &[line], false)?;
+                }
+            }
+        }
+        Ok(clearance)
     }
 
     /// Stops the tasks of jobs that run one instance on every node. Each task gets its job's grace period,
@@ -300,8 +331,17 @@ impl<L: Listener> Leaving<L> {
         loop {
             let progress = self.worker.stop_progress().await?;
             self.report_progress(&progress)?;
-            if progress.status == NodeStatus::Stopped {
-                return Ok(());
+            match progress.status {
+                NodeStatus::Stopped => return Ok(()),
+                // A drain has begun in the meantime.
+                NodeStatus::Standby if progress.tasks == 0 => return Ok(()),
+                NodeStatus::Ready => {
+                    let node = self.worker.id();
+                    return Err(ApiError::failed(format!(
+                        "{node} accepts tasks again: it was made ready, or has restarted"
+                    )));
+                }
+                _ => {}
             }
             if Instant::now() >= deadline {
                 return Err(ApiError::failed(words(self.worker.id(), &progress)));
