@@ -31,6 +31,7 @@ const PROCESS_CLASS: &str = "process";
 
 /// The permission that an operator needs for a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(not(feature = "json"), expect(unreachable_pub, reason = "only the operations export it"))]
 pub enum Requirement {
     /// At least this role.
     Role(OperatorRole),
