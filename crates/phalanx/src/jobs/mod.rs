@@ -10,6 +10,7 @@ mod supervisor;
 mod task_calls;
 mod workers;
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use phalanx_jobs::wire::TaskId;
@@ -124,6 +125,10 @@ impl From<SetError> for JobChangeError {
 /// ```
 #[derive(Clone)]
 pub struct Jobs(Arc<Inner>);
+
+// The released type has these traits. A panic cannot leave the handle's channels in an inconsistent state.
+impl UnwindSafe for Jobs {}
+impl RefUnwindSafe for Jobs {}
 
 struct Inner {
     metadata: MetadataHandle,
