@@ -52,6 +52,9 @@ impl Node {
         // restart.
         self.flush().await;
         self.stop_services(StopPhase::Close).await;
+        if let Some(control) = &self.control {
+            ShutdownStage::Store.run(&self.boot.node, control.state.close()).await;
+        }
         self.stop().await;
     }
 
@@ -73,6 +76,7 @@ impl Node {
             ShutdownStage::Tasks.run_with_grace(me, grace, tasks_ended)
         );
         self.stop_services(StopPhase::HandOver).await;
+        ShutdownStage::Membership.run(me, control.state.depart()).await;
         control.signals.stop_dialling.cancel();
         self.flush().await;
         let left = async {

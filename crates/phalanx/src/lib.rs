@@ -51,6 +51,10 @@ pub use phalanx_broker::{
     WebOrigin, WebOriginError, WorkerTopics,
 };
 #[doc(inline)]
+pub use phalanx_consensus::{
+    ClusterState, Lock, StateEntry, StateError, StateMember, StateMode, StateStatus, StateWatch, Transaction,
+};
+#[doc(inline)]
 pub use phalanx_data::{
     Answer as RecordsAnswer, Copies, DataError, DataNameError, DataProgress, DataServer, DataSet, Engine,
     Kept as DataKept, Listing as DataListing, ObjectDigest, ObjectInfo, Policy as DataPolicy, PolicyError,

@@ -119,7 +119,7 @@ const BY_HAND: &str = "test(/^(benchmarks|figures|pictures|scale)::/) or test(/g
                        test(=move_survives_a_control_node_crash)";
 
 /// The packages whose ignored tests only compute, and are too slow without optimization.
-const MODELS: [&str; 2] = ["phalanx-jobs", "phalanx-membership"];
+const MODELS: [&str; 3] = ["phalanx-consensus", "phalanx-jobs", "phalanx-membership"];
 
 /// Returns the steps of a full run. These are the standard steps, plus those too slow for every change:
 /// ten minutes of faults on real processes, ignored tests, simulations, mutants, fuzzing and compatibility

@@ -18,6 +18,7 @@ const SIBLINGS: &[&str] = &[
     "phalanx-transport",
     "phalanx-jobs",
     "phalanx-metadata",
+    "phalanx-consensus",
 ];
 
 /// The upper-layer crates, which are also allowed to depend on `phalanx-jobs` and `phalanx-metadata`.

@@ -31,6 +31,11 @@ const ALLOWED: &[Allowed] = &[
         word: "getrandom",
         reason: "the system entropy source behind the seam, for users of this crate alone",
     },
+    Allowed {
+        file: "crates/phalanx-consensus/src/raft/runtime.rs",
+        word: "thread_rng",
+        reason: "a method of openraft's runtime trait, which returns the node's entropy",
+    },
 ];
 
 /// Reports sources of randomness outside the allowed files.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use phalanx_base::{AddressList, NodeId, Spawn};
+use phalanx_consensus::internal::DEFAULT_QUOTA;
 use phalanx_jobs::wire::Opening;
 use phalanx_jobs::{ControlConfig, ControlService, EventHandlers, JobClass, JobHandler, Stream};
 use phalanx_membership::driver::{MembershipHandle, drive};
@@ -32,6 +33,7 @@ use crate::shared::formation::{FORM_DEADLINE, FormationTracker};
 use crate::shared::locations::{self, Locations};
 use crate::shared::metadata::PendingMetadata;
 use crate::shared::owned::Owned;
+use crate::shared::state::{self, Discovered};
 use crate::shared::tables::{Mirror, TableSpec};
 use background::OwnershipTasks;
 use peer_discovery::PeerDiscovery;
@@ -61,6 +63,8 @@ pub struct ControlOptions {
     pub form_deadline: Duration,
     /// Whether every worker needs its own certificate.
     pub refuses_shared_key: bool,
+    /// The limit on the size of the cluster state, in bytes.
+    pub state_quota: u64,
 }
 
 impl Default for ControlOptions {
@@ -73,6 +77,7 @@ impl Default for ControlOptions {
             expected_controls: 1,
             form_deadline: FORM_DEADLINE,
             refuses_shared_key: false,
+            state_quota: DEFAULT_QUOTA,
         }
     }
 }
@@ -114,7 +119,14 @@ impl ControlContext {
         let registry = CertificateRegistry::new(wall_clock, metadata.sync_state(), refuses_shared_key);
         let (operators, listener, operator_handler) = Operators::new();
         let (lost_sender, lost_workers) = mpsc::channel(LOST_WORKERS_MAX);
+        let found = Discovered {
+            view: membership.view(),
+            formation: formation.clone(),
+            sync_state: metadata.sync_state(),
+            expects_peers: !node.strategies.is_empty(),
+        };
         let control = ControlSide {
+            state: state::start(&node, options.zone, options.state_quota, gossip.clone(), found),
             service,
             membership,
             ownership,

@@ -5,13 +5,18 @@ use std::sync::{Arc, LazyLock};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use phalanx_base::{Boot, Lane, Role};
+use phalanx_consensus::internal::MESSAGE_BYTES_MAX;
 use phalanx_jobs::wire::{FRAME_RULES, Frame};
 use phalanx_jobs::{Carrier, CarrierLost, FrameSink, FrameSource, LinkNumber, Stream};
 use phalanx_transport::{CloseReason, FrameCaps, FrameReceiver, FrameSender, Link};
 
+/// The kind of the frames that carry requests about the cluster state, and their responses. It is not a kind of the
+/// job protocol.
+pub(crate) const STATE_FRAME: u8 = 120;
+
 /// The size limit of each frame kind in the job protocol, in the transport's format.
 static CAPS: LazyLock<FrameCaps> = LazyLock::new(|| {
-    FRAME_RULES.iter().fold(FrameCaps::new(), |caps, rule| {
+    FRAME_RULES.iter().fold(FrameCaps::new().with(STATE_FRAME, MESSAGE_BYTES_MAX as u32), |caps, rule| {
         let bytes_max = u32::try_from(rule.bytes_max).expect("frame size limits are far below 4 GiB");
         caps.with(rule.kind as u8, bytes_max)
     })
@@ -38,6 +43,11 @@ pub(crate) fn link_id(link: &Link) -> LinkNumber {
 /// Wraps the two halves of a transport stream for use by the job layer.
 pub fn stream(sender: FrameSender, receiver: FrameReceiver) -> Stream {
     Stream { sink: Box::new(Sink(sender)), source: Box::new(Source(receiver)) }
+}
+
+/// Returns a stream whose next frame is `frame`, which was read from it.
+pub(crate) fn unread(frame: Frame, Stream { sink, source }: Stream) -> Stream {
+    Stream { sink, source: Box::new(Unread(Some(frame), source)) }
 }
 
 impl Carrier for LinkCarrier {
@@ -89,6 +99,21 @@ impl FrameSink for Sink {
     fn finish(&mut self) {
         // This fails only if the stream has already ended.
         let _ = self.0.finish();
+    }
+}
+
+struct Unread(Option<Frame>, Box<dyn FrameSource>);
+
+impl FrameSource for Unread {
+    fn next(&mut self) -> BoxFuture<'_, Result<Option<Frame>, CarrierLost>> {
+        match self.0 {
+            Some(_) => async { Ok(self.0.take()) }.boxed(),
+            None => self.1.next(),
+        }
+    }
+
+    fn ready(&mut self) -> Option<Frame> {
+        self.0.take().or_else(|| self.1.ready())
     }
 }
 

@@ -83,6 +83,11 @@ impl Gossip {
         self.peers().values().map(|peer| peer.link.clone()).collect()
     }
 
+    /// Returns the current link to a control node.
+    pub(crate) fn link(&self, node: &NodeId) -> Option<Link> {
+        self.peers().get(node).map(|peer| peer.link.clone())
+    }
+
     /// Queues a received datagram for membership, or drops it if the queue is full.
     pub(crate) fn datagram(&self, from: &NodeId, bytes: Bytes) {
         let _ = self.0.incoming.try_send(Incoming::Datagram { from: from.clone(), bytes });

@@ -1,6 +1,10 @@
-//! Collects the kernel's metrics that only control nodes have: calls, workers, membership and metadata.
+//! Collects the kernel's metrics that only control nodes have: calls, workers, membership, metadata and
+//! the cluster state.
+
+use std::collections::BTreeSet;
 
 use phalanx_base::{NodeId, NodeStatus, Role};
+use phalanx_consensus::{StateMode, StateStatus};
 use phalanx_jobs::ControlCounts;
 use phalanx_membership::Liveness;
 
@@ -65,4 +69,29 @@ pub(super) async fn collect_cluster(families: &mut Families, control: &ControlSi
     families.count(names::METADATA_REFUSED, &[], metadata.parts_refused + metadata.records_without_room);
     let ahead = control.metadata.sync_state().borrow().clock_ahead_minutes.unwrap_or_default();
     families.number(names::CLOCK_AHEAD, &[], ahead as f64 * 60.0);
+}
+
+/// Adds the metrics of the cluster state, as this node sees it.
+pub(super) fn collect_state(families: &mut Families, status: &StateStatus, me: &NodeId) {
+    for (label, mode) in [
+        ("unformed", StateMode::Unformed),
+        ("single-voter", StateMode::SingleVoter),
+        ("quorum", StateMode::Quorum),
+    ] {
+        families.count(names::STATE_MODE, &[label], (status.mode == mode).into());
+    }
+    families.count(names::STATE_HAS_LEADER, &[], status.leader.is_some().into());
+    families.count(names::STATE_IS_LEADER, &[], (status.leader.as_ref() == Some(me)).into());
+    let voters = status.members.iter().filter(|member| member.is_voter);
+    families.count(names::STATE_VOTERS, &[], voters.clone().count() as u64);
+    // A node that has lost its replica can be a member twice, but a label value may occur only once.
+    let unreachable = status.unreachable_voters();
+    for voter in voters.map(|voter| &voter.node).collect::<BTreeSet<_>>() {
+        families.count(names::STATE_VOTER_UNREACHABLE, &[voter.as_str()], unreachable.contains(voter).into());
+    }
+    families.count(names::STATE_BYTES, &[], status.bytes);
+    families.count(names::STATE_QUOTA, &[], status.quota);
+    families.count(names::STATE_CONFLICTS, &[], status.conflicts);
+    families.count(names::STATE_STORAGE_FAILING, &[], status.storage_error.is_some().into());
+    families.count(names::STATE_RIVALS, &[], status.rivals.len() as u64);
 }

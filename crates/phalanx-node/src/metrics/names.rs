@@ -73,6 +73,26 @@ crate::metric_definitions! {
         "How far this node's clock is ahead of the other control nodes' clocks, or 0 if that is less \
          than ten minutes."
 
+    // The cluster state.
+    STATE_MODE "phalanx_state_mode" Gauge Control ["mode"]
+        "1 for the mode of the cluster state on this node (unformed, single-voter or quorum), and 0 for the others."
+    STATE_HAS_LEADER "phalanx_state_has_leader" Gauge Control []
+        "1 while this node is in contact with a leader of the cluster state. An unformed state has none."
+    STATE_IS_LEADER "phalanx_state_is_leader" Gauge Control [] "1 while this node is the leader of the cluster state."
+    STATE_VOTERS "phalanx_state_voters" Gauge Control [] "Voters in this node's group."
+    STATE_VOTER_UNREACHABLE "phalanx_state_voter_unreachable" Gauge Control ["peer"]
+        "For each voter, 1 while this node cannot reach it."
+    STATE_BYTES "phalanx_state_bytes" Gauge Control []
+        "The size of this node's replica of the cluster state, as counted toward the quota."
+    STATE_QUOTA "phalanx_state_quota_bytes" Gauge Control []
+        "The quota of the cluster state that applies while this node is the leader."
+    STATE_CONFLICTS "phalanx_state_conflicts" Gauge Control []
+        "Values that lost a merge of the cluster state, and are kept for review."
+    STATE_STORAGE_FAILING "phalanx_state_storage_failing" Gauge Control []
+        "1 while this node cannot use its replica of the cluster state."
+    STATE_RIVALS "phalanx_state_rivals" Gauge Control []
+        "Live control nodes that belong to a rival group, with a cluster state of its own."
+
     // Operators.
     OPERATORS "phalanx_operators" Gauge All [] "Connected operators."
     OPERATOR_ACTIONS "phalanx_operator_actions_total" Counter All ["action" "result"] "Changes requested by operators, by action and result."

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use phalanx_base::{Boot, Generation, Lane, NodeId, Role, TransportKind};
+use phalanx_consensus::internal::Consensus;
 use phalanx_jobs::wire::Opening;
 use phalanx_jobs::{
     Accepted, Carrier, ControlService, LinkEnd, Operation, Spawn, Stream, WorkerService, accept,
@@ -22,7 +23,7 @@ use super::discovery::DiscoveryView;
 use super::operator::{OperatorListener, Operators};
 use super::operator_counts::OperatorCounts;
 use super::secrets::SECRET_RETIRED;
-use crate::link::carrier::{carrier, link_id, stream};
+use crate::link::carrier::{STATE_FRAME, carrier, link_id, stream, unread};
 use crate::link::gossip::Gossip;
 use crate::link::links::SharedLinks;
 use crate::link::name_conflicts::NameConflicts;
@@ -40,6 +41,7 @@ use crate::shared::formation::Formation;
 use crate::shared::locations::Locations;
 use crate::shared::metadata::MetadataHandle;
 use crate::shared::owned::Owned;
+use crate::shared::state;
 
 /// How long shutdown waits for peers to receive pending data before it closes the links.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,6 +73,8 @@ pub struct ControlSide {
     pub formation: watch::Receiver<Formation>,
     /// The tables that all control nodes replicate.
     pub metadata: MetadataHandle,
+    /// The state that the control nodes replicate with Raft.
+    pub state: Consensus,
     /// The control node that hosts each worker.
     pub locations: Arc<Locations>,
     /// The handle for issuing and revoking certificates.
@@ -289,10 +293,18 @@ impl Node {
         }
     }
 
-    async fn dispatch_stream(&self, link: &Link, carrier: &Arc<dyn Carrier>, lane: Lane, stream: Stream) {
+    async fn dispatch_stream(&self, link: &Link, carrier: &Arc<dyn Carrier>, lane: Lane, mut stream: Stream) {
         let control = self.control.as_ref();
         if let Some(control) = control.filter(|_| link.peer().role == Role::Worker && lane == Lane::Event) {
             return serve_worker_stream(link, control, stream).await;
+        }
+        if let Some(control) = control.filter(|_| state::accepts(link, lane)) {
+            // A request that is cancelled early leaves a stream without a frame.
+            let Ok(Some(first)) = stream.source.next().await else { return };
+            if first.kind == STATE_FRAME {
+                return state::serve(&control.state, &first.body, stream).await;
+            }
+            stream = unread(first, stream);
         }
         let service = control.map(|control| &control.service);
         match (accept(carrier, lane, stream, &self.worker, service, self.spawn.as_ref()).await, control) {

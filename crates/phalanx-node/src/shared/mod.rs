@@ -13,5 +13,6 @@ pub(crate) mod locations;
 pub(crate) mod metadata;
 pub(crate) mod owned;
 pub(crate) mod owners;
+pub(crate) mod state;
 pub(crate) mod sync_state;
 pub(crate) mod tables;

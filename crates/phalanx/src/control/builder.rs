@@ -72,9 +72,16 @@ impl ControlBuilder {
     }
 
     /// Sets the node's failure zone, such as a rack. A worker's standby control nodes are in other zones than
-    /// its owner.
+    /// its owner, and the voters of the cluster state are spread over the zones.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.options.zone = zone.into();
+        self
+    }
+
+    /// Sets the size in bytes above which transactions may not grow the [cluster state](Control::state). Defaults to
+    /// 2 GiB. The leader's setting applies, so give all control nodes the same.
+    pub fn state_quota(mut self, bytes: u64) -> Self {
+        self.options.state_quota = bytes;
         self
     }
 

@@ -14,6 +14,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use phalanx_base::{Address, Boot, Labels, NodeId};
 use phalanx_broker::Topics;
+use phalanx_consensus::ClusterState;
+use phalanx_consensus::internal::Consensus;
 use phalanx_data::{DataNameError, DataSet, SetName};
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{
@@ -210,6 +212,13 @@ impl Control {
     #[must_use]
     pub fn jobs(&self) -> Jobs {
         self.node.service::<Jobs>().clone()
+    }
+
+    /// Returns a handle to the application's part of the cluster state: a durable key-value map with transactions,
+    /// watches and locks.
+    #[must_use]
+    pub fn state(&self) -> ClusterState {
+        self.node.control().state.application()
     }
 
     /// Serves one stream from a client that is not a node, such as an operator's CLI, without checking
@@ -506,5 +515,12 @@ impl Control {
     #[must_use]
     pub fn owned<K: Ord>(&self, ring_key: fn(&K) -> NodeId) -> Owned<K> {
         self.node.control().owned(ring_key)
+    }
+
+    /// Returns the whole cluster state, with its administrative operations.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn consensus(&self) -> &Consensus {
+        &self.node.control().state
     }
 }

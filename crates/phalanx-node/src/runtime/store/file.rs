@@ -82,9 +82,12 @@ type OpenFile = dyn Fn(&Path) -> io::Result<Box<dyn StorageBackend>> + Send + Sy
 
 /// A [`Store`] backed by a redb database file. Only one process can have it open at a time.
 ///
-/// The store reopens the file after a failure, so it recovers as soon as the disk does.
+/// The store reopens the file after a failure, so it recovers as soon as the disk does. A control node keeps its
+/// replica of the cluster state in a second file, whose name has `.state` appended.
 pub struct FileStore {
     path: PathBuf,
+    /// Absolute, because the file may be created after the process has changed its directory.
+    state_path: PathBuf,
     open_file: Box<OpenFile>,
     opened: RwLock<OpenState>,
 }
@@ -151,7 +154,9 @@ impl FileStore {
     }
 
     pub(super) fn with_opener(path: &Path, open_file: Box<OpenFile>) -> Result<Self, FileStoreError> {
-        let store = Self { path: path.into(), open_file, opened: RwLock::default() };
+        let state_path =
+            std::path::absolute(path).unwrap_or_else(|_| path.into()).with_added_extension("state");
+        let store = Self { path: path.into(), state_path, open_file, opened: RwLock::default() };
         store.reopen(0)?;
         Ok(store)
     }
@@ -269,7 +274,7 @@ impl FileStore {
 }
 
 /// Renames a damaged file to the first unused `<path>.damaged-N`, and returns the new path.
-fn move_aside(path: &Path) -> io::Result<PathBuf> {
+pub(super) fn move_aside(path: &Path) -> io::Result<PathBuf> {
     let name = |number| {
         let mut name = path.as_os_str().to_owned();
         name.push(format!(".damaged-{number}"));
@@ -318,6 +323,10 @@ impl Store for FileStore {
             transaction.open_table(VALUES)?.insert(name, value)?;
             Ok(transaction.commit()?)
         })
+    }
+
+    fn state_path(&self) -> Option<PathBuf> {
+        Some(self.state_path.clone())
     }
 }
 

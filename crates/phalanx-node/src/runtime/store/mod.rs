@@ -3,13 +3,16 @@
 mod file;
 mod held_file;
 mod permissions;
+mod state_disk;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 pub use file::{FileStore, FileStoreError};
+pub(crate) use state_disk::StateDisk;
 
 /// An error reading or writing a value in a [`Store`]. The previous value is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -34,9 +37,16 @@ pub trait Store: Send + Sync + 'static {
     fn write(&self, name: &str, value: &[u8]) -> Result<(), StoreError>;
 
     /// Returns whether values survive a restart of the process. A node whose store is not durable refuses a
-    /// persistent drain.
+    /// persistent drain, and does not vote in a quorum.
     fn is_durable(&self) -> bool {
         true
+    }
+
+    /// Returns the file in which a control node keeps the cluster state. Without one, it keeps that state in values
+    /// of 16 KiB, and writes several of them for each change.
+    #[doc(hidden)]
+    fn state_path(&self) -> Option<PathBuf> {
+        None
     }
 }
 

@@ -1,0 +1,135 @@
+//! The contents of the Raft log. These types are both stored and sent, so released ones never change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::rules::group::{GroupId, Position, RaftId};
+use crate::transaction::Transaction;
+
+pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
+    postcard::to_stdvec(value).expect("numbers, strings and bytes always encode").into()
+}
+
+/// An entry of the Raft log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogEntry {
+    pub(crate) position: Position,
+    pub(crate) payload: Payload,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Payload {
+    /// The first entry of a leader.
+    Blank,
+    /// An encoded [`Stamp`] and [`Proposal`].
+    Proposal(Bytes),
+    Members(Members),
+}
+
+impl LogEntry {
+    /// Returns roughly the encoded size.
+    pub(crate) fn weight(&self) -> usize {
+        64 + match &self.payload {
+            Payload::Blank => 0,
+            Payload::Proposal(bytes) => bytes.len(),
+            Payload::Members(members) => members.names.values().map(|name| name.len() + 32).sum(),
+        }
+    }
+}
+
+/// The members of a group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Members {
+    /// The set of voters, or the old and the new set while the voters change.
+    pub(crate) voters: Vec<BTreeSet<RaftId>>,
+    /// The node names of all voters and learners.
+    pub(crate) names: BTreeMap<RaftId, String>,
+}
+
+/// A node's vote in a term.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ballot {
+    pub(crate) term: u64,
+    pub(crate) leader: RaftId,
+    /// Whether a majority has granted it.
+    pub(crate) is_committed: bool,
+}
+
+/// The leader's clock and quota, which it adds to a proposal so that every replica applies the same values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stamp {
+    pub(crate) unix_ms: u64,
+    pub(crate) quota: u64,
+}
+
+/// The commands that one node has submitted together.
+///
+/// A client has one proposal in flight, and numbers them. A replica applies a proposal only if its number is
+/// greater than the client's last one. So a retry applies once, and an abandoned proposal cannot overtake a
+/// later one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Proposal {
+    pub(crate) client: u64,
+    pub(crate) sequence: u64,
+    pub(crate) commands: Vec<Command>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Command {
+    Transaction(Transaction),
+    Import(Import),
+    EnterQuorumMode,
+    /// Makes the members of a rival group join this one.
+    Absorb(GroupId),
+}
+
+/// The result of one command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    Committed { revision: u64 },
+    ConditionFailed { key: String },
+    QuotaExceeded { quota: u64 },
+}
+
+/// A chunk of the objects that a node brings from another group. Chunks are staged, and the last one merges
+/// them all at once.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Import {
+    /// The name of the importing node.
+    pub(crate) source: String,
+    /// Whether this chunk starts the import, and discards the source's earlier chunks.
+    pub(crate) is_first: bool,
+    pub(crate) rows: Vec<Row>,
+    pub(crate) merge: Option<Merge>,
+}
+
+/// The parameters of an import's last chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Merge {
+    /// The last revision that both groups have in common.
+    pub(crate) shared_revision: u64,
+    /// The revision of the imported state.
+    pub(crate) revision: u64,
+    /// Whether this group took over from the other one.
+    pub(crate) is_parent: bool,
+    /// Whether the other group has granted claims of its own.
+    pub(crate) has_claims: bool,
+}
+
+/// An imported key, or the tombstone of a deleted object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Row {
+    pub(crate) key: String,
+    pub(crate) version: Version,
+    pub(crate) value: Option<Bytes>,
+}
+
+/// When a key was last written or deleted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Version {
+    pub(crate) revision: u64,
+    /// The leader's wall clock in milliseconds, raised above the key's previous timestamp. Only merges use it.
+    pub(crate) timestamp: u64,
+}

@@ -1,0 +1,142 @@
+//! Answers the requests of other control nodes. A leader answers its own in the same way.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use phalanx_base::NodeId;
+use tokio::time::{Instant, timeout};
+
+use super::shared::{Input, Route, Shared};
+use crate::command::{Proposal, Stamp, encode};
+use crate::message::{Request, RequestError, Response, Rpc};
+use crate::network::REQUEST_TIMEOUT;
+use crate::raft::{Member, NotCommitted};
+use crate::rules::group::{GroupId, RaftId};
+
+impl Shared {
+    /// Sends a request to a node, which may be this one.
+    pub(crate) async fn request(&self, to: &NodeId, request: Request) -> Result<Response, RequestError> {
+        match *to == self.client.me {
+            true => {
+                timeout(REQUEST_TIMEOUT, Box::pin(self.serve(request))).await.map_err(|_| RequestError::Lost)
+            }
+            false => self.client.request(to, &request, REQUEST_TIMEOUT).await,
+        }
+    }
+
+    pub(crate) async fn serve(&self, request: Request) -> Response {
+        let response = match request {
+            Request::Announce(bulletin) => self.ask(|reply| Input::Announced(bulletin, reply)).await,
+            Request::Raft { from, group, to, rpc } => self.serve_raft(from, (group, to), rpc).await,
+            Request::Propose { group, proposal } => self.commit(group, &proposal).await,
+            Request::ReadIndex { group } => self.read_index(group).await,
+            Request::Lag { group } => self.leader_of(group).map(|member| lag(&member)),
+            Request::Recover { group } => {
+                let is_recovered = self.ask(|reply| Input::Recover(group, reply)).await;
+                (is_recovered == Some(true)).then_some(Response::Done)
+            }
+            Request::Relay { to, is_bulk, request } => Some(self.relay(&to, is_bulk, request).await),
+        };
+        response.unwrap_or(Response::Refused)
+    }
+
+    async fn serve_raft(&self, from: NodeId, (group, to): (GroupId, RaftId), rpc: Rpc) -> Option<Response> {
+        let member = self.route.borrow().member.clone();
+        let member = member.filter(|member| (member.group, member.id) == (group, to))?;
+        if rpc == Rpc::LogReverted {
+            return self.ask(|reply| Input::LogReverted(to, reply)).await.map(|()| Response::Done);
+        }
+        let is_from_leader = matches!(rpc, Rpc::Append { .. } | Rpc::Snapshot { .. });
+        let response = member.serve(rpc).await;
+        if is_from_leader && matches!(response, Response::Done | Response::Conflict) {
+            let is_news = self.route.borrow().facts.leader.as_ref() != Some(&from);
+            *self.contact() = Some((from, Instant::now()));
+            if is_news {
+                self.wake.notify_one();
+            }
+        }
+        Some(response)
+    }
+
+    async fn relay(&self, to: &NodeId, is_bulk: bool, request: Bytes) -> Response {
+        let response = timeout(REQUEST_TIMEOUT, self.client.send(to, is_bulk, request)).await;
+        response.unwrap_or(Err(RequestError::Lost)).unwrap_or_else(Response::Undelivered)
+    }
+
+    /// Returns this node's member if it leads `group`.
+    fn leader_of(&self, group: GroupId) -> Option<Arc<Member>> {
+        let route = self.route.borrow();
+        route.member.clone().filter(|_| self.leads(&route, group))
+    }
+
+    fn leads(&self, route: &Route, group: GroupId) -> bool {
+        route.facts.group == Some(group) && route.facts.leader.as_ref() == Some(&self.client.me)
+    }
+
+    /// Waits until this node no longer leads `group`.
+    async fn deposed(&self, group: GroupId) {
+        // An error means that the node has stopped.
+        let _ = self.route.clone().wait_for(|route| !self.leads(route, group)).await;
+    }
+
+    /// Encodes a proposal as a log entry, with this node's clock and quota.
+    pub(super) fn stamp(&self, proposal: &Proposal) -> Bytes {
+        encode(&(Stamp { unix_ms: (self.unix_ms)(), quota: self.quota }, proposal))
+    }
+
+    async fn commit(&self, group: GroupId, proposal: &Proposal) -> Option<Response> {
+        let member = self.leader_of(group)?;
+        let commit = async {
+            let committed = member.commit(self.stamp(proposal)).await?;
+            self.wait_for_backup(&member, committed.0).await;
+            Ok(committed)
+        };
+        tokio::select! {
+            biased;
+            committed = commit => match committed {
+                Ok((index, outcomes)) => Some(Response::Committed { index, outcomes }),
+                Err(NotCommitted::NotAppended) => None,
+                Err(NotCommitted::Unknown) => Some(Response::Unknown),
+            },
+            () = self.deposed(group) => Some(Response::Unknown),
+        }
+    }
+
+    /// Waits until an entry that only this node had to sync is also on a learner, if one is alive. Never returns
+    /// once this node has lost the lead.
+    async fn wait_for_backup(&self, member: &Member, index: u64) {
+        let mut routes = self.route.clone();
+        loop {
+            let route = routes.borrow_and_update().clone();
+            let learners = match route.facts.backups {
+                _ if !self.leads(&route, member.group) => return pending().await,
+                Some(learners) if !phalanx_base::planted!("ack-without-learner") => learners,
+                _ => return,
+            };
+            tokio::select! {
+                biased;
+                () = member.wait_replicated(&learners, index) => return,
+                changed = routes.changed() => if changed.is_err() {
+                    return pending().await;
+                },
+            }
+        }
+    }
+
+    async fn read_index(&self, group: GroupId) -> Option<Response> {
+        let member = self.leader_of(group)?;
+        tokio::select! {
+            biased;
+            index = member.read_index() => Some(Response::Committed { index: index?, outcomes: Vec::new() }),
+            () = self.deposed(group) => None,
+        }
+    }
+}
+
+fn lag(leader: &Member) -> Response {
+    let progress = leader.progress();
+    let entries = progress.last.map_or(0, |last| last.index + 1);
+    let lag = |id: &RaftId| entries.saturating_sub(progress.matched.get(id).map_or(0, |index| index + 1));
+    Response::Lag(progress.members.names.keys().map(|id| (*id, lag(id))).collect())
+}

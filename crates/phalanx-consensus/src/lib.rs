@@ -1,0 +1,33 @@
+#![doc = include_str!("../README.md")]
+
+mod command;
+mod driver;
+mod error;
+mod handle;
+mod lock;
+mod message;
+mod namespace;
+mod network;
+mod raft;
+mod rules;
+mod status;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod transaction;
+
+pub use error::{RecoverError, StateError};
+pub use lock::Lock;
+pub use namespace::{ClusterState, StateWatch};
+pub use status::{StateMember, StateMode, StateStatus};
+pub use transaction::{StateEntry, Transaction};
+
+/// The interface for the other Phalanx crates. It is unsupported, and may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::driver::{DEFAULT_QUOTA, Settings};
+    pub use crate::handle::Consensus;
+    pub use crate::message::RequestError;
+    pub use crate::network::{ControlNodes, MESSAGE_BYTES_MAX, Network};
+    pub use crate::storage::{CONFLICTS, Disk};
+}

@@ -1,0 +1,221 @@
+//! Sends the messages of openraft to the other members.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::RPCOption;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use openraft::{RaftNetworkFactory, RaftNetworkV2};
+use phalanx_base::{Entropy, NodeId};
+use tokio::time::Instant;
+
+use super::state_machine::SnapshotData;
+use super::types::{self, Types};
+use crate::command::Ballot;
+use crate::message::{Request, RequestError, Response, Rpc};
+use crate::network::{Client, REQUEST_TIMEOUT};
+use crate::rules::group::{GroupId, Position, RaftId};
+use crate::storage::Storage;
+use crate::storage::snapshot::Snapshot;
+
+/// The interval of heartbeats that bring a learner no news. Learners start no elections, and there may be hundreds.
+const LEARNER_HEARTBEAT: Duration = Duration::from_millis(800);
+
+/// The timeout of an append. A frozen link fails sooner than a slow disk answers.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Creates a [`Channel`] for each of openraft's tasks.
+#[derive(Clone)]
+pub(super) struct Transport {
+    group: GroupId,
+    client: Client,
+    storage: Storage,
+    entropy: Arc<dyn Entropy>,
+}
+
+impl Transport {
+    pub(super) fn new(group: GroupId, client: Client, storage: Storage, entropy: Arc<dyn Entropy>) -> Self {
+        Self { group, client, storage, entropy }
+    }
+
+    fn channel(&self, to: RaftId, name: &str, is_heartbeat: bool) -> Channel {
+        let node = NodeId::new(name).ok();
+        Channel { transport: self.clone(), to, node, is_heartbeat, acknowledged: None }
+    }
+}
+
+impl RaftNetworkFactory<Types> for Transport {
+    type Network = Channel;
+
+    async fn new_client(&mut self, to: RaftId, name: &String) -> Channel {
+        self.channel(to, name, false)
+    }
+
+    async fn new_heartbeat_client(&mut self, to: RaftId, name: &String) -> Channel {
+        self.channel(to, name, true)
+    }
+}
+
+/// The connection from one of openraft's tasks to one member.
+pub(super) struct Channel {
+    transport: Transport,
+    to: RaftId,
+    node: Option<NodeId>,
+    is_heartbeat: bool,
+    /// The last append that the member has accepted on this channel.
+    acknowledged: Option<Acknowledged>,
+}
+
+#[derive(Clone, Copy)]
+struct Acknowledged {
+    sent_at: Instant,
+    vote: Ballot,
+    last: Option<Position>,
+    committed: Option<Position>,
+}
+
+fn unreachable(error: RequestError) -> Unreachable<Types> {
+    Unreachable::new(&error)
+}
+
+impl Channel {
+    async fn send(&self, rpc: Rpc, limit: Duration) -> Result<Response, Unreachable<Types>> {
+        let Transport { group, client, .. } = &self.transport;
+        let node = self.node.as_ref().ok_or_else(|| unreachable(RequestError::NotSent))?;
+        let request = Request::Raft { from: client.me.clone(), group: *group, to: self.to, rpc };
+        client.request(node, &request, limit).await.map_err(unreachable)
+    }
+
+    /// Returns whether a heartbeat to a learner would only repeat a recent one.
+    fn is_redundant(&self, vote: Ballot, committed: Option<Position>) -> bool {
+        let is_voter = || {
+            let header = self.transport.storage.header();
+            header.borrow().members.1.voters.iter().any(|voters| voters.contains(&self.to))
+        };
+        let repeats = |last: Acknowledged| {
+            (last.vote, last.committed) == (vote, committed)
+                && Instant::now() < last.sent_at + LEARNER_HEARTBEAT
+        };
+        self.is_heartbeat && self.acknowledged.is_some_and(repeats) && !is_voter()
+    }
+
+    async fn request_vote(
+        &self,
+        request: VoteRequest<Types>,
+        is_pre_vote: bool,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let (vote, last) = (types::ballot(request.vote), request.last_log_id.map(types::position));
+        let rpc = Rpc::Vote { vote, last, is_pre_vote, is_transfer: request.leadership_transfer };
+        match self.send(rpc, option.hard_ttl()).await? {
+            Response::Voted { vote, is_granted, last } => {
+                Ok(VoteResponse::new(types::vote(vote), last.map(types::log_id), is_granted))
+            }
+            _ => Err(unreachable(RequestError::Lost).into()),
+        }
+    }
+
+    async fn send_snapshot(
+        &self,
+        vote: Ballot,
+        mut snapshot: Box<Snapshot>,
+    ) -> Result<Ballot, Unreachable<Types>> {
+        let transfer = self.transport.entropy.bits64();
+        for chunk in 0.. {
+            let read = self.transport.storage.run(move |_| Ok((snapshot.next_chunk()?, snapshot)));
+            let ((rows, is_last), rest) = read.await.map_err(|error| Unreachable::new(&error))?;
+            snapshot = rest;
+            let rpc = Rpc::Snapshot { transfer, chunk, rows, vote: is_last.then_some(vote) };
+            match self.send(rpc, REQUEST_TIMEOUT).await? {
+                Response::Done => {}
+                Response::Ballot(vote) => return Ok(vote),
+                _ => break,
+            }
+        }
+        Err(unreachable(RequestError::Lost))
+    }
+}
+
+impl RaftNetworkV2<Types> for Channel {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let (vote, previous) = (types::ballot(request.vote), request.prev_log_id.map(types::position));
+        let (committed, sent_at) = (request.leader_commit.map(types::position), Instant::now());
+        if self.is_redundant(vote, committed) {
+            return Err(unreachable(RequestError::NotSent).into());
+        }
+        let entries: Vec<_> = request.entries.into_iter().map(types::log_entry).collect();
+        let last = entries.last().map(|entry| entry.position).or(previous);
+        // A heartbeat names the last entry that the member has acknowledged.
+        let has_previous = self.is_heartbeat
+            || self.acknowledged.is_some_and(|known| known.vote == vote && known.last >= previous);
+        match self.send(Rpc::Append { vote, previous, entries, committed }, APPEND_TIMEOUT).await? {
+            Response::Done => {
+                self.acknowledged = Some(Acknowledged { sent_at, vote, last, committed });
+                return Ok(AppendEntriesResponse::Success);
+            }
+            Response::Ballot(vote) => return Ok(AppendEntriesResponse::HigherVote(types::vote(vote))),
+            Response::Conflict if has_previous => drop(self.send(Rpc::LogReverted, APPEND_TIMEOUT).await),
+            Response::Conflict => return Ok(AppendEntriesResponse::Conflict),
+            _ => {}
+        }
+        Err(unreachable(RequestError::Lost).into())
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.request_vote(request, false, option).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.request_vote(request, true, option).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<Types>,
+        snapshot: SnapshotOf<Types, SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let SnapshotData::Taken(snapshot) = snapshot.snapshot else {
+            return Err(unreachable(RequestError::NotSent).into());
+        };
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            sent = self.send_snapshot(types::ballot(vote), snapshot) => Ok(SnapshotResponse::new(types::vote(sent?))),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        let (vote, last) = (types::ballot(*request.from_leader()), request.last_log_id().copied());
+        let rpc =
+            Rpc::TransferLeadership { vote, to: *request.to_node_id(), last: last.map(types::position) };
+        match self.send(rpc, option.hard_ttl()).await? {
+            Response::Done => Ok(Ok(())),
+            _ => Err(unreachable(RequestError::Lost).into()),
+        }
+    }
+}

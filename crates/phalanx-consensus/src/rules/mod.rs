@@ -1,0 +1,12 @@
+//! The rules that Phalanx adds to Raft, as pure functions: which group a node belongs to, and which members
+//! vote.
+
+pub(crate) mod announcement;
+pub(crate) mod group;
+pub(crate) mod lifecycle;
+pub(crate) mod voters;
+
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod tests;

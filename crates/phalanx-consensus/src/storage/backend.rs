@@ -1,0 +1,130 @@
+//! Opens the database on a node's disk.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use redb::{Database, ReadableDatabase, StorageBackend};
+
+use super::{LOCAL, LOG, Result, STATE, StorageError};
+
+/// The version of the tables and their records.
+const FORMAT: u8 = 1;
+
+/// The size of redb's page cache.
+const CACHE_BYTES: usize = 32 << 20;
+
+/// The place where a node keeps its database file. The methods may block.
+pub trait Disk: Send + Sync + 'static {
+    /// Returns whether the file survives a restart of the process.
+    fn is_durable(&self) -> bool;
+
+    /// Returns whether the file has been created.
+    ///
+    /// # Errors
+    /// Returns an error if that cannot be determined.
+    fn exists(&self) -> io::Result<bool>;
+
+    /// Opens the file, and creates it if necessary. The caller no longer uses any earlier handle.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be opened.
+    fn open(&self) -> io::Result<Box<dyn StorageBackend>>;
+
+    /// Moves a damaged file out of the way.
+    ///
+    /// # Errors
+    /// Returns an error if the file is still in place.
+    fn set_aside(&self) -> io::Result<()>;
+}
+
+/// An open database. Dropping it does not touch the file, which a restarted node may already be using.
+pub(super) struct OpenDatabase {
+    pub(super) database: Database,
+    is_connected: Arc<AtomicBool>,
+}
+
+impl OpenDatabase {
+    pub(super) fn new(disk: &dyn Disk) -> Result<Self> {
+        let is_connected = Arc::new(AtomicBool::new(true));
+        let file = File { backend: disk.open()?, is_connected: is_connected.clone() };
+        let mut builder = Database::builder();
+        // Without the check, redb trusts a cleanly closed file and may panic if it is damaged.
+        builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
+        let open = Self { database: builder.create_with_backend(file)?, is_connected };
+        match open.format()? {
+            Some(FORMAT) => {}
+            Some(format) => {
+                let reason =
+                    format!("a later version of Phalanx wrote it, in format {format}; upgrade this node");
+                return Err(StorageError::Failed(reason));
+            }
+            None => open.create_tables()?,
+        }
+        Ok(open)
+    }
+
+    fn format(&self) -> Result<Option<u8>> {
+        match self.database.begin_read()?.open_table(LOCAL) {
+            Ok(local) => Ok(local.get("format")?.and_then(|format| format.value().first().copied())),
+            Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn create_tables(&self) -> Result<()> {
+        let transaction = self.database.begin_write()?;
+        transaction.open_table(LOG)?;
+        transaction.open_table(STATE)?;
+        transaction.open_table(LOCAL)?.insert("format", &[FORMAT][..])?;
+        Ok(transaction.commit()?)
+    }
+
+    /// Makes all further I/O fail, including that of transactions that are still open.
+    pub(super) fn disconnect(&self) {
+        self.is_connected.store(false, Ordering::SeqCst);
+    }
+}
+
+impl Drop for OpenDatabase {
+    fn drop(&mut self) {
+        self.disconnect();
+    }
+}
+
+#[derive(Debug)]
+struct File {
+    backend: Box<dyn StorageBackend>,
+    is_connected: Arc<AtomicBool>,
+}
+
+impl File {
+    fn connected(&self) -> io::Result<&dyn StorageBackend> {
+        match self.is_connected.load(Ordering::SeqCst) {
+            true => Ok(self.backend.as_ref()),
+            false => Err(io::Error::other("the database is closed")),
+        }
+    }
+}
+
+impl StorageBackend for File {
+    fn len(&self) -> io::Result<u64> {
+        self.connected()?.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.connected()?.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.connected()?.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.connected()?.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.connected()?.write(offset, data)
+    }
+}

@@ -1,0 +1,129 @@
+//! Applies log entries to the map. The result depends only on the entries, so all replicas stay equal.
+
+use std::collections::BTreeMap;
+
+use redb::ReadableTable;
+use serde::{Deserialize, Serialize};
+
+use super::map::{self, CLAIMS, KEY, Map, SESSION, row_key};
+use super::{Result, Writer, decode};
+use crate::command::{Command, LogEntry, Outcome, Payload, Proposal, Stamp, encode};
+use crate::transaction::{Operation, Transaction, weight};
+
+/// The number of clients at which the half that has been idle longest is forgotten. Each run of a control node
+/// is at most two clients, and retries for less than a minute.
+const SESSIONS_MAX: u64 = 2_048;
+
+/// A client's last proposal.
+#[derive(Serialize, Deserialize)]
+struct Session {
+    /// The revision after the proposal.
+    revision: u64,
+    sequence: u64,
+    outcomes: Vec<Outcome>,
+}
+
+impl Writer {
+    /// Applies committed entries, and returns the outcomes of each.
+    pub(crate) fn apply(&mut self, entries: &[LogEntry]) -> Result<Vec<Vec<Outcome>>> {
+        let (outcomes, has_new_mode) = self.edit(|map| {
+            let is_quorum = |map: &Map<'_>| map.header.group.as_ref().map(|group| group.is_quorum);
+            let before = is_quorum(map);
+            let outcomes = entries.iter().map(|entry| map.apply(entry)).collect::<Result<_>>()?;
+            Ok((outcomes, is_quorum(map) != before))
+        })?;
+        // A node becomes a voter once it announces quorum mode, and must never take over afterwards.
+        self.is_synced = has_new_mode;
+        Ok(outcomes)
+    }
+}
+
+impl Map<'_> {
+    fn apply(&mut self, entry: &LogEntry) -> Result<Vec<Outcome>> {
+        self.header.applied = Some(entry.position);
+        match &entry.payload {
+            Payload::Blank => {}
+            Payload::Members(members) => self.header.members = (Some(entry.position), members.clone()),
+            Payload::Proposal(bytes) => return self.apply_proposal(bytes),
+        }
+        Ok(Vec::new())
+    }
+
+    /// Applies a proposal unless it has been applied before. Returns no outcomes if the client has abandoned it.
+    pub(super) fn apply_proposal(&mut self, bytes: &[u8]) -> Result<Vec<Outcome>> {
+        let (stamp, Proposal { client, sequence, commands }): (Stamp, Proposal) = decode(bytes)?;
+        let key = row_key(SESSION, client.to_be_bytes());
+        let last = self.rows.get(key.as_slice())?.map(|row| decode::<Session>(row.value())).transpose()?;
+        match last {
+            Some(last) if last.sequence == sequence && !phalanx_base::planted!("retry-applies-twice") => {
+                return Ok(last.outcomes);
+            }
+            Some(last) if last.sequence > sequence => return Ok(Vec::new()),
+            Some(_) => {}
+            None if self.header.sessions < SESSIONS_MAX => self.header.sessions += 1,
+            None => self.header.sessions = self.drop_older_half(SESSION)? + 1,
+        }
+        let outcomes =
+            commands.into_iter().map(|command| self.execute(command, stamp)).collect::<Result<_>>()?;
+        let session = Session { revision: self.header.revision, sequence, outcomes };
+        self.rows.insert(key.as_slice(), encode(&session).as_ref())?;
+        Ok(session.outcomes)
+    }
+
+    fn execute(&mut self, command: Command, stamp: Stamp) -> Result<Outcome> {
+        match (command, &mut self.header.group) {
+            (Command::Transaction(transaction), _) => return self.transact(&transaction, stamp),
+            (Command::Import(import), _) => self.import(&import, stamp.unix_ms)?,
+            (Command::EnterQuorumMode, Some(group)) => group.is_quorum = true,
+            (Command::Absorb(rival), Some(group)) => group.absorb(rival),
+            (Command::EnterQuorumMode | Command::Absorb(_), None) => {}
+        }
+        Ok(Outcome::Committed { revision: self.header.revision })
+    }
+
+    fn transact(&mut self, transaction: &Transaction, Stamp { unix_ms, quota }: Stamp) -> Result<Outcome> {
+        for condition in &transaction.conditions {
+            let revision = map::version(&self.rows, KEY, &condition.key)?.map(|version| version.revision);
+            if revision != condition.revision {
+                return Ok(Outcome::ConditionFailed { key: condition.key.clone() });
+            }
+        }
+        if self.header.bytes + transaction.weight() as u64 > quota && self.exceeds(transaction, quota)? {
+            return Ok(Outcome::QuotaExceeded { quota });
+        }
+        self.header.revision += 1;
+        for operation in &transaction.operations {
+            match operation {
+                Operation::Put(key, value) => self.put(key, self.next_version(key, unix_ms)?, value)?,
+                Operation::Delete(key) => self.delete(key, unix_ms)?,
+                Operation::DeletePrefix(prefix) => {
+                    self.keys(prefix)?.iter().try_for_each(|(key, _)| self.delete(key, unix_ms))?;
+                }
+            }
+        }
+        Ok(Outcome::Committed { revision: self.header.revision })
+    }
+
+    /// Returns whether a transaction would grow the map, to more than `quota`. Claims do not count, because a
+    /// node may need one in order to delete anything.
+    fn exceeds(&self, transaction: &Transaction, quota: u64) -> Result<bool> {
+        // The weights of each touched key before and after the transaction.
+        let mut weights = BTreeMap::<String, (u64, u64)>::new();
+        for operation in &transaction.operations {
+            let (key, after) = match operation {
+                Operation::Put(key, value) => (key, weight(key, value) as u64),
+                Operation::Delete(key) => (key, 0),
+                Operation::DeletePrefix(prefix) => {
+                    weights.extend(self.keys(prefix)?.into_iter().map(|(key, before)| (key, (before, 0))));
+                    weights.retain(|key, (before, _)| *before > 0 || !key.starts_with(prefix));
+                    continue;
+                }
+            };
+            let before = map::get(&self.rows, key)?.map_or(0, |(_, value)| weight(key, &value) as u64);
+            weights.insert(key.clone(), (before, after));
+        }
+        weights.retain(|key, _| !key.starts_with(CLAIMS));
+        let (before, after) = weights.values().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+        Ok(after > before && self.header.bytes + (after - before) > quota)
+    }
+}

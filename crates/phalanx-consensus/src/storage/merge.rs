@@ -1,0 +1,191 @@
+//! Merges the objects of one group into another.
+//!
+//! The losing side exports the objects that it has changed since the two states forked. The winning group stages
+//! them, and then compares each with its own version. The object whose root key was written or deleted later
+//! wins whole. If the roots are equally old, the object with the latest write wins.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use redb::{ReadOnlyTable, ReadTransaction};
+
+use super::map::{self, CLAIMS, CONFLICTS, KEY, Map, Rows, STAGED, TOMBSTONE, root_of, row_key, scan, text};
+use super::{Result, STATE, decode};
+use crate::command::{Import, Merge, Row, Version, encode};
+use crate::network::CHUNK_BYTES;
+use crate::rules::group::Group;
+use crate::transaction::weight;
+
+/// The objects that a detached replica has yet to send to the winning group.
+pub(crate) struct Export {
+    rows: ReadOnlyTable<&'static [u8], &'static [u8]>,
+    roots: VecDeque<String>,
+    /// The unsent rows of the current object.
+    object: VecDeque<Row>,
+    merge: Merge,
+    is_first: bool,
+}
+
+impl Export {
+    /// Finds the objects that `winner` may lack. Returns `None` if there is nothing to merge.
+    pub(crate) fn new(reader: &ReadTransaction, winner: &Group) -> Result<Option<Self>> {
+        let rows = reader.open_table(STATE)?;
+        let header = map::header(&rows)?;
+        let Some(group) = header.group.filter(|group| group.imports_into(winner)) else { return Ok(None) };
+        let shared_revision = group.shared_revision(winner);
+        // Even if no object has changed, the winner must continue above the fencing tokens that were issued here.
+        if header.revision <= shared_revision {
+            return Ok(None);
+        }
+        let mut roots = BTreeSet::new();
+        for kind in [KEY, TOMBSTONE] {
+            scan(&rows, &[kind], |key, row| {
+                if decode::<Version>(row)?.revision > shared_revision {
+                    roots.insert(root_of(text(&key[1..])?).to_owned());
+                }
+                Ok(())
+            })?;
+        }
+        let (claims, roots): (VecDeque<_>, VecDeque<_>) =
+            roots.into_iter().partition(|root| root.starts_with(CLAIMS));
+        let merge = Merge {
+            shared_revision,
+            revision: header.revision,
+            is_parent: winner.parent() == Some(group.id),
+            has_claims: !claims.is_empty(),
+        };
+        Ok(Some(Self { rows, roots, object: VecDeque::new(), merge, is_first: true }))
+    }
+
+    /// Returns the next chunk. The last one has the parameters of the merge. Blocks.
+    pub(crate) fn next_chunk(&mut self, source: String) -> Result<Import> {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        while bytes < CHUNK_BYTES {
+            if let Some(row) = self.object.pop_front() {
+                bytes += weight(&row.key, row.value.as_deref().unwrap_or_default());
+                rows.push(row);
+            } else if let Some(root) = self.roots.pop_front() {
+                self.object = Object::read(&self.rows, &root)?.0.into();
+            } else {
+                break;
+            }
+        }
+        let merge = (self.object.is_empty() && self.roots.is_empty()).then_some(self.merge);
+        Ok(Import { source, is_first: std::mem::take(&mut self.is_first), rows, merge })
+    }
+}
+
+/// The rows of one object, sorted by key.
+struct Object(Vec<Row>);
+
+impl Object {
+    fn read(rows: &impl Rows, root: &str) -> Result<Self> {
+        let row = |key: &str, (version, value): (Version, Option<Bytes>)| Row {
+            key: key.to_owned(),
+            version,
+            value,
+        };
+        let first = match map::get(rows, root)? {
+            Some((version, value)) => Some((version, Some(value))),
+            None => map::version(rows, TOMBSTONE, root)?.map(|version| (version, None)),
+        };
+        let mut object: Vec<Row> = first.map(|first| row(root, first)).into_iter().collect();
+        scan(rows, &row_key(KEY, format!("{root}\0")), |key, stored| {
+            let (version, value) = decode(stored)?;
+            object.push(row(text(&key[1..])?, (version, Some(value))));
+            Ok(())
+        })?;
+        Ok(Self(object))
+    }
+
+    fn root(&self) -> Option<&Row> {
+        self.0.first().filter(|row| root_of(&row.key) == row.key)
+    }
+
+    fn recency(&self) -> (Option<u64>, Option<u64>) {
+        let timestamp = |row: &Row| row.version.timestamp;
+        (self.root().map(timestamp), self.0.iter().map(timestamp).max())
+    }
+}
+
+impl Map<'_> {
+    pub(super) fn import(&mut self, import: &Import, unix_ms: u64) -> Result<()> {
+        let staged = row_key(STAGED, format!("{}\0", import.source));
+        if import.is_first {
+            while self.take_staged(&staged)?.is_some() {}
+        }
+        for row in &import.rows {
+            self.rows.insert([&staged, row.key.as_bytes()].concat().as_slice(), encode(row).as_ref())?;
+        }
+        let Some(merge) = import.merge else { return Ok(()) };
+        self.raise_revision(merge.revision, unix_ms);
+        let mut has_replaced = false;
+        while let Some(theirs) = self.take_staged(&staged)? {
+            has_replaced |= self.merge_object(theirs, merge)?;
+        }
+        // Claims end so that their next holders read the imported objects, and get a greater fencing token than
+        // any holder on either side.
+        if has_replaced || merge.has_claims {
+            self.void_claims()?;
+        }
+        Ok(())
+    }
+
+    /// Removes and returns the first object that is staged under `prefix`.
+    fn take_staged(&mut self, prefix: &[u8]) -> Result<Option<Object>> {
+        let mut object: Vec<Row> = Vec::new();
+        map::scan_from(&self.rows, prefix, Bound::Included(prefix), |_, row| {
+            let row: Row = decode(row)?;
+            let belongs = object.first().is_none_or(|first| root_of(&first.key) == root_of(&row.key));
+            object.extend(belongs.then_some(row));
+            Ok(belongs)
+        })?;
+        for row in &object {
+            self.rows.remove([prefix, row.key.as_bytes()].concat().as_slice())?;
+        }
+        Ok((!object.is_empty()).then_some(Object(object)))
+    }
+
+    /// Keeps the more recent version of an object. Returns whether that is the imported one.
+    fn merge_object(&mut self, theirs: Object, merge: Merge) -> Result<bool> {
+        let ours = Object::read(&self.rows, root_of(&theirs.0[0].key))?;
+        let is_replaced = theirs.recency() > ours.recency();
+        let (winner, loser) = if is_replaced { (theirs, ours) } else { (ours, theirs) };
+        if is_replaced {
+            loser.0.iter().try_for_each(|row| self.remove(&row.key).map(drop))?;
+            self.write_object("", &winner)?;
+        }
+        // A version from before the fork was overwritten knowingly, so it is no conflict.
+        let kept = winner.root().and_then(|root| root.value.as_ref());
+        if let Some(Row { version, value: Some(value), .. }) = loser.root()
+            && !self.precedes_fork(*version, merge)
+            && Some(value) != kept
+            && !loser.0[0].key.starts_with(CONFLICTS)
+        {
+            self.write_object(&format!("{CONFLICTS}{}/", version.timestamp), &loser)?;
+        }
+        Ok(is_replaced)
+    }
+
+    fn precedes_fork(&self, version: Version, merge: Merge) -> bool {
+        // A leader that crashes may lose its last entries and reuse their revisions, but at a later time.
+        let inherited = self.header.inherited;
+        version.revision <= merge.shared_revision
+            || (merge.is_parent
+                && version.revision <= inherited.revision
+                && version.timestamp <= inherited.timestamp)
+    }
+
+    fn write_object(&mut self, prefix: &str, object: &Object) -> Result<()> {
+        for row in &object.0 {
+            let key = format!("{prefix}{}", row.key);
+            let version = Version { revision: self.header.revision, ..row.version };
+            match &row.value {
+                Some(value) => self.put(&key, version, value)?,
+                None => self.bury(&key, version)?,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,263 @@
+//! A node's redb database, which holds its Raft log and its replica of the state.
+//!
+//! Log writes are synced, and applying an entry is not. redb rolls back to its last synced commit after a crash,
+//! so the replica is then older than the log, but never inconsistent with it.
+
+mod backend;
+pub(crate) mod identity;
+pub(crate) mod log;
+pub(crate) mod machine;
+pub(crate) mod map;
+pub(crate) mod merge;
+pub(crate) mod snapshot;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use phalanx_base::Spawn;
+use redb::{Durability, ReadTransaction, ReadableDatabase, TableDefinition, WriteTransaction};
+use tokio::sync::{broadcast, oneshot, watch};
+
+pub use backend::Disk;
+use backend::OpenDatabase;
+pub use map::CONFLICTS;
+use map::{Changes, Header};
+
+/// The Raft log, by index.
+const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
+/// The values that belong to this node alone, such as its Raft ID and its vote.
+const LOCAL: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("local");
+/// The replicated state. A snapshot is a copy of this table.
+const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
+/// The rows of a snapshot that is being received.
+const INCOMING: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("incoming");
+
+/// The capacity of each watcher's queue of changes. A watcher that falls behind reads its keys again.
+const CHANGES_MAX: usize = 256;
+
+/// An error reading or writing the database.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum StorageError {
+    #[error("the file is damaged ({0})")]
+    Damaged(String),
+    /// An error that may be temporary, such as a full disk.
+    #[error("{0}")]
+    Failed(String),
+    /// The database was closed, or a newer handle has replaced this one.
+    #[error("the database is closed")]
+    Closed,
+}
+
+pub(crate) type Result<T, E = StorageError> = std::result::Result<T, E>;
+
+impl<E: Into<redb::Error>> From<E> for StorageError {
+    fn from(error: E) -> Self {
+        match error.into() {
+            redb::Error::Corrupted(reason) => Self::Damaged(reason),
+            redb::Error::Io(error) => match error.kind() {
+                io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => Self::Damaged(error.to_string()),
+                _ => Self::Failed(error.to_string()),
+            },
+            error => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+pub(crate) fn decode<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<T> {
+    postcard::from_bytes(bytes).map_err(|error| StorageError::Damaged(format!("invalid record: {error}")))
+}
+
+/// A write transaction.
+pub(crate) struct Writer {
+    transaction: WriteTransaction,
+    /// Whether the commit waits for the disk.
+    is_synced: bool,
+    /// The new header, if the transaction changes the replica.
+    header: Option<Header>,
+    changes: Changes,
+}
+
+/// A handle to the database. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Storage {
+    shared: Arc<Shared>,
+    /// The handle may write only while this equals the shared epoch.
+    epoch: u64,
+}
+
+struct Shared {
+    spawn: Arc<dyn Spawn>,
+    /// `None` once the node has stopped, so that remaining handles do not keep the node's store open.
+    files: Mutex<Option<Files>>,
+    /// Held from the start of a write until its changes are published, and while the database is opened.
+    writing: Mutex<()>,
+    epoch: AtomicU64,
+    header: watch::Sender<Arc<Header>>,
+    changes: broadcast::Sender<Arc<Changes>>,
+    /// The first error since the database was opened.
+    failure: watch::Sender<Option<StorageError>>,
+}
+
+#[derive(Clone)]
+struct Files {
+    disk: Arc<dyn Disk>,
+    /// `None` until the node joins its first group.
+    database: Option<Arc<OpenDatabase>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Storage {
+    /// Returns a handle to a database that is not open yet.
+    pub(crate) fn new(disk: Arc<dyn Disk>, spawn: Arc<dyn Spawn>) -> Self {
+        let shared = Shared {
+            spawn,
+            files: Mutex::new(Some(Files { disk, database: None })),
+            writing: Mutex::default(),
+            epoch: AtomicU64::new(0),
+            header: watch::Sender::default(),
+            changes: broadcast::Sender::new(CHANGES_MAX),
+            failure: watch::Sender::default(),
+        };
+        Self { shared: Arc::new(shared), epoch: 0 }
+    }
+
+    /// Stops all clones of this handle from writing, so that work in flight from a stopped Raft instance cannot
+    /// change the database afterwards.
+    pub(crate) fn fence(&mut self) {
+        self.epoch = self.shared.epoch.fetch_add(1, Ordering::SeqCst) + 1;
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.epoch != self.shared.epoch.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn header(&self) -> watch::Receiver<Arc<Header>> {
+        self.shared.header.subscribe()
+    }
+
+    pub(crate) fn changes(&self) -> broadcast::Receiver<Arc<Changes>> {
+        self.shared.changes.subscribe()
+    }
+
+    pub(crate) fn failure(&self) -> watch::Receiver<Option<StorageError>> {
+        self.shared.failure.subscribe()
+    }
+
+    /// Runs `work` on a thread that may block. The work goes on if the future is dropped.
+    pub(crate) fn run<T, F>(&self, work: F) -> impl Future<Output = Result<T>> + Send + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Self) -> Result<T> + Send + 'static,
+    {
+        let (storage, (reply, result)) = (self.clone(), oneshot::channel());
+        self.shared.spawn.spawn_brief(Box::new(move || drop(reply.send(work(&storage)))));
+        async move { result.await.unwrap_or(Err(StorageError::Closed)) }
+    }
+
+    /// Reads from the database. Returns the default value if the node has no database yet. Blocks.
+    pub(crate) fn read<T: Default>(&self, work: impl FnOnce(&ReadTransaction) -> Result<T>) -> Result<T> {
+        match self.files()?.database {
+            Some(open) => open.database.begin_read().map_err(Into::into).and_then(|reader| work(&reader)),
+            None => self.shared.failure.borrow().clone().map_or_else(|| Ok(T::default()), Err),
+        }
+    }
+
+    /// Runs a synced write transaction, and creates the database first if necessary. Blocks.
+    pub(crate) fn write<T>(&self, work: impl FnOnce(&mut Writer) -> Result<T>) -> Result<T> {
+        let _writing = lock(&self.shared.writing);
+        if self.is_fenced() {
+            return Err(StorageError::Closed);
+        }
+        // After a failed write, a later one could leave a gap in the log.
+        if let Some(error) = self.shared.failure.borrow().clone() {
+            return Err(error);
+        }
+        self.commit(work).inspect_err(|error| self.fail(error))
+    }
+
+    fn commit<T>(&self, work: impl FnOnce(&mut Writer) -> Result<T>) -> Result<T> {
+        let Files { disk, database } = self.files()?;
+        let open = database.map_or_else(|| self.open(disk.as_ref()), Ok)?;
+        let transaction = open.database.begin_write()?;
+        let mut writer =
+            Writer { transaction, is_synced: true, header: None, changes: Changes::Keys(Vec::new()) };
+        let value = work(&mut writer)?;
+        let Writer { mut transaction, is_synced, header, changes } = writer;
+        if !is_synced {
+            transaction.set_durability(Durability::None)?;
+        }
+        transaction.commit()?;
+        if let Some(header) = header {
+            self.publish(header, changes);
+        }
+        Ok(value)
+    }
+
+    fn publish(&self, header: Header, changes: Changes) {
+        self.shared.header.send_replace(Arc::new(header));
+        if !changes.is_empty() {
+            // There may be no watcher.
+            let _ = self.shared.changes.send(Arc::new(changes));
+        }
+    }
+
+    /// Records an error, which stops Raft until the database has been [reopened](Self::reopen).
+    pub(crate) fn fail(&self, error: &StorageError) {
+        if *error != StorageError::Closed && !self.is_fenced() && self.shared.failure.borrow().is_none() {
+            self.shared.failure.send_replace(Some(error.clone()));
+        }
+    }
+
+    /// Opens the database if it exists. redb refuses all work after an I/O error, so it is closed first. If
+    /// `discards`, the file is moved aside. Blocks.
+    pub(crate) fn reopen(&self, discards: bool) -> Result<()> {
+        let _writing = lock(&self.shared.writing);
+        let Files { disk, database } = self.files()?;
+        if let Some(open) = database {
+            open.disconnect();
+        }
+        let reopen = || {
+            if discards {
+                disk.set_aside()?;
+            }
+            let header = match disk.exists()? {
+                true => map::header(&self.open(disk.as_ref())?.database.begin_read()?.open_table(STATE)?)?,
+                false => self.set_database(None).map(|()| Header::default())?,
+            };
+            self.publish(header, Changes::Everything);
+            Ok(())
+        };
+        let result = reopen();
+        self.shared.failure.send_replace(result.clone().err());
+        result
+    }
+
+    /// Closes the database without writing to it. To the next process, this looks like a crash.
+    pub(crate) fn close(&self) {
+        let files = lock(&self.shared.files).take();
+        if let Some(open) = files.and_then(|files| files.database) {
+            open.disconnect();
+        }
+    }
+
+    fn open(&self, disk: &dyn Disk) -> Result<Arc<OpenDatabase>> {
+        let open = Arc::new(OpenDatabase::new(disk)?);
+        self.set_database(Some(open.clone()))?;
+        Ok(open)
+    }
+
+    fn set_database(&self, database: Option<Arc<OpenDatabase>>) -> Result<()> {
+        lock(&self.shared.files).as_mut().ok_or(StorageError::Closed)?.database = database;
+        Ok(())
+    }
+
+    fn files(&self) -> Result<Files> {
+        lock(&self.shared.files).clone().ok_or(StorageError::Closed)
+    }
+}

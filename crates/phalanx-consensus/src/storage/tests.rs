@@ -1,0 +1,179 @@
+//! The map against a model, and merges of forked replicas.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use phalanx_base::NodeId;
+use proptest::prelude::*;
+
+use super::identity::Founding;
+use super::merge::Export;
+use super::{Storage, map};
+use crate::Transaction;
+use crate::command::{Command, LogEntry, Outcome, Payload, Proposal, Stamp, encode};
+use crate::rules::group::Position;
+use crate::tests::world::{Process, TestDisk};
+use crate::transaction::{Operation, weight};
+
+/// A replica that applies commands directly.
+struct Replica {
+    storage: Storage,
+    disk: Arc<TestDisk>,
+    index: u64,
+}
+
+impl Replica {
+    /// Founds group `id`, from a copy of `parent` if there is one.
+    fn found(id: u64, parent: Option<&Self>) -> Self {
+        let disk = Arc::new(TestDisk::default());
+        if let Some(parent) = parent {
+            parent.storage.write(|_| Ok(())).unwrap();
+            *disk.file.lock().unwrap() = parent.disk.file.lock().unwrap().clone();
+        }
+        let (storage, node) =
+            (Storage::new(disk.clone(), Arc::new(Process::default())), NodeId::new("a").unwrap());
+        storage.reopen(false).unwrap();
+        storage.write(|writer| writer.detach(node.clone())).unwrap();
+        let founding = Founding { node, group: id, raft_id: id, unix_ms: id, replaces: None };
+        storage.write(|writer| writer.found(founding)).unwrap();
+        Self { storage, disk, index: 0 }
+    }
+
+    fn propose(&mut self, client: u64, sequence: u64, unix_ms: u64, command: Command) -> Vec<Outcome> {
+        self.index += 1;
+        let proposal =
+            (Stamp { unix_ms, quota: u64::MAX }, Proposal { client, sequence, commands: vec![command] });
+        let position = Position { term: 1, leader: 1, index: self.index };
+        let entry = LogEntry { position, payload: Payload::Proposal(encode(&proposal)) };
+        self.storage.write(|writer| writer.apply(&[entry])).unwrap().remove(0)
+    }
+
+    fn execute(&mut self, unix_ms: u64, command: Command) {
+        let client = self.storage.header().borrow().group.as_ref().unwrap().id;
+        assert!(matches!(
+            self.propose(client, self.index, unix_ms, command)[..],
+            [Outcome::Committed { .. }]
+        ));
+    }
+
+    fn commit(&mut self, unix_ms: u64, transaction: Transaction) {
+        self.execute(unix_ms, Command::Transaction(transaction));
+    }
+
+    fn import(&mut self, loser: &Self) {
+        let winner = self.storage.header().borrow().group.clone().unwrap();
+        loser.storage.write(|writer| writer.detach(NodeId::new("a").unwrap())).unwrap();
+        if let Some(mut export) = loser.storage.read(|reader| Export::new(reader, &winner)).unwrap() {
+            self.execute(0, Command::Import(export.next_chunk("a".to_owned()).unwrap()));
+        }
+    }
+
+    fn entries(&self, prefix: &str) -> BTreeMap<String, Bytes> {
+        let entries = self.storage.read(|reader| map::entries(reader, prefix)).unwrap();
+        entries.into_iter().map(|entry| (entry.key, entry.value)).collect()
+    }
+}
+
+fn operation() -> impl Strategy<Value = Operation> {
+    let key = || "k[ab]{0,2}(\0[xy])?";
+    prop_oneof![
+        3 => (key(), "[0-9]{0,9}").prop_map(|(key, value)| Operation::Put(key, value.into())),
+        1 => key().prop_map(Operation::Delete),
+        1 => key().prop_map(Operation::DeletePrefix),
+    ]
+}
+
+fn transactions() -> impl Strategy<Value = Vec<Transaction>> {
+    let transaction = prop::collection::vec(operation(), 0..4);
+    prop::collection::vec(
+        transaction.prop_map(|operations| Transaction { operations, ..Transaction::new() }),
+        0..6,
+    )
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    #[test]
+    fn map_behaves_like_a_sorted_map(transactions in transactions()) {
+        let (mut replica, mut model) = (Replica::found(1, None), BTreeMap::new());
+        for transaction in transactions {
+            for operation in transaction.operations.clone() {
+                match operation {
+                    Operation::Put(key, value) => drop(model.insert(key, value)),
+                    Operation::Delete(key) => drop(model.remove(&key)),
+                    Operation::DeletePrefix(prefix) => model.retain(|key, _| !key.starts_with(&prefix)),
+                }
+            }
+            replica.commit(5, transaction);
+        }
+        let bytes: usize = model.iter().map(|(key, value)| weight(key, value)).sum();
+        prop_assert_eq!(replica.storage.header().borrow().bytes, bytes as u64);
+        prop_assert_eq!(replica.entries(""), model);
+    }
+
+    #[test]
+    fn repeating_an_import_changes_nothing(before in transactions(), ours in transactions(), theirs in transactions()) {
+        let mut loser = Replica::found(1, None);
+        before.into_iter().for_each(|transaction| loser.commit(10, transaction));
+        let mut winner = Replica::found(2, Some(&loser));
+        ours.into_iter().for_each(|transaction| winner.commit(100, transaction));
+        theirs.into_iter().for_each(|transaction| loser.commit(200, transaction));
+        winner.import(&loser);
+        let merged = winner.entries("");
+        winner.import(&loser);
+        prop_assert_eq!(winner.entries(""), merged);
+    }
+}
+
+#[test]
+fn object_moves_whole_and_its_root_decides() {
+    let put =
+        |pairs: &[(&str, &'static str)]| pairs.iter().fold(Transaction::new(), |all, (k, v)| all.put(*k, *v));
+    let mut loser = Replica::found(1, None);
+    loser.commit(10, put(&[("edited", "1"), ("edited\0run", "1"), ("ran", "1"), ("ran\0run", "1")]));
+    let mut winner = Replica::found(2, Some(&loser));
+    loser.commit(20, put(&[("edited", "loser"), ("ran\0run", "loser")]));
+    winner.commit(30, put(&[("edited\0extra", "winner")]));
+    winner.import(&loser);
+    let expected = [("edited", "loser"), ("edited\0run", "1"), ("ran", "1"), ("ran\0run", "loser")];
+    assert_eq!(winner.entries(""), expected.map(|(key, value)| (key.to_owned(), value.into())).into());
+}
+
+#[test]
+fn change_beats_the_version_before_the_fork_even_if_the_clock_went_back() {
+    let mut loser = Replica::found(1, None);
+    loser.commit(1_000, Transaction::new().put("changed", "old").put("deleted", "old"));
+    let mut winner = Replica::found(2, Some(&loser));
+    loser.commit(1, Transaction::new().put("changed", "new").delete("deleted"));
+    winner.import(&loser);
+    assert_eq!(winner.entries(""), [("changed".to_owned(), "new".into())].into());
+}
+
+#[test]
+fn abandoned_proposal_cannot_overtake_a_later_one() {
+    let (mut replica, put) =
+        (Replica::found(1, None), |value| Command::Transaction(Transaction::new().put("k", value)));
+    let outcomes = replica.propose(7, 2, 0, put("later"));
+    assert_eq!(replica.propose(7, 1, 0, put("abandoned")), []);
+    assert_eq!(replica.propose(7, 2, 0, put("later")), outcomes);
+    assert_eq!(replica.entries("")["k"], "later");
+}
+
+#[test]
+fn old_sessions_are_forgotten() {
+    let mut replica = Replica::found(1, None);
+    let entry = |client| {
+        let commands = vec![Command::Transaction(Transaction::new())];
+        let proposal = (Stamp { unix_ms: 0, quota: u64::MAX }, Proposal { client, sequence: 1, commands });
+        LogEntry {
+            position: Position { term: 1, leader: 1, index: client },
+            payload: Payload::Proposal(encode(&proposal)),
+        }
+    };
+    let outcomes =
+        replica.storage.write(|writer| writer.apply(&Vec::from_iter((1..2_100).map(entry)))).unwrap();
+    assert!(replica.storage.header().borrow().sessions < 1_100);
+    assert_eq!(replica.propose(1_500, 1, 0, Command::EnterQuorumMode), outcomes[1_499]);
+}

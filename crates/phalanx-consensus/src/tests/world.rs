@@ -1,0 +1,146 @@
+//! A simulated disk, spawner and entropy source.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use phalanx_base::{Entropy, Spawn, Work};
+use redb::StorageBackend;
+use tokio_util::sync::CancellationToken;
+
+use crate::internal::Disk;
+
+/// A disk with one file. Writes that were not synced are lost in a power cut.
+#[derive(Debug, Default)]
+pub(crate) struct TestDisk {
+    pub(crate) is_volatile: bool,
+    pub(crate) file: Arc<Mutex<File>>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct File {
+    pub(crate) bytes: Vec<u8>,
+    /// The length at the last sync, and what each later write has overwritten.
+    undo: (usize, Vec<(usize, Vec<u8>)>),
+    pub(crate) is_full: bool,
+    pub(crate) syncs: u64,
+    pub(crate) was_set_aside: bool,
+}
+
+impl File {
+    pub(crate) fn cut_power(&mut self) {
+        self.bytes.resize(self.bytes.len().max(self.undo.0), 0);
+        for (offset, old) in std::mem::take(&mut self.undo.1).into_iter().rev() {
+            let end = offset + old.len();
+            self.bytes.resize(self.bytes.len().max(end), 0);
+            self.bytes[offset..end].copy_from_slice(&old);
+        }
+        self.bytes.truncate(self.undo.0);
+    }
+}
+
+impl Disk for TestDisk {
+    fn is_durable(&self) -> bool {
+        !self.is_volatile
+    }
+
+    fn exists(&self) -> io::Result<bool> {
+        Ok(!self.file.lock().unwrap().bytes.is_empty())
+    }
+
+    fn open(&self) -> io::Result<Box<dyn StorageBackend>> {
+        Ok(Box::new(OpenFile(self.file.clone())))
+    }
+
+    fn set_aside(&self) -> io::Result<()> {
+        *self.file.lock().unwrap() = File { was_set_aside: true, ..File::default() };
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+struct OpenFile(Arc<Mutex<File>>);
+
+impl OpenFile {
+    fn change(&self, change: impl FnOnce(&mut File)) -> io::Result<()> {
+        let mut file = self.0.lock().unwrap();
+        if file.is_full {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        change(&mut file);
+        Ok(())
+    }
+}
+
+impl StorageBackend for OpenFile {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.0.lock().unwrap().bytes.len() as u64)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let file = self.0.lock().unwrap();
+        out.copy_from_slice(
+            file.bytes
+                .get(offset as usize..offset as usize + out.len())
+                .ok_or(io::ErrorKind::UnexpectedEof)?,
+        );
+        Ok(())
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.change(|file| match (len as usize).checked_sub(file.bytes.len()) {
+            Some(more) => file.bytes.extend_from_slice(&vec![0; more]),
+            None => file.undo.1.push((len as usize, file.bytes.split_off(len as usize))),
+        })
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.change(|file| (file.undo, file.syncs) = ((file.bytes.len(), Vec::new()), file.syncs + 1))
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.change(|file| {
+            let bytes = &mut file.bytes[offset as usize..][..data.len()];
+            file.undo.1.push((offset as usize, bytes.to_vec()));
+            bytes.copy_from_slice(data);
+        })
+    }
+}
+
+/// Runs a process's work on the test's thread, until the process is killed.
+#[derive(Default)]
+pub(crate) struct Process(pub(crate) CancellationToken);
+
+impl Spawn for Process {
+    fn spawn(&self, work: Work) {
+        let killed = self.0.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = killed.cancelled() => {}
+                () = work => {}
+            }
+        });
+    }
+
+    fn spawn_user(&self, work: Work) {
+        self.spawn(work);
+    }
+
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        self.spawn(Box::pin(async move { work() }));
+    }
+}
+
+pub(crate) struct Seeded(Mutex<fastrand::Rng>);
+
+impl Seeded {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(Mutex::new(fastrand::Rng::with_seed(seed)))
+    }
+}
+
+impl Entropy for Seeded {
+    fn fill(&self, bytes: &mut [u8]) {
+        self.0.lock().unwrap().fill(bytes);
+    }
+}

@@ -1,0 +1,239 @@
+//! The place of a control node's replica of the cluster state: a file next to a [`FileStore`](super::FileStore), or
+//! the named values of any other store.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fmt, io};
+
+use phalanx_consensus::internal::Disk;
+use redb::StorageBackend;
+use redb::backends::FileBackend;
+
+use super::held_file::HeldFile;
+use super::{Store, file, permissions};
+
+/// The name of the value that holds the length of the file. Block `n` is the value `state-n`.
+const LENGTH: &str = "state";
+
+/// The size of a block. A block that was never written, or is shorter, continues with zeros.
+const BLOCK_BYTES: u64 = 16 << 10;
+
+/// Holding the store keeps its file locked, which also guards the state file.
+pub(crate) struct StateDisk(pub(crate) Arc<dyn Store>);
+
+impl StateDisk {
+    fn file(&self) -> io::Result<HeldFile> {
+        Ok(HeldFile::new(match self.0.state_path() {
+            Some(path) => Box::new(
+                FileBackend::new(permissions::open(&path).map_err(at(&path))?).map_err(io::Error::other)?,
+            ),
+            None => Box::new(Blocks::open(self.0.clone())?),
+        }))
+    }
+}
+
+fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+impl Disk for StateDisk {
+    fn is_durable(&self) -> bool {
+        self.0.is_durable()
+    }
+
+    fn exists(&self) -> io::Result<bool> {
+        match self.0.state_path() {
+            Some(path) if !path.try_exists().map_err(at(&path))? => Ok(false),
+            _ => Ok(!self.file()?.is_unused()?),
+        }
+    }
+
+    fn open(&self) -> io::Result<Box<dyn StorageBackend>> {
+        let file = self.file()?;
+        if file.is_unused()? {
+            file.clear()?;
+            // A new file survives a power cut only once its directory has been synced.
+            #[cfg(unix)]
+            if let Some(directory) = self.0.state_path().as_deref().and_then(Path::parent) {
+                std::fs::File::open(directory)
+                    .and_then(|directory| directory.sync_all())
+                    .map_err(at(directory))?;
+            }
+        }
+        Ok(Box::new(file))
+    }
+
+    fn set_aside(&self) -> io::Result<()> {
+        match self.0.state_path() {
+            Some(path) => file::move_aside(&path).map(drop),
+            None => self.file().and_then(|file| file.clear().and_then(|()| file.sync_data())),
+        }
+    }
+}
+
+/// A file made of a store's values. Writes reach the store at the next sync, one block at a time.
+struct Blocks {
+    store: Arc<dyn Store>,
+    unsynced: Mutex<Unsynced>,
+}
+
+struct Unsynced {
+    blocks: BTreeMap<u64, Vec<u8>>,
+    length: u64,
+    stored_length: u64,
+}
+
+impl Blocks {
+    fn open(store: Arc<dyn Store>) -> io::Result<Self> {
+        let length = match store.read(LENGTH).map_err(io::Error::other)? {
+            Some(bytes) => u64::from_le_bytes(bytes.try_into().map_err(|_| io::ErrorKind::InvalidData)?),
+            None => 0,
+        };
+        Ok(Self {
+            store,
+            unsynced: Mutex::new(Unsynced { blocks: BTreeMap::new(), length, stored_length: length }),
+        })
+    }
+
+    fn unsynced(&self) -> MutexGuard<'_, Unsynced> {
+        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn block(&self, unsynced: &Unsynced, number: u64) -> io::Result<Vec<u8>> {
+        let block = match unsynced.blocks.get(&number) {
+            Some(block) => Some(block.clone()),
+            None => self.store.read(&format!("{LENGTH}-{number}")).map_err(io::Error::other)?,
+        };
+        let block = block.unwrap_or_default();
+        Ok([block.as_slice(), &vec![0; (BLOCK_BYTES as usize).saturating_sub(block.len())]].concat())
+    }
+
+    fn store_length(&self, unsynced: &mut Unsynced) -> io::Result<()> {
+        self.store.write(LENGTH, &unsynced.length.to_le_bytes()).map_err(io::Error::other)?;
+        unsynced.stored_length = unsynced.length;
+        Ok(())
+    }
+}
+
+/// Splits a range of the file at the block boundaries. Yields each block's number, the offset in the block, and the
+/// part of the range.
+fn pieces(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
+    let end = offset + length as u64;
+    (offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES)).map(move |number| {
+        let (from, to) = (offset.max(number * BLOCK_BYTES), end.min((number + 1) * BLOCK_BYTES));
+        (number, (from % BLOCK_BYTES) as usize, (from - offset) as usize..(to - offset) as usize)
+    })
+}
+
+impl StorageBackend for Blocks {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.unsynced().length)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let unsynced = self.unsynced();
+        if offset + out.len() as u64 > unsynced.length {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        for (number, start, part) in pieces(offset, out.len()) {
+            out[part.clone()].copy_from_slice(&self.block(&unsynced, number)?[start..][..part.len()]);
+        }
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let mut unsynced = self.unsynced();
+        for (number, start, part) in pieces(offset, data.len()) {
+            let mut block = self.block(&unsynced, number)?;
+            block[start..][..part.len()].copy_from_slice(&data[part]);
+            unsynced.blocks.insert(number, block);
+        }
+        unsynced.length = unsynced.length.max(offset + data.len() as u64);
+        Ok(())
+    }
+
+    fn set_len(&self, length: u64) -> io::Result<()> {
+        let mut unsynced = self.unsynced();
+        // A store cannot delete a value, so the blocks that are cut off become empty.
+        for (number, start, _) in pieces(length, unsynced.length.saturating_sub(length) as usize) {
+            let kept = if start == 0 { Vec::new() } else { self.block(&unsynced, number)?[..start].to_vec() };
+            unsynced.blocks.insert(number, kept);
+        }
+        unsynced.length = length;
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        let mut unsynced = self.unsynced();
+        // In this order, no block beyond the stored length is ever non-empty.
+        if unsynced.length > unsynced.stored_length {
+            self.store_length(&mut unsynced)?;
+        }
+        // Block 0 has the header, which makes the other blocks valid.
+        while let Some((number, block)) = unsynced.blocks.last_key_value() {
+            self.store.write(&format!("{LENGTH}-{number}"), block).map_err(io::Error::other)?;
+            unsynced.blocks.pop_last();
+        }
+        if unsynced.length < unsynced.stored_length {
+            self.store_length(&mut unsynced)?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Blocks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Blocks").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{FileStore, MemoryStore};
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        #[test]
+        fn blocks_behave_like_a_file(steps in prop::collection::vec((0..60_000usize, 0..40_000usize, 0..4u8), 0..12)) {
+            let (store, mut model) = (Arc::new(MemoryStore::default()), Vec::new());
+            let file = Blocks::open(store.clone()).unwrap();
+            for (offset, length, byte) in steps {
+                if byte == 0 {
+                    file.set_len(offset as u64).unwrap();
+                    file.sync_data().unwrap();
+                    model.resize(offset, 0);
+                } else {
+                    file.write(offset as u64, &vec![byte; length]).unwrap();
+                    model.resize(model.len().max(offset + length), 0);
+                    model[offset..][..length].fill(byte);
+                }
+            }
+            file.sync_data().unwrap();
+            let reopened = Blocks::open(store).unwrap();
+            let mut bytes = vec![9; reopened.len().unwrap() as usize];
+            reopened.read(0, &mut bytes).unwrap();
+            prop_assert!(bytes == model);
+        }
+    }
+
+    #[test]
+    fn file_whose_creation_was_interrupted_does_not_count() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = StateDisk(Arc::new(FileStore::open(directory.path().join("node.store")).unwrap()));
+        let path = directory.path().join("node.store.state");
+        assert!(!disk.exists().unwrap() && !path.exists());
+        std::fs::write(&path, [0; 10_000]).unwrap();
+        assert!(!disk.exists().unwrap());
+        assert_eq!(disk.open().unwrap().len().unwrap(), 0);
+
+        std::fs::write(&path, [1; 10_000]).unwrap();
+        assert!(disk.exists().unwrap());
+        disk.set_aside().unwrap();
+        assert!(!path.exists() && directory.path().join("node.store.state.damaged-1").exists());
+    }
+}

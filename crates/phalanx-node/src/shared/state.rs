@@ -1,0 +1,194 @@
+//! Runs the replicated cluster state on a control node, over its links to the other control nodes.
+//!
+//! Each request is a stream of its own, with one frame in each direction. Requests do not pass through the job
+//! layer, so they never wait for application code.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx_base::{Boot, Lane, NodeId, Role, Spawn};
+use phalanx_consensus::internal::{Consensus, ControlNodes, Network, RequestError, Settings};
+use phalanx_consensus::{StateMode, StateStatus};
+use phalanx_jobs::Stream;
+use phalanx_jobs::wire::Frame;
+use phalanx_membership::{ClusterView, MemberView};
+use phalanx_transport::Link;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::formation::Formation;
+use super::sync_state::SyncState;
+use crate::link::carrier::{STATE_FRAME, stream};
+use crate::link::gossip::Gossip;
+use crate::runtime::store::StateDisk;
+use crate::setup::NodeContext;
+
+/// The first wire version whose control nodes have cluster state.
+const STATE_SINCE: u16 = 8;
+
+/// The longest probe timeout of the membership presets for one site. A node that allows more is far from its peers,
+/// and doubles its Raft timeouts.
+const NEARBY_ROUND_TRIP: Duration = Duration::from_millis(500);
+
+/// How long a group may lack a leader before the node logs a warning. An election takes less.
+const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
+
+/// How long a new node looks for other control nodes before it concludes that the cluster has no state. It is shorter
+/// than a request waits.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The watches from which a node learns which control nodes are alive, and whether it has found them all.
+pub(crate) struct Discovered {
+    pub(crate) view: watch::Receiver<Arc<ClusterView>>,
+    pub(crate) formation: watch::Receiver<Formation>,
+    pub(crate) sync_state: watch::Receiver<SyncState>,
+    /// Whether the node has a way to discover other control nodes.
+    pub(crate) expects_peers: bool,
+}
+
+/// Starts the node's replica of the cluster state.
+pub(crate) fn start(
+    node: &NodeContext,
+    zone: String,
+    quota: u64,
+    gossip: Gossip,
+    found: Discovered,
+) -> Consensus {
+    let (nodes, wall_clock) = (watch::Sender::default(), node.environment.wall_clock.clone());
+    let settings = Settings {
+        boot: node.boot.clone(),
+        zone,
+        quota,
+        time_scale: if node.config.membership.probe_rtt > NEARBY_ROUND_TRIP { 2 } else { 1 },
+        disk: Arc::new(StateDisk(node.environment.store.clone())),
+        network: Arc::new(Links(gossip)),
+        nodes: nodes.subscribe(),
+        spawn: node.spawn.clone(),
+        entropy: node.environment.entropy.clone(),
+        unix_ms: Box::new(move || wall_clock.unix_ms()),
+    };
+    node.spawn.spawn(Box::pin(found.follow(nodes)));
+    let consensus = Consensus::start(settings);
+    let (leader, rivals) = (consensus.status_changes(), consensus.status_changes());
+    node.spawn.spawn(Box::pin(async move {
+        tokio::join!(log_leader_loss(leader), log_rivals(rivals));
+    }));
+    consensus
+}
+
+/// Logs the start and the end of each lasting period without a leader, until the node stops.
+async fn log_leader_loss(mut status: watch::Receiver<StateStatus>) -> Option<()> {
+    loop {
+        wait_for(&mut status, |now| now.mode != StateMode::Unformed && now.leader.is_none()).await?;
+        let elected = wait_for(&mut status, |now| now.mode == StateMode::Unformed || now.leader.is_some());
+        if let Ok(elected) = timeout(LEADERLESS_WARNING_DELAY, elected).await {
+            elected?;
+            continue;
+        }
+        let unreachable_voters = name_list(&status.borrow().unreachable_voters());
+        tracing::warn!(
+            unreachable_voters,
+            "the cluster state has no leader, so this node refuses changes to it; see `phalanx state`"
+        );
+        let leader = wait_for(&mut status, |now| now.leader.is_some()).await?.leader?;
+        tracing::info!(%leader, "the cluster state has a leader again");
+    }
+}
+
+/// Logs when rival groups appear and disappear, until the node stops.
+async fn log_rivals(mut status: watch::Receiver<StateStatus>) -> Option<()> {
+    loop {
+        let rivals = name_list(&wait_for(&mut status, |now| !now.rivals.is_empty()).await?.rivals);
+        tracing::warn!(
+            rivals,
+            "other control nodes have a separate cluster state; if they belong to this cluster, run `phalanx \
+             state merge`"
+        );
+        wait_for(&mut status, |now| now.rivals.is_empty()).await?;
+        tracing::info!("no live control node has a separate cluster state any more");
+    }
+}
+
+/// Returns the first status that satisfies `condition`, or `None` if the node stops before that.
+async fn wait_for(
+    status: &mut watch::Receiver<StateStatus>,
+    condition: fn(&StateStatus) -> bool,
+) -> Option<StateStatus> {
+    Some(status.wait_for(condition).await.ok()?.clone())
+}
+
+fn name_list(nodes: &[NodeId]) -> String {
+    nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
+}
+
+impl Discovered {
+    async fn follow(mut self, nodes: watch::Sender<ControlNodes>) {
+        let (alone_at, mut is_searching) = (Instant::now() + SEARCH_TIMEOUT, self.expects_peers);
+        loop {
+            let view = self.view.borrow_and_update().clone();
+            let is_live = |member: &&MemberView| {
+                member.role == Role::Control && member.boot != view.local && member.liveness.is_alive()
+            };
+            let live: Vec<Boot> =
+                view.members.iter().filter(is_live).map(|member| member.boot.clone()).collect();
+            is_searching &= live.is_empty();
+            let is_formed = self.formation.borrow_and_update().is_formed();
+            let has_synced = self.sync_state.borrow_and_update().has_synced;
+            let current =
+                ControlNodes { live, may_form: is_formed && has_synced && view.majority && !is_searching };
+            nodes.send_if_modified(|old| std::mem::replace(old, current) != *old);
+            tokio::select! {
+                biased;
+                Ok(()) = self.view.changed() => {}
+                Ok(()) = self.formation.changed() => {}
+                Ok(()) = self.sync_state.changed() => {}
+                () = sleep_until(alone_at), if is_searching => is_searching = false,
+                else => return,
+            }
+        }
+    }
+}
+
+/// Returns whether a stream from this peer may carry a request about the cluster state.
+pub(crate) fn accepts(link: &Link, lane: Lane) -> bool {
+    link.peer().role == Role::Control
+        && link.wire() >= STATE_SINCE
+        && matches!(lane, Lane::Request | Lane::Bulk)
+}
+
+/// Answers the request that was the first frame of `stream`.
+pub(crate) async fn serve(consensus: &Consensus, request: &[u8], mut stream: Stream) {
+    let response = Frame { kind: STATE_FRAME, body: consensus.serve(request).await };
+    if stream.sink.send(&[response]).await.is_ok() {
+        stream.sink.finish();
+    }
+}
+
+struct Links(Gossip);
+
+impl Network for Links {
+    fn request(
+        &self,
+        to: &NodeId,
+        lane: Lane,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, RequestError>> {
+        let link = self.0.link(to);
+        Box::pin(async move {
+            let link = link.ok_or(RequestError::NotSent)?;
+            if link.wire() < STATE_SINCE {
+                return Err(RequestError::Unsupported);
+            }
+            let (sender, receiver) = link.open(lane).await.map_err(|_| RequestError::NotSent)?;
+            let mut stream = stream(sender, receiver);
+            stream.sink.send(&[Frame { kind: STATE_FRAME, body }]).await.map_err(|_| RequestError::Lost)?;
+            stream.sink.finish();
+            match stream.source.next().await {
+                Ok(Some(Frame { kind: STATE_FRAME, body })) => Ok(body),
+                _ => Err(RequestError::Lost),
+            }
+        })
+    }
+}
