@@ -32,6 +32,60 @@ groups:
           summary: "Cluster {{ $labels.job }}: {{ $value }} control node(s) down."
           remedy: "Run `phalanx status` to list them. Restart them, or remove them with `phalanx remove`."
 
+      - alert: PhalanxStateNoLeader
+        expr: phalanx_state_has_leader == 0 unless ignoring (mode) phalanx_state_mode{mode="unformed"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The cluster state has no leader on {{ $labels.instance }}, so applications cannot change it there."
+          remedy: "Run `phalanx state` to list the unreachable voters, and bring them back. If most voters are lost for good, run `phalanx recover`."
+
+      - alert: PhalanxStateVoterUnreachable
+        expr: max by (job, peer) (phalanx_state_voter_unreachable) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.job }}: the voter {{ $labels.peer }} of the cluster state is unreachable."
+          remedy: "Restart it with its data directory, or add a control node with a data directory to replace it."
+
+      - alert: PhalanxStateStorageFailing
+        expr: phalanx_state_storage_failing > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its replica of the cluster state."
+          remedy: "Run `phalanx state` on that node to see the error. Free space on its disk, or repair it."
+
+      - alert: PhalanxStateRivals
+        expr: max by (job) (phalanx_state_rivals) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.job }}: the control nodes are split into groups with separate cluster states."
+          remedy: "Run `phalanx state` to see the groups. If they belong together, run `phalanx state merge`."
+
+      - alert: PhalanxStateConflicts
+        expr: max by (job) (phalanx_state_conflicts) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.job }}: {{ $value }} value(s) of the cluster state lost a merge."
+          remedy: "Review them with `phalanx state conflicts`, then delete them with `phalanx state conflicts --clear`."
+
+      - alert: PhalanxStateNearlyFull
+        expr: max by (job) (phalanx_state_bytes / phalanx_state_quota_bytes) > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.job }}: the cluster state uses {{ $value | humanizePercentage }} of its quota."
+          remedy: "Have the applications delete keys that they no longer need, or raise `state_quota` in the builder of every control node."
+
       - alert: PhalanxWorkersMissing
         expr: >
           max by (job) (phalanx_workers_missing)

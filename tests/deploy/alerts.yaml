@@ -79,3 +79,28 @@ tests:
         eval_time: 20m
         exp_samples:
           - { labels: 'ALERTS{alertname="PhalanxJobShort",alertstate="pending",job="p",name="web",severity="warning"}', value: 1 }
+
+  - name: the cluster state fails after ten minutes
+    interval: 1m
+    input_series:
+      - { series: 'phalanx_state_mode{job="p",instance="c1",mode="unformed"}', values: 0x30 }
+      - { series: 'phalanx_state_has_leader{job="p",instance="c1"}', values: 1x10 0x20 }
+      - { series: 'phalanx_state_mode{job="q",instance="c1",mode="unformed"}', values: 1x30 }
+      - { series: 'phalanx_state_has_leader{job="q",instance="c1"}', values: 0x30 }
+      - { series: 'phalanx_state_voter_unreachable{job="p",instance="c1",peer="c2"}', values: 0x10 1x20 }
+      - { series: 'phalanx_state_storage_failing{job="p",instance="c1"}', values: 0x10 1x20 }
+      - { series: 'phalanx_state_rivals{job="p",instance="c1"}', values: 0x10 3x20 }
+      - { series: 'phalanx_state_conflicts{job="p",instance="c1"}', values: 0x10 2x20 }
+      - { series: 'phalanx_state_bytes{job="p",instance="c1"}', values: 90x10 91x20 }
+      - { series: 'phalanx_state_quota_bytes{job="p",instance="c1"}', values: 100x30 }
+    promql_expr_test:
+      - { expr: 'ALERTS', eval_time: 10m, exp_samples: [] }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 17m
+        exp_samples:
+          - { labels: '{alertname="PhalanxStateConflicts"}', value: 1 }
+          - { labels: '{alertname="PhalanxStateNearlyFull"}', value: 1 }
+          - { labels: '{alertname="PhalanxStateNoLeader"}', value: 1 }
+          - { labels: '{alertname="PhalanxStateRivals"}', value: 1 }
+          - { labels: '{alertname="PhalanxStateStorageFailing"}', value: 1 }
+          - { labels: '{alertname="PhalanxStateVoterUnreachable"}', value: 1 }

@@ -16,7 +16,7 @@ use crate::command::exec;
 use crate::command::kv;
 use crate::command::{
     audit, certificate, change, completion, config, data, debug, discover, doctor, events, invite, job, mqtt,
-    node, secret, status, task, token, top, topic, ui,
+    node, secret, state, status, task, token, top, topic, ui,
 };
 use crate::config::ConfigArguments;
 
@@ -86,6 +86,10 @@ pub(crate) enum Command {
     Leave(change::Leave),
     /// Permanently remove a control node from the cluster
     Remove(change::Remove),
+    /// Show and repair the cluster state that the control nodes replicate
+    State(Box<state::Arguments>),
+    /// Restore the cluster state's quorum after most voters are lost for good
+    Recover(state::Recover),
     /// Create an invitation for an operator or a worker
     #[command(subcommand)]
     Invite(invite::Invite),

@@ -88,6 +88,8 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Join(arguments) => arguments.run().await,
         Command::Leave(arguments) => arguments.run().await,
         Command::Remove(arguments) => arguments.run().await,
+        Command::State(arguments) => arguments.run().await,
+        Command::Recover(arguments) => arguments.run().await,
         Command::Invite(arguments) => arguments.run().await,
         Command::Login(arguments) => arguments.run().await,
         Command::Certificates(arguments) => arguments.run().await,

@@ -18,6 +18,7 @@ use axum::routing::get;
 use axum::serve::Listener;
 use phalanx_operator::Operated;
 use phalanx_operator::api::cluster::StatusView;
+use phalanx_operator::api::state::ClusterStateView;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -78,7 +79,11 @@ async fn ready(State(node): State<Operated>) -> impl IntoResponse {
 }
 
 async fn status(State(node): State<Operated>) -> impl IntoResponse {
-    let body = json_text(&StatusView::new(&node.status().await, &node.notices())) + "\n";
+    let mut status = StatusView::new(&node.status().await, &node.notices());
+    if let Operated::Control(control) = &node {
+        status.cluster_state = Some(ClusterStateView::local(control));
+    }
+    let body = json_text(&status) + "\n";
     ([(header::CONTENT_TYPE, "application/json")], body)
 }
 

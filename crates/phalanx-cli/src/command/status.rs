@@ -83,6 +83,9 @@ fn text(status: &StatusView, width: Option<usize>) -> String {
     let Some(control) = status.control.clone() else { return escape::lines(lines) };
     lines.push(format!("id       {}", control.cluster_id));
     lines.push(format!("workers  {} hosted here", control.hosted));
+    if let Some(state) = &status.cluster_state {
+        lines.push(format!("raft     {}", super::state::summary(state)));
+    }
     escape::lines(lines) + &tables(control, width)
 }
 

@@ -25,6 +25,8 @@ fn user_drains_a_node() {
     let mut browser = Browser::start();
     browser.open(&shop.link);
     browser.wait_for_text("No problems found");
+    browser.wait_for_text("Cluster state");
+    browser.wait_for_text("unformed");
     assert!(
         !browser.evaluate("location.href").as_str().unwrap().contains("token"),
         "the token must not remain in the browser history"

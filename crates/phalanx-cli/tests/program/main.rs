@@ -68,6 +68,7 @@ mod secret_rotation;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod secrets;
 mod standalone;
+mod state;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod stored;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

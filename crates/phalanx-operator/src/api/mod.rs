@@ -22,6 +22,7 @@ pub mod mqtt;
 pub mod nodes;
 mod operation;
 mod snapshot;
+pub mod state;
 pub mod tasks;
 mod text;
 pub mod topics;
@@ -39,6 +40,7 @@ pub use crate::permissions::Requirement;
 pub fn operations() -> impl Iterator<Item = &'static Entry> {
     const RESOURCES: &[&[Entry]] = &[
         cluster::OPERATIONS,
+        state::OPERATIONS,
         nodes::OPERATIONS,
         nodes::drain::OPERATIONS,
         jobs::OPERATIONS,

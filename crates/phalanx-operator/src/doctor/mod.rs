@@ -5,11 +5,14 @@ mod cluster;
 mod data;
 mod facts;
 mod nodes;
+mod state;
 #[cfg(test)]
 mod tests;
 mod work;
 
 pub use facts::{Facts, JobFacts};
+#[cfg(feature = "json")]
+pub(crate) use state::may_be_electing;
 
 /// A problem that [`examine`] found in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,6 +59,12 @@ const RULES: &[Rule] = &[
     nodes::unresponsive,
     nodes::full_disks,
     nodes::store_errors,
+    state::storage,
+    state::leader,
+    state::voters,
+    state::rivals,
+    state::conflicts,
+    state::quota,
     work::missing_workers,
     work::unhealthy_jobs,
     data::unavailable,

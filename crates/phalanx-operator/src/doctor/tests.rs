@@ -36,6 +36,14 @@ fn metrics(version: &str, is_control: bool) -> Vec<MetricFamily> {
         all.push(gauge("phalanx_data_parts_without_room", &[("set", "photos")], 0.0));
         all.push(gauge("phalanx_clock_ahead_seconds", &[], 0.0));
         all.push(gauge("phalanx_handshakes_refused_total", &[("reason", "wrong_secret")], 0.0));
+        all.push(gauge("phalanx_state_mode", &[("mode", "unformed")], 0.0));
+        all.push(gauge("phalanx_state_has_leader", &[], 1.0));
+        all.push(gauge("phalanx_state_voter_unreachable", &[("peer", "c3")], 0.0));
+        all.push(gauge("phalanx_state_bytes", &[], 90.0));
+        all.push(gauge("phalanx_state_quota_bytes", &[], 100.0));
+        all.push(gauge("phalanx_state_conflicts", &[], 0.0));
+        all.push(gauge("phalanx_state_storage_failing", &[], 0.0));
+        all.push(gauge("phalanx_state_rivals", &[], 0.0));
     }
     all
 }
@@ -171,6 +179,24 @@ fn control_node_problems_are_reported() {
     assert_eq!((&*explained.code, &*explained.words), ("unreached", "No control node was reached."));
     let unresponsive = |facts: &mut Facts| facts.silent.push(id("c2"));
     assert_eq!(fault(unresponsive), expected("control-node-silent", &["c2"]));
+}
+
+#[test]
+fn cluster_state_problems_are_reported() {
+    for (metric, value, code, about) in [
+        ("phalanx_state_has_leader", 0.0, "state-no-leader", &["c2"][..]),
+        ("phalanx_state_voter_unreachable", 1.0, "state-voter-unreachable", &["c3"]),
+        ("phalanx_state_storage_failing", 1.0, "state-storage-failing", &["c2"]),
+        ("phalanx_state_rivals", 3.0, "state-rivals", &["c2"]),
+        ("phalanx_state_conflicts", 2.0, "state-conflicts", &[]),
+        ("phalanx_state_bytes", 91.0, "state-nearly-full", &[]),
+    ] {
+        assert_eq!(fault(|facts| set_metric(facts, "c2", metric, value)), expected(code, about));
+    }
+    let mut facts = healthy();
+    set_metric(&mut facts, "c2", "phalanx_state_has_leader", 0.0);
+    set_metric(&mut facts, "c2", "phalanx_state_mode", 1.0);
+    assert_eq!(examine(&facts), [], "an unformed state needs no leader");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-// The Overview page: findings, the ring, counts by state, call rates and recent events.
+// The Overview page: findings, the ring, the cluster state, counts by state, call rates and recent events.
 
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { Chart } from "../parts/chart.js";
@@ -14,7 +14,7 @@ import { StatusIcon, State, kindOf } from "../parts/state.js";
 import { follow } from "../parts/stream.js";
 import { Table } from "../parts/table.js";
 import { isDemo } from "../parts/token.js";
-import { count, number } from "../parts/format.js";
+import { bytes, count, number } from "../parts/format.js";
 
 const EVENTS_MAX = 12;
 
@@ -54,6 +54,32 @@ const CONTROLS = [
   { name: "Zone", wide: true, cell: ({ zone }) => zone || html`<span class="none">none</span>` },
 ];
 
+/** Returns the `[kind, text]` pairs that describe the cluster state. An older node reports no state. */
+function describeState(state) {
+  if (!state) return [["busy", "unknown: this node does not report it"]];
+  const { mode, leader, members, storage_error: error, failing, rivals, conflicts } = state;
+  const voter = ({ node, reachable }) => (reachable ? ["good", `voter ${node}`] : ["bad", `voter ${node} is unreachable`]);
+  return [
+    ["rest", mode],
+    leader ? ["good", `leader ${leader}`] : mode !== "unformed" && ["bad", "no leader"],
+    ...members.filter((member) => member.voter).map(voter),
+    error && ["bad", `storage error: ${error}`],
+    failing.length > 0 && ["bad", `failing storage on ${failing.join(", ")}`],
+    rivals.length > 0 && ["bad", `rival group on ${rivals.join(", ")}`],
+    conflicts > 0 && ["bad", count(conflicts, "merge conflict")],
+    state.bytes > 0.9 * state.quota_bytes && ["bad", `nearly full: ${bytes(state.bytes)} of ${bytes(state.quota_bytes)}`],
+  ].filter(Boolean);
+}
+
+function ClusterState({ status: { value, error } }) {
+  if (!value && !error) return null;
+  const items = error ? [["bad", "unknown: the request failed"]] : describeState(value.cluster_state);
+  return html`<section class="cluster-state">
+    <h2>Cluster state</h2>
+    <ul>${items.map(([kind, text]) => html`<li class="state ${kind}"><${StatusIcon} kind=${kind} />${text}</li>`)}</ul>
+  </section>`;
+}
+
 function Counts({ name, counts, page, field }) {
   const states = Object.entries(counts).filter(([, total]) => total > 0).sort(([, a], [, b]) => b - a);
   return html`<section class="counts">
@@ -78,6 +104,7 @@ export function Overview() {
   const { value: overview, error } = usePolling("overview");
   const { value: findings } = usePolling("findings", 15);
   const { value: metrics } = usePolling("metrics", 10);
+  const status = usePolling("status");
   const events = useEvents();
   if (!overview) return html`<${PageHeader} title="Overview" /><${ErrorMessage} error=${error} />`;
   const controls = withShares(overview.controls).map((control, index) => ({ ...control, position: index + 1 }));
@@ -93,6 +120,7 @@ export function Overview() {
       <${Counts} name=${count(overview.tasks, "task")} counts=${overview.tasks ? { running: overview.tasks } : {}} page="tasks" field="status" />
       <${Counts} name=${count(Object.values(overview.jobs).reduce((sum, total) => sum + total, 0), "job")} counts=${overview.jobs} page="jobs" field="status" />
     </div>
+    <${ClusterState} status=${status} />
     <${Calls} metrics=${metrics} />
     <section><h2>Latest events</h2><${Events} events=${events} empty="No events in the last hour." /></section>`;
 }

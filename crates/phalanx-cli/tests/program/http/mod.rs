@@ -67,6 +67,8 @@ fn responses_match_the_cli_json_output() {
     let escaped = task.replace('#', "%23");
     for (path, command) in [
         ("status", &["status"][..]),
+        ("state", &["state"]),
+        ("state/conflicts", &["state", "conflicts"]),
         ("nodes", &["node", "ls"]),
         ("node?name=worker-1", &["node", "describe", "worker-1"]),
         ("tasks", &["task", "ls"]),

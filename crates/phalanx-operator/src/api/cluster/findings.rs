@@ -7,8 +7,10 @@ use futures_util::{StreamExt, stream};
 use phalanx::{CallOptions, MetricFamily, NodeId, NodeMetrics};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use crate::api::{ApiOperation, Context, Spec};
+use crate::doctor::may_be_electing;
 use crate::forms::{ApiError, reasons};
 use crate::{Calls, Client, Facts, Finding, JobFacts, Liveness, Part, examine};
 
@@ -21,6 +23,12 @@ const CONCURRENCY_MAX: usize = 16;
 
 /// The timeout for querying one node.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the cluster state may lack a leader before that counts as a problem.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The interval between queries of the control nodes while they elect a leader.
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Diagnose the cluster, and list each problem with its remedy.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -109,12 +117,29 @@ async fn collect_metrics(
             None => {}
         }
     }
+    wait_for_election(facts, &calls, controls).await;
     // Ignore failures: an older node does not support this request, and other findings cover a node that does
     // not respond.
     if let Ok(Ok(orphans)) = tokio::time::timeout(QUERY_TIMEOUT, calls.orphaned_data_sets()).await {
         facts.orphaned_sets = orphans.into_iter().map(|orphan| orphan.set).collect();
     }
     Ok(())
+}
+
+/// Refreshes the metrics of the control nodes until the cluster state has a leader, or `ELECTION_TIMEOUT`
+/// expires. A node that stops responding keeps its last metrics.
+async fn wait_for_election(facts: &mut Facts, calls: &Calls, controls: &BTreeSet<NodeId>) {
+    let deadline = Instant::now() + ELECTION_TIMEOUT;
+    while may_be_electing(facts) && Instant::now() < deadline {
+        sleep(ELECTION_POLL_INTERVAL).await;
+        let nodes: Vec<NodeId> =
+            controls.iter().filter(|node| facts.metrics.contains_key(*node)).cloned().collect();
+        let mut responses =
+            stream::iter(nodes).map(|node| query_metrics(calls, node)).buffer_unordered(CONCURRENCY_MAX);
+        while let Some((node, response)) = responses.next().await {
+            facts.metrics.extend(response.map(|metrics| (node, metrics)));
+        }
+    }
 }
 
 /// Returns a node's metrics: an empty list if the node is too old to have any, and `None` if it does not

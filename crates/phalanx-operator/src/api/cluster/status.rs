@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::state::ClusterStateView;
 use crate::api::{ApiOperation, Context, Spec};
 use crate::forms::{ApiError, time, word};
 use crate::{ControlStatus, Formation, Member, NodeNotice, Part, Status};
@@ -19,7 +20,8 @@ impl ApiOperation for GetStatus {
     async fn run(self, cx: &Context) -> Result<StatusView, ApiError> {
         let mut client = cx.client().await?;
         let status = client.status().await?;
-        Ok(StatusView::new(&status, &client.notices().await?))
+        let cluster_state = cx.control().ok().map(ClusterStateView::local);
+        Ok(StatusView { cluster_state, ..StatusView::new(&status, &client.notices().await?) })
     }
 }
 
@@ -51,6 +53,10 @@ pub struct StatusView {
     /// Why the node is ready, or is not.
     pub explanation: String,
     pub notices: Vec<NoticeView>,
+    /// The node's view of the cluster state, without the lag of the members. Absent for a worker, and for a
+    /// control node that is too old to have one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_state: Option<ClusterStateView>,
     #[serde(flatten)]
     pub control: Option<ControlView>,
     #[serde(flatten)]
@@ -150,6 +156,7 @@ impl StatusView {
             ready: status.ready,
             explanation: status.explanation.clone(),
             notices: notices.iter().map(notice).collect(),
+            cluster_state: None,
             control,
             worker,
         }
