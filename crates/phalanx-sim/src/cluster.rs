@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use phalanx::{Control, NodeId, Worker};
 use phalanx_base::{Boot, Role, Work};
 use tokio::task::JoinHandle;
@@ -17,8 +17,8 @@ use crate::history::{Entry, History};
 use crate::job_entry::JOBS_RUNNING_WITHIN;
 use crate::operators::Operators;
 use crate::prober::{
-    Change, Changes, Subscribers, Writes, check_changes, check_data, check_recovered_state, check_topics,
-    is_ready,
+    Change, Changes, StateWorkload, Subscribers, Writes, check_changes, check_data, check_recovered_state,
+    check_topics, is_ready,
 };
 use crate::properties::name;
 use crate::sampler::{disagreement, job_mismatch, misplaced};
@@ -58,6 +58,8 @@ pub struct Cluster {
     pub(crate) subscribers: Option<Arc<Subscribers>>,
     /// The writes of the storage workload, if it is enabled.
     pub(crate) writes: Option<Arc<Writes>>,
+    /// The workload of the cluster state, if it is enabled.
+    pub(crate) state: Option<Arc<StateWorkload>>,
     is_supervised: bool,
     next: Arc<AtomicU64>,
     /// The tasks that inject the scenario's own faults. A fault can outlast the scenario.
@@ -73,6 +75,7 @@ impl Cluster {
             changes: Arc::default(),
             subscribers: sim.has_topics.then(Arc::default),
             writes: sim.has_data.then(Arc::default),
+            state: sim.state_checker.map(StateWorkload::new),
             is_supervised: sim.supervised,
             next: Arc::new(AtomicU64::new(1 << 32)),
             active_faults: Arc::default(),
@@ -233,6 +236,17 @@ impl Cluster {
         self.world.history.record(&Entry::Quiet);
         let begin = self.elapsed();
         self.check_views_by(begin + VIEWS_AGREE_WITHIN).await;
+        // Waiting for a recovery of the cluster state must not extend the other deadlines.
+        let state = async {
+            if let Some(state) = &self.state {
+                Box::pin(state.check(self)).await;
+            }
+        };
+        join(state, self.check_services(begin)).await;
+    }
+
+    /// Checks the liveness properties of topics, workers, storage and jobs. The faults ended at `begin`.
+    async fn check_services(&self, begin: Duration) {
         if let Some(subscribers) = &self.subscribers {
             check_topics(self, subscribers, TOPICS_AGREE_WITHIN).await;
         }

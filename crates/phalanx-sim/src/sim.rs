@@ -18,6 +18,7 @@ use crate::prober::{
     move_data, run_callers, run_finite_jobs, run_jobs, run_topic_clients, run_updates, run_writers,
     watch_controls,
 };
+use crate::properties::register::Checker;
 use crate::report::{ONLY, Report, SEED, explain};
 use crate::sampler::watch_owners;
 use crate::world::{IndexDisks, MakeControl, MakeWorker, NodeSeams, Plan, World};
@@ -39,6 +40,8 @@ pub struct Sim {
     pub(crate) has_topics: bool,
     pub(crate) has_data: bool,
     pub(crate) has_disk_damage: bool,
+    /// The linearizability checker, if the workload of the cluster state is enabled.
+    pub(crate) state_checker: Option<Checker>,
     pub(crate) until_broken: bool,
     pub(crate) has_static_peers: bool,
     pub(crate) starts: MakeStart,
@@ -65,6 +68,7 @@ pub fn cluster() -> Sim {
         has_topics: false,
         has_data: false,
         has_disk_damage: false,
+        state_checker: None,
         until_broken: false,
         has_static_peers: true,
         starts: Arc::new(|_, _| Duration::ZERO),
@@ -190,6 +194,16 @@ impl Sim {
         self
     }
 
+    /// Runs clients of the cluster state on the control nodes, and checks that it is linearizable and that its
+    /// locks are exclusive. A simulated operator recovers the state if a majority of the voters lose their disks.
+    ///
+    /// This needs at least three control nodes, and the Cargo feature `cluster-state`.
+    #[cfg(feature = "cluster-state")]
+    pub fn cluster_state(mut self) -> Self {
+        self.state_checker = Some(crate::properties::linearizability::is_linearizable);
+        self
+    }
+
     /// Starts the nodes without each other's addresses. They must find each other through the discovery
     /// strategies that the scenario adds to their builders, or be connected manually.
     pub fn strangers(mut self) -> Self {
@@ -216,8 +230,9 @@ impl Sim {
         let Self {
             probed, supervised, drained, has_lifecycles, has_topics, has_data, has_disk_damage, ..
         } = self;
+        let has_state = self.state_checker.is_some();
         format!(
-            "{controls} control nodes, {workers} workers, probed: {probed}, supervised: {supervised}, drained: {drained}, job lifecycles: {has_lifecycles}, topics: {has_topics}, data: {has_data}, damaged disks: {has_disk_damage}, fault time: {fault_time:?}\n{faults:?}\n{config:?}"
+            "{controls} control nodes, {workers} workers, probed: {probed}, supervised: {supervised}, drained: {drained}, job lifecycles: {has_lifecycles}, topics: {has_topics}, data: {has_data}, damaged disks: {has_disk_damage}, cluster state: {has_state}, fault time: {fault_time:?}\n{faults:?}\n{config:?}"
         )
     }
 
@@ -404,6 +419,9 @@ impl Sim {
         }
         if let Some(subscribers) = cluster.subscribers.clone() {
             tokio::spawn(run_topic_clients(cluster.clone(), subscribers));
+        }
+        if let Some(state) = &cluster.state {
+            state.spawn(cluster);
         }
     }
 

@@ -194,7 +194,7 @@ impl Scenario {
         if self.activity == Activity::JobLifecycles {
             return sim.controls(CONTROLS).workers(6).job_lifecycles();
         }
-        let sim = sim.controls(CONTROLS).workers(6).probed().supervised();
+        let sim = sim.controls(CONTROLS).workers(6).probed().supervised().cluster_state();
         let sim = if seed.is_multiple_of(SEEDS_FOR_TOPICS) { sim.topics() } else { sim };
         if self.activity == Activity::Drains { sim.drained() } else { sim }
     }

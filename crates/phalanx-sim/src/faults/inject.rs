@@ -51,7 +51,7 @@ fn begin(world: &Arc<World>, number: u64, fault: &Fault) {
                 world.network.set_power(machine.ip, false);
             }
             if *wipe {
-                machine.disk.wipe();
+                machine.lose_disk();
             }
         }
         Fault::Leave { node } => {

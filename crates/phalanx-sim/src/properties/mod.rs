@@ -9,7 +9,10 @@ mod calls;
 mod events;
 mod job_lifecycle;
 mod jobs;
+#[cfg(feature = "cluster-state")]
+pub(crate) mod linearizability;
 mod ownership;
+pub(crate) mod register;
 mod tasks;
 #[cfg(test)]
 mod test_history;
@@ -137,6 +140,19 @@ pub mod name {
     /// One intact replica is enough to restore the others.
     pub const DAMAGE_REPAIRED: &str =
         "always: damage is repaired within 90 s while one intact replica exists";
+
+    /// The reads and transactions on each key of the cluster state are linearizable in quorum mode.
+    pub const STATE_LINEARIZABLE: &str = "always: the cluster state is linearizable in quorum mode";
+    /// Two clients never believe that they hold the same lock, unless one was paused or slowed down.
+    pub const LOCK_EXCLUSIVE: &str = "always: a lock has at most one holder";
+    /// Each holder of a lock has a greater fencing token than all earlier holders.
+    pub const LOCK_TOKENS_RISE: &str = "always: the fencing tokens of a lock rise";
+    /// After the faults have ended, the cluster state has three voters again, and every control node can write.
+    pub const STATE_WRITABLE: &str =
+        "eventually: the cluster state has three voters, and every control node can write, within 60 s";
+
+    /// The properties of the cluster state. Not included in [`ALL`].
+    pub const OF_STATE: &[&str] = &[STATE_LINEARIZABLE, LOCK_EXCLUSIVE, LOCK_TOKENS_RISE, STATE_WRITABLE];
 
     /// The properties of replicated object storage. Not included in [`ALL`].
     pub const OF_DATA: &[&str] =

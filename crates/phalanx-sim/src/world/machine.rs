@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use phalanx_base::Role;
 
@@ -17,6 +17,9 @@ pub(crate) struct Machine {
     pub(crate) time: Arc<SimWallClock>,
     pub(crate) resolver: Arc<SimResolver>,
     boots: AtomicU64,
+    lost_disks: AtomicUsize,
+    /// The number of graceful stops that have begun.
+    leaves: AtomicUsize,
     /// The number of active faults that keep this machine's node from starting.
     holds: AtomicU32,
 }
@@ -30,12 +33,31 @@ impl Machine {
             time: Arc::new(SimWallClock::new(clock)),
             resolver,
             boots: AtomicU64::new(0),
+            lost_disks: AtomicUsize::new(0),
+            leaves: AtomicUsize::new(0),
             holds: AtomicU32::new(0),
         }
     }
 
     pub(crate) fn next_boot(&self) -> u64 {
         self.boots.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(crate) fn lose_disk(&self) {
+        self.disk.wipe();
+        self.lost_disks.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn lost_disks(&self) -> usize {
+        self.lost_disks.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_leave(&self) {
+        self.leaves.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn leaves(&self) -> usize {
+        self.leaves.load(Ordering::Relaxed)
     }
 
     /// Prevents the node from starting until [`release`](Self::release) has been called once for each hold.

@@ -310,6 +310,7 @@ impl World {
     /// Shuts a machine's node down gracefully, and waits until it has stopped.
     pub(crate) async fn shut_down(&self, name: &str) {
         let Some(process) = self.process(name) else { return };
+        self.machine(name).count_leave();
         match &process.node {
             Running::Control(control) => control.shutdown().await,
             Running::Worker(worker) => worker.shutdown().await,

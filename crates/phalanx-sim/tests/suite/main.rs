@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+#[cfg(feature = "cluster-state")]
+mod cluster_state;
 mod disk_damage;
 mod failures;
 mod faults;
