@@ -19,7 +19,7 @@ mod tonic;
 pub(crate) use etcd::Etcd;
 pub(crate) use group::{MEMBERS, Side, is_isolated, without_udp};
 pub(crate) use mqtt::{Broker, Clients, RunningBroker};
-pub(crate) use ours::{Cluster, Fleet, Runner, Stores};
+pub(crate) use ours::{Cluster, Fleet, Runner, Stores, Voters};
 pub(crate) use pair::{Pair, Peer};
 
 use ours::Callers;
@@ -39,6 +39,7 @@ pub(crate) async fn run_role(arguments: &[String]) -> Result<(), Failure> {
         ["worker", rest @ ..] => ours::worker(rest).await,
         ["runner", rest @ ..] => ours::runner(rest).await,
         ["store", rest @ ..] => ours::store(rest).await,
+        ["voter", rest @ ..] => ours::voter(rest).await,
         ["workers", rest @ ..] => ours::workers(rest, Config::default()).await,
         ["workers-calm", rest @ ..] => ours::workers(rest, ours::slow_heartbeats()).await,
         ["broker", rest @ ..] => ours::broker(rest).await,

@@ -18,6 +18,7 @@ mod reattach;
 mod records;
 mod rounds;
 mod starts;
+mod state;
 mod tasks;
 
 use crate::arguments::Arguments;
@@ -60,6 +61,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "data_1gib", measure: data::data_1gib },
     Group { name: "data_10k", measure: data::data_10k },
     Group { name: "records_64", measure: records::records_64 },
+    Group { name: "state", measure: state::state },
     Group { name: "tasks", measure: tasks::tasks },
     Group { name: "events", measure: tasks::events },
     Group { name: "starts", measure: starts::starts },

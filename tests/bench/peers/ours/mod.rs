@@ -12,6 +12,7 @@ mod pages;
 mod programs;
 mod records;
 mod stores;
+mod voters;
 mod worker;
 mod workers;
 
@@ -25,6 +26,7 @@ pub(super) use control::{Callers, control};
 pub(crate) use fleet::Fleet;
 pub(crate) use programs::{Runner, runner};
 pub(crate) use stores::Stores;
+pub(crate) use voters::{Voters, voter};
 pub(super) use worker::{store, worker};
 pub(super) use workers::workers;
 
