@@ -61,6 +61,16 @@ fn subscribers_receive_live_and_retained_messages() {
 }
 
 #[test]
+fn leadership_passes_to_another_node_with_a_greater_token() {
+    let stdout = stdout_of(env!("CARGO_BIN_EXE_leader_election"));
+    let terms = stdout.lines().filter_map(|line| line.split_once(" leads with token "));
+    let terms: Vec<(&str, u64)> =
+        terms.map(|(name, token)| (name, token.parse().expect("a token should be a number"))).collect();
+    assert_eq!(terms.len(), 3, "{stdout}");
+    assert!(terms.windows(2).all(|pair| pair[0].0 != pair[1].0 && pair[0].1 < pair[1].1), "{stdout}");
+}
+
+#[test]
 fn each_sample_is_counted_once_despite_a_killed_worker() {
     let stdout = stdout_of(env!("CARGO_BIN_EXE_time_series"));
     assert!(

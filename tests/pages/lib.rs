@@ -34,6 +34,10 @@ mod jobs {}
 mod secret {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../../docs/guides/state.md")]
+mod state {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/testing.md")]
 mod testing {}
 

@@ -38,6 +38,7 @@ mod restarts;
 mod run_and_map;
 mod scheduling;
 mod shutdown;
+mod state;
 #[cfg(all(target_os = "linux", feature = "wasm"))]
 mod task_stops;
 mod tasks;

@@ -7,6 +7,7 @@ mod calls;
 mod data;
 mod fixture;
 mod node;
+mod state;
 mod tasks;
 mod unreachable_owner;
 

@@ -1,16 +1,17 @@
 //! Runs one node in a separate process.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 
 use test_kit::Process;
 
 /// A node in a separate process, which is killed on drop.
 pub(crate) struct Node {
     pub(crate) address: SocketAddr,
-    _process: Process,
+    process: Process,
+    output: BufReader<ChildStdout>,
 }
 
 impl Node {
@@ -28,8 +29,18 @@ impl Node {
         command.args([role, secret, name, advertised, peers]).arg(directory);
         let mut process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).unwrap();
         let mut line = String::new();
-        BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        let mut output = BufReader::new(process.stdout.take().unwrap());
+        output.read_line(&mut line).unwrap();
         let address = line.trim().parse().unwrap_or_else(|_| panic!("{name} did not start: {line:?}"));
-        Self { address, _process: process }
+        Self { address, process, output }
+    }
+
+    /// Sends a command to a `durable` node, and returns its result.
+    pub(crate) fn execute(&mut self, command: &str) -> Result<String, String> {
+        writeln!(self.process.stdin.as_mut().unwrap(), "{command}").unwrap();
+        let mut line = String::new();
+        assert_ne!(self.output.read_line(&mut line).unwrap(), 0, "the node has exited");
+        let line = line.trim_end_matches('\n');
+        line.strip_prefix("ok ").map(str::to_owned).ok_or_else(|| line.to_owned())
     }
 }
