@@ -83,6 +83,7 @@ pub(crate) enum Command {
     EnterQuorumMode,
     /// Makes the members of a rival group join this one.
     Absorb(GroupId),
+    Restore(Restore),
 }
 
 /// The result of one command.
@@ -116,6 +117,27 @@ pub(crate) struct Merge {
     pub(crate) is_parent: bool,
     /// Whether the other group has granted claims of its own.
     pub(crate) has_claims: bool,
+}
+
+/// A chunk of a snapshot file. Chunks are staged, and the last one replaces the map.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restore {
+    /// The random ID of the restore.
+    pub(crate) id: u64,
+    /// Chunk 0 discards any other restore. A chunk that does not follow the staged ones fails its condition.
+    pub(crate) number: u64,
+    pub(crate) entries: Vec<(String, Bytes)>,
+    /// In the last chunk, the file's revision and the rules.
+    pub(crate) finish: Option<(u64, RestoreRules)>,
+}
+
+/// The key prefixes under which a restore deletes nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreRules {
+    /// Existing keys keep their values, and missing ones are added.
+    pub kept: Vec<String>,
+    /// An existing object gets only its root key from the snapshot. A missing one is added whole.
+    pub live: Vec<String>,
 }
 
 /// An imported key, or the tombstone of a deleted object.

@@ -8,18 +8,19 @@ use phalanx_base::NodeId;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::command::{Command, Outcome, encode};
+use crate::backup::Transfers;
+use crate::command::{Command, Import, Merge, Outcome, Row, Version, encode};
 use crate::driver::queue::{Confirmed, Waiting};
 use crate::driver::shared::{Input, Shared};
 use crate::driver::{self, Settings};
 use crate::error::{RecoverError, StateError};
 use crate::message::{Request, Response};
-use crate::network::REQUEST_TIMEOUT;
+use crate::network::{CHUNK_BYTES, REQUEST_TIMEOUT};
 use crate::rules::group::GroupId;
 use crate::status::StateStatus;
 use crate::storage::map::{self, Changes, Header};
 use crate::storage::{self, StorageError};
-use crate::transaction::{StateEntry, Transaction};
+use crate::transaction::{StateEntry, Transaction, weight};
 
 /// How long a status waits for the leader to report the lag of the members.
 const LAG_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,7 +28,8 @@ const LAG_TIMEOUT: Duration = Duration::from_secs(1);
 /// A control node's access to the cluster state. Cheap to clone. Its futures run on any executor.
 #[derive(Clone)]
 pub struct Consensus {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) transfers: Transfers,
     writes: mpsc::Sender<Waiting>,
     reads: mpsc::Sender<Waiting>,
 }
@@ -37,7 +39,7 @@ impl Consensus {
     #[must_use]
     pub fn start(settings: Settings) -> Self {
         let (shared, [writes, reads]) = driver::start(settings);
-        Self { shared, writes, reads }
+        Self { shared, transfers: Transfers::default(), writes, reads }
     }
 
     /// Answers a request from another control node, which the caller has authenticated.
@@ -58,7 +60,39 @@ impl Consensus {
         self.execute(Command::Transaction(transaction)).await
     }
 
-    async fn execute(&self, command: Command) -> Result<u64, StateError> {
+    /// Merges keys from outside the cluster state into it, each with the time of its last write in milliseconds since
+    /// the Unix epoch. A key without a value was deleted. Of two versions of an object the later one wins, so an
+    /// import can be repeated.
+    ///
+    /// # Errors
+    /// Returns [`StateError`] unless all keys were merged.
+    pub async fn import(&self, keys: Vec<(String, u64, Option<Bytes>)>) -> Result<(), StateError> {
+        let row = |(key, timestamp, value)| Row { key, version: Version { revision: 0, timestamp }, value };
+        let (mut rows, mut group) = (keys.into_iter().map(row).peekable(), None);
+        loop {
+            let (mut chunk, mut bytes) = (Vec::new(), 0);
+            while let Some(row) = rows.next_if(|_| bytes < CHUNK_BYTES) {
+                bytes += weight(&row.key, row.value.as_deref().unwrap_or_default());
+                chunk.push(row);
+            }
+            // All versions count as older than a fork, so the ones that lose are not kept as conflicts.
+            let merge = Merge { shared_revision: u64::MAX, revision: 0, is_parent: false, has_claims: false };
+            let merge = rows.peek().is_none().then_some(merge);
+            let source = format!("{} (upgrade)", self.shared.client.me);
+            let import = Import { source, is_first: group.is_none(), rows: chunk, merge };
+            let Confirmed { index, .. } = self.submit(&self.writes, Some(Command::Import(import))).await?;
+            // Another group may lack the earlier chunks.
+            let current = index.map(|(group, _)| group);
+            if *group.get_or_insert(current) != current || !self.reach(index).await {
+                return Err(StateError::Unknown);
+            }
+            if merge.is_some() {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(crate) async fn execute(&self, command: Command) -> Result<u64, StateError> {
         let Confirmed { index, outcome } = self.submit(&self.writes, Some(command)).await?;
         // Even after a failed condition, so that a local read then shows the reason.
         self.reach(index).await;
@@ -136,12 +170,17 @@ impl Consensus {
         self.read(move |reader| map::entries(reader, &prefix)).await
     }
 
-    async fn read<T: Default + Send + 'static>(
+    /// Waits until the node has tried to open its replica, which looks empty until then.
+    pub async fn opened(&self) {
+        // After an error, the node has stopped and its database is closed.
+        let _ = self.shared.route.clone().wait_for(|route| route.is_open).await;
+    }
+
+    pub(crate) async fn read<T: Default + Send + 'static>(
         &self,
         read: impl FnOnce(&redb::ReadTransaction) -> storage::Result<T> + Send + 'static,
     ) -> Result<T, StateError> {
-        // Until the database is open, it would look empty.
-        self.shared.route.clone().wait_for(|route| route.is_open).await.map_err(|_| StateError::Stopped)?;
+        self.opened().await;
         self.shared.storage.run(|storage| storage.read(read)).await.map_err(|error| match error {
             StorageError::Closed => StateError::Stopped,
             error => StateError::Storage(error.to_string()),

@@ -1,5 +1,6 @@
 #![doc = include_str!("../README.md")]
 
+mod backup;
 mod command;
 mod driver;
 mod error;
@@ -25,9 +26,12 @@ pub use transaction::{StateEntry, Transaction};
 /// The interface for the other Phalanx crates. It is unsupported, and may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::backup::{SnapshotDecoder, SnapshotError, SnapshotInfo};
+    pub use crate::command::RestoreRules;
     pub use crate::driver::{DEFAULT_QUOTA, Settings};
     pub use crate::handle::Consensus;
     pub use crate::message::RequestError;
     pub use crate::network::{ControlNodes, MESSAGE_BYTES_MAX, Network};
+    pub use crate::storage::mirror::{CORE, CORE_CLAIMS, Mirror};
     pub use crate::storage::{CONFLICTS, Disk};
 }

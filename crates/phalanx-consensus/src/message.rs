@@ -78,7 +78,7 @@ pub(crate) enum Rpc {
         rows: Vec<(Bytes, Bytes)>,
         vote: Option<Ballot>,
     },
-    /// Tells a member that it has lost entries that it had acknowledged, and so must rejoin under a new ID.
+    /// Notifies a member that it has lost entries that it had acknowledged, and so must rejoin under a new ID.
     LogReverted,
 }
 

@@ -18,7 +18,7 @@ const NAMESPACE: &str = "app/";
 /// A durable, ordered key-value map that all control nodes share. Cheap to clone.
 ///
 /// With three or more control nodes that have a disk, reads and transactions are linearizable, and need a majority.
-/// With fewer, the map stays available, and a network partition can fork it. [`StateMode`](crate::StateMode) tells
+/// With fewer, the map stays available, and a network partition can fork it. [`StateMode`](crate::StateMode) shows
 /// which applies.
 ///
 /// # Examples

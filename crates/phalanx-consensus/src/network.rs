@@ -40,7 +40,7 @@ pub trait Network: Send + Sync + 'static {
 pub struct ControlNodes {
     /// The other control nodes that are alive.
     pub live: Vec<Boot>,
-    /// Whether this node has found enough of the others to tell that the cluster has no state yet.
+    /// Whether this node has found enough of the others to conclude that the cluster has no state yet.
     pub may_form: bool,
 }
 

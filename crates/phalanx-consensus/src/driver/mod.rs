@@ -30,6 +30,7 @@ use crate::rules::announcement::{Announcement, Standing, StorageState};
 use crate::rules::group::{Group, GroupId};
 use crate::rules::lifecycle::{NotRecoverable, Situation, Step};
 use crate::status::StateStatus;
+use crate::storage::mirror::Mirror;
 use crate::storage::{Disk, Storage};
 use leader::Leader;
 use peers::Peers;
@@ -80,6 +81,8 @@ pub struct Settings {
     pub time_scale: u32,
     /// The place of the node's database.
     pub disk: Arc<dyn Disk>,
+    /// The in-memory copy of the framework's keys.
+    pub mirror: Option<Arc<dyn Mirror>>,
     /// The links to the other control nodes.
     pub network: Arc<dyn Network>,
     /// The node's view of the control nodes.
@@ -94,7 +97,8 @@ pub struct Settings {
 
 /// Starts the driver and the queues. Returns the shared state, and the queues of writes and of reads.
 pub(crate) fn start(settings: Settings) -> (Arc<Shared>, [mpsc::Sender<Waiting>; 2]) {
-    let Settings { boot, zone, quota, time_scale, disk, network, nodes, spawn, entropy, unix_ms } = settings;
+    let Settings { boot, zone, quota, time_scale, disk, mirror, network, nodes, spawn, entropy, unix_ms } =
+        settings;
     let (inbox, inputs) = mpsc::channel(INBOX_MAX);
     let (route, status) =
         (watch::Sender::default(), watch::Sender::new(StateStatus { quota, ..Default::default() }));
@@ -110,7 +114,7 @@ pub(crate) fn start(settings: Settings) -> (Arc<Shared>, [mpsc::Sender<Waiting>;
     };
     let shared = Arc::new(Shared {
         client: Client { me: boot.node.clone(), network, nodes: nodes.clone(), spawn: spawn.clone() },
-        storage: Storage::new(disk, spawn.clone()),
+        storage: Storage::new(disk, spawn.clone(), mirror),
         entropy,
         unix_ms,
         quota,

@@ -174,6 +174,7 @@ impl Queue {
 fn weight(waiting: &Waiting) -> usize {
     match &waiting.command {
         Some(Command::Transaction(transaction)) => transaction.weight(),
+        Some(Command::Import(_) | Command::Restore(_)) => CHUNK_BYTES,
         _ => 1,
     }
 }

@@ -16,7 +16,7 @@ struct Builder;
 
 impl StoreBuilder<Types, LogStore, StateMachine> for Builder {
     async fn build(&self) -> Result<((), LogStore, StateMachine), StorageError<Types>> {
-        let storage = Storage::new(Arc::new(TestDisk::default()), Arc::new(Process::default()));
+        let storage = Storage::new(Arc::new(TestDisk::default()), Arc::new(Process::default()), None);
         storage.write(|_| Ok(())).unwrap();
         Ok(((), LogStore::open(storage.clone()).await.unwrap(), StateMachine::new(storage)))
     }

@@ -6,6 +6,7 @@ use redb::ReadableTable;
 use serde::{Deserialize, Serialize};
 
 use super::map::{self, CLAIMS, KEY, Map, SESSION, row_key};
+use super::mirror::REVOCATIONS;
 use super::{Result, Writer, decode};
 use crate::command::{Command, LogEntry, Outcome, Payload, Proposal, Stamp, encode};
 use crate::transaction::{Operation, Transaction, weight};
@@ -33,7 +34,7 @@ impl Writer {
             Ok((outcomes, is_quorum(map) != before))
         })?;
         // A node becomes a voter once it announces quorum mode, and must never take over afterwards.
-        self.is_synced = has_new_mode;
+        self.is_synced = has_new_mode || self.changes.affect(REVOCATIONS);
         Ok(outcomes)
     }
 }
@@ -63,6 +64,7 @@ impl Map<'_> {
             None if self.header.sessions < SESSIONS_MAX => self.header.sessions += 1,
             None => self.header.sessions = self.drop_older_half(SESSION)? + 1,
         }
+        self.expire_staging(stamp.unix_ms)?;
         let outcomes =
             commands.into_iter().map(|command| self.execute(command, stamp)).collect::<Result<_>>()?;
         let session = Session { revision: self.header.revision, sequence, outcomes };
@@ -73,6 +75,7 @@ impl Map<'_> {
     fn execute(&mut self, command: Command, stamp: Stamp) -> Result<Outcome> {
         match (command, &mut self.header.group) {
             (Command::Transaction(transaction), _) => return self.transact(&transaction, stamp),
+            (Command::Restore(chunk), _) => return self.restore(&chunk, stamp),
             (Command::Import(import), _) => self.import(&import, stamp.unix_ms)?,
             (Command::EnterQuorumMode, Some(group)) => group.is_quorum = true,
             (Command::Absorb(rival), Some(group)) => group.absorb(rival),

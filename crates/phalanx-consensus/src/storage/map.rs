@@ -9,6 +9,7 @@
 //! | `t` | the name of a deleted object | its [`Version`] |
 //! | `s` | a client ID | the client's last proposal |
 //! | `i` | a node name, a zero byte and a key | a staged row of that node's import |
+//! | `r` | a key | its value in the staged restore |
 //!
 //! An *object* is the unit of a merge. It consists of a root key, and the keys that continue it with a zero byte.
 
@@ -18,13 +19,14 @@ use bytes::Bytes;
 use redb::{ReadTransaction, ReadableTable, Table};
 use serde::{Deserialize, Serialize};
 
+use super::restore::Staging;
 use super::{Result, STATE, StorageError, Writer, decode};
 use crate::command::{Members, Version, encode};
 use crate::rules::group::{Group, Position};
 use crate::transaction::{StateEntry, weight};
 
-/// The prefix of claims and locks. They are valid only in the group that granted them, so takeovers, recoveries
-/// and merges delete them.
+/// The prefix of claims and locks. They are valid only in the group that granted them, so takeovers, recoveries,
+/// merges and restores delete them.
 pub(crate) const CLAIMS: &str = "claim/";
 
 /// The prefix of the objects that lost a conflict in a merge. The timestamp of the losing write, a slash and the
@@ -36,12 +38,13 @@ pub(super) const KEY: u8 = b'k';
 pub(super) const TOMBSTONE: u8 = b't';
 pub(super) const SESSION: u8 = b's';
 pub(super) const STAGED: u8 = b'i';
+pub(super) const RESTORED: u8 = b'r';
 
 /// The number of tombstones at which the older half is dropped. Without its tombstone, a deleted object returns
 /// if the other side of a fork has changed it.
 const TOMBSTONES_MAX: u64 = 100_000;
 
-/// The number of changed keys above which watchers are told that everything has changed.
+/// The number of changed keys above which a change is reported as [`Changes::Everything`].
 const CHANGED_KEYS_MAX: usize = 1_024;
 
 /// A table with the rows of the state.
@@ -69,6 +72,7 @@ pub(crate) struct Header {
     pub(super) inherited: Version,
     pub(super) tombstones: u64,
     pub(super) sessions: u64,
+    pub(super) staging: Option<Staging>,
 }
 
 /// The keys that a write to the replica has changed.
@@ -282,7 +286,7 @@ impl Map<'_> {
     }
 }
 
-fn stored_weight(key: &str, row: &[u8]) -> Result<u64> {
+pub(super) fn stored_weight(key: &str, row: &[u8]) -> Result<u64> {
     let (_, value): (Version, &[u8]) = decode(row)?;
     Ok(weight(key, value) as u64)
 }

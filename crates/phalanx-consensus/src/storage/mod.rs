@@ -9,6 +9,8 @@ pub(crate) mod log;
 pub(crate) mod machine;
 pub(crate) mod map;
 pub(crate) mod merge;
+pub(crate) mod mirror;
+pub(crate) mod restore;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -25,6 +27,7 @@ pub use backend::Disk;
 use backend::OpenDatabase;
 pub use map::CONFLICTS;
 use map::{Changes, Header};
+use mirror::Mirror;
 
 /// The Raft log, by index.
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
@@ -90,6 +93,7 @@ pub(crate) struct Storage {
 
 struct Shared {
     spawn: Arc<dyn Spawn>,
+    mirror: Option<Arc<dyn Mirror>>,
     /// `None` once the node has stopped, so that remaining handles do not keep the node's store open.
     files: Mutex<Option<Files>>,
     /// Held from the start of a write until its changes are published, and while the database is opened.
@@ -114,9 +118,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Storage {
     /// Returns a handle to a database that is not open yet.
-    pub(crate) fn new(disk: Arc<dyn Disk>, spawn: Arc<dyn Spawn>) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, spawn: Arc<dyn Spawn>, mirror: Option<Arc<dyn Mirror>>) -> Self {
         let shared = Shared {
             spawn,
+            mirror,
             files: Mutex::new(Some(Files { disk, database: None })),
             writing: Mutex::default(),
             epoch: AtomicU64::new(0),
@@ -194,17 +199,25 @@ impl Storage {
         }
         transaction.commit()?;
         if let Some(header) = header {
-            self.publish(header, changes);
+            self.publish(header, changes)?;
         }
         Ok(value)
     }
 
-    fn publish(&self, header: Header, changes: Changes) {
+    fn publish(&self, header: Header, changes: Changes) -> Result<()> {
+        // The mirror comes first, because a write returns as soon as the header shows it.
+        if let Some(mirror) = &self.shared.mirror
+            && header.group.is_some()
+            && mirror::is_affected(&changes)
+        {
+            self.read(|reader| mirror::update(mirror.as_ref(), reader, &changes))?;
+        }
         self.shared.header.send_replace(Arc::new(header));
         if !changes.is_empty() {
             // There may be no watcher.
             let _ = self.shared.changes.send(Arc::new(changes));
         }
+        Ok(())
     }
 
     /// Records an error, which stops Raft until the database has been [reopened](Self::reopen).
@@ -230,8 +243,7 @@ impl Storage {
                 true => map::header(&self.open(disk.as_ref())?.database.begin_read()?.open_table(STATE)?)?,
                 false => self.set_database(None).map(|()| Header::default())?,
             };
-            self.publish(header, Changes::Everything);
-            Ok(())
+            self.publish(header, Changes::Everything)
         };
         let result = reopen();
         self.shared.failure.send_replace(result.clone().err());

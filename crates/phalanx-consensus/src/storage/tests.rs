@@ -9,9 +9,9 @@ use proptest::prelude::*;
 
 use super::identity::Founding;
 use super::merge::Export;
-use super::{Storage, map};
+use super::{STATE, Storage, map};
 use crate::Transaction;
-use crate::command::{Command, LogEntry, Outcome, Payload, Proposal, Stamp, encode};
+use crate::command::{Command, LogEntry, Outcome, Payload, Proposal, Restore, RestoreRules, Stamp, encode};
 use crate::rules::group::Position;
 use crate::tests::world::{Process, TestDisk};
 use crate::transaction::{Operation, weight};
@@ -21,6 +21,7 @@ struct Replica {
     storage: Storage,
     disk: Arc<TestDisk>,
     index: u64,
+    quota: u64,
 }
 
 impl Replica {
@@ -32,18 +33,18 @@ impl Replica {
             *disk.file.lock().unwrap() = parent.disk.file.lock().unwrap().clone();
         }
         let (storage, node) =
-            (Storage::new(disk.clone(), Arc::new(Process::default())), NodeId::new("a").unwrap());
+            (Storage::new(disk.clone(), Arc::new(Process::default()), None), NodeId::new("a").unwrap());
         storage.reopen(false).unwrap();
         storage.write(|writer| writer.detach(node.clone())).unwrap();
         let founding = Founding { node, group: id, raft_id: id, unix_ms: id, replaces: None };
         storage.write(|writer| writer.found(founding)).unwrap();
-        Self { storage, disk, index: 0 }
+        Self { storage, disk, index: 0, quota: u64::MAX }
     }
 
     fn propose(&mut self, client: u64, sequence: u64, unix_ms: u64, command: Command) -> Vec<Outcome> {
         self.index += 1;
         let proposal =
-            (Stamp { unix_ms, quota: u64::MAX }, Proposal { client, sequence, commands: vec![command] });
+            (Stamp { unix_ms, quota: self.quota }, Proposal { client, sequence, commands: vec![command] });
         let position = Position { term: 1, leader: 1, index: self.index };
         let entry = LogEntry { position, payload: Payload::Proposal(encode(&proposal)) };
         self.storage.write(|writer| writer.apply(&[entry])).unwrap().remove(0)
@@ -72,6 +73,17 @@ impl Replica {
     fn entries(&self, prefix: &str) -> BTreeMap<String, Bytes> {
         let entries = self.storage.read(|reader| map::entries(reader, prefix)).unwrap();
         entries.into_iter().map(|entry| (entry.key, entry.value)).collect()
+    }
+
+    fn staged_rows(&self) -> usize {
+        let mut count = 0;
+        let counted = self.storage.read(|reader| {
+            map::scan(&reader.open_table(STATE)?, &[map::RESTORED], |_, _| {
+                count += 1;
+                Ok(())
+            })
+        });
+        counted.map(|()| count).unwrap()
     }
 }
 
@@ -176,4 +188,96 @@ fn old_sessions_are_forgotten() {
         replica.storage.write(|writer| writer.apply(&Vec::from_iter((1..2_100).map(entry)))).unwrap();
     assert!(replica.storage.header().borrow().sessions < 1_100);
     assert_eq!(replica.propose(1_500, 1, 0, Command::EnterQuorumMode), outcomes[1_499]);
+}
+
+/// Parses a list of `key=value`.
+fn pairs(text: &'static str) -> Vec<(String, Bytes)> {
+    text.split(' ').filter_map(|pair| pair.split_once('=')).map(|(k, v)| (k.to_owned(), v.into())).collect()
+}
+
+fn put_all(text: &'static str) -> Transaction {
+    pairs(text).into_iter().fold(Transaction::new(), |all, (key, value)| all.put(key, value))
+}
+
+/// Returns a chunk of a restore. The last one has the file's revision.
+fn chunk(number: u64, entries: &'static str, revision: Option<u64>) -> Command {
+    let rules = RestoreRules { kept: vec!["kept/".to_owned()], live: vec!["live/".to_owned()] };
+    let finish = revision.map(|revision| (revision, rules));
+    Command::Restore(Restore { id: 1, number, entries: pairs(entries), finish })
+}
+
+#[test]
+fn restore_follows_its_rules() {
+    let mut replica = Replica::found(1, None);
+    replica.commit(10, put_all("a=now a\0x=now b=now claim/c=now kept/a=now kept/b=now"));
+    replica.commit(10, put_all("live/a=now live/a\0x=now live/a\0y=now live/b=now live/b\0x=now"));
+    replica.execute(20, chunk(0, "a=old c=old claim/d=old kept/a=old kept/c=old live/a=old", None));
+    replica.execute(20, chunk(1, "live/a\0x=old live/a\0z=old live/c=old live/c\0x=old", Some(1 << 60)));
+    let expected = pairs(
+        "a=old c=old kept/a=now kept/b=now kept/c=old live/a=old live/a\0x=now live/a\0y=now live/b=now \
+         live/b\0x=now live/c=old live/c\0x=old",
+    );
+    assert_eq!(Vec::from_iter(replica.entries("")), expected);
+    let header = replica.storage.header().borrow().clone();
+    assert_eq!(header.bytes, expected.iter().map(|(key, value)| weight(key, value) as u64).sum::<u64>());
+    assert_eq!((header.revision, replica.staged_rows()), ((1 << 60) + 1, 0));
+}
+
+#[test]
+fn restore_beats_earlier_writes_in_a_merge() {
+    let mut loser = Replica::found(1, None);
+    loser.commit(10, put_all("restored=1 removed=1"));
+    let mut winner = Replica::found(2, Some(&loser));
+    loser.commit(20, put_all("restored=2 removed=2"));
+    winner.execute(30, chunk(0, "restored=1", Some(0)));
+    assert!(winner.storage.header().borrow().revision > 30_000);
+    winner.import(&loser);
+    assert_eq!(Vec::from_iter(winner.entries("re")), pairs("restored=1"));
+}
+
+#[test]
+fn kept_keys_count_toward_the_quota_of_a_restore() {
+    let mut replica = Replica::found(1, None);
+    replica.commit(10, put_all("a=1 kept/a=1"));
+    replica.quota = replica.storage.header().borrow().bytes;
+    let outcomes = replica.propose(7, 1, 20, chunk(0, "b=22", Some(0)));
+    assert_eq!(outcomes, [Outcome::QuotaExceeded { quota: replica.quota }]);
+    assert_eq!((Vec::from_iter(replica.entries("")), replica.staged_rows()), (pairs("a=1 kept/a=1"), 0));
+    replica.execute(20, chunk(0, "b=2", Some(0)));
+}
+
+#[test]
+fn abandoned_restore_is_discarded_and_cannot_finish() {
+    let mut replica = Replica::found(1, None);
+    replica.execute(0, chunk(0, "a=1 b=1", None));
+    replica.commit(60_000, put_all("c=1"));
+    assert_eq!(replica.staged_rows(), 2);
+    replica.commit(3_600_000, Transaction::new());
+    assert_eq!(replica.staged_rows(), 0);
+    let outcomes = replica.propose(7, 1, 3_600_000, chunk(1, "", Some(0)));
+    assert!(matches!(outcomes[..], [Outcome::ConditionFailed { .. }]));
+    assert_eq!(Vec::from_iter(replica.entries("")), pairs("c=1"));
+}
+
+#[test]
+fn stored_rows_are_stable() {
+    let mut replica = Replica::found(1, None);
+    replica.commit(10, put_all("a=v b=v").delete("b"));
+    let mut rows = Vec::new();
+    let scanned = replica.storage.read(|reader| {
+        map::scan(&reader.open_table(STATE)?, &[], |key, value| {
+            rows.push([key, b"=", value].concat());
+            Ok(())
+        })
+    });
+    scanned.unwrap();
+    let recorded: [&[u8]; 4] = [
+        // The group, the applied position, the members, and the counters.
+        b"h=\x01\x01\x01\0\0\0\0\0\x01\x01\x01\x01\x01\0\x01\0\x01\x01\x01\x01\x01\x01a\
+          \xea\x07\x22\0\xea\x07\x0a\0\0\x01\x01\0",
+        b"ka=\xea\x07\x0a\x01v",
+        b"s\0\0\0\0\0\0\0\x01=\xea\x07\0\x01\0\xea\x07",
+        b"tb=\xea\x07\x0b",
+    ];
+    assert_eq!(rows, recorded);
 }

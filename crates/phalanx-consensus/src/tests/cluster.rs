@@ -134,6 +134,7 @@ impl Cluster {
             let generation = Generation::from_u64((elapsed_ms() << 16) | (world.entropy.bits64() & 0xffff));
             let (boot, nodes) = (Boot { node: id(node), generation }, watch::Sender::default());
             let consensus = Consensus::start(Settings {
+                mirror: None,
                 boot: boot.clone(),
                 zone: String::new(),
                 quota: world.quota,

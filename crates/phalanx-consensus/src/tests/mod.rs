@@ -1,8 +1,10 @@
 //! Tests of whole groups in virtual time, on a simulated network and simulated disks.
 
 mod api;
+mod backups;
 mod cluster;
 mod disks;
+mod encodings;
 mod faults;
 mod modes;
 pub(crate) mod world;

@@ -1,0 +1,241 @@
+//! Saves the map as a snapshot file, and restores it from one.
+//!
+//! A file moves in many requests. Between two of them, the node keeps the transfer under a *cursor*, which is valid
+//! for one use. A repeated or reordered request therefore fails instead of corrupting the transfer.
+
+mod format;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+pub use format::{SnapshotDecoder, SnapshotInfo};
+
+use crate::command::{Command, Restore, RestoreRules};
+use crate::error::StateError;
+use crate::handle::Consensus;
+use crate::network::CHUNK_BYTES;
+use crate::storage::restore::Entries;
+use crate::transaction::weight;
+use format::Encoder;
+
+/// How long a cursor stays valid. An open download keeps the database from reusing its pages.
+const CURSOR_LIFETIME: Duration = Duration::from_secs(60);
+
+/// The number of waiting transfers at which a node refuses new ones.
+const TRANSFERS_MAX: usize = 16;
+
+/// An error saving or restoring a snapshot. The state is unchanged, except after [`StateError::Unknown`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SnapshotError {
+    /// The file does not start like a snapshot.
+    #[error("the file is not a Phalanx snapshot; use a file that `phalanx snapshot save` has written")]
+    NotASnapshot,
+    /// The file has this format number, which only a later version reads.
+    #[error(
+        "the snapshot has format {0}, and this version reads format {known}; upgrade the CLI and the control \
+         nodes",
+        known = format::FORMAT
+    )]
+    LaterFormat(u32),
+    /// The file ends before its checksum.
+    #[error("the snapshot is truncated; copy the file again, or use another snapshot")]
+    Truncated,
+    /// The file is invalid for this reason.
+    #[error("the snapshot is corrupt ({0}); copy the file again, or use another snapshot")]
+    Corrupt(&'static str),
+    /// The file comes from the cluster with this name.
+    #[error("the snapshot comes from another cluster, {0:?}; pass --force to restore it into this one")]
+    OtherCluster(String),
+    /// The restored state would exceed this quota.
+    #[error("the restored state would exceed the quota of {0} bytes; raise the quota on all control nodes")]
+    QuotaExceeded(u64),
+    /// The cursor or the staged entries are gone.
+    #[error(
+        "the transfer of the snapshot has expired, or a restart, a failover or another restore has interrupted \
+         it; run the command again"
+    )]
+    Interrupted,
+    /// The node has too many unfinished transfers.
+    #[error("this node has {TRANSFERS_MAX} unfinished snapshot transfers; retry in a minute")]
+    Busy,
+    /// The state could not be read or changed.
+    #[error(transparent)]
+    State(#[from] StateError),
+}
+
+/// A node's waiting transfers by cursor. Dropping the sender ends the timer of the cursor.
+#[derive(Clone, Default)]
+pub(crate) struct Transfers(Arc<Mutex<BTreeMap<u64, Waiting>>>);
+
+type Waiting = (Transfer, oneshot::Sender<()>);
+
+enum Transfer {
+    Download(Box<Download>),
+    Upload(Box<Upload>),
+}
+
+struct Download {
+    /// `None` if the node has no state.
+    entries: Option<Entries>,
+    encoder: Encoder,
+}
+
+struct Upload {
+    decoder: SnapshotDecoder,
+    /// The cluster from which the file must come.
+    cluster: Option<String>,
+    /// The next chunk for the log.
+    chunk: Restore,
+    /// The weight of that chunk, and of all entries so far.
+    chunk_bytes: usize,
+    bytes: u64,
+}
+
+impl Transfers {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Waiting>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self, cursor: u64) -> Option<Transfer> {
+        self.lock().remove(&cursor).map(|(transfer, _)| transfer)
+    }
+
+    fn check_capacity(&self) -> Result<(), SnapshotError> {
+        if self.lock().len() < TRANSFERS_MAX { Ok(()) } else { Err(SnapshotError::Busy) }
+    }
+}
+
+impl Consensus {
+    /// Takes a snapshot of the local replica, without claims. Returns the cursor for
+    /// [`read_snapshot`](Self::read_snapshot). Call [`catch_up`](Self::catch_up) first to make it linearizable.
+    ///
+    /// # Errors
+    /// Returns [`SnapshotError`] if the replica cannot be read, or the node is busy.
+    pub async fn start_save(&self, cluster: &str) -> Result<u64, SnapshotError> {
+        self.transfers.check_capacity()?;
+        let entries = self.read(|reader| Entries::open(reader).map(Some)).await?;
+        let revision = entries.as_ref().map_or(0, |entries| entries.revision);
+        let encoder = Encoder::new(cluster, (self.shared.unix_ms)(), revision);
+        Ok(self.park(Transfer::Download(Box::new(Download { entries, encoder }))))
+    }
+
+    /// Returns the next bytes of a snapshot file, and the next cursor unless they are the last.
+    ///
+    /// # Errors
+    /// Returns [`SnapshotError`] if the cursor is invalid, or the replica cannot be read.
+    pub async fn read_snapshot(&self, cursor: u64) -> Result<(Vec<u8>, Option<u64>), SnapshotError> {
+        let Some(Transfer::Download(mut download)) = self.transfers.take(cursor) else {
+            return Err(SnapshotError::Interrupted);
+        };
+        let reading = self.shared.storage.run(|_| {
+            let Download { entries, encoder } = &mut *download;
+            let has_more = match entries {
+                Some(entries) => entries.visit(|key, value| encoder.entry(key, value) < CHUNK_BYTES)?,
+                None => false,
+            };
+            Ok((download, has_more))
+        });
+        Ok(match reading.await.map_err(|error| StateError::Storage(error.to_string()))? {
+            (mut download, true) => (download.encoder.take(), Some(self.park(Transfer::Download(download)))),
+            (download, false) => (download.encoder.finish(), None),
+        })
+    }
+
+    /// Starts a restore from a file of the cluster `cluster`, or of any. Returns the cursor for
+    /// [`stage_snapshot`](Self::stage_snapshot).
+    ///
+    /// # Errors
+    /// Returns [`SnapshotError::Busy`] if the node has too many transfers.
+    pub fn start_restore(&self, cluster: Option<String>) -> Result<u64, SnapshotError> {
+        self.transfers.check_capacity()?;
+        let chunk =
+            Restore { id: self.shared.entropy.bits64(), number: 0, entries: Vec::new(), finish: None };
+        let upload = Upload { decoder: SnapshotDecoder::default(), cluster, chunk, chunk_bytes: 0, bytes: 0 };
+        Ok(self.park(Transfer::Upload(Box::new(upload))))
+    }
+
+    /// Adds the next bytes of a snapshot file, and returns the next cursor. The map does not change.
+    ///
+    /// # Errors
+    /// Returns [`SnapshotError`] if the file or the cursor is invalid, or the entries were not staged.
+    pub async fn stage_snapshot(&self, cursor: u64, bytes: &[u8]) -> Result<u64, SnapshotError> {
+        let mut upload = self.upload(cursor)?;
+        let entries: Vec<(String, Bytes)> = upload.decoder.push(bytes)?;
+        if let (Some(info), Some(cluster)) = (&upload.decoder.info, &upload.cluster)
+            && info.cluster != *cluster
+        {
+            return Err(SnapshotError::OtherCluster(info.cluster.clone()));
+        }
+        for (key, value) in entries {
+            let weight = weight(&key, &value);
+            upload.bytes += weight as u64;
+            if upload.bytes > self.shared.quota {
+                return Err(SnapshotError::QuotaExceeded(self.shared.quota));
+            }
+            if upload.chunk_bytes > 0 && upload.chunk_bytes + weight > CHUNK_BYTES {
+                let next = Restore {
+                    number: upload.chunk.number + 1,
+                    entries: Vec::new(),
+                    finish: None,
+                    ..upload.chunk
+                };
+                match self.commit_chunk(std::mem::replace(&mut upload.chunk, next)).await {
+                    Err(SnapshotError::State(StateError::Unknown)) => return Err(SnapshotError::Interrupted),
+                    result => result?,
+                };
+                upload.chunk_bytes = 0;
+            }
+            upload.chunk_bytes += weight;
+            upload.chunk.entries.push((key, value));
+        }
+        Ok(self.park(Transfer::Upload(upload)))
+    }
+
+    /// Replaces the map with a complete, verified file in one step. Returns the file's description, and the
+    /// revision of the restored keys.
+    ///
+    /// # Errors
+    /// Returns [`SnapshotError`] if the file is incomplete, or the restore was not committed.
+    pub async fn finish_restore(
+        &self,
+        cursor: u64,
+        rules: RestoreRules,
+    ) -> Result<(SnapshotInfo, u64), SnapshotError> {
+        let Upload { decoder, chunk, .. } = *self.upload(cursor)?;
+        let info = decoder.finish()?;
+        let revision = self.commit_chunk(Restore { finish: Some((info.revision, rules)), ..chunk }).await?;
+        Ok((info, revision))
+    }
+
+    fn upload(&self, cursor: u64) -> Result<Box<Upload>, SnapshotError> {
+        match self.transfers.take(cursor) {
+            Some(Transfer::Upload(upload)) => Ok(upload),
+            _ => Err(SnapshotError::Interrupted),
+        }
+    }
+
+    async fn commit_chunk(&self, chunk: Restore) -> Result<u64, SnapshotError> {
+        self.execute(Command::Restore(chunk)).await.map_err(|error| match error {
+            StateError::ConditionFailed { .. } => SnapshotError::Interrupted,
+            StateError::QuotaExceeded { quota } => SnapshotError::QuotaExceeded(quota),
+            error => error.into(),
+        })
+    }
+
+    /// Keeps a transfer until its next request, and returns its cursor.
+    fn park(&self, transfer: Transfer) -> u64 {
+        let (cursor, (sender, taken)) = (self.shared.entropy.bits64(), oneshot::channel());
+        let transfers = self.transfers.clone();
+        transfers.lock().insert(cursor, (transfer, sender));
+        self.spawn(async move {
+            if tokio::time::timeout(CURSOR_LIFETIME, taken).await.is_err() {
+                transfers.take(cursor);
+            }
+        });
+        cursor
+    }
+}
