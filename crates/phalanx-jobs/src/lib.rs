@@ -4,6 +4,7 @@
 #![cfg_attr(not(feature = "tokio"), allow(dead_code))]
 
 mod any_error;
+mod attempt_lease;
 mod attempts;
 mod call_map;
 mod carrier;
@@ -124,10 +125,12 @@ pub use transfer::{OutgoingTransfer, Transfer, TransferError};
 pub use transmit::Transmit;
 pub use worker::{SUPERSEDED_GRACE, WorkerCore, WorkerEvent, WorkerIdentity};
 #[doc(hidden)]
-pub use worker_drain::{DrainKind, DrainStore};
+pub use worker_drain::DrainKind;
 
 /// Items for the other crates of Phalanx. They are not a supported API and can change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::attempt_lease::{FencingToken, LEASE_SLACK, LEASED_START_WINDOW, WorkerTime};
+    pub use crate::context::Lease;
     pub use crate::extensions::{EXTENSIONS_BYTES_MAX, Extension, ExtensionError, Extensions};
 }

@@ -63,7 +63,6 @@ fn check_name(name: &'static str, taken: bool) -> Result<(), RegisterError> {
 #[derive(Clone, Default)]
 pub struct JobHandlers {
     classes: BTreeMap<&'static str, Arc<dyn AnyJob>>,
-    pub(crate) drain_store: Option<Arc<dyn crate::DrainStore>>,
 }
 
 impl JobHandlers {

@@ -7,11 +7,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::attempt_lease::WorkerTime;
 use crate::class::{JobClass, Nothing};
 use crate::exit_status::TaskEnding;
 use crate::outcome::truncate_to;
 use crate::program_exit::ProgramExit;
-use crate::wire::TaskId;
+use crate::wire::{Instance, TaskId};
 
 /// The built-in job class for [`TaskQuestion`] queries.
 pub enum TaskQuestions {}
@@ -77,6 +78,9 @@ pub enum TaskQuestion {
     /// Gets the extension list of a task's end.
     #[doc(hidden)]
     EndExtensions(TaskId),
+    /// Grants each of `attempts` a lease that counts from `from`, if given, and reads the worker's clock.
+    #[doc(hidden)]
+    GrantLeases { from: Option<WorkerTime>, attempts: Vec<Instance> },
 }
 
 /// The reply to a [`TaskQuestion`]. The variant order defines the wire format, so add new variants at the
@@ -107,6 +111,9 @@ pub enum TaskAnswer {
     /// unknown or already forgotten.
     #[doc(hidden)]
     EndExtensions(Option<Bytes>),
+    /// The reply to [`TaskQuestion::GrantLeases`].
+    #[doc(hidden)]
+    Time(WorkerTime),
 }
 
 /// The maximum size in bytes of the command line that a worker records for a task. This fits a typical
@@ -184,6 +191,11 @@ mod tests {
         assert_eq!(postcard::to_stdvec(&query).unwrap(), [5, 1, b'c', 7, 0xac, 0x02]);
         let answer = TaskAnswer::EndExtensions(Some(Bytes::from_static(&[2, 0, 2, 0, 8])));
         assert_eq!(postcard::to_stdvec(&answer).unwrap(), [5, 1, 5, 2, 0, 2, 0, 8]);
+        let time = WorkerTime { generation: Generation::from_u64(7), milliseconds: 9 };
+        let attempts = vec![Instance::new("j", "i", 2).unwrap()];
+        let query = TaskQuestion::GrantLeases { from: Some(time), attempts };
+        assert_eq!(postcard::to_stdvec(&query).unwrap(), [6, 1, 7, 9, 1, 1, b'j', 1, b'i', 2]);
+        assert_eq!(postcard::to_stdvec(&TaskAnswer::Time(time)).unwrap(), [6, 7, 9]);
         let query = TaskQuestion::Notes { ended: true, after: None };
         assert_eq!(postcard::to_stdvec(&query).unwrap(), [2, 1, 0]);
         let status = TaskEnding::new(&EndSummary::Done, Some(ProgramExit::Signal(9)), None);

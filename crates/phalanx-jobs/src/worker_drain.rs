@@ -1,11 +1,6 @@
-//! The drain of a worker: the label that marks it, and the store that persists it across restarts.
+//! The label that marks a drained worker.
 
-use std::sync::Arc;
-
-use futures_util::future::BoxFuture;
 use phalanx_base::{Item, Labels};
-
-use crate::registry::JobHandlers;
 
 /// The kind of a worker's drain, encoded in the keys of the label [`Labels::DRAINING`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,11 +10,7 @@ pub enum DrainKind {
     UntilRestart,
     /// Like `UntilRestart`, but the provisioner started the drain and is allowed to cancel it.
     ScaleDown,
-    /// Asks the worker to persist the drain. Once the drain is stored, the worker answers with `Persistent`.
-    /// A worker older than 0.1.13 returns `PersistRequested` unchanged, so the caller can tell that nothing
-    /// was stored.
-    PersistRequested,
-    /// A drain that is saved in the worker's store, and ends only when an operator makes the worker ready.
+    /// A drain that is recorded in the cluster state, and ends only when an operator makes the worker ready.
     Persistent,
 }
 
@@ -30,7 +21,7 @@ impl DrainKind {
     pub fn of(labels: &Labels) -> Option<Self> {
         let item = labels.item(Labels::DRAINING)?;
         let is_marked = |kind: &Self| kind.key().is_some_and(|(key, value)| item.value(key) == Some(value));
-        let marked = [Self::Persistent, Self::PersistRequested, Self::ScaleDown].into_iter().find(is_marked);
+        let marked = [Self::Persistent, Self::ScaleDown].into_iter().find(is_marked);
         Some(marked.unwrap_or(Self::UntilRestart))
     }
 
@@ -48,30 +39,7 @@ impl DrainKind {
         match self {
             Self::UntilRestart => None,
             Self::ScaleDown => Some(("by", "provision")),
-            Self::PersistRequested => Some(("persist", "requested")),
             Self::Persistent => Some(("persist", "true")),
         }
-    }
-}
-
-/// Durable storage for one flag: whether the worker is drained.
-pub trait DrainStore: Send + Sync + 'static {
-    /// Returns whether the stored flag marks the worker as drained.
-    fn is_drained(&self) -> bool;
-
-    /// Sets the drained flag and returns whether it was persisted. If persisting fails, the flag is cleared
-    /// again.
-    fn set(&self) -> BoxFuture<'_, bool>;
-
-    /// Clears the drained flag. The store retries a failed write automatically.
-    fn clear(&self) -> BoxFuture<'_, ()>;
-}
-
-impl JobHandlers {
-    /// Lets the worker record in `store` that it is drained. If the store already records a drain, the worker
-    /// starts in standby, where it accepts no new tasks.
-    #[doc(hidden)]
-    pub fn persist_drains(&mut self, store: Arc<dyn DrainStore>) {
-        self.drain_store = Some(store);
     }
 }

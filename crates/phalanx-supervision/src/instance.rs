@@ -22,6 +22,10 @@ use crate::text;
 /// the previous supervisor's last start request.
 const INHERITED_GRACE: Duration = Duration::from_secs(20);
 
+/// How long after an attempt was recorded as `Unknown` a worker may still accept its start, if the job has
+/// `stop-after`. This is the worker's limit of 15 s and a margin.
+pub const LATE_START_MAX: Duration = Duration::from_secs(20);
+
 /// The reason why an instance's attempt is being replaced by the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
@@ -29,6 +33,15 @@ pub(crate) enum Change {
     Update,
     /// The instance is moving, because its worker is draining or no longer matches the job.
     Move,
+}
+
+/// The progress of repeating a start that the previous supervisor recorded, but may not have sent. A worker accepts each
+/// attempt once, so it does not matter whose request arrives first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Resend {
+    Due,
+    InFlight,
+    Done,
 }
 
 #[derive(Debug)]
@@ -46,6 +59,7 @@ pub(crate) struct Instance {
     pub(crate) is_start_sent: bool,
     /// When this supervisor sent the start request; `None` if another supervisor sent it.
     pub(crate) start_sent_at: Option<Instant>,
+    pub(crate) resend: Option<Resend>,
     pub(crate) running_since: Option<Instant>,
     pub(crate) health: CheckHistory,
     /// Whether the instance has stayed healthy for `healthy_after` while running its current task version,
@@ -67,6 +81,11 @@ pub(crate) struct Instance {
     /// Set while it is unknown whether the attempt is running. Holds the sequence number of the last task
     /// listing that was requested before the doubt arose. Any listing with a higher number resolves it.
     pub(crate) unresolved_since_listing: Option<u64>,
+    /// When the supervisor last requested a listing to resolve the `Unknown` attempt.
+    pub(crate) listing_requested_at: Option<Instant>,
+    /// When the supervisor saw that the attempt's `Unknown` state is durable. Control nodes do not grant a
+    /// lease to an attempt that is recorded as `Unknown`.
+    pub(crate) lease_revoked_at: Option<Instant>,
     /// When the next request to stop the instance's task is due. The next field, `stops`, counts the requests
     /// sent so far.
     pub(crate) stop_at: Option<Instant>,
@@ -97,6 +116,7 @@ impl Instance {
             is_inherited: false,
             is_start_sent: false,
             start_sent_at: None,
+            resend: None,
             running_since: None,
             health: CheckHistory::default(),
             is_verified: false,
@@ -107,6 +127,8 @@ impl Instance {
             failures: Failures::default(),
             is_behind: false,
             unresolved_since_listing: None,
+            listing_requested_at: None,
+            lease_revoked_at: None,
             stop_at: None,
             stops: 0,
             change: None,
@@ -147,9 +169,23 @@ impl Instance {
     /// Postpones the decision that a start request was lost, because the job's previous supervisor may still
     /// be sending that request. Returns whether the decision was postponed.
     pub(crate) fn await_inherited_start(&mut self, now: Instant) -> bool {
-        let is_awaited = self.start_sent_at.is_none() && self.may_have_inherited_start(now);
+        let is_resent = self.resend == Some(Resend::InFlight);
+        let is_awaited = is_resent || self.start_sent_at.is_none() && self.may_have_inherited_start(now);
         if is_awaited {
-            (self.unresolved_since_listing, self.wait_until) = (None, Some(self.since + INHERITED_GRACE));
+            let until = if is_resent { now } else { self.since } + INHERITED_GRACE;
+            (self.unresolved_since_listing, self.wait_until) = (None, Some(until));
+            self.resend.get_or_insert(Resend::Due);
+        }
+        is_awaited
+    }
+
+    /// Postpones the decision that a start request was lost until a listing that is requested after the
+    /// worker has stopped accepting that request. Returns whether the decision was postponed.
+    pub(crate) fn await_late_start(&mut self, now: Instant) -> bool {
+        let until = self.lease_revoked_at.unwrap_or(now) + LATE_START_MAX;
+        let is_awaited = self.listing_requested_at.is_none_or(|at| at < until);
+        if is_awaited {
+            (self.unresolved_since_listing, self.wait_until) = (None, Some(until));
         }
         is_awaited
     }
@@ -171,7 +207,7 @@ impl Instance {
         if !from.may_become(to) {
             return false;
         }
-        self.record.state = to;
+        (self.record.state, self.lease_revoked_at) = (to, None);
         self.touch();
         (self.running_since, self.health) =
             ((to == InstanceState::Running).then_some(context.now), CheckHistory::default());
@@ -315,6 +351,7 @@ impl Instance {
     fn unplace(&mut self) {
         (self.record.state, self.record.place) = (InstanceState::Pending, None);
         (self.is_start_sent, self.start_sent_at, self.unresolved_since_listing) = (false, None, None);
+        self.resend = None;
         self.touch();
     }
 

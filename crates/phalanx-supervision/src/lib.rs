@@ -36,6 +36,8 @@ pub use end::{End, EndKind, StartFailure, StartFailureKind};
 pub use event::JobEvent as Event;
 pub use event::{EVENTS_MAX, JobEvent, JobStatus};
 pub use health::{HEALTH_IN_FLIGHT_MAX, HealthQuestion};
+#[doc(hidden)]
+pub use instance::LATE_START_MAX;
 pub use job_record::{JobRecord, UpdateState};
 pub use job_state::JobState;
 pub use job_view::JobView;

@@ -102,7 +102,8 @@ pub enum LostPolicy {
     /// healthy.
     #[default]
     Keep,
-    /// The worker stops the task after it has been without an owner for this long. The instance is started
+    /// The worker stops the task after it has been without an owner for this long, or after no control node
+    /// with a quorum has renewed the task's lease for this long plus 20 s. The instance is started
     /// elsewhere after the same time plus [`STOP_AFTER_MARGIN`](crate::STOP_AFTER_MARGIN). Two attempts
     /// therefore never overlap, provided that the worker's clock keeps running and the task can be stopped.
     /// Likewise, an instance that is moved to another worker is stopped before it starts there.

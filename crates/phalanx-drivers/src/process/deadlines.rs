@@ -1,6 +1,6 @@
 //! The deadlines that a supervisor enforces by itself, so that they hold while the worker is frozen or dead.
-//! One is the run's timeout. The other is the lease of a task with `stop-after`, which expires when the
-//! worker has had no contact with a control node for that long.
+//! One is the run's timeout. The other is the lease of a task with `stop-after`, which expires unless
+//! a control node renews it through the worker.
 //!
 //! Times use `CLOCK_BOOTTIME`, which is shared by all processes of a machine, cannot be set, and keeps
 //! counting during a suspend.
@@ -13,7 +13,7 @@ use phalanx_jobs::DISCONNECT_GRACE;
 use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::protocol::{Deadlines, Expiry};
+use super::protocol::{Deadlines, Expiry, Lease};
 use super::tree::Tree;
 use crate::timeout::{DEFAULT_GRACE, milliseconds};
 
@@ -24,8 +24,12 @@ fn now_ms() -> u64 {
     milliseconds(Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default())
 }
 
+pub(super) fn in_boot_time(lease: phalanx_jobs::internal::Lease) -> Lease {
+    Lease { expires_ms: boot_time_ms(lease.expires_at), is_granted: lease.is_granted }
+}
+
 /// Converts an instant of this process to `CLOCK_BOOTTIME`.
-pub(super) fn boot_time_ms(at: Instant) -> u64 {
+fn boot_time_ms(at: Instant) -> u64 {
     // Read `CLOCK_BOOTTIME` first, so that a stall between the two readings makes the result earlier, never
     // later.
     let (now_ms, now) = (now_ms(), tokio::time::Instant::now().into_std());
@@ -52,7 +56,8 @@ struct Schedule {
 
 impl Schedule {
     fn poll(&mut self, now_ms: u64) -> Action {
-        let Deadlines { lease_ms, timeout_ms, grace_ms } = self.deadlines;
+        let Deadlines { lease, timeout_ms, grace_ms } = self.deadlines;
+        let lease_ms = lease.map(|lease| lease.expires_ms);
         let timeout_at = timeout_ms.map(|timeout| self.started_ms.saturating_add(timeout));
         if !self.is_stopping {
             let lease = lease_ms.map(|at| (at, Expiry::Lease));
@@ -77,10 +82,13 @@ impl Schedule {
         }
     }
 
-    fn update(&mut self, lease_ms: Option<u64>, grace_ms: Option<u64>) {
+    fn update(&mut self, lease: Option<Lease>, grace_ms: Option<u64>) {
+        // A restarted worker does not know that the task's lease was granted, and offers its own.
+        let needs_grant = self.deadlines.lease.is_some_and(|own| own.is_granted);
+        let lease = lease.filter(|lease| lease.is_granted || !needs_grant);
         // An expired lease stays expired.
         if self.expiry != Some(Expiry::Lease) {
-            self.deadlines.lease_ms = lease_ms.or(self.deadlines.lease_ms);
+            self.deadlines.lease = lease.or(self.deadlines.lease);
         }
         self.deadlines.grace_ms = grace_ms.or(self.deadlines.grace_ms);
     }
@@ -99,7 +107,7 @@ impl Watchdog {
     ) -> Self {
         let schedule = Schedule { deadlines, started_ms: now_ms(), is_stopping: false, expiry: None };
         let watchdog = Self(Arc::new(Mutex::new(schedule)));
-        if deadlines.lease_ms.is_none() && deadlines.timeout_ms.is_none() {
+        if deadlines.lease.is_none() && deadlines.timeout_ms.is_none() {
             return watchdog;
         }
         let shared = watchdog.clone();
@@ -121,8 +129,8 @@ impl Watchdog {
     }
 
     /// Updates the lease and the grace period, if given.
-    pub(super) fn update(&self, lease_ms: Option<u64>, grace_ms: Option<u64>) {
-        self.schedule().update(lease_ms, grace_ms);
+    pub(super) fn update(&self, lease: Option<Lease>, grace_ms: Option<u64>) {
+        self.schedule().update(lease, grace_ms);
     }
 
     /// Records that the worker is stopping the program.
@@ -144,20 +152,35 @@ mod tests {
     use super::Action::{Kill, SleepUntil, Terminate};
     use super::*;
 
+    fn lease(expires_ms: u64, is_granted: bool) -> Option<Lease> {
+        Some(Lease { expires_ms, is_granted })
+    }
+
     fn schedule(lease_ms: Option<u64>, timeout_ms: Option<u64>) -> Schedule {
-        let deadlines = Deadlines { lease_ms, timeout_ms, grace_ms: None };
+        let deadlines =
+            Deadlines { lease: lease_ms.and_then(|at| lease(at, false)), timeout_ms, grace_ms: None };
         Schedule { deadlines, started_ms: 100, is_stopping: false, expiry: None }
     }
 
     #[test]
     fn a_lease_can_be_renewed_until_it_expires() {
         let mut schedule = schedule(Some(1_000), None);
-        schedule.update(Some(2_000), None);
+        schedule.update(lease(2_000, false), None);
         schedule.update(None, Some(60_000));
         assert_eq!([1_000, 2_000].map(|now| schedule.poll(now)), [SleepUntil(2_000), Terminate]);
-        schedule.update(Some(50_000), None);
+        schedule.update(lease(50_000, false), None);
         assert_eq!([2_000, 12_000].map(|now| schedule.poll(now)), [SleepUntil(12_000), Kill]);
         assert_eq!(schedule.expiry, Some(Expiry::Lease));
+    }
+
+    #[test]
+    fn only_a_grant_renews_a_granted_lease() {
+        let mut schedule = schedule(Some(1_000), None);
+        schedule.update(lease(2_000, true), None);
+        schedule.update(lease(9_000, false), None);
+        assert_eq!(schedule.poll(1_000), SleepUntil(2_000));
+        schedule.update(lease(3_000, true), None);
+        assert_eq!(schedule.poll(2_000), SleepUntil(3_000));
     }
 
     #[test]
@@ -168,7 +191,7 @@ mod tests {
             [999, 1_000, 1_000].map(|now| schedule.poll(now)),
             [SleepUntil(1_000), Terminate, SleepUntil(15_000)]
         );
-        schedule.update(Some(90_000), None);
+        schedule.update(lease(90_000, false), None);
         assert_eq!([15_000, 61_000].map(|now| schedule.poll(now)), [SleepUntil(61_000), Kill]);
         assert_eq!(schedule.expiry, Some(Expiry::Timeout { timeout_ms: 900 }));
     }

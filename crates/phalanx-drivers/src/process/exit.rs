@@ -10,7 +10,7 @@ use super::protocol::{Ended, Expiry};
 use crate::output::OUT_OF_MEMORY;
 use crate::timeout;
 
-const LEASE_EXPIRED: &str = "its worker had no contact with a control node for longer than stop-after";
+const LEASE_EXPIRED: &str = "its stop-after lease expired, because no control node renewed it";
 
 /// Returns the task's result for a program that has exited. If the program was required to succeed but
 /// failed, the details are written to the task's log, because the job supervisor sees only that log.

@@ -49,7 +49,7 @@ pub(super) enum Request {
     GetEnvironment,
     /// Update the given values of [`Deadlines`]. Sent only to a supervisor that [enforces
     /// deadlines](SupervisorStatus::enforces_deadlines).
-    Update { lease_ms: Option<u64>, grace_ms: Option<u64> },
+    Update { lease: Option<Lease>, grace_ms: Option<u64> },
     /// The worker is stopping the program, so no deadline should send another SIGTERM. Sent only to a
     /// supervisor that enforces deadlines.
     Stopping,
@@ -85,12 +85,19 @@ pub(super) struct StartSpec {
 /// The deadlines at which a supervisor stops its program without a request from the worker.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Deadlines {
-    /// When the lease expires, on `CLOCK_BOOTTIME`.
-    pub(super) lease_ms: Option<u64>,
+    pub(super) lease: Option<Lease>,
     /// How long the program may run.
     pub(super) timeout_ms: Option<u64>,
     /// The time between SIGTERM and SIGKILL after the timeout.
     pub(super) grace_ms: Option<u64>,
+}
+
+/// A task's [lease](phalanx_jobs::internal::Lease).
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Lease {
+    /// When the lease expires, on `CLOCK_BOOTTIME`.
+    pub(super) expires_ms: u64,
+    pub(super) is_granted: bool,
 }
 
 /// The deadline that made a supervisor stop its program.

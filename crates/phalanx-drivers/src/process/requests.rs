@@ -132,7 +132,7 @@ impl RequestHandler {
                     // reading yet.
                     spawn(move || sink.send(&report));
                 }
-                Request::Update { lease_ms, grace_ms } => self.watchdog.update(lease_ms, grace_ms),
+                Request::Update { lease, grace_ms } => self.watchdog.update(lease, grace_ms),
                 Request::Stopping => self.watchdog.note_stopping(),
                 Request::Start(_) => return,
             }

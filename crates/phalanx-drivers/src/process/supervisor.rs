@@ -16,7 +16,7 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, ChildStderr, Command};
 
 use super::class::Process;
-use super::deadlines::boot_time_ms;
+use super::deadlines::in_boot_time;
 use super::policy::{Policy, PolicyError};
 use super::protocol::{Deadlines, Report, Request, StartSpec, SupervisorStatus, encode, take};
 use super::record::Record;
@@ -95,7 +95,7 @@ pub(super) type KeptTask = Arc<TaskContext<Process>>;
 /// Returns a task's deadlines in the supervisor's format.
 pub(super) fn deadlines(cx: &TaskContext<Process>, timeout: Option<Duration>) -> Deadlines {
     Deadlines {
-        lease_ms: cx.lease().map(boot_time_ms),
+        lease: cx.lease().map(in_boot_time),
         timeout_ms: timeout.map(milliseconds),
         grace_ms: cx.stop_grace().map(milliseconds),
     }
@@ -231,8 +231,8 @@ impl SupervisorHandle {
 
     /// Sends the task's current lease and stop grace period.
     pub(super) async fn update_deadlines(&mut self, cx: &TaskContext<Process>) {
-        let Deadlines { lease_ms, grace_ms, .. } = deadlines(cx, None);
-        self.send_deadline_request(&Request::Update { lease_ms, grace_ms }).await;
+        let Deadlines { lease, grace_ms, .. } = deadlines(cx, None);
+        self.send_deadline_request(&Request::Update { lease, grace_ms }).await;
     }
 
     /// Notifies the supervisor process that the worker is stopping the program.

@@ -10,6 +10,20 @@ use super::TaskContext;
 use crate::class::JobClass;
 use crate::wire::OnDisconnect;
 
+/// How much later than the worker a handler sees a granted lease expire, so that a healthy worker stops the
+/// task first.
+const HANDLER_DELAY: Duration = Duration::from_secs(1);
+
+/// The lease of a task with `stop-after`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lease {
+    /// When any work that the task runs outside this process must begin to stop.
+    pub expires_at: Instant,
+    /// Whether a control node granted the lease to this attempt. Otherwise the lease only shows that the
+    /// worker has an owner. Such a lease must not extend a granted one, even after a restart of the worker.
+    pub is_granted: bool,
+}
+
 #[derive(Debug)]
 pub(crate) struct Deadlines {
     /// How long the task may keep running while no control node owns its worker. `None` means no limit.
@@ -22,7 +36,7 @@ pub(crate) struct Deadlines {
 #[derive(Debug, Default)]
 struct Values {
     stop_grace: Option<Duration>,
-    lease: Option<Instant>,
+    lease: Option<Lease>,
 }
 
 impl Deadlines {
@@ -44,13 +58,22 @@ impl Deadlines {
     }
 
     /// Renews the task's lease, so that it expires when the duration `stop_after` has passed since
-    /// `worker_lease`, the expiry of the worker's own lease.
+    /// `worker_lease`, the expiry of the worker's own lease. Has no effect on a granted lease.
     pub(crate) fn renew(&self, worker_lease: Instant) {
-        if let Some(stop_after) = self.stop_after {
+        let Some(stop_after) = self.stop_after else { return };
+        let mut values = self.values();
+        if !values.lease.is_some_and(|lease| lease.is_granted) {
             // An expiry time that overflows the clock means no expiry.
-            self.values().lease = worker_lease.checked_add(stop_after);
+            let expiry = worker_lease.checked_add(stop_after);
+            values.lease = expiry.map(|expires_at| Lease { expires_at, is_granted: false });
             self.notify();
         }
+    }
+
+    /// Replaces the task's lease with one that a control node has granted until `expiry`.
+    pub(crate) fn grant(&self, expiry: Instant) {
+        self.values().lease = Some(Lease { expires_at: expiry + HANDLER_DELAY, is_granted: true });
+        self.notify();
     }
 
     fn notify(&self) {
@@ -71,14 +94,13 @@ impl<C: JobClass> TaskContext<C> {
         self.shared.deadlines.values().stop_grace
     }
 
-    /// Returns when the task's lease expires, unless it is renewed first. At that time, any work that the
-    /// task runs outside this process must begin to stop.
+    /// Returns the task's current lease.
     ///
     /// Returns `None` if the task is allowed to run indefinitely while its worker has no owner. For a task
     /// that survived a worker restart, also returns `None` until the worker has an owner.
     #[doc(hidden)]
     #[must_use]
-    pub fn lease(&self) -> Option<Instant> {
+    pub fn lease(&self) -> Option<Lease> {
         self.shared.deadlines.values().lease
     }
 

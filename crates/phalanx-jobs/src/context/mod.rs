@@ -17,6 +17,7 @@ use bytes::Bytes;
 use phalanx_base::{NodeStatus, Spawn, TraceParent};
 
 pub(crate) use self::deadlines::Deadlines;
+pub use self::deadlines::Lease;
 pub use self::request::RequestContext;
 #[cfg(feature = "tokio")]
 pub(crate) use self::request::RequestShared;

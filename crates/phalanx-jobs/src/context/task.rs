@@ -10,6 +10,7 @@ use async_channel::{Receiver, Sender};
 use phalanx_base::{NodeId, NodeStatus, Spawn, TraceParent};
 
 use super::{BlockingPanicked, Deadlines, FromUser, Refusal, ToTask, blocking};
+use crate::attempt_lease::FencingToken;
 use crate::class::JobClass;
 use crate::codec;
 use crate::exit_status::normalize_reason;
@@ -166,11 +167,21 @@ impl<C: JobClass> TaskContext<C> {
     }
 
     /// Returns the job instance and attempt that this task runs, if it belongs to a job. Attempt numbers
-    /// always increase, so a handler can use them as fencing tokens for state stored under the instance's
-    /// name.
+    /// can repeat after the instance was removed, unlike [fencing tokens](Self::fencing_token).
     #[must_use]
     pub fn instance(&self) -> Option<&Instance> {
         self.instance.as_ref()
+    }
+
+    /// Returns a number that is higher than that of every earlier attempt of this task's job instance, even
+    /// if the job was removed in between. Send it with each write to an external system, and make that system
+    /// reject a token that is lower than the highest one that it has seen for the instance.
+    ///
+    /// Returns `None` if no job started the task, if the task [is kept](Self::is_kept), or if the cluster
+    /// still had a control node older than 0.1.13 when the task started.
+    #[must_use]
+    pub fn fencing_token(&self) -> Option<u64> {
+        self.shared.extensions.get().ok()?.map(|FencingToken(token)| token)
     }
 
     /// Returns the name of this node, the worker that runs the task.

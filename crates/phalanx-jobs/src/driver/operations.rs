@@ -286,33 +286,25 @@ impl WorkerHandle {
     /// Returns a [`CallError`] that indicates whether the change may have been applied. [`Reason::TooLarge`]
     /// means that the drain label would exceed the label limits.
     pub async fn drain(&self) -> Result<NodeStatus, OperationError> {
-        self.drain_as(DrainKind::UntilRestart).await?.ok_or(UNEXPECTED)
+        self.drain_as(DrainKind::UntilRestart).await
     }
 
-    /// Drains the worker like [`drain`](Self::drain), with the given kind. Returns `None` and leaves the
-    /// worker unchanged if a persistent drain was requested and the worker did not store it.
+    /// Drains the worker like [`drain`](Self::drain), with the given kind.
     ///
     /// # Errors
     /// Fails like [`drain`](Self::drain).
     #[doc(hidden)]
-    pub async fn drain_as(&self, kind: DrainKind) -> Result<Option<NodeStatus>, OperationError> {
-        let before = self.labels().await?;
+    pub async fn drain_as(&self, kind: DrainKind) -> Result<NodeStatus, OperationError> {
+        let mut labels = self.labels().await?;
         // The provisioner cancels its own drains, so it must not relabel an operator's drain as its own.
-        if kind != DrainKind::ScaleDown || DrainKind::of(&before).is_none() {
-            let mut labels = before.clone();
+        if kind != DrainKind::ScaleDown || DrainKind::of(&labels).is_none() {
             if !kind.mark(&mut labels) {
                 let bytes_max = Labels::LENGTH_MAX as u64;
                 return Err(CallError::NotExecuted(Reason::TooLarge { bytes: bytes_max + 1, bytes_max }));
             }
             self.set_labels(labels).await?;
         }
-        if kind == DrainKind::PersistRequested
-            && DrainKind::of(&self.labels().await?) != Some(DrainKind::Persistent)
-        {
-            self.set_labels(before).await?;
-            return Ok(None);
-        }
-        self.standby().await.map(Some)
+        self.standby().await
     }
 
     /// Makes the worker stop accepting tasks and asks each running task to stop. Tasks still running after

@@ -11,6 +11,7 @@ use super::operations::{Pages, STOP_GRACE_MAX};
 use super::pages::encoded_bytes;
 use super::worker::{Input, WorkerService};
 use super::worker_handle::WorkerHandle;
+use crate::attempt_lease::WorkerTime;
 use crate::class::Nothing;
 use crate::context::RequestContext;
 use crate::extensions::Extensions;
@@ -20,7 +21,7 @@ use crate::program_exit::ProgramExit;
 use crate::task_queries::{
     HealthQuestions, NOTES_PAGE_BYTES_MAX, TaskAnswer, TaskNote, TaskQuestion, TaskQuestions,
 };
-use crate::wire::TaskId;
+use crate::wire::{Instance, TaskId};
 use crate::worker::WorkerCore;
 
 /// A task or health query for the worker's driver, with the channel for its reply.
@@ -91,6 +92,9 @@ fn answer_task_query(core: &mut WorkerCore, query: &TaskQuestion) -> TaskAnswer 
         TaskQuestion::EndExtensions(task) => TaskAnswer::EndExtensions(
             core.task_end_extensions(task).map(|list| list.as_bytes().to_vec().into()),
         ),
+        TaskQuestion::GrantLeases { from, attempts } => {
+            TaskAnswer::Time(core.handle_lease_grant(now(), *from, attempts))
+        }
         TaskQuestion::Exit(task) => TaskAnswer::Exit(core.task_exit(task)),
         TaskQuestion::Note(task) => TaskAnswer::Note(core.task_note(task)),
         TaskQuestion::Notes { ended, after } => {
@@ -151,6 +155,26 @@ impl WorkerHandle {
             Ok(TaskAnswer::StopGraceSet) => Ok(()),
             Ok(_) => Err(UNEXPECTED),
             Err(error) if is_unsupported(&error) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Grants each of `attempts` a lease that counts from `from`, if given. Returns the worker's time, or
+    /// `None` if the worker is older than 0.1.13. Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    #[doc(hidden)]
+    pub async fn grant_leases(
+        &self,
+        from: Option<WorkerTime>,
+        attempts: Vec<Instance>,
+    ) -> Result<Option<WorkerTime>, OperationError> {
+        match self.request::<TaskQuestions>(TaskQuestion::GrantLeases { from, attempts }).await {
+            Ok(TaskAnswer::Time(time)) => Ok(Some(time)),
+            Ok(_) => Err(UNEXPECTED),
+            Err(error) if is_unsupported(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -114,6 +114,7 @@ impl TaskTable {
             waits,
             outlives: false,
             abandoned_at: None,
+            lease: None,
             is_stopping: false,
             is_healthy: None,
             stop_at: None,
@@ -367,6 +368,30 @@ impl TaskTable {
         tasks
     }
 
+    /// Returns the unfinished tasks that run one of `attempts`.
+    pub(crate) fn running_attempts(&self, attempts: &BTreeSet<&Instance>) -> Vec<TaskId> {
+        let runs =
+            |task: &RunningTask| task.metadata.instance.as_ref().is_some_and(|own| attempts.contains(own));
+        self.running.iter().filter(|(_, running)| runs(running)).map(|(task, _)| task.clone()).collect()
+    }
+
+    pub(crate) fn lease(&self, task: &TaskId) -> Option<Instant> {
+        self.running.get(task)?.lease
+    }
+
+    pub(crate) fn extend_lease(&mut self, task: &TaskId, expiry: Instant) {
+        self.change(task, |running| running.lease = running.lease.max(Some(expiry)));
+    }
+
+    /// Removes the leases that have expired, and returns their tasks and expiry times.
+    pub(crate) fn expired_leases(&mut self, now: Instant) -> Vec<(TaskId, Instant)> {
+        let mut expired = Vec::new();
+        for task in self.due_by(now, |running| running.lease) {
+            self.change(&task, |running| expired.extend(running.lease.take().map(|at| (task.clone(), at))));
+        }
+        expired
+    }
+
     pub(crate) fn set_stop_grace(&mut self, task: &TaskId, grace: Duration) {
         self.change(task, |running| running.stop_grace = Some(grace));
     }
@@ -615,6 +640,8 @@ struct RunningTask {
     outlives: bool,
     /// The time at which the task will be asked to stop, unless the worker has an owner again by then.
     abandoned_at: Option<Instant>,
+    /// When the lease that a control node has granted to the task expires.
+    lease: Option<Instant>,
     /// Whether the task was asked to stop, by its worker or by a command of its class.
     is_stopping: bool,
     /// The result of the task's latest health check.
@@ -635,7 +662,7 @@ impl RunningTask {
 
     /// Returns the task's next deadline, if it has one.
     fn due_at(&self) -> Option<Instant> {
-        [self.stop_at, self.abandoned_at].into_iter().flatten().min()
+        [self.stop_at, self.abandoned_at, self.lease].into_iter().flatten().min()
     }
 
     fn state(&self) -> TaskState {

@@ -6,11 +6,13 @@ use phalanx_base::{Fence, Generation, Lane, planted};
 
 use super::Start;
 use super::{CALL_TIME_MAX, CallKind, RunningCall, WorkerCore, WorkerEvent};
+use crate::class::JobClass;
 use crate::codec;
 use crate::extensions::Extensions;
 use crate::outcome::{Cap, Outcome, Reason, TaskEnd};
 use crate::session::LinkNumber;
 use crate::started_calls::Begun;
+use crate::task_queries::TaskQuestions;
 use crate::tasks::Watch;
 use crate::transmit::Transmit;
 use crate::wire::{Call, CallId, ClassId, OutcomeOf, TaskId, Verb};
@@ -32,7 +34,7 @@ impl WorkerCore {
     ) {
         self.begun.share_name(&mut call.id);
         let refused = match self.begun.lookup(&call.id) {
-            Begun::No => match self.check(link, &call, &extensions) {
+            Begun::No => match self.check(now, link, &call, &extensions) {
                 Ok(()) => return self.begin(now, link, call, extensions),
                 Err(reason) => Outcome::NotExecuted(reason),
             },
@@ -46,7 +48,13 @@ impl WorkerCore {
     }
 
     /// Checks whether a new call may start.
-    fn check(&self, link: LinkNumber, call: &Call, extensions: &Extensions) -> Result<(), Reason> {
+    fn check(
+        &self,
+        now: Instant,
+        link: LinkNumber,
+        call: &Call,
+        extensions: &Extensions,
+    ) -> Result<(), Reason> {
         if call.generation != self.generation() && !planted!("no-generation-check") {
             return Err(Reason::OtherGeneration);
         }
@@ -59,7 +67,10 @@ impl WorkerCore {
         match &call.verb {
             Verb::Request { class, .. } => {
                 self.check_class(class)?;
-                self.check_running_requests()?;
+                // Task queries renew leases, which a busy worker must not lose.
+                if class.name != TaskQuestions::NAME {
+                    self.check_running_requests()?;
+                }
                 self.status.runs_requests().then_some(()).ok_or(Reason::NotReady(self.status))
             }
             Verb::Start { class, instance, .. } => {
@@ -67,6 +78,7 @@ impl WorkerCore {
                 // Check the permanent errors before the transient ones, because a retry cannot fix them.
                 let known = self.extension_tags.get(&class.name).map_or(&[][..], Vec::as_slice);
                 extensions.check(known).map_err(|_| Reason::NotSupported)?;
+                self.start_lease(now, extensions)?;
                 instance.as_ref().map_or(Ok(()), |instance| self.instances.check(instance))?;
                 if !self.status.takes_tasks() {
                     return Err(Reason::NotReady(self.status));
@@ -140,6 +152,7 @@ impl WorkerCore {
                 });
             }
             Verb::Start { class, body, on_disconnect, instance } => {
+                let lease = self.start_lease(now, &extensions);
                 // A driver that has declared no tags does not take the list.
                 if !extensions.is_empty() && self.extension_tags.contains_key(&class.name) {
                     self.start_extensions.insert(TaskId(id.clone()), extensions);
@@ -147,6 +160,9 @@ impl WorkerCore {
                 let start = Start { class, body, on_disconnect, instance };
                 self.traces.record(&id);
                 self.begin_task(now, TaskId(id.clone()), under, start);
+                if let Ok(Some(from)) = lease {
+                    self.grant_lease(now, &TaskId(id.clone()), from);
+                }
                 self.reply_immediately(id, link, Outcome::Done(codec::unit()));
             }
             Verb::Command { task, stream, sequence, body } => {

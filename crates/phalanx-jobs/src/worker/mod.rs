@@ -9,6 +9,7 @@
 //! return `None`. Call [`WorkerCore::handle_timeout`] once the time from [`WorkerCore::poll_timeout`] has
 //! passed. The caller owns the clock.
 
+mod attempt_leases;
 mod calls;
 mod lease;
 mod reports;
@@ -181,6 +182,8 @@ pub struct WorkerCore {
     reported_usage: Option<Usage>,
     reports: ReportSchedule,
     lease: Lease,
+    /// The zero of the clock that attempts' leases refer to. It is set when the clock is first read.
+    clock_origin: Option<Instant>,
     /// The number of running calls that are requests.
     running_requests: usize,
     transmits: VecDeque<Transmit>,
@@ -232,6 +235,7 @@ impl WorkerCore {
             reported_usage: None,
             reports: ReportSchedule::default(),
             lease: Lease::default(),
+            clock_origin: None,
             running_requests: 0,
             transmits: VecDeque::new(),
             events: VecDeque::new(),
@@ -378,6 +382,7 @@ impl WorkerCore {
         for call in self.earliest.expired(now, &self.running, |running| running.deadline) {
             self.cancel(&call, Reason::DeadlineExceeded);
         }
+        self.expire_leases(now);
         for task in self.tasks.abandoned(now) {
             self.stop_task(now, &task, now + DISCONNECT_GRACE);
         }

@@ -15,7 +15,7 @@ use self::orphans::OrphanKey;
 use self::versions::{RecordKey, Stable};
 use crate::end::{End, EndKind, StartFailure, StartFailureKind};
 use crate::event::{JobEvent, JobStatus};
-use crate::instance::{Change, Context, Instance};
+use crate::instance::{Change, Context, Instance, Resend};
 use crate::job_record::TaskIdentity;
 use crate::name::{Attempt, InstanceName, Tag};
 use crate::node::Found;
@@ -290,7 +290,11 @@ impl Job {
             return self.handle_started_late(tag, node, response, nodes, context.now);
         }
         let is_starting = instance.state() == InstanceState::Starting;
+        let is_resent = instance.resend == Some(Resend::InFlight);
+        instance.resend = instance.resend.map(|_| Resend::Done);
         match response {
+            // The previous supervisor's request may have started the task, which a new listing then shows.
+            Err(_) if is_resent => (instance.unresolved_since_listing, instance.wait_until) = (None, None),
             Ok(task) => {
                 let Some(place) = &mut instance.record.place else { return };
                 place.task = Some(task);
@@ -463,8 +467,12 @@ impl Job {
         // An attempt that replaced an outdated one might run the new version, so count it against the
         // update's `max_parallel`.
         let may_be_updated = instance.record.task_version > 0 && instance.is_outdated(&self.spec);
+        // The record of a later attempt was lost, as in a restore, and with it the version that the task runs.
+        let task_version =
+            if tag.attempt == instance.record.attempt { instance.record.task_version } else { 0 };
         instance.record = InstanceRecord {
             attempt: tag.attempt,
+            task_version,
             state: InstanceState::Pending,
             place: Some(place),
             ..instance.record.clone()
@@ -511,7 +519,10 @@ impl Job {
                 }
                 InstanceState::Unknown if !instance.has_task() => {
                     let may_run_twice = self.spec.restart.when == RestartWhen::Always;
-                    if may_run_twice || !instance.await_inherited_start(context.now) {
+                    let is_exclusive = self.spec.on_lost.stop_after().is_some();
+                    let is_awaited = is_exclusive && instance.await_late_start(context.now)
+                        || !may_run_twice && instance.await_inherited_start(context.now);
+                    if !is_awaited {
                         instance.miss_start(&self.spec, context);
                     }
                 }

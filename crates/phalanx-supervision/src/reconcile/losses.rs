@@ -29,6 +29,9 @@ pub(crate) fn check_workers(job: &mut Job, pass: &mut Pass<'_>) {
         job.workers_to_list.remove(&node);
     }
     for instance in job.instances.values_mut().filter(|instance| instance.state().is_live()) {
+        if instance.state() == InstanceState::Unknown && instance.durable >= instance.record.revision {
+            instance.lease_revoked_at.get_or_insert(pass.now);
+        }
         let is_withdrawable = instance.state() == InstanceState::Starting && !instance.is_start_sent;
         match presence(instance, pass) {
             Presence::Connected => request_listing(instance, pass),
@@ -87,6 +90,7 @@ fn request_listing(instance: &mut Instance, pass: &mut Pass<'_>) {
         pass.wake(until);
     } else if let Some(node) = instance.node() {
         instance.unresolved_since_listing = Some(pass.nodes.need_listing(node));
+        instance.listing_requested_at = Some(pass.now);
     }
 }
 
@@ -103,9 +107,10 @@ fn declare_lost_if_due(instance: &mut Instance, spec: &JobSpec, since: Instant, 
         // A task of an unknown version may have been started without `stop-after`.
         LostPolicy::StopAfter(_) if instance.record.task_version == 0 && !is_revoked => return false,
         LostPolicy::StopAfter(after) => {
-            // A supervisor that was suspended may have missed the worker's return, so count only from when it
-            // took over the instance.
-            let since = since.max(instance.since);
+            // The worker may have an owner that this node cannot reach. That owner renews the task's lease
+            // until it can read that the attempt is `Unknown`.
+            let Some(revoked_at) = instance.lease_revoked_at else { return false };
+            let since = since.max(revoked_at);
             (since + after + STOP_AFTER_MARGIN, "its worker is lost and stops the task on its own")
         }
         LostPolicy::Replace { lost_after } => (since + lost_after, "its worker has been lost for too long"),

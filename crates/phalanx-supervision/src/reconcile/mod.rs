@@ -35,8 +35,8 @@ pub const STARTS_IN_FLIGHT_MAX: usize = 64;
 pub const STOP_REPEAT: Duration = Duration::from_secs(15);
 
 /// The extra time that the supervisor waits beyond [`LostPolicy::StopAfter`](crate::LostPolicy::StopAfter)
-/// before it replaces a task. The margin is needed because the worker may notice the lost connection up to 15
-/// s later than the supervisor, and then gives the task a grace period.
+/// before it replaces a task. The margin is needed because the task's lease lasts 20 s longer than that
+/// duration, and the task then gets a grace period of 10 s.
 pub const STOP_AFTER_MARGIN: Duration = Duration::from_secs(45);
 
 /// How long a new supervisor waits for the first report of a worker before treating it as lost. Worker

@@ -5,7 +5,7 @@ use phalanx_base::NodeId;
 use crate::action::Action;
 use crate::backoff::hashed;
 use crate::event::JobEvent;
-use crate::instance::{Change, Instance};
+use crate::instance::{Change, Instance, Resend};
 use crate::job::Job;
 use crate::name::InstanceName;
 use crate::placement::{InstanceCounts, Obstacle};
@@ -184,9 +184,34 @@ fn report_waiting(job: &mut Job, waiting: Waiting, pass: &mut Pass<'_>) {
     });
 }
 
+/// Repeats each start of the previous supervisor that has not reached its worker, if it is still wanted as it was.
+fn resend(job: &mut Job, pass: &mut Pass<'_>) {
+    let is_due = |one: &&Instance| {
+        let is_current = one.record.task_version == job.spec.task_version && !one.record.replaces_lost;
+        one.resend == Some(Resend::Due)
+            && one.state() == InstanceState::Unknown
+            && !one.has_task()
+            && is_current
+    };
+    let due: Vec<_> = job.wanted(pass.nodes).filter(is_due).map(|one| one.record.instance.clone()).collect();
+    for name in due {
+        let Some(instance) = job.instances.get_mut(&name) else { continue };
+        let Some(Place { node, generation, .. }) = instance.record.place.clone() else { continue };
+        let (tag, class, body) = (instance.record.tag(), job.spec.class.clone(), job.spec.body.clone());
+        if !pass.enqueue(|| Action::Start { tag, node, generation, class, body, stop_after: None }) {
+            return;
+        }
+        instance.resend = Some(Resend::InFlight);
+    }
+}
+
 /// Sends a start request for each instance whose new attempt has been durably recorded.
 pub(crate) fn send(job: &mut Job, pass: &mut Pass<'_>) {
     let stop_after = job.spec.on_lost.stop_after();
+    // No lease is granted to an attempt that is `Unknown`.
+    if stop_after.is_none() {
+        resend(job, pass);
+    }
     let is_ready = |one: &&Instance| {
         one.state() == InstanceState::Starting && !one.is_start_sent && one.durable >= one.record.revision
     };

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use phalanx_base::Generation;
 use phalanx_supervision::{
-    Attempt, Count, EndKind, InstanceRecord, InstanceState, JobEvent, JobStatus, LostPolicy, Place,
-    ROUND_MIN, RestartWhen, STOP_AFTER_MARGIN, StartFailure, StartFailureKind, Supervisor, Tag, TaskName,
-    UNSEEN_GRACE,
+    Attempt, Count, EndKind, InstanceRecord, InstanceState, JobEvent, JobStatus, LATE_START_MAX, LostPolicy,
+    Place, ROUND_MIN, RestartWhen, STOP_AFTER_MARGIN, StartFailure, StartFailureKind, Supervisor, Tag,
+    TaskName, UNSEEN_GRACE,
 };
 
 use crate::common::{Outcome, World, id, replace_after, seconds, spec};
@@ -84,6 +84,49 @@ fn stop_after_policy_replaces_a_task_only_after_the_margin() {
     assert_eq!(world.starts.len(), 1);
     world.advance(seconds(2));
     assert_eq!(world.starts.len(), 2);
+}
+
+/// Control nodes renew the task's lease until the record says `Unknown`.
+#[test]
+fn stop_after_counts_from_when_the_loss_is_recorded() {
+    let mut job = spec(Count::Exactly(1));
+    job.on_lost = LostPolicy::StopAfter(seconds(30));
+    let mut world = World::new(&["a", "b"], job);
+    let first = world.node_of(0).unwrap();
+    world.set_holds_records(true);
+    world.lose(first.as_str());
+    world.advance(seconds(100));
+    world.set_holds_records(false);
+    world.advance(seconds(30) + STOP_AFTER_MARGIN - seconds(1));
+    assert_eq!(world.starts.len(), 1);
+    world.advance(seconds(2));
+    assert_eq!(world.starts.len(), 2);
+}
+
+#[test]
+fn stop_after_job_repeats_a_lost_start_only_when_it_can_no_longer_arrive() {
+    let mut job = spec(Count::Exactly(0));
+    job.on_lost = LostPolicy::StopAfter(seconds(10));
+    let mut world = World::new(&["a", "b"], job);
+    world.outcomes.push_back(Outcome::RequestLost);
+    world.change(|job| job.count = Count::Exactly(1));
+    world.advance(LATE_START_MAX - seconds(1));
+    assert_eq!((world.record(0).state, world.starts.len()), (InstanceState::Unknown, 1));
+    world.advance(seconds(30));
+    assert_eq!((world.record(0).state, world.starts.len()), (InstanceState::Running, 2));
+}
+
+#[test]
+fn new_supervisor_sends_a_recorded_start_that_its_predecessor_has_not() {
+    let mut world = World::new(&["a", "b"], spec(Count::Exactly(0)));
+    world.set_answers_listings(false);
+    world.outcomes.push_back(Outcome::RequestLost);
+    world.change(|job| job.count = Count::Exactly(1));
+    let recorded = (world.record(0).tag(), world.record(0).place.clone().unwrap().node);
+    world.take_over();
+    world.set_answers_listings(true);
+    world.advance(seconds(5));
+    assert_eq!((world.record(0).state, world.running(true)), (InstanceState::Running, vec![recorded]));
 }
 
 #[test]
@@ -227,7 +270,7 @@ fn task_without_a_record_is_found_and_stopped() {
         let mut world = World::new(&["a", "b", "c"], spec(Count::Exactly(1)));
         world.end_of(0, EndKind::Killed);
         world.advance(seconds(60));
-        let (tag, here) = (world.record(0).tag(), world.node_of(0).unwrap());
+        let (tag, here) = (world.record(0).tag(), world.record(0).place.clone().unwrap().node);
         assert_eq!(tag.attempt, Attempt(own));
         let other = id(if here == id("a") { "b" } else { "a" });
         // This call postpones the check for duplicate attempts, because only a periodic listing finds this

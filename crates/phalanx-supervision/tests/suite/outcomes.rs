@@ -121,9 +121,11 @@ fn a_new_supervisor_waits_for_a_start_that_the_previous_one_may_still_deliver() 
     world.set_answers_listings(false);
     world.change(|spec| spec.count = Count::Exactly(1));
     world.set_answers_listings(true);
+    // The repeated start is lost too.
+    world.outcomes.push_back(Outcome::RequestLost);
     world.take_over();
     world.advance(seconds(19));
-    assert_eq!(world.starts.len(), 1);
+    assert_eq!((world.starts.len(), world.record(0).attempt.0), (2, 1));
     world.advance(seconds(4));
     assert_eq!(world.node_of(0), Some(id("a")));
 }

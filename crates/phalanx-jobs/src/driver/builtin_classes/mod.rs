@@ -14,7 +14,7 @@ use crate::wire::ClassId;
 
 /// Registers the built-in classes that exist in wire version `wire` and returns their IDs.
 pub(super) fn register(jobs: &mut JobHandlers, inbox: &mpsc::Sender<Input>, wire: u16) -> Vec<ClassId> {
-    let operations = DrainHandler::new(inbox, jobs.drain_store.take());
+    let operations = DrainHandler::new(inbox);
     let mut names = vec![jobs.register_builtin::<Operations, _>(operations)];
     if wire >= 2 {
         let handler = TaskQueryHandler { inbox: inbox.downgrade() };

@@ -425,19 +425,23 @@ impl Driver {
         let task = new.task.clone();
         let on_disconnect = self.core.on_disconnect(&task).unwrap_or_default();
         let scope = self.tasks.spans.begin(&mut self.core, &task.0, "start", Some(class));
-        self.tasks.begin(job, on_disconnect, scope, new);
+        self.tasks.begin(job, on_disconnect, self.core.granted_lease(&task), scope, new);
         // The stop grace period may have been set while the task waited for an earlier attempt to end.
         self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));
     }
 
-    /// Answers a query about tasks. If the query changes a task's grace period for stopping, also passes the
+    /// Answers a query about tasks. If the query changes a task's stop grace period or lease, also passes the
     /// new value to the task's handler.
     pub(super) fn answer_query(&mut self, query: PendingQuery) {
         let changed = match &query {
             PendingQuery::Task(TaskQuestion::SetStopGrace { task, .. }, _) => Some(task.clone()),
             _ => None,
         };
+        let is_grant = matches!(query, PendingQuery::Task(TaskQuestion::GrantLeases { .. }, _));
         answer(&mut self.core, query);
+        if is_grant {
+            self.tasks.grant(|task| self.core.granted_lease(task));
+        }
         if let Some(task) = changed {
             self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));
         }

@@ -79,6 +79,7 @@ impl RunningTasks {
         &mut self,
         job: Arc<dyn AnyJob>,
         on_disconnect: OnDisconnect,
+        granted_lease: Option<Instant>,
         scope: Option<Scope>,
         new: NewTask,
     ) {
@@ -88,6 +89,7 @@ impl RunningTasks {
         let input = input.map(Arc::new);
         let stop_requested = Arc::new(AtomicBool::new(false));
         let deadlines = Arc::new(Deadlines::new(on_disconnect, self.lease));
+        granted_lease.inspect(|expiry| deadlines.grant(*expiry));
         let scope = scope.map(Arc::new);
         let track = |scope: &Arc<Scope>| self.spans.track_task(scope.trace(), job.name().name.into_owned());
         let traced = scope.as_ref().map(track);
@@ -117,10 +119,8 @@ impl RunningTasks {
         let (handler, abort) = abortable(run(job, parts, body, input.clone()));
         let (answers, ended, was_stop_requested) =
             (self.answers.clone(), abort.clone(), stop_requested.clone());
-        self.slots.insert(
-            task.clone(),
-            TaskSlot { signals, transfers, outgoing, stop_requested, deadlines, abort },
-        );
+        let slot = TaskSlot { signals, transfers, outgoing, stop_requested, deadlines, abort };
+        self.slots.insert(task.clone(), slot);
         self.spawn.spawn_user(Box::pin(async move {
             let end = handler.await.unwrap_or(TaskEnd::Stopped);
             // If the worker is shutting down, the task's program may keep running and still need its input.
@@ -159,6 +159,15 @@ impl RunningTasks {
     pub(super) fn renew(&mut self, lease: Instant) {
         self.lease = Some(lease);
         self.slots.values().for_each(|slot| slot.deadlines.renew(lease));
+    }
+
+    /// Passes the expiry time of each task's granted lease to its handler.
+    pub(super) fn grant(&self, granted_lease: impl Fn(&TaskId) -> Option<Instant>) {
+        for (task, slot) in &self.slots {
+            if let Some(expiry) = granted_lease(task) {
+                slot.deadlines.grant(expiry);
+            }
+        }
     }
 
     /// Kills a task immediately by dropping its future.

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use phalanx_base::{Generation, TraceParent};
-use phalanx_jobs::internal::{Extension, Extensions};
+use phalanx_jobs::internal::{Extension, Extensions, FencingToken};
 use phalanx_jobs::wire::{Instance, TaskId};
 use phalanx_jobs::{
     CallError, EncodedTask, JobClass, JobHandler, JobHandlers, Nothing, ProgramExit, Reason, Shelf, Signal,
@@ -39,6 +39,7 @@ struct Received {
     critical: Option<Critical>,
     optional: Option<Optional>,
     pinned: Option<PathBuf>,
+    fencing_token: Option<u64>,
 }
 
 enum Echo {}
@@ -72,7 +73,7 @@ impl JobHandler<Echo> for Handler {
         cx.set_end_extensions(list_of::<Critical>(&Number(9))).await.unwrap();
         let (list, pinned) = (cx.extensions(), cx.data().map(PathBuf::from));
         let (setting, critical, optional) = (list.get().unwrap(), list.get().unwrap(), list.get().unwrap());
-        Ok(Received { in_input, setting, critical, optional, pinned })
+        Ok(Received { in_input, setting, critical, optional, pinned, fencing_token: cx.fencing_token() })
     }
 
     fn extension_tags(&self) -> &'static [u16] {
@@ -172,6 +173,16 @@ async fn optional_extension_never_prevents_a_start() {
     for route in routes(&[]).await {
         let expected = Received { optional: route.is_new().then_some(Number(2)), ..Received::default() };
         assert_eq!(route.run(list_of::<Optional>(&Number(2))).await, Ok(expected), "{:?}", route.wires);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_nodes_do_without_fencing_tokens_and_leases() {
+    for route in routes(&[]).await {
+        let received = route.run(list_of(&FencingToken(7))).await.unwrap();
+        assert_eq!(received.fencing_token, route.is_new().then_some(7), "{:?}", route.wires);
+        let time = route.worker.grant_leases(None, Vec::new()).await.unwrap();
+        assert_eq!(time.is_some(), route.wires.last() == Some(&8), "{:?}", route.wires);
     }
 }
 

@@ -72,17 +72,17 @@ impl World {
     fn start(&mut self, tag: &Tag, node: &NodeId, generation: Generation) {
         let name = (tag.job.clone(), tag.instance.clone());
         let record = &self.records[&name];
-        assert_eq!(
-            (record.tag(), record.state),
-            (tag.clone(), InstanceState::Starting),
-            "the start was sent before its record was durable"
-        );
+        // A new supervisor repeats the start of an attempt whose state it does not know.
+        let is_recorded = matches!(record.state, InstanceState::Starting | InstanceState::Unknown)
+            && record.place.as_ref().is_some_and(|place| place.node == *node);
+        assert!(is_recorded && record.tag() == *tag, "{tag} was started before its record was durable");
         assert!(
             self.may_replace || !record.replaces_lost,
             "{tag} replaces a lost attempt while replacement is not allowed"
         );
         if let Some(before) = self.started.insert(name.clone(), tag.attempt) {
-            assert!(before < tag.attempt, "{tag} starts after attempt {before}");
+            let is_repeated = before == tag.attempt && record.state == InstanceState::Unknown;
+            assert!(before < tag.attempt || is_repeated, "{tag} starts after attempt {before}");
         }
         if let Some((until, version)) = self.backoffs.get(&name) {
             let is_new = self.spec.task_version > *version;
