@@ -35,7 +35,7 @@ pub use runtime::meter::{Meter, SystemMeter};
 pub use runtime::notice::Notice;
 pub use runtime::spawn::TokioSpawn;
 pub use runtime::store::{FileStore, FileStoreError, MemoryStore, Store, StoreError};
-pub use shared::certificates::{CertificateChangeError, CertificateStatus, Certificates, OperatorToken};
+pub use shared::certificates::public::*;
 pub use shared::cluster::Ownership;
 pub use shared::formation::Formation;
 pub use shared::sync_state::SyncState;
@@ -60,6 +60,9 @@ pub mod internal {
     pub use crate::shared::locations::Locations;
     pub use crate::shared::metadata::{MetadataHandle, SetError};
     pub use crate::shared::owned::{Authority, Owned, OwnershipChange, hashed_key};
+    pub use crate::shared::records::{
+        Record, RecordError, RecordObserver, RecordTable, Records, RecordsStatus, Write,
+    };
     pub use crate::shared::tables::{Mirror, TableSpec, table};
     pub use crate::{builtin_class, metric_definitions};
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use phalanx_base::{Boot, ClusterSeal, Generation, Labels, NodeId, Role, planted};
 use phalanx_discovery::{ClusterScope, Discover, DiscoverContext, DynDiscover};
 use phalanx_jobs::{
-    Dial, DrainKind, DrainStore, JobClass, JobHandler, JobHandlers, RegisterError, Tracer, WorkerIdentity,
-    WorkerService, WorkerSettings,
+    Dial, JobClass, JobHandler, JobHandlers, RegisterError, Tracer, WorkerIdentity, WorkerService,
+    WorkerSettings,
 };
 use phalanx_transport::{
     BindError, ClusterId, Credential, Endpoint, EndpointConfig, LocalNode, Login, WireRange,
@@ -30,7 +30,6 @@ use crate::runtime::notice::NoticeRegistry;
 use crate::runtime::spawn::NodeSpawn;
 use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
-use crate::runtime::stored_drain::StoredDrain;
 use crate::service::{Service, Services};
 
 /// The settings that a builder has collected. The first error is kept and returned by `start`.
@@ -175,8 +174,7 @@ impl Setup {
         let is_current_version = self.wire == WireRange::SUPPORTED;
         classes.extend(is_current_version.then(|| jobs.register_builtin::<MetricsClass, _>(metrics.clone())));
         classes.extend(certificate.map(|own| jobs.register_builtin::<CertificateClass, _>(own)));
-        let mut identity = WorkerIdentity { boot: boot.clone(), role, labels: self.labels, classes };
-        restore_drain(&environment, &store_writer, &mut identity, &mut jobs)?;
+        let identity = WorkerIdentity { boot: boot.clone(), role, labels: self.labels, classes };
         Ok(NodeContext {
             boot,
             endpoint,
@@ -208,26 +206,6 @@ fn endpoint_config(mut config: EndpointConfig, role: Role) -> EndpointConfig {
         (config.listen_tls, config.listen_websocket) = (false, false);
     }
     config
-}
-
-/// Enables persistent drains if the store is durable, and labels the node as drained if a drain is stored.
-fn restore_drain(
-    environment: &Environment,
-    store_writer: &StoreWriter,
-    identity: &mut WorkerIdentity,
-    jobs: &mut JobHandlers,
-) -> Result<(), StartError> {
-    if !environment.store.is_durable() {
-        return Ok(());
-    }
-    let drain = StoredDrain::load(environment.store.as_ref(), store_writer.clone(), &identity.boot.node)?;
-    if drain.is_drained() {
-        tracing::info!("this node is drained and accepts no tasks until you run `phalanx node ready`");
-        // If the label does not fit, the node still starts in standby.
-        DrainKind::Persistent.mark(&mut identity.labels);
-    }
-    jobs.persist_drains(Arc::new(drain));
-    Ok(())
 }
 
 /// The parameters for binding an endpoint.

@@ -28,7 +28,7 @@ pub(crate) async fn control(setup: Setup) -> Arc<Running> {
 
 pub(crate) async fn control_with(setup: Setup, options: ControlOptions) -> Arc<Running> {
     let node = setup.prepare(Role::Control).await.unwrap();
-    ControlContext::new(node, options, Arc::new(|_, _, _| {})).unwrap().run()
+    ControlContext::new(node, options, Arc::new(|_, _, _| {})).unwrap().run().await
 }
 
 pub(crate) async fn worker(setup: Setup) -> Arc<Running> {

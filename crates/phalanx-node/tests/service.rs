@@ -122,7 +122,7 @@ async fn start(secret: &Secret, name: &str, peer: Option<&Running>, stops: Stops
     let mut cx = ControlContext::new(node, options, Arc::new(|_, _, _| {})).expect("the preset is valid");
     Alarms::start(&mut cx, stops.clone());
     cx.add(Bell(stops));
-    cx.run()
+    cx.run().await
 }
 
 #[tokio::test(flavor = "multi_thread")]

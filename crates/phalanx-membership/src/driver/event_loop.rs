@@ -106,6 +106,7 @@ impl<S: DatagramSocket> EventLoop<S> {
                 self.leave_waiters.push(waiter);
                 self.core.leave(now);
             }
+            Some(Command::RemoveDead(reply)) => drop(reply.send(self.core.remove_dead(now))),
             Some(Command::Remove(node, reply)) => {
                 // The caller may have stopped waiting.
                 let _ = reply.send(self.core.remove(now, &node));

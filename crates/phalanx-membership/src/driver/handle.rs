@@ -19,6 +19,7 @@ pub(super) enum Command {
     Leave(oneshot::Sender<()>),
     /// Remove another node. The reply is sent at once.
     Remove(NodeId, oneshot::Sender<Result<(), RemoveError>>),
+    RemoveDead(oneshot::Sender<Vec<NodeId>>),
 }
 
 /// A handle to a running membership driver. Cheap to clone.
@@ -102,6 +103,15 @@ impl MembershipHandle {
     /// Returns [`Stopped`] if the driver has stopped.
     pub async fn move_to(&self, addresses: AddressList) -> Result<(), Stopped> {
         self.commands.send(Command::MoveTo(addresses)).await.map_err(|_| Stopped)
+    }
+
+    /// Removes all control nodes that are down, even without a majority, and returns their names. Only an operator can
+    /// know that they are not running behind a network partition.
+    #[doc(hidden)]
+    pub async fn remove_dead(&self) -> Result<Vec<NodeId>, Stopped> {
+        let (reply, removed) = oneshot::channel();
+        self.commands.send(Command::RemoveDead(reply)).await.map_err(|_| Stopped)?;
+        removed.await.map_err(|_| Stopped)
     }
 
     /// Removes another control node permanently. That node no longer counts towards majorities, and leaves

@@ -657,6 +657,20 @@ impl Membership {
         if !self.has_majority() {
             return Err(RemoveError::Minority);
         }
+        self.expel(now, node);
+        Ok(())
+    }
+
+    /// Removes the nodes that are down and still count toward a majority, even without one. Returns their names.
+    pub(crate) fn remove_dead(&mut self, now: Instant) -> Vec<NodeId> {
+        let view = self.view();
+        let dead = view.members.iter().filter(|member| member.liveness == Liveness::Down);
+        let dead: Vec<NodeId> = dead.map(|member| member.boot.node.clone()).collect();
+        dead.iter().for_each(|node| self.expel(now, node));
+        dead
+    }
+
+    fn expel(&mut self, now: Instant, node: &NodeId) {
         if let Some(record) = self.roster.write_tombstone(node, Standing::Removed).cloned() {
             self.roster_changed = true;
             // The recipients include the removed node, as long as it still has a link.
@@ -665,7 +679,6 @@ impl Membership {
             self.detector.handle_left(now, node, record.generation());
             self.after_input(now);
         }
-        Ok(())
     }
 
     /// If this node has a majority, marks the nodes that have been down for `gone_after` as gone, and turns

@@ -215,6 +215,13 @@ impl Metadata {
         self.table(table).map(|entry| (entry.key, entry.value)).collect()
     }
 
+    /// Returns each key with the Unix time in milliseconds of its last write, and its value unless it was removed.
+    #[doc(hidden)]
+    pub fn last_writes(&self) -> impl Iterator<Item = (Key, u64, Option<Bytes>)> {
+        let value = |key| self.value(key).map(|entry| entry.value.clone());
+        self.replica.winners().map(move |(key, record)| (key.clone(), record.timestamp.unix_ms, value(key)))
+    }
+
     /// Returns whether this node is in sync with its peers. The node must have [finished
     /// syncing](Self::has_asked). It also must not have been rejecting a peer's log for clock skew the whole
     /// time since it started.

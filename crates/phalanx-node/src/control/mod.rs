@@ -27,12 +27,13 @@ use crate::peering::operator::Operators;
 use crate::peering::operator_requests::OperatorClass;
 use crate::service::Service;
 use crate::setup::NodeContext;
-use crate::shared::certificates::{self, CertificateRegistry, Certificates, Issuer};
+use crate::shared::certificates::{self, CertificateRegistry, Certificates, Issuer, RevocationObserver};
 use crate::shared::cluster::{self, Ownership};
 use crate::shared::formation::{FORM_DEADLINE, FormationTracker};
 use crate::shared::locations::{self, Locations};
 use crate::shared::metadata::PendingMetadata;
 use crate::shared::owned::Owned;
+use crate::shared::records::{PendingRecords, RecordObserver, RecordTable};
 use crate::shared::state::{self, Discovered};
 use crate::shared::tables::{Mirror, TableSpec};
 use background::OwnershipTasks;
@@ -92,6 +93,7 @@ pub struct ControlContext {
     /// The sink for the named events of services.
     pub events: EventSink,
     metadata: PendingMetadata,
+    records: PendingRecords,
     ownership: OwnershipTasks,
     advertised: AdvertisedAddresses,
     lost_workers: mpsc::Receiver<LostWorker>,
@@ -115,8 +117,6 @@ impl ControlContext {
         let service = start_service(&node, handlers, &initial, locations.clone());
         let (owners_sender, ownership) = watch::channel(initial);
         let (metadata, pending) = PendingMetadata::new(node.environment.entropy.bits64());
-        let wall_clock = node.environment.wall_clock.clone();
-        let registry = CertificateRegistry::new(wall_clock, metadata.sync_state(), refuses_shared_key);
         let (operators, listener, operator_handler) = Operators::new();
         let (lost_sender, lost_workers) = mpsc::channel(LOST_WORKERS_MAX);
         let found = Discovered {
@@ -125,21 +125,30 @@ impl ControlContext {
             sync_state: metadata.sync_state(),
             expects_peers: !node.strategies.is_empty(),
         };
+        let (records, zone) = (PendingRecords::new(&node)?, options.zone);
+        let state = state::start(&node, zone, options.state_quota, gossip.clone(), records.mirror(), found);
+        let handle =
+            records.handle(&node, state.clone(), metadata.clone(), membership.view(), gossip.clone());
+        let (clock, sync_state) = (node.environment.wall_clock.clone(), metadata.sync_state());
+        let registry = CertificateRegistry::new(clock, sync_state, handle.status(), refuses_shared_key);
+        let NodeContext { cluster, endpoint, .. } = &node;
         let control = ControlSide {
-            state: state::start(&node, options.zone, options.state_quota, gossip.clone(), found),
+            state,
             service,
             membership,
             ownership,
             formation,
             certificates: Certificates::new(
-                &node.cluster,
-                &node.endpoint,
+                cluster,
+                endpoint,
                 metadata.clone(),
+                handle.clone(),
                 registry.clone(),
             ),
+            records: handle,
             metadata,
-            locations: locations.clone(),
-            registry: registry.clone(),
+            locations,
+            registry,
             gossip,
             lost_workers: lost_sender,
             operators,
@@ -149,11 +158,20 @@ impl ControlContext {
             signals: ShutdownSignals::default(),
         };
         let ownership = OwnershipTasks { forming, expected_controls, formation_sender, owners_sender };
-        let mut cx = Self { node, control, events, metadata: pending, ownership, advertised, lost_workers };
-        cx.mirrored_table(locations::TABLE, locations);
-        cx.mirrored_table(certificates::TABLE, registry);
+        let mut cx =
+            Self { node, control, events, metadata: pending, records, ownership, advertised, lost_workers };
+        cx.declare_own_tables();
         cx.class::<OperatorClass>(operator_handler);
         Ok(cx)
+    }
+
+    fn declare_own_tables(&mut self) {
+        self.mirrored_table(locations::TABLE, self.control.locations.clone());
+        let revocations = Arc::new(RevocationObserver(self.control.registry.clone()));
+        self.observed_table(certificates::PASSPORTS, self.control.registry.clone());
+        self.observed_table(certificates::REVOCATIONS, revocations.clone());
+        self.mirrored_table(certificates::GOSSIPED, revocations);
+        self.record_table(certificates::CREDENTIALS);
     }
 
     /// Declares a metadata table, which all control nodes replicate.
@@ -164,6 +182,17 @@ impl ControlContext {
     /// Declares a metadata table whose changes are applied to `mirror`.
     pub fn mirrored_table(&mut self, table: TableSpec, mirror: Arc<dyn Mirror>) {
         self.metadata.tables.add(table, Some(mirror));
+    }
+
+    /// Declares a table of [durable records](ControlSide::records).
+    pub fn record_table(&mut self, table: RecordTable) {
+        self.records.add(table, &mut self.metadata.tables);
+    }
+
+    /// Declares a table of durable records whose changes are passed to `observer`.
+    pub fn observed_table(&mut self, table: RecordTable, observer: Arc<dyn RecordObserver>) {
+        self.record_table(table);
+        self.records.observe(table, observer);
     }
 
     /// Registers the handler of a [built-in class](crate::builtin_class), which other nodes then call on this
@@ -199,14 +228,27 @@ impl ControlContext {
     }
 
     /// Starts the kernel's tasks, and returns the running node.
-    pub fn run(self) -> Arc<Running> {
-        let Self { node: mut cx, control, events, metadata, ownership, advertised, lost_workers } = self;
-        let view = control.membership.view();
+    pub async fn run(self) -> Arc<Running> {
+        let Self {
+            node: mut cx,
+            control,
+            events,
+            mut metadata,
+            records,
+            ownership,
+            advertised,
+            lost_workers,
+        } = self;
+        let (view, formation) = (control.membership.view(), control.formation.clone());
+        let start_records = records.finish(&cx, &mut metadata.tables, control.records.clone(), formation);
         let metadata = metadata.into_driver(cx.boot.clone(), &cx.environment, cx.store_writer.clone(), view);
+        start_records();
         let (context, strategies) = (cx.discover_context(), std::mem::take(&mut cx.strategies));
         let (discovery_sender, discovery) = watch::channel(Arc::default());
         let (running, forget_requests) = cx.into_node(Some(control), None, discovery, events);
         let node = &running.0;
+        // Certificates are checked against the replica, so it opens before any link.
+        node.control().state.opened().await;
         node.spawn.spawn(Box::pin(node.clone().follow_secrets()));
         background::publish_locations(node);
         node.spawn.spawn(Box::pin(metadata.run()));
@@ -217,6 +259,7 @@ impl ControlContext {
         node.spawn.spawn(Box::pin(background::forget_workers(node.clone(), forget_requests)));
         let ControlSide { certificates, service, .. } = node.control();
         node.spawn.spawn(Box::pin(Issuer::new(certificates.clone(), service.clone()).run()));
+        node.spawn.spawn(Box::pin(certificates.clone().reconcile_revocations()));
         running
     }
 }

@@ -110,7 +110,7 @@ impl Node {
         let own = view.roster.entries().iter().find(|entry| entry.node == self.boot.node);
         let is_leaving =
             own.is_some_and(|own| matches!(own.state, RosterState::Draining | RosterState::Gone));
-        let is_synced = control.metadata.sync_state().borrow().is_whole;
+        let is_synced = control.records.sync_state().borrow().is_whole;
         control.formation.borrow().is_formed() && is_synced && !is_leaving
     }
 }

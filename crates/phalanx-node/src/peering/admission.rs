@@ -28,8 +28,19 @@ impl Node {
     /// Starts serving a new link. The link is closed instead if a preferred link to the same peer already
     /// exists, or if another node already uses the peer's name.
     pub(crate) fn adopt(self: Arc<Self>, link: Link) {
+        // A node that has never caught up may not know that the peer's certificate is revoked.
+        if link.passport().is_some() && self.control.as_ref().is_some_and(|it| !it.registry.is_known()) {
+            return self.spawn.clone().spawn(Box::pin(async move {
+                if self.control().registry.hold(&link).await {
+                    self.adopt(link);
+                }
+            }));
+        }
         if link.peer().role == Role::Operator {
             return self.serve_operator(link);
+        }
+        if self.control.as_ref().is_some_and(|control| !control.records.admit(&link)) {
+            return;
         }
         // Check the certificate before the name, so that an unauthorized worker cannot disturb the name's
         // holder.

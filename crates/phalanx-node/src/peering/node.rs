@@ -41,6 +41,7 @@ use crate::shared::formation::Formation;
 use crate::shared::locations::Locations;
 use crate::shared::metadata::MetadataHandle;
 use crate::shared::owned::Owned;
+use crate::shared::records::Records;
 use crate::shared::state;
 
 /// How long shutdown waits for peers to receive pending data before it closes the links.
@@ -71,10 +72,12 @@ pub struct ControlSide {
     pub ownership: watch::Receiver<Ownership>,
     /// Whether the expected control nodes have joined.
     pub formation: watch::Receiver<Formation>,
-    /// The tables that all control nodes replicate.
+    /// The tables that the control nodes gossip.
     pub metadata: MetadataHandle,
     /// The state that the control nodes replicate with Raft.
     pub state: Consensus,
+    /// The durable tables of the services.
+    pub records: Records,
     /// The control node that hosts each worker.
     pub locations: Arc<Locations>,
     /// The handle for issuing and revoking certificates.
@@ -94,7 +97,8 @@ pub struct ControlSide {
 impl ControlSide {
     /// Returns a tracker of the keys that this node owns. `ring_key` maps a key to its position on the ring.
     pub fn owned<K: Ord>(&self, ring_key: fn(&K) -> NodeId) -> Owned<K> {
-        Owned::new(self.ownership.clone(), self.membership.view(), self.metadata.sync_state(), ring_key)
+        let (view, state) = (self.membership.view(), self.state.status_changes());
+        Owned::new(self.ownership.clone(), view, self.metadata.sync_state(), state, ring_key)
     }
 
     /// Subscribes to the workers that operators tell the cluster to forget, at any control node.

@@ -14,7 +14,6 @@ pub(crate) mod spawn;
 pub(crate) mod store;
 pub(crate) mod store_writer;
 pub(crate) mod stored;
-pub(crate) mod stored_drain;
 pub(crate) mod tally;
 pub(crate) mod timer;
 pub(crate) mod user_threads;

@@ -11,7 +11,7 @@ pub(crate) const PEERS: &str = "peers";
 pub(crate) const OWNER: &str = "owner";
 pub(crate) const SERVED: &str = "served";
 pub(crate) const METADATA: &str = "metadata";
+/// The number of the format of the services' records. Absent while they are in the value [`METADATA`].
+pub(crate) const RECORDS: &str = "records";
 /// A worker's certificate and private key.
 pub(crate) const LOGIN: &str = "login";
-/// The store key for a drain that must stay in effect after the worker restarts.
-pub(crate) const DRAIN: &str = "drain";

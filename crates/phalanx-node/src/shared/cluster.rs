@@ -52,9 +52,13 @@ impl Ownership {
         self.0.placement()
     }
 
-    /// Returns whether this node is the acting owner of `key`.
-    pub(crate) fn is_local(&self, key: &NodeId) -> bool {
-        self.acting_owner(key).is_some_and(|owner| self.0.is_me(&owner))
+    /// Returns whether this node is the acting owner of `key`, if the nodes in `avoided` are passed over.
+    pub(crate) fn is_local(&self, key: &NodeId, avoided: &[NodeId]) -> bool {
+        let Some(acting) = self.0.acting(key) else { return false };
+        let standbys = acting.standbys.iter().map(|standby| &standby.node);
+        let mut candidates =
+            std::iter::once(&acting.node).chain(standbys.filter(|node| !self.0.is_down(node)));
+        self.0.is_me(candidates.find(|node| !avoided.contains(node)).unwrap_or(&acting.node))
     }
 
     /// Returns whether this node is leaving the cluster and no longer owns any workers.

@@ -1,8 +1,5 @@
-//! State that all control nodes share: cluster formation, worker ownership, and the replicated metadata
-//! tables.
-//!
-//! Each table has a module that declares it and defines its records. `tables` collects them, and `metadata`
-//! replicates them.
+//! State that all control nodes share: cluster formation, worker ownership, the gossiped `metadata` with its
+//! `tables`, and the durable `records`, which live in the cluster `state`.
 
 pub(crate) mod certificates;
 pub(crate) mod cluster;
@@ -13,6 +10,7 @@ pub(crate) mod locations;
 pub(crate) mod metadata;
 pub(crate) mod owned;
 pub(crate) mod owners;
+pub(crate) mod records;
 pub(crate) mod state;
 pub(crate) mod sync_state;
 pub(crate) mod tables;

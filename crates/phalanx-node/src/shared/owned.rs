@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use phalanx_base::NodeId;
+use phalanx_consensus::StateStatus;
 use phalanx_membership::ClusterView;
 use tokio::sync::watch;
 
@@ -40,6 +41,7 @@ pub struct Owned<K> {
     ownership: watch::Receiver<Ownership>,
     view: watch::Receiver<Arc<ClusterView>>,
     sync_state: watch::Receiver<SyncState>,
+    state: watch::Receiver<StateStatus>,
     ring_key: fn(&K) -> NodeId,
     is_kept_while_syncing: bool,
     keys: BTreeSet<K>,
@@ -50,9 +52,18 @@ impl<K: Ord> Owned<K> {
         ownership: watch::Receiver<Ownership>,
         view: watch::Receiver<Arc<ClusterView>>,
         sync_state: watch::Receiver<SyncState>,
+        state: watch::Receiver<StateStatus>,
         ring_key: fn(&K) -> NodeId,
     ) -> Self {
-        Self { ownership, view, sync_state, ring_key, is_kept_while_syncing: false, keys: BTreeSet::new() }
+        Self {
+            ownership,
+            view,
+            sync_state,
+            state,
+            ring_key,
+            is_kept_while_syncing: false,
+            keys: BTreeSet::new(),
+        }
     }
 
     /// Keeps the keys that the node already owns while it syncs its metadata again. By default it loses them.
@@ -68,6 +79,7 @@ impl<K: Ord> Owned<K> {
             biased;
             changed = self.ownership.changed() => changed.ok().map(|()| OwnershipChange::Cluster),
             changed = self.sync_state.changed() => changed.ok().map(|()| OwnershipChange::Sync),
+            Ok(()) = self.state.changed() => Some(OwnershipChange::Cluster),
             changed = self.view.changed() => changed.ok().map(|()| OwnershipChange::Cluster),
         }
     }
@@ -82,9 +94,10 @@ impl<K: Ord> Owned<K> {
         }
     }
 
-    /// Returns whether the ring assigns `key` to this node, whatever the node's authority.
+    /// Returns whether the ring assigns `key` to this node, whatever the node's authority. A node that cannot use its
+    /// replica of the cluster state could record nothing, so its keys go to their standbys.
     pub fn is_assigned(&self, key: &K) -> bool {
-        self.ownership.borrow().is_local(&(self.ring_key)(key))
+        self.ownership.borrow().is_local(&(self.ring_key)(key), &self.state.borrow().failing)
     }
 
     /// Returns whether this node owns `key` now.
@@ -140,7 +153,13 @@ mod tests {
         until("the node owns the ring", async || side.owned(NodeId::clone).owns(&key("a"))).await;
         let (view, view_receiver) = watch::channel(side.membership.view().borrow().clone());
         let (sync_state, sync_receiver) = watch::channel(*side.metadata.sync_state().borrow());
-        let mut strict = Owned::new(side.ownership.clone(), view_receiver, sync_receiver, NodeId::clone);
+        let mut strict = Owned::new(
+            side.ownership.clone(),
+            view_receiver,
+            sync_receiver,
+            side.state.status_changes(),
+            NodeId::clone,
+        );
         let mut kept = strict.clone().kept_while_syncing();
         let (none, first, both) = (BTreeSet::new(), BTreeSet::from([key("a")]), [key("a"), key("b")]);
 

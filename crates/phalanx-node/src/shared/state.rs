@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::{Boot, Lane, NodeId, Role, Spawn};
-use phalanx_consensus::internal::{Consensus, ControlNodes, Network, RequestError, Settings};
+use phalanx_consensus::internal::{Consensus, ControlNodes, Mirror, Network, RequestError, Settings};
 use phalanx_consensus::{StateMode, StateStatus};
 use phalanx_jobs::Stream;
 use phalanx_jobs::wire::Frame;
@@ -26,7 +26,7 @@ use crate::runtime::store::StateDisk;
 use crate::setup::NodeContext;
 
 /// The first wire version whose control nodes have cluster state.
-const STATE_SINCE: u16 = 8;
+pub(crate) const STATE_SINCE: u16 = 8;
 
 /// The longest probe timeout of the membership presets for one site. A node that allows more is far from its peers,
 /// and doubles its Raft timeouts.
@@ -54,6 +54,7 @@ pub(crate) fn start(
     zone: String,
     quota: u64,
     gossip: Gossip,
+    mirror: Arc<dyn Mirror>,
     found: Discovered,
 ) -> Consensus {
     let (nodes, wall_clock) = (watch::Sender::default(), node.environment.wall_clock.clone());
@@ -63,6 +64,7 @@ pub(crate) fn start(
         quota,
         time_scale: if node.config.membership.probe_rtt > NEARBY_ROUND_TRIP { 2 } else { 1 },
         disk: Arc::new(StateDisk(node.environment.store.clone())),
+        mirror: Some(mirror),
         network: Arc::new(Links(gossip)),
         nodes: nodes.subscribe(),
         spawn: node.spawn.clone(),

@@ -4,13 +4,15 @@ use phalanx_metadata::Metadata;
 
 const MINUTE_MS: i64 = 60_000;
 
-/// The sync state of a control node's replica of the cluster metadata: jobs, their instances, and labels.
+/// The sync state of a control node's copy of the cluster's shared data, such as jobs, labels and worker locations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct SyncState {
     /// Whether the initial metadata sync has finished. It finishes when this node has received everything
     /// from all live control nodes, cannot reach a majority, or has waited for ten seconds. Until then the
     /// node shows its stored state, which may be stale. The node syncs again when it regains a majority.
+    ///
+    /// The node must also have tried to catch up with the cluster state. Without a quorum, a stored replica suffices.
     ///
     /// A node whose clock is far behind rejects other nodes' records. If this node has rejected all of them
     /// since it started, this field stays false until a clock is corrected.

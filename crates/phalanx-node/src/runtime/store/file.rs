@@ -10,14 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
 
 use redb::backends::FileBackend;
-use redb::{
-    Database, DatabaseError, ReadableDatabase, StorageBackend, StorageError, TableDefinition, TableHandle,
-};
+use redb::{Database, DatabaseError, StorageBackend, StorageError};
 
 use super::held_file::HeldFile;
-use super::{Store, StoreError, permissions};
-
-const VALUES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
+use super::{Store, StoreError, format, permissions};
 
 /// The maximum number of damaged store files that are set aside next to the store, each under a numbered
 /// name.
@@ -49,6 +45,20 @@ pub enum FileStoreError {
         path: PathBuf,
         /// A description of the damage.
         reason: String,
+    },
+    /// A later version of Phalanx has written the file. It is left in place.
+    #[error(
+        "{}: the store has format {format}, and this version reads formats up to {}; run the later \
+         version of Phalanx that wrote it",
+        path.display(),
+        format::LATEST
+    )]
+    #[non_exhaustive]
+    LaterFormat {
+        /// The path of the store file.
+        path: PathBuf,
+        /// The file's format number.
+        format: u32,
     },
     /// Reading or writing the file failed. The error may be temporary.
     #[error("{}: {error}", path.display())]
@@ -235,10 +245,11 @@ impl FileStore {
             created => created,
         };
         let database = created.map_err(|error| self.unusable(error))?;
-        match is_store(&database) {
-            Ok(true) => Ok(database),
-            Ok(false) => Err(self.damaged("the database belongs to another program".to_owned())),
-            Err(failed) => Err(self.failed(failed)),
+        match format::detect(&database) {
+            Ok(Some(..=format::LATEST)) => Ok(database),
+            Ok(Some(format)) => Err(FileStoreError::LaterFormat { path: self.path.clone(), format }),
+            Ok(None) => Err(self.damaged("the database belongs to another program".to_owned())),
+            Err(error) => Err(self.failed(error.into())),
         }
     }
 
@@ -287,42 +298,18 @@ pub(super) fn move_aside(path: &Path) -> io::Result<PathBuf> {
     Ok(free)
 }
 
-/// Returns whether the database is a Phalanx store and not another program's. An empty database counts as a
-/// store.
-fn is_store(database: &Database) -> Result<bool, OperationError> {
-    let transaction = database.begin_read()?;
-    let mut is_empty = true;
-    for table in transaction.list_tables()? {
-        if table.name() == VALUES.name() {
-            return Ok(transaction.open_table(VALUES).is_ok());
-        }
-        is_empty = false;
-    }
-    Ok(is_empty)
-}
-
-fn read(database: &Database, name: &str) -> Result<Option<Vec<u8>>, OperationError> {
-    let transaction = database.begin_read()?;
-    let table = match transaction.open_table(VALUES) {
-        Ok(table) => table,
-        Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
-        Err(error) => return Err(error.into()),
-    };
-    let value = table.get(name)?;
-    Ok(value.map(|value| value.value().to_vec()))
-}
-
 impl Store for FileStore {
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        self.run(|database| read(database, name))
+        self.run(|database| Ok(format::read(database, name)?))
     }
 
     fn write(&self, name: &str, value: &[u8]) -> Result<(), StoreError> {
-        self.run(|database| {
-            let transaction = database.begin_write()?;
-            transaction.open_table(VALUES)?.insert(name, value)?;
-            Ok(transaction.commit()?)
-        })
+        self.run(|database| Ok(format::write(database, name, value)?))
+    }
+
+    fn raise_format(&self, keeps_backup: bool) -> Result<(), StoreError> {
+        let backup = keeps_backup.then(|| self.state_path.with_extension("format-1"));
+        self.run(|database| Ok(format::raise(database, backup.as_deref())?))
     }
 
     fn state_path(&self) -> Option<PathBuf> {

@@ -1,6 +1,7 @@
 //! A node's persistent state: a few named values, each written atomically.
 
 mod file;
+mod format;
 mod held_file;
 mod permissions;
 mod state_disk;
@@ -36,8 +37,8 @@ pub trait Store: Send + Sync + 'static {
     /// Returns [`StoreError`] if the value was not written. The previous value is unchanged.
     fn write(&self, name: &str, value: &[u8]) -> Result<(), StoreError>;
 
-    /// Returns whether values survive a restart of the process. A node whose store is not durable refuses a
-    /// persistent drain, and does not vote in a quorum.
+    /// Returns whether values survive a restart of the process. A node whose store is not durable does not
+    /// vote in a quorum.
     fn is_durable(&self) -> bool {
         true
     }
@@ -47,6 +48,16 @@ pub trait Store: Send + Sync + 'static {
     #[doc(hidden)]
     fn state_path(&self) -> Option<PathBuf> {
         None
+    }
+
+    /// Makes versions before 0.1.13 refuse this store, because they would ignore the cluster state. If
+    /// `keeps_backup`, first saves a copy that they can open. Does nothing the second time. Blocks.
+    ///
+    /// # Errors
+    /// Returns [`StoreError`] if the format may be unchanged. The store remains usable.
+    #[doc(hidden)]
+    fn raise_format(&self, _keeps_backup: bool) -> Result<(), StoreError> {
+        Ok(())
     }
 }
 

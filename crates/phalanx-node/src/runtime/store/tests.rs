@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 
 use proptest::prelude::*;
 use redb::backends::{FileBackend, InMemoryBackend};
-use redb::{BackendError, Database, StorageBackend, TableDefinition};
+use redb::{BackendError, Database, ReadableDatabase, StorageBackend, TableDefinition, TableError};
 
 use super::file::{FileStore, FileStoreError};
 use super::{MemoryStore, Store, StoreError};
@@ -295,6 +295,77 @@ fn store_file_is_restricted_to_its_owner() {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o664)).unwrap();
     assert_eq!(FileStore::open(&path).unwrap().read("a").unwrap().unwrap(), b"1");
     assert_eq!(mode(), 0o600);
+}
+
+/// Reads a value as version 0.1.0 does. Version 0.1.12 opens the same table to recognize a store.
+fn read_as_released(path: &Path, name: &str) -> Result<Option<Vec<u8>>, TableError> {
+    let database = Database::open(path).unwrap();
+    match database.begin_read().unwrap().open_table(TableDefinition::<&str, &[u8]>::new("values")) {
+        Err(TableError::TableDoesNotExist(_)) => Ok(None),
+        table => Ok(table?.get(name)?.map(|value| value.value().to_vec())),
+    }
+}
+
+#[test]
+fn released_versions_refuse_format_2_and_read_its_backup() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, backup) = (directory.path().join("node.redb"), directory.path().join("node.redb.format-1"));
+    fs::write(directory.path().join("node.redb.format-1.partial"), b"left by a crash").unwrap();
+    let store = FileStore::open(&path).unwrap();
+    store.write("a", b"old").unwrap();
+    store.raise_format(true).unwrap();
+    store.write("b", b"new").unwrap();
+    store.raise_format(true).unwrap();
+    drop(store);
+
+    assert!(read_as_released(&path, "a").is_err());
+    assert_eq!(read_as_released(&backup, "a").unwrap().unwrap(), b"old");
+    assert_eq!(read_as_released(&backup, "b").unwrap(), None, "the second call must keep the backup");
+    assert_eq!(fs::metadata(&backup).unwrap().mode() & 0o777, 0o600);
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2);
+    let store = FileStore::open(&path).unwrap();
+    assert_eq!(["a", "b"].map(|name| store.read(name).unwrap().unwrap()), [b"old", b"new"]);
+}
+
+#[test]
+fn empty_store_is_raised_without_a_backup() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.redb");
+    FileStore::open(&path).unwrap().raise_format(false).unwrap();
+    assert!(read_as_released(&path, "a").is_err());
+    assert_stores_values(&FileStore::open(&path).unwrap());
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+}
+
+#[test]
+fn interrupted_raise_keeps_the_values() {
+    for remaining_ops in 0..12 {
+        let (disk, file) = (Arc::new(Disk::default()), Arc::new(InMemoryBackend::new()));
+        let store = disk.in_memory(&file);
+        store.write("a", b"1").unwrap();
+        disk.set_remaining_ops(remaining_ops);
+        let _ = store.raise_format(false);
+        drop(store);
+        disk.set_remaining_ops(UNLIMITED);
+        let store = disk.in_memory(&file);
+        assert_eq!(store.read("a").unwrap().unwrap(), b"1");
+        store.raise_format(false).unwrap();
+        assert_eq!(store.read("a").unwrap().unwrap(), b"1");
+    }
+}
+
+#[test]
+fn later_format_is_refused_and_not_replaced() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.redb");
+    let database = Database::create(&path).unwrap();
+    let transaction = database.begin_write().unwrap();
+    transaction.open_table(TableDefinition::<(), u32>::new("values")).unwrap().insert((), 3).unwrap();
+    transaction.commit().unwrap();
+    drop(database);
+    let error = FileStore::open_or_replace(&path).unwrap_err();
+    assert!(matches!(error.0.downcast_ref(), Some(FileStoreError::LaterFormat { format: 3, .. })), "{error}");
+    assert!(error.to_string().contains("later version"), "{error}");
 }
 
 /// The values written to a sample store, and the resulting file contents.

@@ -1,7 +1,7 @@
 //! Issues certificates to the workers linked to this node: the first in exchange for an invitation, then a
 //! renewal each week.
 //!
-//! The worker stores its certificate before the record is written to the cluster metadata, so a crash of
+//! The worker stores its certificate before the record is written to the cluster state, so a crash of
 //! either node in between does no harm. Either the invitation is still valid, or the worker presents a
 //! certificate that has no record yet and the record is written then.
 
@@ -17,13 +17,14 @@ use phalanx_jobs::{CallOptions, ControlService, WorkerHandle};
 use phalanx_transport::{Certificate, CertificateKind};
 use tokio::time::{Instant, sleep};
 
-use super::record::Record;
-use super::{Certificates, key_of, until};
+use super::record::{InvalidReason, Origin, Record};
+use super::{CertificateChangeError, Certificates, PASSPORTS, until};
 use crate::link::certificate::{CertificateClass, CertificateRequest, CertificateResponse};
 use crate::runtime::timer;
+use crate::shared::records::Write;
 
 /// The lifetime of a worker's certificate.
-pub(super) const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
 /// The maximum number of certificates being issued concurrently.
 const IN_FLIGHT_MAX: usize = 32;
@@ -56,10 +57,8 @@ impl Issuer {
     /// Issues certificates until the node stops.
     pub(crate) async fn run(mut self) {
         let mut secrets = self.certificates.credential.changes();
-        // Sync first, or a name that was revoked while this node was down could get a certificate.
-        self.certificates.metadata.wait_caught_up().await;
+        self.certificates.records.wait_settled().await;
         loop {
-            self.certificates.revoke_again().await;
             self.start();
             let retry_at = self.failed.values().min().copied();
             tokio::select! {
@@ -108,27 +107,69 @@ impl Issuer {
 }
 
 impl Certificates {
-    /// Restores certificate revocations that were overwritten. That happens when another node renews a
-    /// certificate before it learns of the revocation.
-    async fn revoke_again(&self) {
-        for (name, record) in self.registry.take_overruled() {
-            let Ok(name) = NodeId::new(&name) else { continue };
-            if let Err(error) = self.write(&name, &record).await {
-                tracing::warn!(%name, %error, "cannot restore a revocation that a renewal overwrote; revoke the name again");
+    /// Catches up, and records `presented` if it is a new invitation or the name has no record. That bars the
+    /// name from using the shared key, and closes any link that did.
+    async fn claim(&self, presented: &Certificate) -> Result<(), CertificateChangeError> {
+        let (name, is_invitation) = (presented.name.as_str(), presented.kind == CertificateKind::Invitation);
+        let write = || {
+            let (former, revision) = self.current(name);
+            if former.as_ref().is_some_and(|former| former.revokes(presented))
+                || is_invitation && self.validate_invitation(presented) == Err(InvalidReason::Revoked)
+            {
+                return Err(InvalidReason::Revoked.into_error(presented));
             }
-        }
+            let is_new = |former: &Record| is_invitation && presented.issued_unix_ms > former.since_unix_ms;
+            if !former.as_ref().is_none_or(is_new) {
+                return Ok((Write::new(), ()));
+            }
+            let mut record = Record::new(presented.clone());
+            // The record must outlast the certificate that it replaces.
+            record.until_unix_ms = record.until_unix_ms.max(former.map_or(0, |former| former.until_unix_ms));
+            if is_invitation {
+                let secret = self.registry.secret_of(presented).unwrap_or_else(|| self.control_public());
+                record.origin = self.origin_of(presented, secret);
+            }
+            let write = self.prune_records(name)?.if_revision(PASSPORTS, name, revision);
+            Ok((write.put(PASSPORTS, name, record.encode()), ()))
+        };
+        self.records.update(write).await
+    }
+
+    /// Records a certificate that the worker has stored, and that the secret `signer` has signed. Closes the
+    /// worker's link if another worker has used the same invitation.
+    async fn record_certificate(
+        &self,
+        presented: &Certificate,
+        certificate: &Certificate,
+        signer: [u8; 32],
+    ) -> Result<(), CertificateChangeError> {
+        let name = presented.name.as_str();
+        let write = || {
+            let (former, revision) = self.current(name);
+            let record = match &former {
+                Some(former) if former.revokes(presented) => {
+                    return Err(InvalidReason::Revoked.into_error(presented));
+                }
+                Some(former) if former.is_renewed_by(certificate) => former.renewed(certificate.clone()),
+                Some(former) if presented.issued_unix_ms < former.since_unix_ms => {
+                    self.registry.close_links(presented, InvalidReason::Used);
+                    return Err(InvalidReason::Used.into_error(presented));
+                }
+                _ => Record::new(certificate.clone()),
+            };
+            let origin = former.filter(|former| !former.is_revoked).map(|former| former.origin);
+            let origin = Origin { secret: Some(signer), ..origin.unwrap_or_default() };
+            let write = Write::new().if_revision(PASSPORTS, name, revision);
+            Ok((write.put(PASSPORTS, name, Record { origin, ..record }.encode()), ()))
+        };
+        self.records.update(write).await
     }
 
     /// Issues a new certificate to a worker. `presented` is the certificate or invitation with which the
     /// worker authenticated.
     async fn issue(&self, worker: &WorkerHandle, presented: &Arc<Certificate>) -> Result<(), String> {
         let name = &presented.name;
-        if self.registry.record(name.as_str()).is_none() {
-            // Writing the record bars this name from using the shared key, and closes any link that did.
-            self.ensure_capacity(name).await.map_err(|error| error.to_string())?;
-            let record = Record::new(Certificate::clone(presented));
-            self.write(name, &record).await.map_err(|error| error.to_string())?;
-        }
+        self.claim(presented).await.map_err(|error| error.to_string())?;
         let CertificateResponse::Key { key, signature } =
             send_request(worker, &CertificateRequest::Key).await?
         else {
@@ -163,21 +204,16 @@ impl Certificates {
             }
         };
         match send_request(worker, &request).await? {
-            CertificateResponse::Installed => self.registry.set_secret(presented, signer),
+            CertificateResponse::Installed => {}
             CertificateResponse::Refused(why) => return Err(why),
             CertificateResponse::Key { .. } => {
                 return Err("the worker did not confirm that it stored the certificate".to_owned());
             }
         }
-        let record = match self.registry.record(name.as_str()) {
-            Some(record) if record.revokes(presented) => {
-                return Err("the name was revoked in the meantime".to_owned());
-            }
-            Some(record) if record.is_renewed_by(&certificate) => record.renewed(certificate),
-            _ => Record::new(certificate),
-        };
+        self.registry.set_secret(presented, signer);
+        self.record_certificate(presented, &certificate, signer).await.map_err(|error| error.to_string())?;
         tracing::info!(worker = %name, "issued a new certificate to the worker");
-        self.metadata.set(key_of(name), record.encode().into()).await.map_err(|error| error.to_string())
+        Ok(())
     }
 }
 

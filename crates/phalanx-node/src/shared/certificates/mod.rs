@@ -1,35 +1,55 @@
 //! Certificates of operators and workers. Any control node can issue or revoke one, and all of them know
 //! which are valid.
 //!
-//! `record` holds the validation rules, `registry` the local copy of the table, and `issuer` the task that
-//! issues workers' certificates.
+//! `record` holds the validation rules, `registry` the local copy of the tables, `issued` the records of tokens
+//! and invitations, and `issuer` the task that issues workers' certificates.
 
+mod horizon;
+mod issued;
 mod issuer;
 mod record;
 mod registry;
+mod revocations;
+#[cfg(test)]
+mod tests;
 mod token;
+
+/// The items that the crate exports.
+pub(crate) mod public {
+    pub use super::issued::{CredentialState, CredentialStatus};
+    pub use super::record::CertificateStatus;
+    pub use super::token::OperatorToken;
+    pub use super::{CertificateChangeError, Certificates};
+}
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
-use phalanx_metadata::{Key, Rule};
 use phalanx_transport::{
     Certificate, CertificateError, CertificateKind, Credential, Endpoint, Permissions, SignedCertificate,
 };
 
 use super::metadata::{MetadataHandle, SetError};
-use super::tables::{TableSpec, table};
+use super::records::{RecordError, RecordTable, Records, Write};
 pub(crate) use issuer::Issuer;
-pub use record::CertificateStatus;
-use record::{InvalidReason, RENEWAL_GRACE_MS, Record};
+use record::{CertificateStatus, InvalidReason, Record};
 pub use registry::CertificateRegistry;
-pub(crate) use registry::{CERTIFICATE_INVALID, LinkRegistration};
-pub use token::OperatorToken;
+pub(crate) use registry::{CERTIFICATE_INVALID, LinkRegistration, RevocationObserver};
+pub(crate) use revocations::GOSSIPED;
+use token::OperatorToken;
 
-/// The table of certificate records, with one for each name that has had a certificate or was revoked. The
-/// last writer wins.
-pub(crate) const TABLE: TableSpec = ("passports", Rule::LastWriter);
+/// The certificate records, with one for each name that has had a certificate or was revoked.
+pub(crate) const PASSPORTS: RecordTable = RecordTable::new("passports");
+
+/// The revocations of names, tokens and invitations.
+pub(crate) const REVOCATIONS: RecordTable = RecordTable::new("revocations");
+
+/// The records of tokens and invitations, by ID.
+pub(crate) const CREDENTIALS: RecordTable = RecordTable::new("credentials");
+
+/// The maximum number of records that one write prunes or repairs.
+const CHANGES_MAX: usize = 32;
 
 /// The lifetime of an operator's certificate.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -38,7 +58,8 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// node keeps them all in memory, at about 200 bytes each.
 const RECORDS_MAX: usize = 100_000;
 
-/// An error issuing, revoking or checking a certificate or token. Nothing has changed.
+/// An error issuing, revoking or checking a certificate or token. Nothing has changed, unless the message
+/// says that the outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateChangeError {
@@ -49,10 +70,29 @@ pub enum CertificateChangeError {
     #[error("{0}")]
     #[non_exhaustive]
     Void(String),
-    /// This node could not write the record to the cluster metadata.
+    /// This node could not write the record to the cluster state.
     #[error("cannot save the certificate record: {0}")]
     #[non_exhaustive]
     NotWritten(String),
+    /// This node has never caught up with the cluster state, so it cannot check credentials. Retry later.
+    #[error(
+        "this control node has not caught up with the cluster state, so it cannot check credentials yet; \
+         try again, or connect to another control node"
+    )]
+    NotCaughtUp,
+}
+
+impl InvalidReason {
+    fn into_error(self, certificate: &Certificate) -> CertificateChangeError {
+        CertificateChangeError::Void(self.explain(certificate))
+    }
+}
+
+#[doc(hidden)]
+impl From<RecordError> for CertificateChangeError {
+    fn from(error: RecordError) -> Self {
+        Self::NotWritten(error.to_string())
+    }
 }
 
 impl From<SetError> for CertificateChangeError {
@@ -82,6 +122,7 @@ pub struct Certificates {
     cluster: String,
     credential: Credential,
     metadata: MetadataHandle,
+    records: Records,
     registry: Arc<CertificateRegistry>,
 }
 
@@ -94,13 +135,17 @@ impl Certificates {
         cluster: &str,
         endpoint: &Endpoint,
         metadata: MetadataHandle,
+        records: Records,
         registry: Arc<CertificateRegistry>,
     ) -> Self {
-        Self { cluster: cluster.to_owned(), credential: endpoint.credential().clone(), metadata, registry }
+        let credential = endpoint.credential().clone();
+        Self { cluster: cluster.to_owned(), credential, metadata, records, registry }
     }
 
     /// Signs a single-use invitation that the operator `name` can exchange for a certificate with the given
-    /// permissions. `key` is the invitation's public key. No node stores the invitation.
+    /// permissions. `key` is the invitation's public key.
+    ///
+    /// The invitation is not recorded. Prefer [`issue_invitation`](Self::issue_invitation).
     ///
     /// # Errors
     /// Returns [`CertificateChangeError`] if a worker holds the name or signing fails.
@@ -116,6 +161,8 @@ impl Certificates {
 
     /// Signs a single-use invitation that the worker `name` can exchange for a certificate for its own key.
     /// Once it is used, no worker can join under this name with the shared worker key.
+    ///
+    /// The invitation is not recorded. Prefer [`issue_invitation`](Self::issue_invitation).
     ///
     /// # Errors
     /// Returns [`CertificateChangeError`] if an operator holds the name or signing fails.
@@ -134,15 +181,27 @@ impl Certificates {
         life: Duration,
     ) -> Result<SignedCertificate, CertificateChangeError> {
         let ((now, _), record) = (self.registry.time(), self.registry.record(invitation.name.as_str()));
-        if let Some(role) = record.as_ref().and_then(Record::holder).filter(|role| *role != invitation.role) {
+        let issued = Record::next_after(record.as_ref(), now);
+        Ok(self.sign_invitation(invitation, record.as_ref(), issued, life)?.1)
+    }
+
+    /// Dates and signs an invitation. `record` is the certificate record of its name.
+    fn sign_invitation(
+        &self,
+        invitation: Certificate,
+        record: Option<&Record>,
+        issued: u64,
+        life: Duration,
+    ) -> Result<(Certificate, SignedCertificate), CertificateChangeError> {
+        if let Some(role) = record.and_then(Record::holder).filter(|role| *role != invitation.role) {
             let message = format!(
                 "the name belongs to an existing {role}; choose another name, or revoke this one first"
             );
             return Err(CertificateChangeError::NotWritten(message));
         }
-        let issued = Record::next_after(record.as_ref(), now);
-        let invitation = invitation.issued(issued, until(issued, life.min(Self::INVITATION_LIFE_MAX)));
-        Ok(self.credential.issue(&self.cluster, &invitation)?)
+        let invitation = invitation.issued(issued, self.until(life.min(Self::INVITATION_LIFE_MAX)));
+        let signed = self.credential.issue(&self.cluster, &invitation)?;
+        Ok((invitation, signed))
     }
 
     /// Exchanges an operator's invitation for a certificate for the public key `key`. The invitation is
@@ -165,23 +224,31 @@ impl Certificates {
         let Some(permissions) = invitation.rights.clone() else {
             return Err(CertificateError::Malformed.into());
         };
-        // Another control node may have accepted the invitation already.
-        self.metadata.wait_caught_up().await;
-        let invalid = |invalid: InvalidReason| CertificateChangeError::Void(invalid.explain(invitation));
-        self.registry.check(invitation).map_err(invalid)?;
         let name = &invitation.name;
-        self.ensure_capacity(name).await?;
-        let former = self.registry.record(name.as_str());
-        let (now, _) = self.registry.time();
-        let issued =
-            Record::next_after(former.as_ref(), now).max(invitation.issued_unix_ms.saturating_add(1));
-        let certificate = Certificate::of_operator(CertificateKind::Passport, name.clone(), key, permissions);
-        let certificate = certificate.issued(issued, until(issued, CERTIFICATE_LIFETIME));
         // During a secret rotation, sign with the key that signed the invitation, because the operator trusts
         // no other.
         let known = self.registry.secret_of(invitation).and_then(|secret| self.credential.of_secret(&secret));
-        let signed = known.as_ref().unwrap_or(&self.credential).issue(&self.cluster, &certificate)?;
-        self.write(name, &Record::new(certificate)).await?;
+        let signer = known.as_ref().unwrap_or(&self.credential);
+        let write = || {
+            let ((former, revision), (now, _)) = (self.current(name.as_str()), self.registry.time());
+            // The registry can lag behind the revision on which the write is conditional, so check both.
+            let verdict = record::validate(former.as_ref(), invitation, None);
+            self.validate_invitation(invitation)
+                .and(verdict)
+                .map_err(|reason| reason.into_error(invitation))?;
+            let issued =
+                Record::next_after(former.as_ref(), now).max(invitation.issued_unix_ms.saturating_add(1));
+            let certificate =
+                Certificate::of_operator(CertificateKind::Passport, name.clone(), key, permissions.clone());
+            let certificate = certificate.issued(issued, self.until(CERTIFICATE_LIFETIME));
+            let signed = signer.issue(&self.cluster, &certificate)?;
+            let origin = self.origin_of(invitation, signer.present_public());
+            let record = Record { origin, ..Record::new(certificate) };
+            let write = self.prune_records(name.as_str())?.if_revision(PASSPORTS, name.as_str(), revision);
+            Ok::<_, CertificateChangeError>((write.put(PASSPORTS, name.as_str(), record.encode()), signed))
+        };
+        let signed = self.records.update(write).await?;
+        self.records.persist().await;
         Ok(signed)
     }
 
@@ -191,19 +258,39 @@ impl Certificates {
     /// # Errors
     /// Returns [`CertificateChangeError`] if the revocation cannot be recorded.
     pub async fn revoke(&self, name: &NodeId) -> Result<(), CertificateChangeError> {
-        self.ensure_capacity(name).await?;
-        let (now, _) = self.registry.time();
-        let life_ms = milliseconds(issuer::CERTIFICATE_LIFETIME).saturating_add(RENEWAL_GRACE_MS);
-        let record = Record::revoked(self.registry.record(name.as_str()), now, life_ms);
-        self.write(name, &record).await
+        let write = || {
+            let (former, revision) = self.current(name.as_str());
+            let former = former.filter(|former| *former != Record::unreadable());
+            // The clock of the node that issued a credential may have been ahead.
+            let since =
+                Record::next_after(former.as_ref(), self.registry.time().0).max(self.latest_issue(name));
+            let (name, record) = (name.as_str(), Record::revoked(former, since));
+            let write =
+                Write::new().if_revision(PASSPORTS, name, revision).put(PASSPORTS, name, record.encode());
+            let write = write.put(REVOCATIONS, &revocations::key_of_name(name, since), revocations::VALUE);
+            Ok::<_, CertificateChangeError>((write, since))
+        };
+        let mut since = self.records.update(write).await?;
+        // Also cover a credential that was recorded while the revocation was in flight.
+        if self.latest_issue(name) > since {
+            since = self.records.update(write).await?;
+        }
+        self.publish(&revocations::key_of_name(name.as_str(), since)).await;
+        Ok(())
     }
 
     /// Returns the status of every name that has had a certificate or was revoked, sorted by name.
     #[must_use]
     pub fn list(&self) -> Vec<CertificateStatus> {
         let status = |(name, record): (String, Record)| {
-            let (certificate, is_revoked) = (record.certificate, record.is_revoked);
-            Some(CertificateStatus { name: NodeId::new(&name).ok()?, passport: certificate, is_revoked })
+            Some(CertificateStatus {
+                name: NodeId::new(&name).ok()?,
+                passport: record.certificate,
+                is_revoked: record.is_revoked,
+                issuer: record.origin.issuer,
+                signed_by: record.origin.secret,
+                is_locked_out: record.origin.secret.is_some_and(|secret| self.is_retired(&secret)),
+            })
         };
         self.registry.records().into_iter().filter_map(status).collect()
     }
@@ -214,29 +301,50 @@ impl Certificates {
         self.credential.present_public()
     }
 
-    async fn write(&self, name: &NodeId, record: &Record) -> Result<(), CertificateChangeError> {
-        Ok(self.metadata.set(key_of(name), record.encode().into()).await?)
+    /// Returns the end of a lifetime that starts now. The time of issue can be much later than now, because it
+    /// must follow the name's last revocation.
+    fn until(&self, life: Duration) -> u64 {
+        until(self.registry.time().0, life)
     }
 
-    /// Removes expired records, and fails if the table has no capacity for `name`. A name that already has a
-    /// record always fits.
-    async fn ensure_capacity(&self, name: &NodeId) -> Result<(), CertificateChangeError> {
+    fn is_retired(&self, secret: &[u8; 32]) -> bool {
+        self.credential.of_secret(secret).is_none()
+    }
+
+    /// Returns the stored certificate record of a name, and its revision.
+    fn stored(&self, name: &str) -> (Option<Record>, Option<u64>) {
+        self.records
+            .get(PASSPORTS, name)
+            .map(|stored| (Record::decode(&stored.value), stored.revision))
+            .unzip()
+    }
+
+    /// Like [`stored`](Self::stored), but with the revocations applied.
+    fn current(&self, name: &str) -> (Option<Record>, Option<u64>) {
+        let (record, revision) = self.stored(name);
+        (self.registry.with_revocations(name, record), revision)
+    }
+
+    /// Returns a write that removes expired certificate records. Fails if the table has no capacity for
+    /// `name`. A name that already has a record always fits.
+    fn prune_records(&self, name: &str) -> Result<Write, CertificateChangeError> {
         let (count, expired) = self.registry.usage();
-        for old in expired.iter().filter_map(|old| NodeId::new(old).ok()) {
-            self.metadata.remove(key_of(&old)).await?;
-        }
-        if count >= RECORDS_MAX && self.registry.record(name.as_str()).is_none() && expired.is_empty() {
+        let horizon = self.registry.prune_horizon(count >= RECORDS_MAX);
+        if count >= RECORDS_MAX && self.registry.record(name).is_none() && expired.is_empty() {
             let message = format!(
                 "the limit of {RECORDS_MAX} names with certificates is reached; wait until some expire"
             );
             return Err(CertificateChangeError::NotWritten(message));
         }
-        Ok(())
+        let mut write = Write::new();
+        for old in expired.iter().filter(|old| *old != name).take(CHANGES_MAX) {
+            let (record, revision) = self.current(old);
+            if record.is_some_and(|record| record.is_expired(horizon)) {
+                write = write.if_revision(PASSPORTS, old, revision).delete(PASSPORTS, old);
+            }
+        }
+        Ok(write)
     }
-}
-
-fn key_of(name: &NodeId) -> Key {
-    Key::of_node(table(TABLE.0), name)
 }
 
 fn milliseconds(time: Duration) -> u64 {

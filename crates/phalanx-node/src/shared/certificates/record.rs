@@ -1,5 +1,6 @@
 //! The certificate record of a name, and the validation rules based on it. Nothing here reads a clock.
 
+use bytes::Bytes;
 use phalanx_base::{NodeId, Role};
 use phalanx_transport::{Certificate, CertificateKind};
 use serde::{Deserialize, Serialize};
@@ -11,9 +12,8 @@ const FORMAT: u8 = 1;
 /// new certificate's record may not have been replicated to this node yet.
 const REPLICATION_GRACE_MS: u64 = 60_000;
 
-/// How long the certificate record of a name is kept after its last certificate expires, to allow for clock
-/// skew.
-const KEPT_MS: u64 = DAY_MS;
+/// How long a record is kept after its certificate, token or invitation expires, to allow for clock skew.
+pub(super) const KEPT_MS: u64 = DAY_MS;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -24,7 +24,7 @@ const RENEWED_AFTER_MS: u64 = 7 * DAY_MS;
 
 /// How long after expiry a worker's certificate can still be renewed unless it was revoked. The period is
 /// long because clusters are sometimes switched off for months.
-pub(super) const RENEWAL_GRACE_MS: u64 = 90 * DAY_MS;
+const RENEWAL_GRACE_MS: u64 = 90 * DAY_MS;
 
 /// The replicated record of the certificates issued to one name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,29 @@ pub(super) struct Record {
     pub(super) certificate: Option<Certificate>,
     /// The time until which this record is needed.
     pub(super) until_unix_ms: u64,
+    /// Stored after the other fields, where 0.1.12 ignores it.
+    #[serde(skip)]
+    pub(super) origin: Origin,
+}
+
+/// How a name got its certificate. Empty in a record that 0.1.12 wrote.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Origin {
+    /// The public key of the secret that signed the latest certificate.
+    pub(super) secret: Option<[u8; 32]>,
+    /// The ID of the invitation, and the earliest time at which a revocation of the name covers it.
+    pub(super) invitation: Option<(String, u64)>,
+    /// Who issued the invitation, if it was recorded.
+    pub(super) issuer: Option<String>,
+    /// If the holder invited itself: the IDs of the invitations behind its earlier logins, oldest first.
+    pub(super) ancestors: Vec<String>,
+}
+
+impl Origin {
+    /// Returns the IDs of the invitations whose revocation revokes the certificate, oldest first.
+    pub(super) fn invitations(&self) -> impl Iterator<Item = &String> {
+        self.ancestors.iter().chain(self.invitation.as_ref().map(|(id, _)| id))
+    }
 }
 
 /// The reason why a certificate, invitation or token is not valid.
@@ -79,7 +102,8 @@ impl Record {
         let grace = renewal_grace_ms(&certificate);
         let (since_unix_ms, until_unix_ms) =
             (certificate.issued_unix_ms, certificate.until_unix_ms.saturating_add(grace));
-        Self { since_unix_ms, is_revoked: false, certificate: Some(certificate), until_unix_ms }
+        let (certificate, origin) = (Some(certificate), Origin::default());
+        Self { since_unix_ms, is_revoked: false, certificate, until_unix_ms, origin }
     }
 
     /// Returns the record after a renewal. The previous certificate stays valid, because the worker may not
@@ -108,7 +132,8 @@ impl Record {
 
     /// Returns whether an operator has revoked this certificate or invitation.
     pub(super) fn revokes(&self, certificate: &Certificate) -> bool {
-        self.is_revoked && certificate.issued_unix_ms <= self.since_unix_ms
+        let is_renewal = self.certificate.as_ref().is_some_and(|latest| latest.key == certificate.key);
+        self.is_revoked && (certificate.issued_unix_ms <= self.since_unix_ms || is_renewal)
     }
 
     /// Returns the role in the certificate that was issued for this name, or `None` if the name is revoked.
@@ -116,21 +141,12 @@ impl Record {
         self.certificate.as_ref().filter(|_| !self.is_revoked).map(|certificate| certificate.role)
     }
 
-    /// Returns whether this record is a revocation that overrides `later`, because `later` was written
-    /// without knowledge of the revocation.
-    pub(super) fn overrides(&self, later: &Self) -> bool {
-        self.is_revoked && !later.is_revoked && later.since_unix_ms <= self.since_unix_ms
-    }
-
-    /// Creates the record that revokes every credential issued to a name. `life_ms` is the longest lifetime
-    /// that such a credential can have. The certificate in `former` is revoked even if its issue time is
-    /// after `now`, which happens when the issuer's clock is ahead.
-    pub(super) fn revoked(former: Option<Self>, now: u64, life_ms: u64) -> Self {
-        let (known, certificate) =
-            former.map_or((0, None), |former| (former.since_unix_ms.saturating_add(1), former.certificate));
-        let since_unix_ms = now.max(known);
-        let until_unix_ms = since_unix_ms.saturating_add(life_ms);
-        Self { since_unix_ms, is_revoked: true, certificate, until_unix_ms }
+    /// Creates the record that revokes every credential issued to a name up to `since_unix_ms`. It never
+    /// expires.
+    pub(super) fn revoked(former: Option<Self>, since_unix_ms: u64) -> Self {
+        let (certificate, origin) =
+            former.map(|former| (former.certificate, former.origin)).unwrap_or_default();
+        Self { since_unix_ms, is_revoked: true, certificate, until_unix_ms: u64::MAX, origin }
     }
 
     /// Returns the earliest issue time that a new certificate for a name can have. `former` is the name's
@@ -140,27 +156,33 @@ impl Record {
     }
 
     /// Returns whether all certificates that this record applies to have expired, so that the record can be
-    /// removed.
+    /// removed. A revocation is never removed, because `now` may be wrong.
     pub(super) fn is_expired(&self, now: u64) -> bool {
-        self.until_unix_ms.saturating_add(KEPT_MS) < now
+        !self.is_revoked && self.until_unix_ms.saturating_add(KEPT_MS) < now
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![FORMAT])
-            .expect("a record is made of numbers and strings, which always encode")
+    pub(super) fn encode(&self) -> Bytes {
+        let bytes = if self.origin == Origin::default() {
+            postcard::to_extend(self, vec![FORMAT])
+        } else {
+            postcard::to_extend(&(self, &self.origin), vec![FORMAT])
+        };
+        bytes.expect("a record is made of numbers and strings, which always encode").into()
     }
 
-    /// Decodes a record. Returns `None` for a later format, which the caller treats as revoked.
-    pub(super) fn decode(value: &[u8]) -> Option<Self> {
-        match value.split_first() {
-            Some((&FORMAT, rest)) => postcard::from_bytes(rest).ok(),
-            _ => None,
+    /// Decodes a record. Returns [`unreadable`](Self::unreadable) for a later format.
+    pub(super) fn decode(value: &[u8]) -> Self {
+        match value.strip_prefix(&[FORMAT]).map(postcard::take_from_bytes::<Self>) {
+            Some(Ok((record, rest))) => {
+                Self { origin: postcard::from_bytes(rest).unwrap_or_default(), ..record }
+            }
+            _ => Self::unreadable(),
         }
     }
 
     /// Returns the substitute for a record that cannot be decoded. It admits no one.
     pub(super) fn unreadable() -> Self {
-        Self { since_unix_ms: u64::MAX, is_revoked: true, certificate: None, until_unix_ms: u64::MAX }
+        Self::revoked(None, u64::MAX)
     }
 }
 
@@ -206,7 +228,10 @@ pub(super) fn validate(
     // while another revoked the name.
     let is_settled =
         now.is_some_and(|now| now > certificate.issued_unix_ms.saturating_add(REPLICATION_GRACE_MS));
-    let is_other = !is_invitation && !is_current;
+    // A worker stores its first certificate before that is recorded. Until then, the record has its invitation.
+    let is_pending = !record.is_revoked
+        && record.certificate.as_ref().is_some_and(|latest| latest.kind == CertificateKind::Invitation);
+    let is_other = !is_invitation && !is_current && !is_pending;
     if is_other && (is_settled || certificate.issued_unix_ms == record.since_unix_ms) {
         return Err(InvalidReason::Replaced);
     }
@@ -235,6 +260,13 @@ pub struct CertificateStatus {
     pub passport: Option<Certificate>,
     /// Whether the name has been revoked.
     pub is_revoked: bool,
+    /// Who issued the invitation for the certificate, if that invitation was recorded.
+    pub issuer: Option<String>,
+    /// The [public key](crate::Certificates::control_public) of the secret that signed the certificate. `None`
+    /// if version 0.1.12 or older issued it.
+    pub signed_by: Option<[u8; 32]>,
+    /// Whether the secret that signed the certificate is known to be retired.
+    pub is_locked_out: bool,
 }
 
 #[cfg(test)]
@@ -264,18 +296,19 @@ mod tests {
         assert_eq!(validate(Some(&record), &invitation, Some(102)), Err(InvalidReason::Used));
         assert_eq!(validate(Some(&record), &first, Some(900_000)), Ok(()));
         // The revoking node's clock is behind.
-        let revoked = Record::revoked(Some(record), 50, 1_000);
+        let since = Record::next_after(Some(&record), 50);
+        let revoked = Record::revoked(Some(record), since);
         assert_eq!(validate(Some(&revoked), &first, Some(50)), Err(InvalidReason::Revoked));
         assert_eq!(validate(Some(&revoked), &invitation, Some(50)), Err(InvalidReason::Revoked));
         let again = certificate(CertificateKind::Invitation, 3, Record::next_after(Some(&revoked), 50));
         assert_eq!(validate(Some(&revoked), &again, Some(51)), Ok(()));
-        let never = Record::revoked(None, 100, 1_000);
+        let never = Record::revoked(None, 100);
         assert_eq!(
             validate(Some(&never), &invitation, Some(101)),
             Err(InvalidReason::Revoked),
             "an unused invitation must be revocable"
         );
-        assert!(never.is_expired(1_101 + KEPT_MS) && !never.is_expired(1_100 + KEPT_MS));
+        assert!(!Record { until_unix_ms: 0, ..never }.is_expired(u64::MAX), "a revocation must never expire");
     }
 
     #[test]
@@ -296,7 +329,7 @@ mod tests {
             Err(InvalidReason::Replaced)
         );
         // While it was being issued, another node with a slow clock revoked the name.
-        let revoked = Record::revoked(None, 50, 1_000);
+        let revoked = Record::revoked(None, 50);
         assert_eq!(validate(Some(&revoked), &other, Some(102)), Ok(()));
         assert_eq!(
             validate(Some(&revoked), &other, Some(102 + REPLICATION_GRACE_MS)),
@@ -347,21 +380,18 @@ mod tests {
             Err(InvalidReason::Expired)
         );
         assert_eq!(validate(None, &certificate, Some(end)), Err(InvalidReason::Expired));
-        let revoked = Record::revoked(Some(record), 1, 1);
+        let revoked = Record::revoked(Some(record), 1);
         assert_eq!(validate(Some(&revoked), &certificate, Some(end - 1)), Err(InvalidReason::Revoked));
         assert_eq!(validate(Some(&revoked), &certificate, Some(end)), Err(InvalidReason::Expired));
         assert!(!revoked.is_due(&certificate, end));
     }
 
     #[test]
-    fn concurrent_renewal_does_not_undo_revocation() {
-        let first = of_worker(CertificateKind::Passport, 2, 100);
-        let record = Record::new(first);
-        let renewed = record.renewed(of_worker(CertificateKind::Passport, 2, 500));
-        let revoked = Record::revoked(Some(record), 400, 1_000);
-        assert!(revoked.overrides(&renewed) && !renewed.overrides(&revoked));
-        let invited_again = Record::new(of_worker(CertificateKind::Passport, 3, 401));
-        assert!(!revoked.overrides(&invited_again));
+    fn first_worker_certificate_is_valid_until_it_is_recorded() {
+        let claimed = Record::new(of_worker(CertificateKind::Invitation, 1, 100));
+        let stored = of_worker(CertificateKind::Passport, 2, 101);
+        assert_eq!(validate(Some(&claimed), &stored, Some(10 * REPLICATION_GRACE_MS)), Ok(()));
+        assert!(claimed.is_due(&stored, 102));
     }
 
     #[test]
@@ -369,13 +399,13 @@ mod tests {
         let of_operator = Record::new(certificate(CertificateKind::Passport, 1, 100));
         assert_eq!(shared_key_refused(&of_operator), None, "an operator may have the name of a worker");
         assert!(shared_key_refused(&Record::new(of_worker(CertificateKind::Invitation, 1, 100))).is_some());
-        assert!(shared_key_refused(&Record::revoked(None, 100, 1)).is_some());
-        assert_eq!(shared_key_refused(&Record::revoked(Some(of_operator), 100, 1)), None);
+        assert!(shared_key_refused(&Record::revoked(None, 100)).is_some());
+        assert_eq!(shared_key_refused(&Record::revoked(Some(of_operator), 100)), None);
     }
 
     #[test]
     fn token_is_valid_until_name_is_revoked_or_gets_new_certificate() {
-        let revoked = Record::revoked(None, 100, 1_000);
+        let revoked = Record::revoked(None, 100);
         let issued = [99, 100, 101].map(|issued| has_been_revoked(&revoked, issued));
         assert_eq!(issued, [true, true, false]);
         let later = Record::new(certificate(CertificateKind::Passport, 1, 100));
@@ -385,12 +415,16 @@ mod tests {
     /// Later versions must be able to read stored records.
     #[test]
     fn record_format_is_pinned() {
-        let record = Record { since_unix_ms: 300, is_revoked: true, certificate: None, until_unix_ms: 301 };
-        assert_eq!(record.encode(), [1, 0xac, 2, 1, 0, 0xad, 2]);
-        let complete = Record::new(certificate(CertificateKind::Passport, 7, 300));
-        assert_eq!(Record::decode(&complete.encode()), Some(complete));
-        assert_eq!(Record::decode(&[2, 0]), None);
-        let later = Record::unreadable();
+        let record = Record { until_unix_ms: 301, ..Record::revoked(None, 300) };
+        assert_eq!(record.encode()[..], [1, 0xac, 2, 1, 0, 0xad, 2]);
+        let released = Record::new(certificate(CertificateKind::Passport, 7, 300));
+        let origin = Origin { issuer: Some("a".to_owned()), ..Origin::default() };
+        let complete = Record { origin, ..released.clone() };
+        assert_eq!(complete.encode()[..], [&released.encode()[..], &[0, 0, 1, 1, b'a', 0]].concat());
+        assert_eq!(postcard::from_bytes(&complete.encode()[1..]), Ok(released.clone()), "0.1.12 reads it");
+        assert_eq!(Record::decode(&released.encode()), released);
+        assert_eq!(Record::decode(&complete.encode()), complete);
+        let later = Record::decode(&[2, 0]);
         let certificate = certificate(CertificateKind::Passport, 7, 300);
         assert_eq!(validate(Some(&later), &certificate, Some(1)), Err(InvalidReason::Revoked));
     }

@@ -1,21 +1,35 @@
-//! The local copy of the certificate table, used to check each new link. It also tracks open links, so that
-//! revoking a certificate closes them at once.
+//! The local copy of the certificate records and revocations, used to check each new link. It also tracks open
+//! links, so that revoking a certificate closes them at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use bytes::Bytes;
 use phalanx_base::{NodeId, Role};
 use phalanx_metadata::Entry;
-use phalanx_transport::{Certificate, CloseReason, Credential, Link};
+use phalanx_transport::{Certificate, CertificateKind, CloseReason, Credential, Link};
 use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
 
-use super::record::{InvalidReason, Record, shared_key_refused, validate};
+use super::horizon::PruneHorizon;
+use super::issued::Claims;
+use super::record::{InvalidReason, Record, has_been_revoked, shared_key_refused, validate};
+use super::revocations::{Revocations, key_of_name};
+use super::{CertificateChangeError, OperatorToken};
 use crate::runtime::environment::WallClock;
+use crate::shared::records::{RecordObserver, RecordsStatus};
 use crate::shared::sync_state::SyncState;
 use crate::shared::tables::Mirror;
 
 /// The close code for a link whose certificate is not valid. The close message says why, and what to do.
 pub(crate) const CERTIFICATE_INVALID: u16 = 4;
+
+/// The close code for a link whose certificate this node cannot check yet. The peer retries.
+const NOT_CAUGHT_UP: u16 = 6;
+
+/// How long a certificate or token waits for this node to catch up for the first time.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The clock skew, in minutes, at which this node stops trusting its own clock. While the clock is not
 /// trusted, no certificate is rejected as expired. The limit does not apply if a majority of the control
@@ -28,21 +42,44 @@ const MINUTE_MS: i64 = 60_000;
 pub struct CertificateRegistry {
     wall_clock: Arc<dyn WallClock>,
     sync_state: watch::Receiver<SyncState>,
+    status: watch::Receiver<RecordsStatus>,
     /// Whether every worker must present a certificate.
     refuses_shared_key: bool,
     state: Mutex<State>,
     /// Signalled when a certificate may need issuing. See [`due`](Self::due).
     wake: Notify,
+    /// Signalled when a table may lack a revocation.
+    wake_reconciler: Notify,
 }
 
 #[derive(Default)]
 struct State {
+    /// The certificate records, with the revocations applied.
     records: BTreeMap<String, Record>,
+    revocations: Revocations,
+    /// The keys of the revocations that the gossiped table has.
+    gossiped: BTreeSet<String>,
     /// The admitted links, by link ID.
     links: BTreeMap<u64, AdmittedLink>,
-    /// The revocations whose record another node has overwritten. In each case, the overwriting record holds
-    /// a certificate that was issued before the revocation.
-    overruled: BTreeMap<String, Record>,
+    horizon: PruneHorizon,
+}
+
+impl State {
+    fn validate(&self, certificate: &Certificate, now: Option<u64>) -> Result<(), InvalidReason> {
+        if certificate.kind == CertificateKind::Invitation
+            && self.revocations.0.contains(&Claims::Invitation(certificate.clone()).id())
+        {
+            return Err(InvalidReason::Revoked);
+        }
+        validate(self.records.get(certificate.name.as_str()), certificate, now)
+    }
+
+    fn set(&mut self, name: &str, record: Option<Record>) {
+        match self.revocations.apply(name, record) {
+            Some(record) => self.records.insert(name.to_owned(), record),
+            None => self.records.remove(name),
+        };
+    }
 }
 
 /// An operator's or worker's link and the certificate that it presented, which is `None` if it used the
@@ -74,14 +111,17 @@ impl CertificateRegistry {
     pub(crate) fn new(
         wall_clock: Arc<dyn WallClock>,
         sync_state: watch::Receiver<SyncState>,
+        status: watch::Receiver<RecordsStatus>,
         refuses_shared_key: bool,
     ) -> Arc<Self> {
         Arc::new(Self {
             wall_clock,
             sync_state,
+            status,
             refuses_shared_key,
             state: Mutex::default(),
             wake: Notify::new(),
+            wake_reconciler: Notify::new(),
         })
     }
 
@@ -99,10 +139,58 @@ impl CertificateRegistry {
         (now, ahead != 0 || skew < SKEW_MAX_MINUTES)
     }
 
+    /// Returns the time by which to judge whether a record may be removed. A full table cannot wait.
+    pub(super) fn prune_horizon(&self, is_full: bool) -> u64 {
+        let (now, _) = self.time();
+        if is_full { now } else { self.state().horizon.advance(now, Instant::now()) }
+    }
+
+    /// Returns the time of the latest known revocation of a name or its certificate.
+    pub(super) fn revoked_at(&self, name: &str) -> Option<u64> {
+        let state = self.state();
+        let revoked = state.records.get(name).filter(|record| record.is_revoked);
+        state.revocations.since(name).max(revoked.map(|record| record.since_unix_ms))
+    }
+
     /// Checks that a certificate is currently valid.
     pub(super) fn check(&self, certificate: &Certificate) -> Result<(), InvalidReason> {
         let (now, is_certain) = self.time();
-        validate(self.state().records.get(certificate.name.as_str()), certificate, is_certain.then_some(now))
+        self.state().validate(certificate, is_certain.then_some(now))
+    }
+
+    /// Checks that a token is currently valid.
+    pub(super) fn check_token(&self, token: &OperatorToken) -> Result<(), InvalidReason> {
+        let (now, is_certain) = self.time();
+        if is_certain && token.until_unix_ms <= now {
+            return Err(InvalidReason::Expired);
+        }
+        let (id, state) = (Claims::Token(token.clone()).id(), self.state());
+        let record = state.records.get(token.name.as_str());
+        let is_revoked = state.revocations.0.contains(&id)
+            || record.is_some_and(|record| has_been_revoked(record, token.issued_unix_ms));
+        if is_revoked { Err(InvalidReason::Revoked) } else { Ok(()) }
+    }
+
+    /// Returns whether this node can check credentials. A node that has never caught up may lack a revocation.
+    pub(crate) fn is_known(&self) -> bool {
+        self.status.borrow().is_known
+    }
+
+    /// Waits briefly until this node can check credentials, and returns whether it can.
+    pub(super) async fn wait_known(&self) -> bool {
+        let mut status = self.status.clone();
+        let known = async { status.wait_for(|status| status.is_known).await.is_ok() };
+        timeout(CATCH_UP_TIMEOUT, known).await.unwrap_or(false)
+    }
+
+    /// Like [`wait_known`](Self::wait_known), but closes `link` if its certificate cannot be checked.
+    pub(crate) async fn hold(&self, link: &Link) -> bool {
+        let is_known = self.wait_known().await;
+        if !is_known {
+            let detail = CertificateChangeError::NotCaughtUp.to_string();
+            link.close(CloseReason::Application { code: NOT_CAUGHT_UP, detail });
+        }
+        is_known
     }
 
     /// Admits a link if its peer has a valid certificate or needs none. If that stops being true, for example
@@ -175,6 +263,45 @@ impl CertificateRegistry {
         self.state().records.get(name).cloned()
     }
 
+    /// Applies the known revocations to a stored record.
+    pub(super) fn with_revocations(&self, name: &str, record: Option<Record>) -> Option<Record> {
+        self.state().revocations.apply(name, record)
+    }
+
+    pub(super) fn revocation_keys(&self) -> BTreeSet<String> {
+        self.state().revocations.0.clone()
+    }
+
+    /// Returns the keys of the revocations that the gossiped table lacks.
+    pub(super) fn ungossiped(&self) -> Vec<String> {
+        let state = self.state();
+        state.revocations.0.difference(&state.gossiped).cloned().collect()
+    }
+
+    /// Waits until a table may lack a revocation. Cancellation safe.
+    pub(super) async fn revocations_changed(&self) {
+        self.wake_reconciler.notified().await;
+    }
+
+    /// Applies a revocation from any table.
+    fn learn(&self, key: &str) {
+        self.wake_reconciler.notify_one();
+        let name = key.split_once('/').map(|(name, _)| name);
+        {
+            let mut state = self.state();
+            if !state.revocations.0.insert(key.to_owned()) {
+                return;
+            }
+            let is_source = |record: &Record| record.origin.invitations().any(|id| id == key);
+            let enrolled = || state.records.iter().find(|(_, record)| is_source(record));
+            if let Some(name) = name.map(str::to_owned).or_else(|| enrolled().map(|(name, _)| name.clone())) {
+                let record = state.records.remove(&name);
+                state.set(&name, record);
+            }
+        }
+        self.close_invalid(|other| name.is_none_or(|name| name == other));
+    }
+
     /// Returns the revoked names.
     pub fn revoked(&self) -> BTreeSet<NodeId> {
         let state = self.state();
@@ -186,11 +313,12 @@ impl CertificateRegistry {
         self.state().records.clone()
     }
 
-    /// Returns the number of records, and the names of those that have expired.
+    /// Returns the number of records other than revocations, and the names of those that have expired.
     pub(super) fn usage(&self) -> (usize, Vec<String>) {
         let ((now, is_certain), state) = (self.time(), self.state());
         let expired = state.records.iter().filter(|(_, record)| is_certain && record.is_expired(now));
-        (state.records.len(), expired.map(|(name, _)| name.clone()).collect())
+        let count = state.records.values().filter(|record| !record.is_revoked).count();
+        (count, expired.map(|(name, _)| name.clone()).collect())
     }
 
     /// Returns the current certificate or invitation of each linked worker that needs a new certificate.
@@ -207,16 +335,22 @@ impl CertificateRegistry {
         let of_workers = admitted.filter(|(certificate, _)| certificate.role == Role::Worker);
         let is_due = |(certificate, trusted_key): &(&Arc<Certificate>, Option<[u8; 32]>)| {
             let record = state.records.get(certificate.name.as_str());
-            trusted_key.as_ref().is_some_and(is_behind)
+            // The record is behind the worker if writing it failed.
+            let recorded =
+                record.and_then(|record| record.origin.secret).filter(|_| *trusted_key == Some(current));
+            trusted_key.iter().chain(&recorded).any(is_behind)
                 || record.is_none_or(|record| record.is_due(certificate, now))
         };
         of_workers.filter(is_due).map(|(certificate, _)| certificate.clone()).collect()
     }
 
-    /// Removes and returns the certificate revocations that another node overwrote because it had not seen
-    /// them. The caller must write these revocations again.
-    pub(super) fn take_overruled(&self) -> BTreeMap<String, Record> {
-        std::mem::take(&mut self.state().overruled)
+    /// Closes the links that were authenticated with `certificate`.
+    pub(super) fn close_links(&self, certificate: &Certificate, why: InvalidReason) {
+        let is_holder = |admitted: &&AdmittedLink| admitted.certificate.as_deref() == Some(certificate);
+        let links: Vec<_> = self.state().links.values().filter(is_holder).cloned().collect();
+        for admitted in links {
+            close(&admitted.link, why.explain(certificate));
+        }
     }
 
     /// Waits until a certificate may need issuing. Cancellation safe.
@@ -235,15 +369,15 @@ impl CertificateRegistry {
                 state.links.values().filter(|admitted| is_named(admitted.link.peer().boot.node.as_str()))
             {
                 let name = &admitted.link.peer().boot.node;
-                let Some(record) = state.records.get(name.as_str()) else { continue };
+                let record = state.records.get(name.as_str());
                 let why = match &admitted.certificate {
-                    Some(certificate) => match validate(Some(record), certificate, None) {
+                    Some(certificate) => match state.validate(certificate, None) {
                         Err(why @ (InvalidReason::Revoked | InvalidReason::Replaced)) => {
                             Some(why.explain(certificate))
                         }
                         Ok(()) | Err(InvalidReason::Used | InvalidReason::Expired) => None,
                     },
-                    None => shared_key_refused(record).map(|why| format!("{name} {why}")),
+                    None => record.and_then(shared_key_refused).map(|why| format!("{name} {why}")),
                 };
                 invalid.extend(why.map(|why| (admitted.link.clone(), why)));
             }
@@ -260,34 +394,40 @@ fn close(link: &Link, detail: String) {
     link.close(CloseReason::Application { code: CERTIFICATE_INVALID, detail });
 }
 
-fn read(entry: &Entry<'_>) -> Record {
-    Record::decode(entry.value).unwrap_or_else(Record::unreadable)
-}
-
-impl Mirror for CertificateRegistry {
-    fn changed(&self, name: &str, entry: Option<Entry<'_>>) {
-        {
-            let mut state = self.state();
-            match entry.map(|entry| read(&entry)) {
-                Some(record) => {
-                    match state.records.get(name).filter(|former| former.overrides(&record)).cloned() {
-                        Some(revoked) => {
-                            state.overruled.insert(name.to_owned(), revoked);
-                            self.wake.notify_one();
-                            return;
-                        }
-                        None => drop(state.records.insert(name.to_owned(), record)),
-                    }
-                }
-                None => drop(state.records.remove(name)),
-            }
+impl RecordObserver for CertificateRegistry {
+    fn changed(&self, name: &str, value: Option<&Bytes>) {
+        let record = value.map(|value| Record::decode(value));
+        // A control node of 0.1.12 writes a revocation only into the certificate record.
+        let revoked = record.as_ref().filter(|record| record.is_revoked && **record != Record::unreadable());
+        let key = revoked.map(|record| key_of_name(name, record.since_unix_ms));
+        self.state().set(name, record);
+        if let Some(key) = key {
+            self.learn(&key);
+        } else if self.record(name).is_some_and(|record| record.is_revoked) {
+            self.wake_reconciler.notify_one();
         }
         self.close_invalid(|other| other == name);
     }
+}
+
+/// Passes the recorded and the gossiped revocations to the registry. It ignores removals.
+pub(crate) struct RevocationObserver(pub(crate) Arc<CertificateRegistry>);
+
+impl RecordObserver for RevocationObserver {
+    fn changed(&self, key: &str, _: Option<&Bytes>) {
+        self.0.learn(key);
+    }
+}
+
+impl Mirror for RevocationObserver {
+    fn changed(&self, key: &str, _: Option<Entry<'_>>) {
+        self.0.state().gossiped.insert(key.to_owned());
+        self.0.learn(key);
+    }
 
     fn replaced(&self, entries: &mut dyn Iterator<Item = Entry<'_>>) {
-        let records = entries.map(|entry| (entry.key.name().to_owned(), read(&entry))).collect();
-        self.state().records = records;
-        self.close_invalid(|_| true);
+        for entry in entries {
+            Mirror::changed(self, entry.key.name(), None);
+        }
     }
 }

@@ -1,15 +1,17 @@
 //! Operators' bearer tokens, for protocols without the certificate handshake, such as HTTP. Control nodes
-//! sign them, and no node stores them.
+//! sign them, and no node stores a token's text.
 
 use std::fmt::Write;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use phalanx_base::{NodeId, SEAL_BYTES};
 use phalanx_transport::{CertificateError, Permissions};
 use serde::{Deserialize, Serialize};
+use tokio::task::unconstrained;
 
-use super::record::{InvalidReason, Record, has_been_revoked};
-use super::{CERTIFICATE_LIFETIME, CertificateChangeError, Certificates, until};
+use super::record::Record;
+use super::{CERTIFICATE_LIFETIME, CertificateChangeError, Certificates};
 
 /// The prefix of every token, so that people and secret scanners can recognize it. A new format gets a new
 /// number.
@@ -42,6 +44,8 @@ impl Certificates {
     /// Creates a bearer token for the operator `name`, and returns its text and claims. Keep the text secret.
     /// [`revoke`](Self::revoke) invalidates the token, as does a later certificate for the same name.
     ///
+    /// The token is not recorded. Prefer [`issue_token`](Self::issue_token).
+    ///
     /// # Errors
     /// Returns [`CertificateChangeError`] if the token cannot be signed.
     pub fn make_token(
@@ -52,7 +56,17 @@ impl Certificates {
     ) -> Result<(String, OperatorToken), CertificateChangeError> {
         let (now, _) = self.registry.time();
         let issued_unix_ms = Record::next_after(self.registry.record(name.as_str()).as_ref(), now);
-        let until_unix_ms = until(issued_unix_ms, life.min(Self::TOKEN_LIFE_MAX));
+        self.sign_token(name, permissions, issued_unix_ms, life)
+    }
+
+    pub(super) fn sign_token(
+        &self,
+        name: &NodeId,
+        permissions: Permissions,
+        issued_unix_ms: u64,
+        life: Duration,
+    ) -> Result<(String, OperatorToken), CertificateChangeError> {
+        let until_unix_ms = self.until(life.min(Self::TOKEN_LIFE_MAX));
         let token = OperatorToken { name: name.clone(), rights: permissions, issued_unix_ms, until_unix_ms };
         let mut bytes = postcard::to_stdvec(&token).map_err(|_| CertificateError::Malformed)?;
         let seal = self.credential.seal(&self.cluster).map_err(CertificateError::from)?;
@@ -67,7 +81,8 @@ impl Certificates {
 
     /// Parses a token and verifies that a control node of this cluster signed it. Returns `None` for any
     /// other text. This takes tens of microseconds, so rate-limit calls for unauthenticated peers. Use
-    /// [`check_token`](Self::check_token) to check for expiry and revocation.
+    /// [`check_token`](Self::check_token) to check for expiry and revocation. The result holds only until the
+    /// token's secret is retired, so do not cache it across a change of secrets.
     #[must_use]
     pub fn read_token(&self, text: &str) -> Option<OperatorToken> {
         let bytes = unhex(text.strip_prefix(PREFIX)?)?;
@@ -82,20 +97,37 @@ impl Certificates {
         }
     }
 
+    /// Returns a function that reports whether the node's secrets have changed since it was last called.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn watch_secrets(&self) -> Box<dyn FnMut() -> bool + Send> {
+        let mut changes = self.credential.changes();
+        // An exhausted task budget must not hide a change.
+        Box::new(move || unconstrained(changes.next()).now_or_never().is_some())
+    }
+
     /// Checks that a token has not expired or been revoked.
     ///
     /// # Errors
-    /// Returns [`CertificateChangeError::Void`] with a message that gives the reason and what to do.
+    /// Returns [`CertificateChangeError::Void`] with a message that gives the reason and what to do, or
+    /// [`CertificateChangeError::NotCaughtUp`] if this node cannot check tokens yet.
     pub fn check_token(&self, token: &OperatorToken) -> Result<(), CertificateChangeError> {
-        let ((now, is_certain), record) = (self.registry.time(), self.registry.record(token.name.as_str()));
-        let reason = match record {
-            _ if is_certain && token.until_unix_ms <= now => InvalidReason::Expired,
-            Some(record) if has_been_revoked(&record, token.issued_unix_ms) => InvalidReason::Revoked,
-            _ => return Ok(()),
-        };
+        if !self.registry.is_known() {
+            return Err(CertificateChangeError::NotCaughtUp);
+        }
+        let Err(reason) = self.validate_token(token) else { return Ok(()) };
         let message =
             format!("the token of {} {reason}; create a new one with `phalanx token create`", token.name);
         Err(CertificateChangeError::Void(message))
+    }
+
+    /// Waits a few seconds at most until this node can check tokens. Call this before
+    /// [`check_token`](Self::check_token) to avoid refusing a token just after the node's first start.
+    ///
+    /// # Errors
+    /// Returns [`CertificateChangeError::NotCaughtUp`] on timeout.
+    pub async fn wait_ready(&self) -> Result<(), CertificateChangeError> {
+        self.registry.wait_known().await.then_some(()).ok_or(CertificateChangeError::NotCaughtUp)
     }
 }
 

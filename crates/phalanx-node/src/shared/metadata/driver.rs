@@ -71,7 +71,7 @@ impl PendingMetadata {
             Ok(None) => {}
             Err(error) => tracing::warn!(%error, "cannot read the cluster metadata from the store"),
         }
-        MetadataDriver {
+        let mut driver = MetadataDriver {
             core,
             input,
             view,
@@ -83,7 +83,10 @@ impl PendingMetadata {
             store_writer,
             store_at: None,
             store_interval: STORE_INTERVAL,
-        }
+        };
+        // Fill the mirrors before anything reads them.
+        driver.drain();
+        driver
     }
 }
 
@@ -183,6 +186,7 @@ impl MetadataDriver {
                 let snapshot = self.snapshot();
                 drop(reply.send(self.store_writer.put_confirmed(stored::METADATA, snapshot)));
             }
+            Input::LastWrites(reply) => drop(reply.send(self.core.last_writes().collect())),
             Input::Status(reply) => drop(reply.send(self.core.status())),
             Input::Value(key, reply) => {
                 let _ = reply.send(self.core.value(&key).map(|entry| entry.value.clone()));

@@ -33,10 +33,14 @@ enum Input {
     Value(Key, oneshot::Sender<Option<Bytes>>),
     Read(Table, oneshot::Sender<Vec<(Key, Bytes)>>),
     Store(oneshot::Sender<BoxFuture<'static, bool>>),
+    LastWrites(oneshot::Sender<Vec<LastWrite>>),
     Status(oneshot::Sender<Status>),
     /// Makes the driver process the current time, then reply.
     Time(oneshot::Sender<()>),
 }
+
+/// A key, the Unix time in milliseconds of its last write, and its value unless it was removed.
+pub(crate) type LastWrite = (Key, u64, Option<Bytes>);
 
 /// A metadata write or removal with an explicit rank (`order`). It is used for tables in which the record
 /// with the highest rank wins a conflict.
@@ -122,6 +126,15 @@ impl MetadataHandle {
     /// Returns a table's entries, sorted by name. The result is empty if the node is stopping.
     pub async fn table(&self, table: Table) -> Vec<(Key, Bytes)> {
         self.request(|reply| Input::Read(table, reply)).await.unwrap_or_default()
+    }
+
+    /// Returns the last write to each key, including removals.
+    pub(crate) async fn last_writes(&self) -> Vec<LastWrite> {
+        match self.request(Input::LastWrites).await {
+            Some(writes) => writes,
+            // The node is stopping, and an empty list would pass for the truth.
+            None => std::future::pending().await,
+        }
     }
 
     /// Writes all changes to this node's store now instead of a moment later. Returns whether the store has them.

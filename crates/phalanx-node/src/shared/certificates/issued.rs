@@ -1,0 +1,326 @@
+//! The records of issued tokens and invitations. A record holds the claims, but nothing that authenticates.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx_base::NodeId;
+use phalanx_transport::{Certificate, CertificateKind, Permissions, SignedCertificate};
+use serde::{Deserialize, Serialize};
+
+use super::record::{InvalidReason, KEPT_MS, Origin, Record};
+use super::revocations::VALUE;
+use super::token::OperatorToken;
+use super::{CHANGES_MAX, CREDENTIALS, CertificateChangeError, Certificates, PASSPORTS, REVOCATIONS};
+use crate::shared::records::Write;
+
+/// The maximum number of recorded tokens and invitations.
+const CREDENTIALS_MAX: usize = 50_000;
+
+/// The maximum number of recorded tokens that one operator has created for themselves. Every role may create
+/// them, so they must not be able to fill the table.
+const OWN_TOKENS_MAX: usize = 2_000;
+
+/// The maximum number of earlier invitations that a certificate record names. The first is always kept.
+const ANCESTORS_MAX: usize = 32;
+
+/// The claims of a token or an invitation. The variant order is the stored format: only append variants.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Claims {
+    Token(OperatorToken),
+    Invitation(Certificate),
+}
+
+impl Claims {
+    /// Returns the ID: 16 hexadecimal digits of the hash of the claims.
+    pub(super) fn id(&self) -> String {
+        blake3::hash(&encode(self)).to_hex()[..16].to_owned()
+    }
+
+    /// Returns the holder's name, the time of issue and the time of expiry.
+    fn common(&self) -> (&NodeId, u64, u64) {
+        match self {
+            Self::Token(token) => (&token.name, token.issued_unix_ms, token.until_unix_ms),
+            Self::Invitation(it) => (&it.name, it.issued_unix_ms, it.until_unix_ms),
+        }
+    }
+}
+
+/// The stored record of a token or an invitation, under its ID.
+#[derive(Serialize, Deserialize)]
+struct Issued {
+    claims: Claims,
+    issuer: String,
+    /// The public key of the secret that signed the credential.
+    secret: [u8; 32],
+    /// A revocation of the name at or after this time covers the credential. This is the time of issue, unless
+    /// the holder is also the issuer. Then it is just after the last revocation that the issuing node knew
+    /// of, because any other revocation may cover the credential with which the holder authenticated.
+    basis_unix_ms: u64,
+}
+
+fn encode(value: &impl Serialize) -> Bytes {
+    postcard::to_stdvec(value).expect("claims are made of numbers and strings, which always encode").into()
+}
+
+/// Whether a token or an invitation is accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CredentialState {
+    /// The credential is accepted.
+    Valid,
+    /// The invitation, or a later one for the same name, has been exchanged for a certificate.
+    Used,
+    /// The credential's lifetime has ended.
+    Expired,
+    /// The credential or its name was revoked, or a later login of the same name has replaced the token.
+    Revoked,
+    /// The secret that signed the credential is retired.
+    LockedOut,
+}
+
+/// A recorded token or invitation, from [`Certificates::credentials`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CredentialStatus {
+    /// The ID for [`Certificates::revoke_credential`]. It is not a secret.
+    pub id: String,
+    /// Whether this is an invitation. Otherwise it is a token.
+    pub is_invitation: bool,
+    /// The name of the operator or worker.
+    pub name: NodeId,
+    /// The operator's permissions, or `None` for a worker's invitation.
+    pub permissions: Option<Permissions>,
+    /// Who issued the credential.
+    pub issuer: String,
+    /// The time of issue, in milliseconds since the Unix epoch.
+    pub issued_unix_ms: u64,
+    /// The time of expiry, in milliseconds since the Unix epoch.
+    pub until_unix_ms: u64,
+    /// The [public key](Certificates::control_public) of the secret that signed the credential.
+    pub signed_by: [u8; 32],
+    /// Whether the credential is accepted.
+    pub state: CredentialState,
+}
+
+impl Certificates {
+    /// Like [`invite`](Self::invite), or [`invite_worker`](Self::invite_worker) if `permissions` is `None`,
+    /// but records the invitation and its `issuer`, so that it can be listed and revoked by itself.
+    ///
+    /// # Errors
+    /// Returns [`CertificateChangeError`] if the name is held in the other role, or the invitation cannot be
+    /// signed or recorded.
+    pub async fn issue_invitation(
+        &self,
+        name: &NodeId,
+        permissions: Option<Permissions>,
+        key: [u8; 32],
+        life: Duration,
+        issuer: &str,
+    ) -> Result<SignedCertificate, CertificateChangeError> {
+        let (kind, holder) = (CertificateKind::Invitation, name.clone());
+        let blank = match permissions {
+            Some(permissions) => Certificate::of_operator(kind, holder, key, permissions),
+            None => Certificate::of_worker(kind, holder, key),
+        };
+        self.issue_recorded(name, issuer, |record, issued| {
+            let (invitation, signed) = self.sign_invitation(blank.clone(), record, issued, life)?;
+            Ok((Claims::Invitation(invitation), signed))
+        })
+        .await
+    }
+
+    /// Like [`make_token`](Self::make_token), but records the token and its `issuer`, so that it can be listed
+    /// and revoked by itself.
+    ///
+    /// # Errors
+    /// Returns [`CertificateChangeError`] if the token cannot be signed or recorded.
+    pub async fn issue_token(
+        &self,
+        name: &NodeId,
+        permissions: Permissions,
+        life: Duration,
+        issuer: &str,
+    ) -> Result<(String, OperatorToken), CertificateChangeError> {
+        self.issue_recorded(name, issuer, |_, issued| {
+            let (text, token) = self.sign_token(name, permissions.clone(), issued, life)?;
+            Ok((Claims::Token(token.clone()), (text, token)))
+        })
+        .await
+    }
+
+    /// Records the credential that `sign` creates from the name's certificate record and a time of issue.
+    async fn issue_recorded<T>(
+        &self,
+        name: &NodeId,
+        issuer: &str,
+        sign: impl Fn(Option<&Record>, u64) -> Result<(Claims, T), CertificateChangeError>,
+    ) -> Result<T, CertificateChangeError> {
+        let write = || {
+            let mut write = self.prune_credentials(name, issuer)?;
+            let (record, revision) = self.current(name.as_str());
+            // A request that is in flight while its operator is revoked must not yield a valid credential.
+            if let Ok(operator) = NodeId::new(issuer) {
+                write = write.if_revision(PASSPORTS, issuer, self.stored(issuer).1);
+                if self.has_only_revoked_credentials(&operator) {
+                    return Err(CertificateChangeError::Void(format!("{issuer} was revoked")));
+                }
+            }
+            let mut issued = Record::next_after(record.as_ref(), self.registry.time().0);
+            let (claims, signed) = loop {
+                let (claims, signed) = sign(record.as_ref(), issued)?;
+                // Equal tokens from the same millisecond would share their ID.
+                match issued.checked_add(1) {
+                    Some(next) if self.records.get(CREDENTIALS, &claims.id()).is_some() => issued = next,
+                    _ => break (claims, signed),
+                }
+            };
+            let id = claims.id();
+            let basis_unix_ms = if issuer == name.as_str() {
+                self.registry.revoked_at(issuer).map_or(0, |at| at.saturating_add(1))
+            } else {
+                issued
+            };
+            let (issuer, secret) = (issuer.to_owned(), self.control_public());
+            let value = encode(&Issued { claims, issuer, secret, basis_unix_ms });
+            let write = write.if_revision(PASSPORTS, name.as_str(), revision);
+            Ok((write.if_revision(CREDENTIALS, &id, None).put(CREDENTIALS, &id, value), signed))
+        };
+        let signed = self.records.update(write).await?;
+        self.records.persist().await;
+        Ok(signed)
+    }
+
+    fn has_only_revoked_credentials(&self, name: &NodeId) -> bool {
+        self.current(name.as_str()).0.filter(|record| record.is_revoked).is_some_and(|record| {
+            let latest = self.issued_to(name).map(|issued| issued.basis_unix_ms).max();
+            latest.map_or(record.certificate.is_some(), |latest| latest <= record.since_unix_ms)
+        })
+    }
+
+    pub(super) fn validate_token(&self, token: &OperatorToken) -> Result<(), InvalidReason> {
+        self.registry.check_token(token)?;
+        self.check_basis(&Claims::Token(token.clone()))
+    }
+
+    pub(super) fn validate_invitation(&self, invitation: &Certificate) -> Result<(), InvalidReason> {
+        self.registry.check(invitation)?;
+        self.check_basis(&Claims::Invitation(invitation.clone()))
+    }
+
+    /// Fails if the holder has issued the credential to itself with one that is now revoked.
+    fn check_basis(&self, claims: &Claims) -> Result<(), InvalidReason> {
+        let is_covered = |at| self.recorded(&claims.id()).is_some_and(|issued| issued.basis_unix_ms <= at);
+        let is_revoked = self.registry.revoked_at(claims.common().0.as_str()).is_some_and(is_covered);
+        if is_revoked { Err(InvalidReason::Revoked) } else { Ok(()) }
+    }
+
+    /// Returns a write that removes expired records. Fails if there is no capacity for another credential.
+    fn prune_credentials(&self, name: &NodeId, issuer: &str) -> Result<Write, CertificateChangeError> {
+        let (now, is_certain) = self.registry.time();
+        let is_expired =
+            |issued: &Issued, at| is_certain && issued.claims.common().2.saturating_add(KEPT_MS) < at;
+        let (expired, kept): (Vec<_>, Vec<_>) = self.issued().partition(|(_, it)| is_expired(it, now));
+        let own =
+            kept.iter().filter(|(_, issued)| issued.issuer == issuer && issued.claims.common().0 == name);
+        let limit = if kept.len() >= CREDENTIALS_MAX {
+            format!("{CREDENTIALS_MAX} tokens and invitations")
+        } else if issuer == name.as_str() && own.count() >= OWN_TOKENS_MAX {
+            format!("{OWN_TOKENS_MAX} tokens of {name}")
+        } else {
+            let horizon = self.registry.prune_horizon(expired.len() + kept.len() >= CREDENTIALS_MAX);
+            let expired = expired.iter().filter(|(_, issued)| is_expired(issued, horizon)).take(CHANGES_MAX);
+            return Ok(expired.fold(Write::new(), |write, (id, _)| write.delete(CREDENTIALS, id)));
+        };
+        Err(CertificateChangeError::NotWritten(format!(
+            "the limit of {limit} is reached; each counts until a day after it expires"
+        )))
+    }
+
+    fn issued(&self) -> impl Iterator<Item = (String, Issued)> {
+        let all = self.records.list(CREDENTIALS).into_iter();
+        all.filter_map(|(id, stored)| Some((id, postcard::from_bytes(&stored.value).ok()?)))
+    }
+
+    fn issued_to(&self, name: &NodeId) -> impl Iterator<Item = Issued> {
+        self.issued().map(|(_, issued)| issued).filter(move |issued| issued.claims.common().0 == name)
+    }
+
+    fn recorded(&self, id: &str) -> Option<Issued> {
+        postcard::from_bytes(&self.records.get(CREDENTIALS, id)?.value).ok()
+    }
+
+    /// Returns the latest time at which a recorded credential was issued to `name`, or 0.
+    pub(super) fn latest_issue(&self, name: &NodeId) -> u64 {
+        self.issued_to(name).map(|issued| issued.claims.common().1).max().unwrap_or_default()
+    }
+
+    /// Returns the origin of a certificate that is exchanged for `invitation`, and signed by `secret`.
+    pub(super) fn origin_of(&self, invitation: &Certificate, secret: [u8; 32]) -> Origin {
+        let id = Claims::Invitation(invitation.clone()).id();
+        let (issuer, basis) = self.recorded(&id).map(|issued| (issued.issuer, issued.basis_unix_ms)).unzip();
+        let name = invitation.name.as_str();
+        let former = self.current(name).0.filter(|it| !it.is_revoked && issuer.as_deref() == Some(name));
+        let mut ancestors: Vec<_> = former.iter().flat_map(|it| it.origin.invitations()).cloned().collect();
+        if ancestors.len() > ANCESTORS_MAX {
+            ancestors.remove(1);
+        }
+        let invitation = Some((id, basis.unwrap_or(invitation.issued_unix_ms)));
+        Origin { secret: Some(secret), invitation, issuer, ancestors }
+    }
+
+    /// Returns the recorded tokens and invitations in this node's copy, sorted by name and time of issue. A
+    /// record is kept for at least a day after it expires.
+    #[must_use]
+    pub fn credentials(&self) -> Vec<CredentialStatus> {
+        let mut all: Vec<_> = self.issued().map(|(id, issued)| self.status(id, issued)).collect();
+        all.sort_by(|one, other| (&one.name, one.issued_unix_ms).cmp(&(&other.name, other.issued_unix_ms)));
+        all
+    }
+
+    fn status(&self, id: String, Issued { claims, issuer, secret, .. }: Issued) -> CredentialStatus {
+        let (verdict, permissions) = match &claims {
+            Claims::Token(token) => (self.validate_token(token), Some(token.rights.clone())),
+            Claims::Invitation(invitation) => {
+                (self.validate_invitation(invitation), invitation.rights.clone())
+            }
+        };
+        let state = match verdict {
+            Ok(()) if self.is_retired(&secret) => CredentialState::LockedOut,
+            Ok(()) => CredentialState::Valid,
+            Err(InvalidReason::Used) => CredentialState::Used,
+            Err(InvalidReason::Expired) => CredentialState::Expired,
+            Err(InvalidReason::Revoked | InvalidReason::Replaced) => CredentialState::Revoked,
+        };
+        let (name, issued_unix_ms, until_unix_ms) = claims.common();
+        CredentialStatus {
+            id,
+            is_invitation: matches!(claims, Claims::Invitation(_)),
+            name: name.clone(),
+            permissions,
+            issuer,
+            issued_unix_ms,
+            until_unix_ms,
+            signed_by: secret,
+            state,
+        }
+    }
+
+    /// Revokes one recorded token or invitation, and returns whether `id` names one. Revoking a used
+    /// invitation also revokes the certificate that it was exchanged for, and what that login has issued to
+    /// its own name.
+    ///
+    /// # Errors
+    /// Returns [`CertificateChangeError`] if the revocation cannot be recorded.
+    pub async fn revoke_credential(&self, id: &str) -> Result<bool, CertificateChangeError> {
+        let write = || {
+            let exists = self.records.get(CREDENTIALS, id).is_some();
+            let write = if exists { Write::new().put(REVOCATIONS, id, VALUE) } else { Write::new() };
+            Ok::<_, CertificateChangeError>((write, exists))
+        };
+        let exists = self.records.update(write).await?;
+        if exists {
+            self.publish(id).await;
+        }
+        Ok(exists)
+    }
+}

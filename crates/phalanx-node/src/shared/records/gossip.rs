@@ -1,0 +1,87 @@
+//! The backend of a cluster that still has control nodes of 0.1.12 or earlier: the last-writer-wins metadata.
+//!
+//! A write is acknowledged from memory, its conditions see only this node's copy, and its parts replicate one by one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use phalanx_metadata::{Entry, Key};
+
+use super::local::LocalCopy;
+use super::table::{Kind, Operation, RecordTable, Write};
+use super::{RecordError, Records};
+use crate::shared::tables::{Mirror, table as metadata_table};
+
+/// Copies one table of the metadata into the local copy.
+pub(super) struct GossipMirror {
+    pub(super) table: RecordTable,
+    pub(super) local: Arc<LocalCopy>,
+}
+
+impl Mirror for GossipMirror {
+    fn changed(&self, name: &str, entry: Option<Entry<'_>>) {
+        self.local.set_gossiped(self.table, name, entry.map(|entry| entry.value.clone()));
+    }
+
+    fn replaced(&self, entries: &mut dyn Iterator<Item = Entry<'_>>) {
+        let mut gone: BTreeMap<_, _> = self.local.list(self.table, "").into_iter().collect();
+        for entry in entries {
+            if gone.remove(entry.key.name()).is_none_or(|known| known.value != *entry.value) {
+                self.changed(entry.key.name(), Some(entry));
+            }
+        }
+        gone.keys().for_each(|name| self.changed(name, None));
+    }
+}
+
+pub(super) fn metadata_key(table: RecordTable, name: &str) -> Key {
+    Key::new(metadata_table(table.name), name).expect("the names of records are short and printable")
+}
+
+impl Records {
+    /// Applies a write to the metadata. The caller holds the lock `gossip_writes`.
+    pub(super) async fn write_gossiped(&self, write: Write) -> Result<u64, RecordError> {
+        for (table, name, revision) in &write.conditions {
+            if self.get(*table, name).map(|record| record.revision) != *revision {
+                return Err(RecordError::Conflict);
+            }
+        }
+        let mut revision = 0;
+        for (table, name, operation) in write.operations {
+            let (names, value) = match operation {
+                Operation::Put(value) => (vec![name], Some(value)),
+                Operation::Delete => (vec![name], None),
+                Operation::DeleteChildren => {
+                    (self.children(table, &name).into_iter().map(|(name, _)| name).collect(), None)
+                }
+            };
+            for name in &names {
+                match (table.kind, value.clone()) {
+                    (Kind::Claims, value) => revision = self.0.local.set_gossiped(table, name, value),
+                    (_, Some(value)) => self.0.metadata.set(metadata_key(table, name), value).await?,
+                    (_, None) => self.0.metadata.remove(metadata_key(table, name)).await?,
+                }
+            }
+        }
+        // The metadata driver updates the local copy before it takes the next request.
+        self.0.metadata.status().await;
+        Ok(revision)
+    }
+
+    /// Returns the keys, timestamps and values that the metadata has for `tables`, including deleted objects.
+    pub(super) async fn export(&self, tables: &[RecordTable]) -> Vec<(String, u64, Option<Bytes>)> {
+        let mut rows = Vec::new();
+        for (key, unix_ms, value) in self.0.metadata.last_writes().await {
+            let table = tables.iter().find(|table| table.name == key.table().as_str());
+            rows.extend(table.map(|table| (table.key(key.name()), unix_ms, value)));
+        }
+        let live = rows.iter().filter(|(_, _, value)| value.is_some());
+        let live: BTreeSet<String> = live.map(|(key, ..)| key.clone()).collect();
+        // A child counts only while it and its parent exist.
+        rows.retain(|(key, _, value)| {
+            key.split_once('\0').is_none_or(|(parent, _)| value.is_some() && live.contains(parent))
+        });
+        rows
+    }
+}
