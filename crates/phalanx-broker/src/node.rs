@@ -1,8 +1,11 @@
 //! Plugs topics and the MQTT server into a control node.
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
 use phalanx_jobs::wire::Opening;
 use phalanx_node::internal::{ControlContext, Definition, Families, Service, StopPhase};
+use tokio::sync::watch;
 
 use crate::inbox::Inbox;
 use crate::peer_client::{ClientClass, ShareClass, TopicClass};
@@ -12,19 +15,21 @@ use crate::{Topics, metrics, mqtt};
 
 /// Adds the [`Topics`] service to a control node. Its task and its thread start on first use.
 pub fn start(cx: &mut ControlContext) {
+    let (on_rule_change, rule_changes) = watch::channel(());
     let topics = Topics(Inbox::new(ServiceContext {
         boot: cx.node.boot.clone(),
         seal: cx.node.seal.clone(),
         environment: cx.node.environment.clone(),
         control: cx.control.service.clone(),
-        metadata: cx.control.metadata.clone(),
+        records: cx.control.records.clone(),
+        rule_changes,
         view: cx.control.membership.view(),
         formation: cx.control.formation.clone(),
         spawn: cx.node.spawn.clone(),
         store_writer: cx.node.store_writer.clone(),
         events: cx.events.clone(),
     }));
-    cx.table(mqtt::RULES);
+    cx.observed_table(mqtt::RULES, Arc::new(mqtt::RuleObserver(on_rule_change)));
     cx.class::<TopicClass>(PeerHandler(topics.0.clone()));
     cx.class::<ClientClass>(PeerHandler(topics.0.clone()));
     cx.class::<ShareClass>(PeerHandler(topics.0.clone()));

@@ -11,7 +11,7 @@ use phalanx_base::{Boot, ClusterSeal, Entropy, NodeId};
 use phalanx_jobs::ControlService;
 use phalanx_membership::ClusterView;
 use phalanx_mqtt::Contested;
-use phalanx_node::internal::{Alarm, EventSink, MetadataHandle, NodeSpawn, StoreWriter, control_nodes};
+use phalanx_node::internal::{Alarm, EventSink, NodeSpawn, Records, StoreWriter, control_nodes};
 use phalanx_node::{Environment, Formation, WallClock};
 use phalanx_topics::{
     Delivery, Exchange, Filter, Message, Now, Qos, Receipt, SubscriberId, Subscription, TopicName,
@@ -44,8 +44,9 @@ pub(crate) struct ServiceContext {
     pub(crate) seal: Arc<dyn ClusterSeal>,
     pub(crate) environment: Environment,
     pub(crate) control: ControlService,
-    /// The cluster metadata, which includes the access rules.
-    pub(crate) metadata: MetadataHandle,
+    /// The durable tables, which include the access rules.
+    pub(crate) records: Records,
+    pub(crate) rule_changes: watch::Receiver<()>,
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
     pub(crate) formation: watch::Receiver<Formation>,
     pub(crate) spawn: Arc<NodeSpawn>,

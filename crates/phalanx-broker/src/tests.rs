@@ -35,7 +35,7 @@ impl Control {
         let node = setup.prepare(Role::Control).await.unwrap();
         let mut cx = ControlContext::new(node, options, Arc::new(|_, _, _| {})).unwrap();
         crate::node::start(&mut cx);
-        Self(cx.run())
+        Self(cx.run().await)
     }
 
     pub(super) fn topics(&self) -> Topics {

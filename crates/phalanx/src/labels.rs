@@ -1,6 +1,6 @@
-//! Persistent labels that an operator has assigned to a worker.
+//! Persistent labels that an operator has assigned to a worker, and the task that applies labels and drains.
 //!
-//! The assignments are replicated to all control nodes. Only the worker's host applies them, so that the
+//! Both are in the cluster state. Only the worker's host applies them, one change at a time, so that the
 //! worker ends up with the later of two writes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,18 +11,19 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use phalanx_base::{Labels, NodeId};
-use phalanx_jobs::{ControlService, Nodes};
-use phalanx_metadata::{Entry, Key, Rule};
+use phalanx_base::{Labels, NodeId, NodeStatus};
+use phalanx_jobs::{ControlService, Nodes, WorkerChange};
 use phalanx_node::internal::{
-    ControlContext, HostedChange, HostedChanges, MetadataHandle, Mirror, Service, SetError, TableSpec, table,
-    until,
+    ControlContext, HostedChange, HostedChanges, RecordError, RecordObserver, RecordTable, Records, Service,
+    Write, until,
 };
 use tokio::sync::Notify;
+use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::Instant;
 
-/// The table of assigned labels. The last writer wins.
-const TABLE: TableSpec = ("labels", Rule::LastWriter);
+use crate::services::drains::{self, DrainTable};
+
+const TABLE: RecordTable = RecordTable::new("labels");
 
 /// The maximum number of workers labelled concurrently. An unresponsive worker does not delay the others, and
 /// a thousand workers do not flood the node.
@@ -34,84 +35,120 @@ const RETRIES_IN_FLIGHT_MAX: usize = IN_FLIGHT_MAX / 2;
 /// The delay before retrying a worker that could not be labelled.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// An error saving a worker's labels. Nothing has changed.
+/// An error saving a worker's labels. Nothing has changed, unless the message says that the outcome must be
+/// checked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot save the labels: {0}")]
 pub struct LabelsChangeError(String);
 
-impl From<SetError> for LabelsChangeError {
-    fn from(error: SetError) -> Self {
+impl From<RecordError> for LabelsChangeError {
+    fn from(error: RecordError) -> Self {
         Self(error.to_string())
     }
 }
 
 /// A handle to the labels that operators have assigned to workers through any control node. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct LabelTable(MetadataHandle);
+pub(crate) struct LabelTable(Records);
 
 impl Service for LabelTable {}
 
 impl LabelTable {
-    /// Adds the table to a control node, and starts applying it to the workers that the node hosts.
+    /// Adds the tables of labels and drains to a control node, and starts applying them to the workers that
+    /// the node hosts.
     pub(crate) fn start(cx: &mut ControlContext) {
-        let (table, written) = (Self(cx.control.metadata.clone()), Arc::<LabelChanges>::default());
-        cx.mirrored_table(TABLE, written.clone());
-        cx.spawn(LabelReconciler::new(table.clone(), cx.control.service.clone(), written).run());
+        let table = Self(cx.control.records.clone());
+        let reconciler = LabelReconciler::new(table.clone(), cx.control.service.clone());
+        cx.observed_table(TABLE, reconciler.written.clone());
+        cx.observed_table(drains::TABLE, reconciler.drained.clone());
+        cx.spawn(reconciler.run());
         cx.add(table);
     }
 
     pub(crate) async fn set(&self, worker: &NodeId, labels: &Labels) -> Result<(), LabelsChangeError> {
-        let value = postcard::to_stdvec(labels).expect("labels are a string, which always encodes");
-        Ok(self.0.set(key_of(worker), value.into()).await?)
+        self.0.commit(Write::new().put(TABLE, worker.as_str(), encode(labels))).await?;
+        Ok(())
+    }
+
+    /// Replaces a worker's assigned labels with the result of `change`, atomically. The inner error is the
+    /// one from `change`.
+    pub(crate) async fn change(
+        &self,
+        worker: &NodeId,
+        change: impl Fn(Option<Labels>) -> Result<Labels, String>,
+    ) -> Result<Result<Labels, String>, LabelsChangeError> {
+        let name = worker.as_str();
+        let prepare = || {
+            let record = self.0.get(TABLE, name);
+            let write = Write::new().if_revision(TABLE, name, record.as_ref().map(|record| record.revision));
+            Ok(match change(record.and_then(|record| postcard::from_bytes(&record.value).ok())) {
+                Ok(labels) => (write.put(TABLE, name, encode(&labels)), Ok(labels)),
+                Err(error) => (Write::new(), Err(error)),
+            })
+        };
+        self.0.update(prepare).await
     }
 
     pub(crate) async fn clear(&self, worker: &NodeId) -> Result<(), LabelsChangeError> {
-        Ok(self.0.remove(key_of(worker)).await?)
+        self.0.commit(Write::new().delete(TABLE, worker.as_str())).await?;
+        Ok(())
     }
 
-    /// Returns the labels assigned to a worker. A record that cannot be decoded, such as one from a later
-    /// version, is treated as absent.
-    pub(crate) async fn get(&self, worker: &NodeId) -> Option<Labels> {
-        postcard::from_bytes(&self.0.value(key_of(worker)).await?).ok()
+    /// Removes a worker's labels and its drain, and returns whether it had a drain. Returns at once if the
+    /// quorum is known to be gone.
+    pub(crate) async fn forget(&self, worker: &NodeId) -> Result<bool, LabelsChangeError> {
+        let (name, is_current) = (worker.as_str(), self.0.refresh().await);
+        let is_drained = self.0.get(drains::TABLE, name).is_some();
+        if is_drained || self.0.get(TABLE, name).is_some() {
+            if !is_current {
+                return Err(LabelsChangeError("the cluster state has no quorum".to_owned()));
+            }
+            self.0.commit(Write::new().delete(TABLE, name).delete(drains::TABLE, name)).await?;
+        }
+        Ok(is_drained)
+    }
+
+    pub(crate) fn get(&self, worker: &NodeId) -> Option<Labels> {
+        assigned(&self.0, worker)
     }
 }
 
-/// Merges the assigned labels into each worker's own labels. A worker that has just connected receives its
-/// assigned labels only a moment later, and without the merge, tasks that depend on them would be stopped in
-/// the meantime.
-pub(crate) async fn with_assigned_labels(metadata: &MetadataHandle, mut nodes: Nodes) -> Nodes {
-    let written = metadata.table(table(TABLE.0)).await.into_iter();
-    let written: BTreeMap<String, Bytes> =
-        written.map(|(key, value)| (key.name().to_owned(), value)).collect();
+/// Returns the labels assigned to a worker. A record that cannot be decoded, such as one from a later
+/// version, is treated as absent.
+fn assigned(records: &Records, worker: &NodeId) -> Option<Labels> {
+    postcard::from_bytes(&records.get(TABLE, worker.as_str())?.value).ok()
+}
+
+fn encode(labels: &Labels) -> Bytes {
+    postcard::to_stdvec(labels).expect("labels are a string, which always encodes").into()
+}
+
+/// Merges the assigned labels into each worker's own labels, and shows drained workers as draining.
+///
+/// A worker that has just connected receives its labels and its drain only a moment later. In the meantime,
+/// tasks that depend on the labels would be stopped, and a drained worker would get new tasks.
+pub(crate) fn with_assigned_labels(records: &Records, mut nodes: Nodes) -> Nodes {
+    let drains = DrainTable::new(records.clone());
     for node in &mut nodes.nodes {
-        let labels = written.get(node.node.as_str()).and_then(|value| postcard::from_bytes(value).ok());
-        for item in labels.iter().flat_map(Labels::items) {
+        for item in assigned(records, &node.node).iter().flat_map(Labels::items) {
             // Skip an item that does not fit. The assigned labels replace the worker's own a moment later.
             let _ = node.labels.update(item.clone());
         }
+        drains.mark(node);
     }
     nodes
 }
 
-fn key_of(worker: &NodeId) -> Key {
-    Key::of_node(table(TABLE.0), worker)
-}
-
-/// The workers whose assigned labels were changed on any control node, and whose change this node has not
-/// processed yet. The size of the label table bounds this set.
+/// The workers whose record was changed on any control node, and whose change this node has not processed
+/// yet. The size of the table bounds this set.
 #[derive(Default)]
-struct LabelChanges {
+struct ChangedWorkers {
     workers: Mutex<BTreeSet<NodeId>>,
     wake: Notify,
 }
 
-impl LabelChanges {
-    fn add(&self, names: impl Iterator<Item = NodeId>) {
-        self.workers.lock().unwrap_or_else(PoisonError::into_inner).extend(names);
-        self.wake.notify_one();
-    }
-
-    /// Waits until some workers' labels have changed, and returns those workers. Cancellation safe.
+impl ChangedWorkers {
+    /// Waits until some workers' records have changed, and returns those workers. Cancellation safe.
     async fn next(&self) -> BTreeSet<NodeId> {
         loop {
             let workers = std::mem::take(&mut *self.workers.lock().unwrap_or_else(PoisonError::into_inner));
@@ -123,27 +160,29 @@ impl LabelChanges {
     }
 }
 
-impl Mirror for LabelChanges {
-    /// Notes that a worker's assigned labels have changed. Removals are ignored, because a worker keeps its
-    /// labels until it restarts even if their assignment is cleared.
-    fn changed(&self, name: &str, entry: Option<Entry<'_>>) {
-        self.add(entry.and_then(|_| NodeId::new(name).ok()).into_iter());
-    }
-
-    fn replaced(&self, entries: &mut dyn Iterator<Item = Entry<'_>>) {
-        self.add(entries.filter_map(|entry| NodeId::new(entry.key.name()).ok()));
+impl RecordObserver for ChangedWorkers {
+    /// Ignores removals, because a worker keeps its labels until it restarts even if their assignment is
+    /// cleared.
+    fn changed(&self, name: &str, value: Option<&Bytes>) {
+        if let Some(worker) = value.and_then(|_| NodeId::new(name).ok()) {
+            self.workers.lock().unwrap_or_else(PoisonError::into_inner).insert(worker);
+            self.wake.notify_one();
+        }
     }
 }
 
-/// The task that applies assigned labels to the workers that this node hosts.
+/// The task that applies assigned labels and drains to the workers that this node hosts.
 struct LabelReconciler {
     table: LabelTable,
+    drains: DrainTable,
     service: ControlService,
-    written: Arc<LabelChanges>,
+    written: Arc<ChangedWorkers>,
+    drained: Arc<ChangedWorkers>,
+    statuses: broadcast::Receiver<WorkerChange>,
     hosted: HostedChanges,
     /// The workers whose labels must be checked against those that an operator has assigned. The value is the
     /// worker's current labels, or `None` if the check is due to a changed assignment. Contains only workers
-    /// that are in the table of assigned labels or have just connected.
+    /// that have assigned labels or a drain, or have just connected.
     waiting: BTreeMap<NodeId, Option<Labels>>,
     /// The workers that could not be labelled, with the time of the next retry.
     refused: BTreeMap<NodeId, Instant>,
@@ -155,18 +194,21 @@ struct LabelReconciler {
 /// The outcome of an attempt to label a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ApplyOutcome {
-    /// Nothing is left to do: the worker has its assigned labels, or this node no longer hosts it.
+    /// Nothing is left to do: the worker has its labels and its drain, or this node no longer hosts it.
     Done,
     Refused,
 }
 
 impl LabelReconciler {
-    fn new(table: LabelTable, service: ControlService, written: Arc<LabelChanges>) -> Self {
+    fn new(table: LabelTable, service: ControlService) -> Self {
         Self {
+            drains: DrainTable::new(table.0.clone()),
             table,
             hosted: HostedChanges::new(service.clone()),
+            statuses: service.subscribe(),
             service,
-            written,
+            written: Arc::default(),
+            drained: Arc::default(),
             waiting: BTreeMap::new(),
             refused: BTreeMap::new(),
             in_flight: BTreeMap::new(),
@@ -178,8 +220,8 @@ impl LabelReconciler {
     async fn run(mut self) {
         // Workers keep the labels that they get, so sync first to avoid applying an assignment that was
         // cleared elsewhere.
-        self.table.0.wait_synced().await;
-        let written = self.written.clone();
+        self.table.0.wait_settled().await;
+        let (written, drained) = (self.written.clone(), self.drained.clone());
         loop {
             let has_capacity =
                 self.in_flight.len() < IN_FLIGHT_MAX && self.retries_in_flight() < RETRIES_IN_FLIGHT_MAX;
@@ -195,9 +237,18 @@ impl LabelReconciler {
                 workers = written.next() => {
                     self.waiting.extend(workers.into_iter().map(|worker| (worker, None)));
                 }
+                workers = drained.next() => workers.into_iter().for_each(|worker| self.check_drain(worker)),
                 changes = self.hosted.next() => match changes {
                     Some(changes) => self.handle_hosted_changes(changes),
                     None => return,
+                },
+                change = self.statuses.recv() => match change {
+                    Ok(WorkerChange::Status { worker, status: NodeStatus::Ready, .. }) => self.check_drain(worker),
+                    Ok(_) => continue,
+                    Err(RecvError::Lagged(_)) => {
+                        self.drains.list().into_iter().for_each(|(worker, _)| self.check_drain(worker));
+                    }
+                    Err(RecvError::Closed) => return,
                 },
                 () = until(retry_at) => {}
             }
@@ -205,10 +256,21 @@ impl LabelReconciler {
         }
     }
 
+    /// Queues a worker that has a drain, without resetting the labels that it has until its restart.
+    fn check_drain(&mut self, worker: NodeId) {
+        if self.drains.get(&worker).is_some() && !self.refused.contains_key(&worker) {
+            let labels = self.table.get(&worker);
+            self.waiting.entry(worker).or_insert(labels);
+        }
+    }
+
     fn handle_hosted_changes(&mut self, changes: Vec<HostedChange>) {
         for change in changes {
             if let HostedChange::Began(worker) = change {
-                self.waiting.entry(worker.node).or_insert(Some(worker.labels));
+                self.waiting
+                    .entry(worker.node)
+                    .and_modify(|known| *known = None)
+                    .or_insert(Some(worker.labels));
             }
         }
     }
@@ -241,10 +303,11 @@ impl LabelReconciler {
 
     fn begin(&mut self, worker: NodeId, known: Option<Labels>, is_retry: bool) {
         self.in_flight.insert(worker.clone(), is_retry);
-        let (table, service) = (self.table.clone(), self.service.clone());
+        let (table, drains, service) = (self.table.clone(), self.drains.clone(), self.service.clone());
         self.work.push(Box::pin(async move {
-            let applied = apply(&table, &service, &worker, known).await;
-            (worker, applied)
+            let labelled = apply(&table, &service, &worker, known).await;
+            let is_drain_applied = drains.apply(&service, &worker).await;
+            (worker, if is_drain_applied { labelled } else { ApplyOutcome::Refused })
         }));
     }
 }
@@ -258,7 +321,7 @@ async fn apply(
     mut known: Option<Labels>,
 ) -> ApplyOutcome {
     while service.hosted(worker).await.is_some() {
-        let Some(labels) = table.get(worker).await else { return ApplyOutcome::Done };
+        let Some(labels) = table.get(worker) else { return ApplyOutcome::Done };
         // The assignment is read again after each update, because it may have changed in the meantime.
         if known.as_ref() == Some(&labels) {
             return ApplyOutcome::Done;

@@ -24,7 +24,7 @@ mod workforce;
 pub use control::{Control, ControlBuilder};
 pub use data::{DataSets, SetChangeError};
 pub use event::events::{ClusterEvent, ClusterEvents, NumberedEvent};
-pub use jobs::{Job, JobChangeError, Jobs};
+pub use jobs::{Job, JobChangeError, JobEditError, JobVersion, Jobs};
 pub use labels::LabelsChangeError;
 pub use missing::{MissingTask, MissingWorker};
 pub use peers::IntoPeers;
@@ -91,12 +91,12 @@ pub use phalanx_membership::driver::RemoveFailed;
 pub use phalanx_membership::{ClusterView, Liveness, MemberEvent, MemberView};
 #[doc(inline)]
 pub use phalanx_node::{
-    CertificateChangeError, CertificateStatus, Certificates, Config, ConnectError, DiscoveryView,
-    Environment, FileStore, FileStoreError, Formation, MemoryStore, Meter, MetricFamily, MetricKind,
-    MetricSeries, MetricValue, MetricsError, MetricsFormat, NodeMetrics, Notice, Operator, OperatorCounts,
-    OperatorError, OperatorListener, OperatorQuestion, OperatorStream, OperatorToken, Ownership,
-    PublishError, ReadyError, SecretChangeError, SocketView, StartError, Store, StoreError, StrategyView,
-    SyncState, SystemMeter, SystemWallClock, TokioSpawn, WallClock, kept_login,
+    CertificateChangeError, CertificateStatus, Certificates, Config, ConnectError, CredentialState,
+    CredentialStatus, DiscoveryView, Environment, FileStore, FileStoreError, Formation, MemoryStore, Meter,
+    MetricFamily, MetricKind, MetricSeries, MetricValue, MetricsError, MetricsFormat, NodeMetrics, Notice,
+    Operator, OperatorCounts, OperatorError, OperatorListener, OperatorQuestion, OperatorStream,
+    OperatorToken, Ownership, PublishError, ReadyError, SecretChangeError, SocketView, StartError, Store,
+    StoreError, StrategyView, SyncState, SystemMeter, SystemWallClock, TokioSpawn, WallClock, kept_login,
 };
 #[doc(inline)]
 pub use phalanx_placement::{

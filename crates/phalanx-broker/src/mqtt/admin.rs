@@ -80,16 +80,16 @@ impl Topics {
         let _ = timeout(DISCONNECT_TIMEOUT, self.query(Input::Stop)).await;
     }
 
-    /// Returns the access rules for MQTT clients. In addition, every client may use the topics under
-    /// `clients/<its ID>/`.
+    /// Returns this node's copy of the access rules for MQTT clients. In addition, every client may use the
+    /// topics under `clients/<its ID>/`.
     pub async fn rules(&self) -> Vec<Rule> {
-        self.rule_table().list().await
+        self.rule_table().list()
     }
 
-    /// Adds an access rule on all control nodes. Returns once this node has recorded it.
+    /// Adds an access rule on all control nodes. Returns once it is committed to the cluster state.
     ///
     /// # Errors
-    /// Returns [`RuleChangeError`] if the rule cannot be recorded. Nothing has changed.
+    /// Returns [`RuleChangeError`] if the rule cannot be committed, for example without a quorum.
     pub async fn allow(&self, rule: &Rule) -> Result<(), RuleChangeError> {
         self.rule_table().allow(rule).await
     }
@@ -98,13 +98,13 @@ impl Topics {
     /// This also affects messages that are already queued.
     ///
     /// # Errors
-    /// Returns [`RuleChangeError`] if the removal cannot be recorded. Nothing has changed.
+    /// Returns [`RuleChangeError`] if the removal cannot be committed, for example without a quorum.
     pub async fn revoke(&self, rule: &Rule) -> Result<bool, RuleChangeError> {
         self.rule_table().revoke(rule).await
     }
 
     fn rule_table(&self) -> RuleTable {
-        RuleTable::new(self.0.context().metadata.clone())
+        RuleTable::new(self.0.context().records.clone())
     }
 
     /// Sends a request to the broker. Returns the default value if the service is not running.

@@ -27,6 +27,6 @@ pub use certificate::MqttCertificate;
 use listener::listen;
 use passwords::{Holder, Passwords};
 pub use rules::RuleChangeError;
-pub(crate) use rules::TABLE as RULES;
+pub(crate) use rules::{RuleObserver, TABLE as RULES};
 pub use settings::{Mqtt, MqttError};
 pub use web::{WebOrigin, WebOriginError};

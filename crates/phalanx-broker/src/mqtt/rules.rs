@@ -1,21 +1,20 @@
-//! Access rules for publishing and subscribing, kept in a metadata table that all control nodes share.
+//! Access rules for publishing and subscribing, kept in the cluster state.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::Spawn;
-use phalanx_metadata::{Key, Rule as MergeRule};
 use phalanx_mqtt::{Action, Rule, Rules, Who};
-use phalanx_node::internal::{MetadataHandle, SetError, TableSpec, table};
+use phalanx_node::internal::{RecordError, RecordObserver, RecordTable, Records, Write};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::broker::Input;
 use crate::{Inbox, Stopped};
 
-/// The table of access rules. The last writer wins.
-pub(crate) const TABLE: TableSpec = ("topic-rules", MergeRule::LastWriter);
+/// The table of access rules, keyed by the hash of each rule.
+pub(crate) const TABLE: RecordTable = RecordTable::new("topic-rules");
 
 /// The format version of a stored rule.
 const FORMAT: u8 = 1;
@@ -23,60 +22,72 @@ const FORMAT: u8 = 1;
 /// How long MQTT clients are made to wait while this node fetches the access rules from other control nodes.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An error saving a change to the access rules. Nothing has changed.
+/// An error saving a change to the access rules. Nothing has changed, unless the message says that the
+/// outcome must be checked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot save the rule change: {0}")]
 pub struct RuleChangeError(String);
 
-impl From<SetError> for RuleChangeError {
-    fn from(error: SetError) -> Self {
+impl From<RecordError> for RuleChangeError {
+    fn from(error: RecordError) -> Self {
         Self(error.to_string())
     }
 }
 
-/// A handle to the access rules in the cluster metadata.
+/// Notifies a watch of each change to the rules.
+pub(crate) struct RuleObserver(pub(crate) watch::Sender<()>);
+
+impl RecordObserver for RuleObserver {
+    fn changed(&self, _: &str, _: Option<&Bytes>) {
+        self.0.send_replace(());
+    }
+}
+
+/// A handle to the access rules in the cluster state.
 #[derive(Clone)]
-pub(crate) struct RuleTable(MetadataHandle);
+pub(crate) struct RuleTable(Records);
 
 impl RuleTable {
-    pub(crate) fn new(metadata: MetadataHandle) -> Self {
-        Self(metadata)
+    pub(crate) fn new(records: Records) -> Self {
+        Self(records)
     }
 
     pub(crate) async fn allow(&self, rule: &Rule) -> Result<(), RuleChangeError> {
         let value = encode(rule);
-        Ok(self.0.set(key(&value), value).await?)
+        self.0.commit(Write::new().put(TABLE, &name(&value), value)).await?;
+        Ok(())
     }
 
     /// Removes a rule. Returns whether it existed.
     pub(crate) async fn revoke(&self, rule: &Rule) -> Result<bool, RuleChangeError> {
-        let key = key(&encode(rule));
-        let existed = self.0.value(key.clone()).await.is_some();
-        self.0.remove(key).await?;
-        Ok(existed)
+        let name = name(&encode(rule));
+        let remove = || {
+            let revision = self.0.get(TABLE, &name).map(|record| record.revision);
+            // Delete an absent rule too: during an upgrade, it may still be on its way from another node.
+            Ok((Write::new().if_revision(TABLE, &name, revision).delete(TABLE, &name), revision.is_some()))
+        };
+        self.0.update(remove).await
     }
 
-    /// Returns all rules, sorted. Rules written by a later version are skipped.
-    pub(crate) async fn list(&self) -> Vec<Rule> {
-        let table = self.0.table(table(TABLE.0)).await;
-        let mut rules: Vec<Rule> = table.iter().filter_map(|(_, value)| decode(value)).collect();
+    /// Returns all rules in this node's copy, sorted. Rules written by a later version are skipped.
+    pub(crate) fn list(&self) -> Vec<Rule> {
+        let records = self.0.list(TABLE);
+        let mut rules: Vec<Rule> = records.iter().filter_map(|(_, record)| decode(&record.value)).collect();
         rules.sort();
         rules
     }
 
-    /// Waits until this node has synced the rules with the other control nodes.
+    /// Waits until this node has tried to fetch the rules from the other control nodes.
     async fn wait_synced(&self, inbox: &Inbox) {
         inbox.wait_formed().await;
-        // Discard the list. The round trip to the metadata driver only ensures that the driver has seen the
-        // current members.
-        self.list().await;
-        self.0.wait_synced().await;
+        self.0.wait_settled().await;
+        self.0.refresh().await;
     }
 
     /// Sends every change of the rules to the service until the node stops.
-    async fn forward_changes(self, inbox: Inbox, mut changes: watch::Receiver<u64>, mut sent: Vec<Rule>) {
+    async fn forward_changes(self, inbox: Inbox, mut changes: watch::Receiver<()>, mut sent: Vec<Rule>) {
         while changes.changed().await.is_ok() {
-            let rules = self.list().await;
+            let rules = self.list();
             if rules != sent && send_rules(&inbox, &rules).await.is_err() {
                 return;
             }
@@ -89,16 +100,16 @@ impl RuleTable {
 /// have synced from the other control nodes, or after [`SYNC_TIMEOUT`].
 pub(super) async fn follow(inbox: &Inbox) {
     let begin = || async {
-        let table = RuleTable::new(inbox.context().metadata.clone());
+        let table = RuleTable::new(inbox.context().records.clone());
         if timeout(SYNC_TIMEOUT, table.wait_synced(inbox)).await.is_err() {
             tracing::warn!(
                 "timed out fetching the MQTT access rules from other control nodes; clients may be \
                  wrongly denied until they arrive"
             );
         }
-        let mut changes = table.0.changes();
+        let mut changes = inbox.context().rule_changes.clone();
         changes.mark_unchanged();
-        let rules = table.list().await;
+        let rules = table.list();
         // Sending fails only if the node is stopping. It then has no clients that need the rules.
         if send_rules(inbox, &rules).await.is_ok() {
             let forwarding = table.forward_changes(inbox.clone(), changes, rules);
@@ -112,9 +123,8 @@ async fn send_rules(inbox: &Inbox, rules: &[Rule]) -> Result<(), Stopped> {
     inbox.send(Input::Rules(Arc::new(Rules::new(rules.iter().cloned()))).into()).await
 }
 
-fn key(value: &[u8]) -> Key {
-    let name = blake3::hash(value).to_hex();
-    Key::new(table(TABLE.0), name.as_str()).expect("a hex hash is a valid key name")
+fn name(value: &[u8]) -> String {
+    blake3::hash(value).to_hex().to_string()
 }
 
 fn encode(rule: &Rule) -> Bytes {

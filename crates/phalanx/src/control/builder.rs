@@ -128,6 +128,6 @@ impl ControlBuilder {
         let log = EventLog::new(node.boot.generation, node.environment.wall_clock.clone());
         let mut cx = ControlContext::new(node, self.options, log.sink())?;
         services::start_on_control(&mut cx, log);
-        Ok(Control { node: cx.run() })
+        Ok(Control { node: cx.run().await })
     }
 }

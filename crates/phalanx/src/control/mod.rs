@@ -14,8 +14,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use phalanx_base::{Address, Boot, Labels, NodeId};
 use phalanx_broker::Topics;
-use phalanx_consensus::ClusterState;
 use phalanx_consensus::internal::Consensus;
+use phalanx_consensus::{ClusterState, RecoverError};
 use phalanx_data::{DataNameError, DataSet, SetName};
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{
@@ -24,7 +24,7 @@ use phalanx_jobs::{
 };
 use phalanx_membership::ClusterView;
 use phalanx_membership::driver::RemoveFailed;
-use phalanx_node::internal::{Owned, Running};
+use phalanx_node::internal::{Owned, Records, Running};
 use phalanx_node::{
     Certificates, ConnectError, DiscoveryView, Formation, MetricFamily, MetricsError, NodeMetrics, Notice,
     OperatorCounts, OperatorListener, Ownership, PublishError, ReadyError, SyncState,
@@ -38,6 +38,8 @@ use crate::event::events::ClusterEvents;
 use crate::jobs::Jobs;
 use crate::labels::{LabelTable, LabelsChangeError};
 use crate::missing::{Missing, MissingWorker};
+use crate::services::drains::DrainTable;
+use crate::services::machines::MachineTable;
 pub use builder::ControlBuilder;
 
 /// A handle to a running control node. Cheap to clone. The node stops when the last clone is dropped.
@@ -101,12 +103,12 @@ impl Control {
         self.node.control().formation.clone()
     }
 
-    /// Returns a watch on whether this node's job and label metadata is in sync with the other control nodes.
-    /// Metadata that it persisted before a restart is visible immediately. Changes that other nodes have made
-    /// since are visible once [`SyncState::is_whole`] is true.
+    /// Returns a watch on whether this node's copy of the jobs, labels and other shared records is in sync
+    /// with the other control nodes. Records that it persisted before a restart are visible immediately.
+    /// Changes that other nodes have made since are visible once [`SyncState::is_whole`] is true.
     #[must_use]
     pub fn sync_state(&self) -> watch::Receiver<SyncState> {
-        self.node.control().metadata.sync_state()
+        self.node.control().records.sync_state()
     }
 
     /// The former name of [`sync_state`](Self::sync_state).
@@ -425,18 +427,17 @@ impl Control {
         self.node.control().service.task_ending(worker, task)
     }
 
-    /// Sets a worker's labels persistently. The labels are replicated to all control nodes and persisted. Of
-    /// two concurrent changes, the later one wins.
+    /// Sets a worker's labels persistently. Of two concurrent changes, the later one wins.
     ///
     /// The worker's owner applies the labels shortly afterwards, and again each time the worker connects with
     /// different ones. They therefore override the worker's configured labels. Labels that were set in any
     /// other way last only until the worker's next connection.
     ///
-    /// Returns once this node has recorded the labels. They reach the other control nodes shortly afterwards.
-    /// If the future is dropped, the change may or may not be applied.
+    /// Returns once the labels are committed to the cluster state. If the future is dropped, the change may or
+    /// may not be applied.
     ///
     /// # Errors
-    /// Returns [`LabelsChangeError`] if the labels cannot be recorded. Nothing has changed in that case.
+    /// Returns [`LabelsChangeError`] if the labels cannot be committed, for example without a quorum.
     pub async fn set_labels(
         &self,
         worker: impl Borrow<NodeId>,
@@ -445,12 +446,26 @@ impl Control {
         self.node.service::<LabelTable>().set(worker.borrow(), &labels).await
     }
 
+    /// Replaces the labels stored by [`set_labels`](Self::set_labels) with the result of `change`, atomically.
+    /// `change` runs again after a concurrent change.
+    ///
+    /// # Errors
+    /// Fails like `set_labels`. The inner error is the one from `change`.
+    #[doc(hidden)]
+    pub async fn change_labels(
+        &self,
+        worker: &NodeId,
+        change: impl Fn(Option<Labels>) -> Result<Labels, String>,
+    ) -> Result<Result<Labels, String>, LabelsChangeError> {
+        self.node.service::<LabelTable>().change(worker, change).await
+    }
+
     /// Removes the labels stored by [`set_labels`](Self::set_labels), if any. The worker keeps them until it
     /// restarts, and then uses its configured labels. If the future is dropped, the change may or may not be
     /// applied.
     ///
     /// # Errors
-    /// Returns [`LabelsChangeError`] if the change cannot be recorded. Nothing has changed in that case.
+    /// Returns [`LabelsChangeError`] if the change cannot be committed, for example without a quorum.
     pub async fn clear_labels(&self, worker: impl Borrow<NodeId>) -> Result<(), LabelsChangeError> {
         self.node.service::<LabelTable>().clear(worker.borrow()).await
     }
@@ -458,13 +473,13 @@ impl Control {
     /// Returns this node's copy of the labels that [`set_labels`](Self::set_labels) stored for a worker. For
     /// the worker's current labels, see [`nodes`](Self::nodes).
     pub async fn labels_of(&self, worker: impl Borrow<NodeId>) -> Option<Labels> {
-        self.node.service::<LabelTable>().get(worker.borrow()).await
+        self.node.service::<LabelTable>().get(worker.borrow())
     }
 
     /// Drops the state that all control nodes keep for a permanently lost worker, so that calls to it fail
     /// immediately. A connected worker is not affected, and a forgotten one may still reconnect. Labels from
-    /// [`set_labels`](Self::set_labels) are removed too, if it is certain that no control node hosts the
-    /// worker.
+    /// [`set_labels`](Self::set_labels) and an operator's drain are removed too, if the cluster state has a
+    /// quorum and it is certain that no control node hosts the worker.
     ///
     /// Returns whether the worker was connected, dropped or unknown in the cluster as a whole. The other
     /// control nodes drop their state shortly afterwards. If the future is dropped, the worker may or may not
@@ -479,14 +494,18 @@ impl Control {
         let host = self.node.control().service.host_of(worker).await;
         let was_missing = self.node.service::<Missing>().forget(worker).await;
         self.node.news.forget(worker.clone());
-        if matches!(host, Err(Reason::NotConnected | Reason::NotFound))
-            && let Err(error) = self.node.service::<LabelTable>().clear(worker).await
-        {
-            tracing::warn!(%worker, %error, "cannot remove the stored labels of a forgotten worker");
+        let mut was_drained = false;
+        if matches!(host, Err(Reason::NotConnected | Reason::NotFound)) {
+            match self.node.service::<LabelTable>().forget(worker).await {
+                Ok(had_drain) => was_drained = had_drain,
+                Err(error) => {
+                    tracing::warn!(%worker, %error, "a forgotten worker keeps its labels and its drain")
+                }
+            }
         }
         here.max(match host {
             Ok(_) => Forgotten::Connected,
-            Err(_) if was_missing => Forgotten::Dropped,
+            Err(_) if was_missing || was_drained => Forgotten::Dropped,
             Err(Reason::NotConnected) => Forgotten::Dropped,
             Err(_) => Forgotten::Unknown,
         })
@@ -504,6 +523,20 @@ impl Control {
         self.node.control().subscribe_forgotten()
     }
 
+    /// Returns the machines that a provisioner has started and not stopped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn machines(&self) -> MachineTable {
+        MachineTable::new(self.records().clone())
+    }
+
+    /// Returns the workers that operators have drained.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn worker_drains(&self) -> DrainTable {
+        DrainTable::new(self.records().clone())
+    }
+
     /// Sets or clears [`Notice::Provisioning`].
     #[doc(hidden)]
     pub fn set_provisioning_notice(&self, reason: Option<String>) {
@@ -517,10 +550,26 @@ impl Control {
         self.node.control().owned(ring_key)
     }
 
+    /// Replaces a Raft group that has lost its majority, and removes the dead control nodes, without which the others
+    /// would lack the majority that jobs and failover need. Returns the source of the state and the removed nodes.
+    #[doc(hidden)]
+    pub async fn recover(&self) -> Result<(NodeId, Vec<NodeId>), RecoverError> {
+        let control = self.node.control();
+        let source = control.state.recover().await?;
+        Ok((source, control.membership.remove_dead().await.map_err(|_| RecoverError::Unavailable)?))
+    }
+
     /// Returns the whole cluster state, with its administrative operations.
     #[doc(hidden)]
     #[must_use]
     pub fn consensus(&self) -> &Consensus {
         &self.node.control().state
+    }
+
+    /// Returns the durable tables of the built-in services.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn records(&self) -> &Records {
+        &self.node.control().records
     }
 }

@@ -1,21 +1,20 @@
-//! An in-memory mirror of each set's policy and replica sets. Every write needs them, so they are kept
-//! decoded.
+//! Each set's policy and replica sets in the cluster state. Every object request needs them, so they are
+//! cached in decoded form.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
+use bytes::Bytes;
 use phalanx_base::NodeId;
 use phalanx_data::{KnownSet, Orders, Part, Places, PlacesNumber, Policy, SetName};
-use phalanx_metadata::{Entry, Rule};
-use phalanx_node::internal::{Mirror, TableSpec};
+use phalanx_node::internal::{ControlContext, Record, RecordObserver, RecordTable, Records, Write};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-/// The metadata table of each set's policy. The last writer wins.
-pub(crate) const POLICIES: TableSpec = ("data-sets", Rule::LastWriter);
-/// The metadata table that stores the replica sets of each data set's shards. The last writer wins. If an
-/// entry is outdated, the workers report the newer replica sets.
-pub(crate) const REPLICA_SETS: TableSpec = ("data-places", Rule::LastWriter);
+const POLICIES: RecordTable = RecordTable::new("data-sets");
+/// The replica sets of each data set's shards. If a record is outdated, for example after a restore, the
+/// workers report the newer replica sets.
+const REPLICA_SETS: RecordTable = POLICIES.child("data-places");
 
 /// The stored encoding of the replica sets of all shards of a set. Each worker's name appears only once.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -55,127 +54,89 @@ impl ReplicaSetsRecord {
     }
 }
 
-/// Encodes the replica sets of all shards for the metadata table.
-pub(super) fn encode_replica_sets(shards: &[Places]) -> Vec<u8> {
+fn encode_replica_sets(shards: &[Places]) -> Vec<u8> {
     let record = postcard::to_stdvec(&ReplicaSetsRecord::new(shards));
     record.expect("names and numbers always encode")
 }
 
-#[derive(Default)]
-struct Tables {
-    policies: BTreeMap<SetName, Policy>,
-    replica_sets: BTreeMap<SetName, Vec<Places>>,
-    /// A cache that combines each data set's policy with the replica sets of its shards. It is filled on
-    /// demand.
-    joined: BTreeMap<SetName, Arc<KnownSet>>,
+pub(super) fn put_replica_sets(write: Write, set: &SetName, shards: &[Places]) -> Write {
+    write.put(REPLICA_SETS, set.as_str(), encode_replica_sets(shards))
 }
 
-/// This control node's mirror of the policies and replica sets of all sets.
+pub(super) fn put_policy(write: Write, set: &SetName, policy: &Policy) -> Write {
+    write.put(POLICIES, set.as_str(), postcard::to_stdvec(policy).expect("strings and numbers always encode"))
+}
+
+/// A decoded set, and the policy and replica set records from which it was decoded.
+struct CachedSet {
+    records: (Record, Option<Record>),
+    known: Arc<KnownSet>,
+}
+
+/// This control node's copy of the policies and replica sets of all sets.
 pub(crate) struct SetCatalog {
-    tables: Mutex<Tables>,
-    changes: watch::Sender<u64>,
+    records: Records,
+    cache: Mutex<BTreeMap<SetName, CachedSet>>,
+    changes: watch::Receiver<()>,
 }
 
 impl SetCatalog {
-    pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self { tables: Mutex::default(), changes: watch::Sender::new(0) })
+    /// Adds the tables to a control node.
+    pub(super) fn start(cx: &mut ControlContext) -> Self {
+        let (sender, changes) = watch::channel(());
+        let observer = Arc::new(ChangeObserver(sender));
+        cx.observed_table(POLICIES, observer.clone());
+        cx.observed_table(REPLICA_SETS, observer);
+        Self { records: cx.control.records.clone(), cache: Mutex::default(), changes }
     }
 
-    /// Returns a `Mirror` that keeps this catalog up to date with the metadata table of data set policies.
-    pub(crate) fn policies_mirror(self: &Arc<Self>) -> Arc<dyn Mirror> {
-        Arc::new(PoliciesMirror(self.clone()))
+    /// Returns a watch that is notified of every change of the catalog.
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.clone()
     }
 
-    /// Returns an observer that copies each change of the metadata's replica set table into this catalog.
-    pub(crate) fn replica_sets_mirror(self: &Arc<Self>) -> Arc<dyn Mirror> {
-        Arc::new(ReplicaSetsMirror(self.clone()))
-    }
-
-    /// Returns a watch on a counter that increases with every change of the catalog.
-    pub(super) fn changes(&self) -> watch::Receiver<u64> {
-        self.changes.subscribe()
-    }
-
+    /// Returns all sets, including removed ones. A policy in the format of a newer version is skipped.
     pub(super) fn list(&self) -> Vec<(SetName, Policy)> {
-        self.tables().policies.iter().map(|(name, policy)| (name.clone(), policy.clone())).collect()
+        let decode = |(name, record): (String, Record)| {
+            Some((SetName::new(&name).ok()?, postcard::from_bytes(&record.value).ok()?))
+        };
+        self.records.list(POLICIES).into_iter().filter_map(decode).collect()
     }
 
     pub(super) fn set(&self, name: &SetName) -> Option<Arc<KnownSet>> {
-        let mut tables = self.tables();
-        if let Some(joined) = tables.joined.get(name) {
-            return Some(joined.clone());
+        // Read the policy first, so that a set that was created again never has its old replica sets.
+        let records =
+            (self.records.get(POLICIES, name.as_str())?, self.records.get(REPLICA_SETS, name.as_str()));
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached) = cache.get(name).filter(|cached| cached.records == records) {
+            return Some(cached.known.clone());
         }
-        let policy = tables.policies.get(name)?.clone();
-        let mut replica_sets = tables.replica_sets.get(name).cloned().unwrap_or_default();
+        let policy: Policy = postcard::from_bytes(&records.0.value).ok()?;
+        let stored = records.1.as_ref().and_then(|record| postcard::from_bytes(&record.value).ok());
+        let mut replica_sets = stored.as_ref().map(ReplicaSetsRecord::replica_sets).unwrap_or_default();
         replica_sets.resize(Part::all().count(), Places::default());
-        let orders =
-            |replica_sets| Orders { places: replica_sets, floor: policy.floor, keep_ms: policy.keep_ms };
-        let joined = Arc::new(KnownSet { parts: replica_sets.into_iter().map(orders).collect(), policy });
-        tables.joined.insert(name.clone(), joined.clone());
-        Some(joined)
+        let orders = |places| Orders { places, floor: policy.floor, keep_ms: policy.keep_ms };
+        let known = Arc::new(KnownSet { parts: replica_sets.into_iter().map(orders).collect(), policy });
+        cache.insert(name.clone(), CachedSet { records, known: known.clone() });
+        Some(known)
     }
 
-    fn tables(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn change(&self, change: impl FnOnce(&mut Tables)) {
-        change(&mut self.tables());
-        self.changes.send_modify(|number| *number += 1);
-    }
-}
-
-/// Decodes the value of a metadata entry. Returns `None` for the format of a newer version.
-fn read<T: for<'de> Deserialize<'de>>(entry: &Entry<'_>) -> Option<T> {
-    postcard::from_bytes(entry.value).ok()
-}
-
-struct PoliciesMirror(Arc<SetCatalog>);
-
-impl Mirror for PoliciesMirror {
-    fn changed(&self, name: &str, entry: Option<Entry<'_>>) {
-        let Ok(name) = SetName::new(name) else { return };
-        self.0.change(|tables| {
-            tables.joined.remove(&name);
-            match entry.and_then(|entry| read(&entry)) {
-                Some(policy) => drop(tables.policies.insert(name, policy)),
-                None => drop(tables.policies.remove(&name)),
-            }
-        });
-    }
-
-    fn replaced(&self, entries: &mut dyn Iterator<Item = Entry<'_>>) {
-        let policies =
-            entries.filter_map(|entry| Some((SetName::new(entry.key.name()).ok()?, read(&entry)?)));
-        self.0.change(|tables| {
-            tables.joined.clear();
-            tables.policies = policies.collect();
-        });
+    /// Returns a set, and an empty write that commits only if the set is still unchanged.
+    pub(super) fn set_for_update(&self, name: &SetName) -> (Option<Arc<KnownSet>>, Write) {
+        let unchanged = |write: Write, table| {
+            let revision = self.records.get(table, name.as_str()).map(|record| record.revision);
+            write.if_revision(table, name.as_str(), revision)
+        };
+        let write = [POLICIES, REPLICA_SETS].into_iter().fold(Write::new(), unchanged);
+        (self.set(name), write)
     }
 }
 
-struct ReplicaSetsMirror(Arc<SetCatalog>);
+struct ChangeObserver(watch::Sender<()>);
 
-impl Mirror for ReplicaSetsMirror {
-    fn changed(&self, name: &str, entry: Option<Entry<'_>>) {
-        let Ok(name) = SetName::new(name) else { return };
-        self.0.change(|tables| {
-            tables.joined.remove(&name);
-            match entry.and_then(|entry| read::<ReplicaSetsRecord>(&entry)) {
-                Some(record) => drop(tables.replica_sets.insert(name, record.replica_sets())),
-                None => drop(tables.replica_sets.remove(&name)),
-            }
-        });
-    }
-
-    fn replaced(&self, entries: &mut dyn Iterator<Item = Entry<'_>>) {
-        let replica_sets = entries.filter_map(|entry| {
-            Some((SetName::new(entry.key.name()).ok()?, read::<ReplicaSetsRecord>(&entry)?.replica_sets()))
-        });
-        self.0.change(|tables| {
-            tables.joined.clear();
-            tables.replica_sets = replica_sets.collect();
-        });
+impl RecordObserver for ChangeObserver {
+    fn changed(&self, _: &str, _: Option<&Bytes>) {
+        self.0.send_replace(());
     }
 }
 

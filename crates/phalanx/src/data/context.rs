@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -10,17 +11,14 @@ use futures_util::stream;
 use phalanx_base::{Entropy, NodeId, Spawn};
 use phalanx_data::maintenance::{self, Reply, Request};
 use phalanx_data::wire::{CopyAnswer, CopyQuestion, CopyReport, NAMES_MAX};
-use phalanx_data::{
-    Cluster, Copies, Keeper, KnownSet, NoAnswer, PARTS, Places, Policy, ReplicaStates, SetName, ask,
-};
+use phalanx_data::{Cluster, Copies, Keeper, KnownSet, NoAnswer, PARTS, ReplicaStates, SetName, ask};
 use phalanx_jobs::{ControlService, JobClass, WorkerHandle};
-use phalanx_metadata::Key;
 use phalanx_node::WallClock;
-use phalanx_node::internal::{MetadataHandle, SetError, table};
+use phalanx_node::internal::Records;
 
-use super::SETS_MAX;
-use super::catalog::{POLICIES, REPLICA_SETS, SetCatalog, encode_replica_sets};
+use super::catalog::SetCatalog;
 use super::stats::SharedRepairStats;
+use super::{SETS_MAX, SetChangeError};
 
 /// The maximum number of workers that are queried for their replicas concurrently.
 const REPORTS_AT_ONCE: usize = 32;
@@ -28,11 +26,14 @@ const REPORTS_AT_ONCE: usize = 32;
 /// The most replicas that a worker can legitimately report: one of each shard of every set.
 const REPLICAS_MAX: usize = SETS_MAX * PARTS as usize;
 
+/// How long a lookup waits for a node that has just started to fetch the records.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The control node's services that replicated storage uses.
 pub(crate) struct DataContext {
     pub(crate) service: ControlService,
-    pub(crate) metadata: MetadataHandle,
-    pub(crate) catalog: Arc<SetCatalog>,
+    pub(crate) records: Records,
+    pub(crate) catalog: SetCatalog,
     pub(crate) wall_clock: Arc<dyn WallClock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) spawn: Arc<dyn Spawn>,
@@ -40,19 +41,23 @@ pub(crate) struct DataContext {
 }
 
 impl DataContext {
-    pub(super) async fn write_policy(&self, set: &SetName, policy: &Policy) -> Result<(), SetError> {
-        let value = postcard::to_stdvec(policy)
-            .expect("a policy contains only strings and numbers, which always encode");
-        self.metadata.set(key(POLICIES.0, set), value.into()).await
+    /// Brings the catalog up to date if there is a quorum. Fails if the node has never had the records, because
+    /// a set that is missing from its catalog may then exist.
+    pub(super) async fn refresh(&self) -> Result<(), SetChangeError> {
+        self.records.timeout(SETTLE_TIMEOUT, self.records.wait_settled()).await;
+        let is_known = self.records.refresh().await || self.records.status().borrow().is_known;
+        is_known.then_some(()).ok_or(SetChangeError::NotSynced)
     }
 
-    pub(super) async fn write_replica_sets(&self, set: &SetName, shards: &[Places]) -> Result<(), SetError> {
-        self.metadata.set(key(REPLICA_SETS.0, set), encode_replica_sets(shards).into()).await
+    /// Returns a set, which may be a removed one. Waits for the cluster state only if this node's copy lacks
+    /// the set, because another node may have just created it.
+    pub(super) async fn find(&self, set: &SetName) -> Result<Option<Arc<KnownSet>>, SetChangeError> {
+        if let Some(known) = self.catalog.set(set).filter(|known| !known.policy.is_removed) {
+            return Ok(Some(known));
+        }
+        Box::pin(self.refresh()).await?;
+        Ok(self.catalog.set(set))
     }
-}
-
-fn key(table_name: &'static str, set: &SetName) -> Key {
-    Key::new(table(table_name), set.as_str()).expect("the name of a set fits a key")
 }
 
 impl Cluster for DataContext {
@@ -61,7 +66,7 @@ impl Cluster for DataContext {
     }
 
     fn set<'a>(&'a self, set: &'a SetName) -> BoxFuture<'a, Result<Option<Arc<KnownSet>>, String>> {
-        Box::pin(std::future::ready(Ok(self.catalog.set(set))))
+        Box::pin(async { self.find(set).await.map_err(|error| error.to_string()) })
     }
 
     fn now_ms(&self) -> u64 {

@@ -1,8 +1,7 @@
 //! Replicated object storage: sets of objects that survive the loss of the workers that store them.
 //!
-//! Each set's policy and replica sets are in the metadata that all control nodes share. One control node is
-//! the set's repair coordinator, and another takes over if it fails. Any control node can read and write
-//! objects.
+//! Each set's policy and replica sets are in the cluster state. One control node is the set's repair
+//! coordinator, and another takes over if it fails. Any control node can read and write objects.
 
 mod catalog;
 mod context;
@@ -24,8 +23,9 @@ use phalanx_data::{
     Cluster, DataSet, Keeper, KnownSet, Orders, OrphanedSet, Part, Policy, PolicyError, ReplicaHealth,
     SetHealth, SetName, Stamp,
 };
-use phalanx_node::internal::SetError;
+use phalanx_node::internal::{RecordError, Write};
 
+use self::catalog::{put_policy, put_replica_sets};
 use self::context::{DataContext, is_replica_class};
 use self::steps::ReplicaSetChanges;
 
@@ -35,7 +35,8 @@ pub(crate) use replica_metrics::ReplicaMetrics;
 /// The maximum number of sets in a cluster, including removed ones.
 const SETS_MAX: usize = 1_000;
 
-/// An error from changing a data set. Nothing has changed, except with [`NotDurable`](Self::NotDurable).
+/// An error from changing a data set. Nothing has changed, except with [`NotDurable`](Self::NotDurable) and
+/// [`Unknown`](Self::Unknown).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SetChangeError {
@@ -51,8 +52,8 @@ pub enum SetChangeError {
     /// The cluster has reached the maximum number of sets.
     #[error("the cluster has reached the limit of {} sets: store the objects in an existing set", SETS_MAX)]
     TooMany,
-    /// The change could not be written to the cluster's metadata.
-    #[error("cannot write the set to the cluster metadata: {0}")]
+    /// The change could not be committed, for example because the cluster state has no quorum.
+    #[error("cannot write the set to the cluster state: {0}")]
     NotWritten(String),
     /// The set cannot be adopted safely, because some of its workers are unreachable.
     #[error(
@@ -98,23 +99,31 @@ pub enum SetChangeError {
          Stop any restored worker, and see \"Undo the removal of a set\" in docs/guides/data.md"
     )]
     Removed(SetName),
-    /// The change is in effect, but this control node could not write it to its store.
+    /// The change is in effect, but this control node could not write it to its store. This happens only while
+    /// the cluster has control nodes older than 0.1.13.
     #[error(
         "the change of the set {0} is in effect, but a crash may undo it: the control node cannot write to its \
          data directory. Check its disk and its log, and repeat the command"
     )]
     NotDurable(SetName),
+    /// The leader was lost before it confirmed the change, which may or may not take effect.
+    #[error("cannot confirm the change of the set: {}", phalanx_consensus::StateError::Unknown)]
+    Unknown,
+    /// This control node has not received the cluster state yet, so it does not know which sets exist.
+    #[error("this control node has not received the data sets yet; retry, or use another control node")]
+    NotSynced,
 }
 
-impl From<SetError> for SetChangeError {
-    fn from(error: SetError) -> Self {
-        Self::NotWritten(error.to_string())
+impl From<RecordError> for SetChangeError {
+    fn from(error: RecordError) -> Self {
+        if error.is_unknown() { Self::Unknown } else { Self::NotWritten(error.to_string()) }
     }
 }
 
 /// A handle for managing the cluster's data sets through any control node. Cheap to clone.
 ///
-/// A change returns once this node has persisted it, and reaches the other control nodes shortly afterwards.
+/// A change returns once it is committed to the cluster state, and needs a quorum. Reading and writing objects
+/// does not.
 ///
 /// # Examples
 ///
@@ -140,7 +149,7 @@ impl DataSets {
         DataSet::new(self.0.clone(), name.clone())
     }
 
-    /// Returns every set with its policy, sorted by name.
+    /// Returns every set in this node's copy with its policy, sorted by name.
     #[must_use]
     pub fn list(&self) -> Vec<(SetName, Policy)> {
         self.0.catalog.list().into_iter().filter(|(_, policy)| !policy.is_removed).collect()
@@ -152,13 +161,25 @@ impl DataSets {
         self.0.catalog.set(set).filter(|known| !known.policy.is_removed)
     }
 
+    async fn find(&self, set: &SetName) -> Result<Arc<KnownSet>, SetChangeError> {
+        let known = self.0.find(set).await?.filter(|known| !known.policy.is_removed);
+        known.ok_or_else(|| SetChangeError::NotFound(set.clone()))
+    }
+
     /// Creates a set. Succeeds without a change if the set exists with the same policy. If the future is
     /// dropped, the set may or may not be created.
     ///
     /// # Errors
     /// Returns [`SetChangeError`] if the change is invalid or cannot be stored.
     pub async fn create(&self, set: &SetName, policy: Policy) -> Result<(), SetChangeError> {
-        self.write(set, policy, false).await
+        policy.check()?;
+        let create = |current: Option<Policy>| match current {
+            Some(current) if current != with_floor(policy.clone(), current.floor) => {
+                Err(SetChangeError::Exists(set.clone()))
+            }
+            _ => Ok(policy.clone()),
+        };
+        self.change(set, create).await.map(drop)
     }
 
     /// Creates a set, or changes the policy of an existing one. Replicas are adjusted in the background.
@@ -166,44 +187,64 @@ impl DataSets {
     /// # Errors
     /// See [`create`](Self::create).
     pub async fn apply(&self, set: &SetName, policy: Policy) -> Result<(), SetChangeError> {
-        self.write(set, policy, true).await
+        self.change(set, |_| Ok(policy.clone())).await.map(drop)
     }
 
-    async fn write(&self, set: &SetName, mut policy: Policy, may_change: bool) -> Result<(), SetChangeError> {
-        policy.check()?;
-        let before = self.0.catalog.set(set).map(|known| known.policy.clone());
-        // Objects of a removed set with the same name must stay deleted.
-        policy.floor = before.as_ref().map_or(Stamp::ZERO, |before| before.floor);
-        policy.is_removed = false;
-        match &before {
-            Some(before) if *before == policy => return self.persist(set).await,
-            Some(before) if !before.is_removed && !may_change => {
-                return Err(SetChangeError::Exists(set.clone()));
+    /// Creates a set or replaces its policy atomically, and returns the new policy. `change` receives the
+    /// current policy, and runs again after a concurrent change.
+    ///
+    /// # Errors
+    /// See [`create`](Self::create).
+    #[doc(hidden)]
+    pub async fn change(
+        &self,
+        set: &SetName,
+        change: impl Fn(Option<Policy>) -> Result<Policy, SetChangeError>,
+    ) -> Result<Policy, SetChangeError> {
+        self.update(set, |known, mut write| {
+            let before = known.map(|known| &known.policy);
+            let policy = change(before.filter(|before| !before.is_removed).cloned())?;
+            policy.check()?;
+            let policy = with_floor(policy, before.map_or(Stamp::ZERO, |before| before.floor));
+            match known {
+                Some(known) if known.policy == policy => return Ok((Write::new(), policy)),
+                // The workers that held the removed set may be gone.
+                Some(known) if known.policy.is_removed => {
+                    let clear =
+                        |orders: &Orders| orders.places.next(self.0.lot(), BTreeSet::new(), &BTreeSet::new());
+                    write = put_replica_sets(write, set, &known.parts.iter().map(clear).collect::<Vec<_>>());
+                }
+                Some(_) => {}
+                None => self.check_capacity()?,
             }
-            None if self.0.catalog.list().len() >= SETS_MAX => return Err(SetChangeError::TooMany),
-            Some(before) if before.is_removed => self.clear_replica_sets(set).await?,
-            _ => {}
-        }
-        self.commit(set, &policy).await
+            Ok((put_policy(write, set, &policy), policy))
+        })
+        .await
     }
 
-    async fn commit(&self, set: &SetName, policy: &Policy) -> Result<(), SetChangeError> {
-        self.0.write_policy(set, policy).await?;
-        self.persist(set).await
+    /// Commits the write that `prepare` derives from a set's current records. `prepare` extends a write that
+    /// is conditional on those records.
+    async fn update<T>(
+        &self,
+        set: &SetName,
+        prepare: impl Fn(Option<&KnownSet>, Write) -> Result<(Write, T), SetChangeError>,
+    ) -> Result<T, SetChangeError> {
+        let prepare = || {
+            let (known, write) = self.0.catalog.set_for_update(set);
+            prepare(known.as_deref(), write)
+        };
+        let value = self.0.records.update(prepare).await?;
+        self.persist(set).await.map(|()| value)
     }
 
-    /// Waits until this node has persisted its metadata. A request that changes nothing needs this too,
-    /// because it may be the retry of one that was not persisted.
+    /// Makes a change durable during an upgrade. A request that changes nothing needs this too, because it
+    /// may be the retry of one that was not persisted.
     async fn persist(&self, set: &SetName) -> Result<(), SetChangeError> {
-        self.0.metadata.store().await.then_some(()).ok_or_else(|| SetChangeError::NotDurable(set.clone()))
+        self.0.records.persist().await.then_some(()).ok_or_else(|| SetChangeError::NotDurable(set.clone()))
     }
 
-    /// Resets each shard's replica set when a data set that was removed is created again. The workers that
-    /// held the old data set may be gone.
-    async fn clear_replica_sets(&self, set: &SetName) -> Result<(), SetError> {
-        let Some(known) = self.0.catalog.set(set) else { return Ok(()) };
-        let clear = |orders: &Orders| orders.places.next(self.0.lot(), BTreeSet::new(), &BTreeSet::new());
-        self.0.write_replica_sets(set, &known.parts.iter().map(clear).collect::<Vec<_>>()).await
+    fn check_capacity(&self) -> Result<(), SetChangeError> {
+        (self.0.catalog.list().len() < SETS_MAX).then_some(()).ok_or(SetChangeError::TooMany)
     }
 
     /// Removes a set and all its objects. The name can be reused, and the old objects do not reappear.
@@ -211,17 +252,21 @@ impl DataSets {
     /// # Errors
     /// See [`create`](Self::create).
     pub async fn remove(&self, set: &SetName) -> Result<(), SetChangeError> {
-        let Some(known) = self.known(set) else {
-            if self.0.catalog.set(set).is_some() {
-                self.persist(set).await?;
-            }
-            return Err(SetChangeError::NotFound(set.clone()));
+        self.0.records.catch_up().await?;
+        let newest_ms = match self.known(set) {
+            Some(known) => removal::newest_ms(self.0.as_ref(), set, &known).await,
+            None => 0,
         };
-        let ms = self.0.now_ms().max(removal::newest_ms(self.0.as_ref(), set, &known).await);
-        let mut policy = known.policy.clone();
-        policy.floor = Stamp { ms, lot: u64::MAX }.max(policy.floor);
-        policy.is_removed = true;
-        self.commit(set, &policy).await
+        let existed = self.update(set, |known, write| {
+            let mut policy = known.ok_or_else(|| SetChangeError::NotFound(set.clone()))?.policy.clone();
+            if policy.is_removed {
+                return Ok((Write::new(), false));
+            }
+            policy.floor = Stamp { ms: self.0.now_ms().max(newest_ms), lot: u64::MAX }.max(policy.floor);
+            policy.is_removed = true;
+            Ok((put_policy(write, set, &policy), true))
+        });
+        existed.await?.then_some(()).ok_or_else(|| SetChangeError::NotFound(set.clone()))
     }
 
     /// Moves a set's replicas off a worker, or allows them there again if `avoid` is false. New replicas are
@@ -230,15 +275,15 @@ impl DataSets {
     /// # Errors
     /// See [`create`](Self::create).
     pub async fn avoid(&self, set: &SetName, worker: &NodeId, avoid: bool) -> Result<(), SetChangeError> {
-        let known = self.known(set).ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
-        let mut policy = known.policy.clone();
-        let has_changed =
-            if avoid { policy.avoided.insert(worker.clone()) } else { policy.avoided.remove(worker) };
-        if has_changed {
-            policy.check()?;
-            self.0.write_policy(set, &policy).await?;
-        }
-        self.persist(set).await
+        let change = |current: Option<Policy>| {
+            let mut policy = current.ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
+            match avoid {
+                true => policy.avoided.insert(worker.clone()),
+                false => policy.avoided.remove(worker),
+            };
+            Ok(policy)
+        };
+        self.change(set, change).await.map(drop)
     }
 
     /// Queries the workers that hold a data set, and returns the replication status of each shard.
@@ -254,7 +299,7 @@ impl DataSets {
     /// # Errors
     /// Returns [`SetChangeError::NotFound`] if the set does not exist.
     pub async fn health(&self, set: &SetName) -> Result<SetHealth, SetChangeError> {
-        let known = self.known(set).ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
+        let known = self.find(set).await?;
         Ok(self.health_of(set, &known).await)
     }
 
@@ -274,15 +319,21 @@ impl DataSets {
 
 // Recovery that needs an operator's decision: adopting orphaned sets, and accepting the loss of replicas.
 impl DataSets {
-    /// Lists the sets that workers hold but the control nodes have no record of, for example after losing their data directories.
+    /// Lists the sets that workers hold but the control nodes have no record of, for example after losing
+    /// their data directories. The list is empty until this node has received the cluster state.
     pub async fn orphans(&self) -> Vec<OrphanedSet> {
+        self.find_orphans().await.unwrap_or_default()
+    }
+
+    async fn find_orphans(&self) -> Result<Vec<OrphanedSet>, SetChangeError> {
         let nodes = self.0.service.nodes().await.nodes;
         let workers = nodes.into_iter().filter(|node| node.classes.iter().any(is_replica_class));
         let coordinator = self.survey(workers.map(|node| node.node).collect()).await;
-        coordinator.orphans(&self.0.catalog.list().into_iter().map(|(set, _)| set).collect())
+        self.0.refresh().await?;
+        Ok(coordinator.orphans(&self.0.catalog.list().into_iter().map(|(set, _)| set).collect()))
     }
 
-    /// Adopts an orphaned set by recording it in the cluster metadata, and returns it as the workers
+    /// Adopts an orphaned set by recording it in the cluster state, and returns it as the workers
     /// described it. If the set is already known, changes nothing and returns `None`.
     ///
     /// The adopted set has no retention period, because the period that the workers remember may be obsolete.
@@ -294,24 +345,23 @@ impl DataSets {
     /// the set is recorded as removed. Unless `force` is set, returns [`SetChangeError::WorkersUnreachable`],
     /// [`SetChangeError::ShardsMissing`] or [`SetChangeError::RemovedSetHeld`] if adoption is unsafe.
     pub async fn adopt(&self, set: &SetName, force: bool) -> Result<Option<OrphanedSet>, SetChangeError> {
-        let Some(orphan) = self.orphans().await.into_iter().find(|orphan| orphan.set == *set) else {
-            return match self.0.catalog.set(set) {
-                Some(known) if known.policy.is_removed => Err(SetChangeError::Removed(set.clone())),
-                Some(_) => self.persist(set).await.map(|()| None),
-                None => Err(SetChangeError::NotFound(set.clone())),
-            };
-        };
-        if !force {
-            check_adoptable(&orphan)?;
-        }
-        if self.0.catalog.list().len() >= SETS_MAX {
-            return Err(SetChangeError::TooMany);
-        }
-        let mut policy = orphan.policy.clone();
-        policy.keep_ms = None;
-        // The repair coordinator learns the replica sets from the workers.
-        self.commit(set, &policy).await?;
-        Ok(Some(orphan))
+        let orphan = self.find_orphans().await?.into_iter().find(|orphan| orphan.set == *set);
+        self.update(set, |known, write| match (known, &orphan) {
+            (Some(known), _) if known.policy.is_removed => Err(SetChangeError::Removed(set.clone())),
+            (Some(_), _) => Ok((Write::new(), None)),
+            (None, None) => Err(SetChangeError::NotFound(set.clone())),
+            (None, Some(orphan)) => {
+                if !force {
+                    check_adoptable(orphan)?;
+                }
+                self.check_capacity()?;
+                let mut policy = orphan.policy.clone();
+                policy.keep_ms = None;
+                // The repair coordinator learns the replica sets from the workers.
+                Ok((put_policy(write, set, &policy), Some(orphan.clone())))
+            }
+        })
+        .await
     }
 
     /// Makes the unavailable shards of a set available with the data that is left, and returns those shards.
@@ -322,7 +372,8 @@ impl DataSets {
     /// # Errors
     /// See [`create`](Self::create).
     pub async fn accept_loss(&self, set: &SetName) -> Result<Vec<Part>, SetChangeError> {
-        let known = self.known(set).ok_or_else(|| SetChangeError::NotFound(set.clone()))?;
+        self.0.records.catch_up().await?;
+        let known = self.find(set).await?;
         let health = self.health_of(set, &known).await;
         let mut placement = ReplicaSetChanges::default();
         for shard in health.unavailable() {
@@ -339,13 +390,20 @@ impl DataSets {
                 known.orders(shard.part).places.next(self.0.lot(), workers(true), &workers(false));
             placement.replica_sets.insert(shard.part, replica_set);
         }
-        let shards = placement.publish(&self.0, set).await?;
+        let shards = placement.publish(&self.0, set, &known).await?;
         if !shards.is_empty() {
             tracing::warn!(%set, shards = shards.len(), "an operator accepted the loss of replicas");
         }
         self.persist(set).await?;
         Ok(shards)
     }
+}
+
+/// Returns `policy` as that of an existing set. `floor` keeps the objects of a removed set of the same name
+/// deleted.
+fn with_floor(mut policy: Policy, floor: Stamp) -> Policy {
+    (policy.floor, policy.is_removed) = (floor, false);
+    policy
 }
 
 fn check_adoptable(orphan: &OrphanedSet) -> Result<(), SetChangeError> {

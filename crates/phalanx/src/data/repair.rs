@@ -46,7 +46,7 @@ pub(crate) struct RepairDriver {
     context: Arc<DataContext>,
     owned: Owned<SetName>,
     view: watch::Receiver<Arc<ClusterView>>,
-    changes: watch::Receiver<u64>,
+    changes: watch::Receiver<()>,
     core: Keeper,
     /// Sets whose new replica sets are being published.
     placing: BTreeSet<SetName>,
@@ -130,7 +130,7 @@ impl RepairDriver {
         self.is_polling = true;
         let context = self.context.clone();
         self.work.push(Box::pin(async move {
-            let nodes = with_assigned_labels(&context.metadata, context.service.nodes().await).await;
+            let nodes = with_assigned_labels(&context.records, context.service.nodes().await);
             let with_data = nodes.nodes.iter().filter(|node| node.classes.iter().any(is_replica_class));
             let reports = reports(context.as_ref(), with_data.map(|node| node.node.clone()).collect()).await;
             Completion::Polled(nodes, reports)
@@ -236,13 +236,13 @@ impl RepairDriver {
             if !known.policy.is_removed {
                 seen.insert(set.clone(), self.core.tally(now, set_state, may_replace));
             }
-            self.plan(set, &known, steps);
+            self.plan(set, known, steps);
         }
         self.context.stats.update(seen);
     }
 
     /// Queues the repair steps of a set, and starts publishing its new replica sets.
-    fn plan(&mut self, set: SetName, known: &KnownSet, steps: Vec<Step>) {
+    fn plan(&mut self, set: SetName, known: Arc<KnownSet>, steps: Vec<Step>) {
         let mut changes = ReplicaSetChanges::default();
         for step in steps {
             let (shard, worker, action) = match step {
@@ -269,8 +269,8 @@ impl RepairDriver {
             let context = self.context.clone();
             self.placing.insert(set.clone());
             self.work.push(Box::pin(async move {
-                if let Err(error) = changes.publish(&context, &set).await {
-                    tracing::warn!(%set, %error, "cannot persist the replica sets");
+                if let Err(error) = changes.publish(&context, &set, &known).await {
+                    tracing::warn!(%set, %error, "cannot commit new replica sets; will retry");
                 }
                 Completion::Placed(set)
             }));

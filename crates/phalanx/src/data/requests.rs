@@ -36,7 +36,7 @@ impl SetRequestHandler {
         let sets = &self.0;
         let reply = match request {
             SetRequest::Health(set) => sets.health(&set).await.map(SetReply::Health),
-            SetRequest::Orphans => Ok(SetReply::Orphans(sets.orphans().await)),
+            SetRequest::Orphans => sets.find_orphans().await.map(SetReply::Orphans),
             SetRequest::Adopt { set, force } => sets.adopt(&set, force).await.map(SetReply::Adopted),
             SetRequest::AcceptLoss(set) => sets.accept_loss(&set).await.map(SetReply::Shards),
             _ => return None,
@@ -48,11 +48,20 @@ impl SetRequestHandler {
         let sets = &self.0;
         match query {
             SetQuestion::List(after) => {
+                if after.is_none()
+                    && let Err(error) = sets.0.refresh().await
+                {
+                    return to_answer(Err(error));
+                }
                 let listed = sets.list().into_iter();
                 let listed = listed.filter(|(name, _)| after.as_ref().is_none_or(|after| name > after));
                 SetAnswer::List(listed.take(SETS_MAX).collect())
             }
-            SetQuestion::Known(set) => SetAnswer::Known(sets.known(&set).map(|known| known.as_ref().clone())),
+            SetQuestion::Known(set) => match sets.find(&set).await {
+                Ok(known) => SetAnswer::Known(Some(known.as_ref().clone())),
+                Err(SetChangeError::NotFound(_)) => SetAnswer::Known(None),
+                Err(error) => to_answer(Err(error)),
+            },
             SetQuestion::Create { set, policy, may_change: true } => {
                 to_answer(sets.apply(&set, policy).await)
             }

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use phalanx_node::internal::{ControlContext, Definition, Families, Service, metric_definitions};
 
 use super::DataSets;
-use super::catalog::{POLICIES, REPLICA_SETS, SetCatalog};
+use super::catalog::SetCatalog;
 use super::context::DataContext;
 use super::repair::RepairDriver;
 use super::requests::{DataClass, SetRequestHandler};
@@ -16,12 +16,10 @@ use super::stats::SharedRepairStats;
 impl DataSets {
     /// Adds the data sets to a control node, and starts the repair coordinator for the node's share of them.
     pub(crate) fn start(cx: &mut ControlContext) -> Self {
-        let catalog = SetCatalog::new();
-        cx.mirrored_table(POLICIES, catalog.policies_mirror());
-        cx.mirrored_table(REPLICA_SETS, catalog.replica_sets_mirror());
+        let catalog = SetCatalog::start(cx);
         let sets = Self(Arc::new(DataContext {
             service: cx.control.service.clone(),
-            metadata: cx.control.metadata.clone(),
+            records: cx.control.records.clone(),
             catalog,
             wall_clock: cx.node.environment.wall_clock.clone(),
             entropy: cx.node.environment.entropy.clone(),

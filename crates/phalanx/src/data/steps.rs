@@ -8,10 +8,12 @@ use phalanx_base::NodeId;
 use phalanx_data::maintenance::{self, Reply, Request};
 use phalanx_data::wire::{CopyAnswer, CopyError, CopyQuestion};
 use phalanx_data::{
-    Cluster, Comparison, Given, NoAnswer, Orders, Part, PartOf, Places, Released, SetName, ask, is_filling,
+    Cluster, Comparison, Given, KnownSet, NoAnswer, Orders, Part, PartOf, Places, Released, SetName, ask,
+    is_filling,
 };
-use phalanx_node::internal::SetError;
+use phalanx_node::internal::{RecordError, Write};
 
+use super::catalog::put_replica_sets;
 use super::context::DataContext;
 
 /// A repair step for one replica, with the replica set and policy under which it was planned.
@@ -164,11 +166,29 @@ pub(super) struct ReplicaSetChanges {
 
 impl ReplicaSetChanges {
     /// Asks the workers to mark each of their replicas as filled (complete) or still filling, and then
-    /// persists the new replica sets. Returns the shards whose replica set changed.
+    /// commits the new replica sets. Returns the shards whose replica set changed. A shard is skipped if its
+    /// replica set is no longer the one in `planned_from`.
     ///
     /// If a shard needs a replica to be marked as filled and no worker confirmed that, the shard keeps its
     /// old replica set. Otherwise its new replicas would have no complete replica to copy from.
-    pub(super) async fn publish(self, context: &DataContext, set: &SetName) -> Result<Vec<Part>, SetError> {
+    pub(super) async fn publish(
+        mut self,
+        context: &DataContext,
+        set: &SetName,
+        planned_from: &KnownSet,
+    ) -> Result<Vec<Part>, RecordError> {
+        let is_unchanged = |known: &KnownSet, shard: Part| {
+            let index = usize::from(shard.number());
+            known.parts[index].places == planned_from.parts[index].places
+        };
+        // A mark cannot be undone, so an isolated or outdated coordinator must not send any.
+        context.records.catch_up().await?;
+        let Some(known) = context.catalog.set(set) else { return Ok(Vec::new()) };
+        self.marks.retain(|_, shards| {
+            shards.retain(|shard| is_unchanged(&known, *shard));
+            !shards.is_empty()
+        });
+        self.replica_sets.retain(|shard, _| is_unchanged(&known, *shard));
         let marking = self.marks.iter().map(|((worker, filled), shards)| async move {
             let request = Request::Mark { set: set.clone(), parts: shards.clone(), filled: *filled };
             (*filled, shards, maintenance::request(context, worker, request).await.is_ok())
@@ -178,24 +198,27 @@ impl ReplicaSetChanges {
             required.extend(shards);
             marked.extend(shards.iter().filter(|_| is_done));
         }
-        let Some(known) = context.catalog.set(set) else { return Ok(Vec::new()) };
-        let mut all: Vec<Places> = known.parts.iter().map(|orders| orders.places.clone()).collect();
-        let mut changed = Vec::new();
-        for (shard, replica_set) in self.replica_sets {
-            let current = &mut all[usize::from(shard.number())];
-            if replica_set.number > current.number && (marked.contains(&shard) || !required.contains(&shard))
-            {
-                *current = replica_set;
-                changed.push(shard);
+        self.replica_sets.retain(|shard, _| marked.contains(shard) || !required.contains(shard));
+        let prepare = || {
+            let (Some(known), write) = context.catalog.set_for_update(set) else {
+                return Ok::<_, RecordError>((Write::new(), Vec::new()));
+            };
+            let mut all: Vec<Places> = known.parts.iter().map(|orders| orders.places.clone()).collect();
+            let mut changed = Vec::new();
+            for (shard, replica_set) in &self.replica_sets {
+                let current = &mut all[usize::from(shard.number())];
+                if is_unchanged(&known, *shard) && replica_set.number > current.number {
+                    current.clone_from(replica_set);
+                    changed.push(*shard);
+                }
             }
-        }
-        if !changed.is_empty() {
-            context.write_replica_sets(set, &all).await?;
-            if !marked.is_empty() {
-                // Persist now, because after a crash a shard without a stored replica set would count as new
-                // and empty. A failed write is retried.
-                context.metadata.store().await;
-            }
+            Ok((if changed.is_empty() { Write::new() } else { put_replica_sets(write, set, &all) }, changed))
+        };
+        let changed = context.records.update(prepare).await?;
+        if !changed.is_empty() && !marked.is_empty() {
+            // After a crash, a shard without a stored replica set would count as new and empty. A failed write
+            // is retried.
+            context.records.persist().await;
         }
         Ok(changed)
     }

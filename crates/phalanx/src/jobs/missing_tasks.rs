@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use phalanx_base::NodeId;
 use phalanx_jobs::MISSED_TASKS_MAX;
 use phalanx_jobs::wire::{ClassId, Instance};
-use phalanx_node::internal::MetadataHandle;
+use phalanx_node::internal::Records;
 use phalanx_supervision::{Attempt, InstanceRecord, InstanceState};
 
 use super::records::{self, instance_text};
@@ -13,23 +13,21 @@ use super::task_calls::task_of;
 use crate::missing::MissingTask;
 
 /// Returns the job tasks that ran, or may have run, on `workers`, up to a limit per worker.
-pub(crate) async fn placed_on(
-    metadata: &MetadataHandle,
-    workers: &BTreeSet<NodeId>,
-) -> BTreeMap<NodeId, Vec<MissingTask>> {
-    let (jobs, instances) = records::read(metadata).await;
+pub(crate) fn placed_on(records: &Records, workers: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Vec<MissingTask>> {
     let mut placed: BTreeMap<NodeId, Vec<MissingTask>> = BTreeMap::new();
-    for record in instances.values().flatten() {
-        let Some(stored) = jobs.get(&record.job) else { continue };
+    for stored in records::jobs(records) {
         let class = &stored.spec().class;
         let class = ClassId { name: class.name.clone().into(), version: class.version };
-        for (worker, attempt, task) in
-            possible_attempts(record).filter(|(worker, ..)| workers.contains(*worker))
-        {
-            let tasks = placed.entry(worker.clone()).or_default();
-            if tasks.len() < MISSED_TASKS_MAX {
-                let instance = Instance::new(record.job.as_str(), instance_text(&record.instance), attempt.0);
-                tasks.push(MissingTask { task, class: class.clone(), instance: instance.ok() });
+        for record in &records::instances(records, &stored.spec().name) {
+            for (worker, attempt, task) in
+                possible_attempts(record).filter(|(worker, ..)| workers.contains(*worker))
+            {
+                let tasks = placed.entry(worker.clone()).or_default();
+                if tasks.len() < MISSED_TASKS_MAX {
+                    let instance =
+                        Instance::new(record.job.as_str(), instance_text(&record.instance), attempt.0);
+                    tasks.push(MissingTask { task, class: class.clone(), instance: instance.ok() });
+                }
             }
         }
     }

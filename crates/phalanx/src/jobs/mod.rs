@@ -1,8 +1,11 @@
 //! Jobs: declarations that the cluster keeps a number of tasks running.
 //!
-//! Job specs and the state of their instances are in the metadata that all control nodes share. One control
+//! Job specs and the state of their instances are in the cluster state. One control
 //! node supervises each job, and another takes over if it fails.
 
+mod claims;
+mod edit;
+mod leases;
 mod missing_tasks;
 mod records;
 mod service;
@@ -13,10 +16,12 @@ mod workers;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
+use futures_util::future::AbortHandle;
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{EncodedTask, JobClass, PayloadError};
 use phalanx_membership::ClusterView;
-use phalanx_node::internal::{MetadataHandle, Owned, SetError};
+use phalanx_node::WallClock;
+use phalanx_node::internal::{Owned, Records};
 use phalanx_placement::Class;
 use phalanx_supervision::{
     Count, InstanceRecord, JobName, JobSpec, JobState, JobStatus, SpecError, UpdateState,
@@ -25,6 +30,7 @@ use tokio::sync::watch;
 
 use crate::event::event_log::EventLog;
 
+pub use edit::{JobEditError, JobVersion};
 pub(crate) use missing_tasks::placed_on;
 use records::StoredJob;
 
@@ -76,7 +82,7 @@ impl Job {
     }
 }
 
-/// An error from changing a job. Nothing has changed.
+/// An error from changing a job. Nothing has changed, unless [`NotWritten`](Self::NotWritten) says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JobChangeError {
     /// The job does not exist.
@@ -88,22 +94,16 @@ pub enum JobChangeError {
     /// The job spec is invalid.
     #[error(transparent)]
     Spec(#[from] SpecError),
-    /// The job cannot be written to the metadata, because it is too large, this node's metadata is full, or
-    /// this node's clock is far behind.
-    #[error("cannot write the job to the cluster metadata: {0}")]
+    /// The change was not confirmed, for example because the cluster has no quorum. If the quorum was lost during the
+    /// write, the text says that the change may have taken effect. [`Jobs::edit`] returns that as a type.
+    #[error("cannot write the job: {0}")]
     NotWritten(String),
-}
-
-impl From<SetError> for JobChangeError {
-    fn from(error: SetError) -> Self {
-        Self::NotWritten(error.to_string())
-    }
 }
 
 /// A handle for managing the cluster's jobs through any control node. Cheap to clone.
 ///
-/// A change is written on this node and reaches the other control nodes shortly afterwards. Of two concurrent
-/// changes to a job, the later one wins.
+/// A change returns once it is durable, and never undoes a concurrent one. It needs a quorum of the control nodes.
+/// Reads return this node's copy, which has all changes made through this node, and gets the others shortly afterwards.
 ///
 /// # Examples
 ///
@@ -131,10 +131,20 @@ impl UnwindSafe for Jobs {}
 impl RefUnwindSafe for Jobs {}
 
 struct Inner {
-    metadata: MetadataHandle,
+    records: Records,
+    wall_clock: Arc<dyn WallClock>,
     view: watch::Receiver<Arc<ClusterView>>,
     owned: Owned<JobName>,
     log: EventLog,
+}
+
+/// Cancels an operation when dropped.
+struct CancelOnDrop(AbortHandle);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 /// Converts a failure to serialize a job's task input into a [`SpecError`]. Failures other than the size
@@ -178,103 +188,22 @@ impl Jobs {
         task_calls::task_of(record.place.as_ref()?.task.as_ref()?)
     }
 
-    /// Creates a job, or replaces the spec of the job with the same name. Returns the stored spec, whose
-    /// versions are derived from the previous one. If the future is dropped, the change may or may not be
-    /// applied.
-    ///
-    /// # Errors
-    /// Returns [`JobChangeError`] if the change is rejected. Nothing has changed in that case.
-    pub async fn apply(&self, spec: JobSpec) -> Result<JobSpec, JobChangeError> {
-        let spec = match self.stored(&spec.name).await {
-            Some(StoredJob::Removing(_)) => return Err(JobChangeError::BeingRemoved(spec.name)),
-            Some(StoredJob::Job(previous)) => spec.after(&previous),
-            None => JobSpec { version: 1, task_version: 1, ..spec },
-        };
-        self.write(spec).await
-    }
-
-    async fn write(&self, spec: JobSpec) -> Result<JobSpec, JobChangeError> {
-        spec.check()?;
-        self.0.metadata.set(records::job_key(&spec.name), StoredJob::Job(spec.clone()).encode()).await?;
-        Ok(spec)
-    }
-
-    /// Modifies a job's current spec with `change`, and [applies](Self::apply) the result.
-    ///
-    /// # Errors
-    /// Returns [`JobChangeError`] if the change is rejected. Nothing has changed in that case.
-    pub async fn change(
-        &self,
-        name: &JobName,
-        change: impl FnOnce(&mut JobSpec) + Send,
-    ) -> Result<JobSpec, JobChangeError> {
-        let mut spec = self.current(name).await?;
-        change(&mut spec);
-        spec.name = name.clone();
-        self.apply(spec).await
-    }
-
-    /// Restarts every instance of a job through a rolling update, without changing the task. A stopped job is
-    /// started again.
-    ///
-    /// # Errors
-    /// Returns [`JobChangeError`] if the change is rejected. Nothing has changed in that case.
-    pub async fn restart(&self, name: &JobName) -> Result<JobSpec, JobChangeError> {
-        let spec = self.current(name).await?;
-        let version = spec.version.saturating_add(1);
-        self.write(JobSpec { version, task_version: version, stopped: false, ..spec }).await
-    }
-
-    /// Gives each instance that has failed permanently a new attempt, and resumes a paused update. Other
-    /// instances are not affected.
-    ///
-    /// # Errors
-    /// Returns [`JobChangeError`] if the change is rejected. After `NotWritten`, some instances may already
-    /// have been retried.
-    pub async fn retry(&self, name: &JobName) -> Result<JobSpec, JobChangeError> {
-        let spec = self.current(name).await?;
-        let instances = self.job(name).await.map(|job| job.instances).unwrap_or_default();
-        for record in instances.iter().filter_map(|record| record.retried(&spec)) {
-            self.0
-                .metadata
-                .set(records::instance_key(name, &record.instance), records::encode(&record))
-                .await?;
-        }
-        self.change(name, |_| {}).await
-    }
-
-    /// Removes a job. Its tasks are stopped in the background, and then its records are deleted.
-    ///
-    /// # Errors
-    /// Returns [`JobChangeError`] if the change is rejected. Nothing has changed in that case.
-    pub async fn remove(&self, name: &JobName) -> Result<(), JobChangeError> {
-        match self.stored(name).await {
-            None => Err(JobChangeError::NotFound(name.clone())),
-            Some(StoredJob::Removing(_)) => Ok(()),
-            Some(StoredJob::Job(spec)) => {
-                Ok(self.0.metadata.set(records::job_key(name), StoredJob::Removing(spec).encode()).await?)
-            }
-        }
-    }
-
-    /// Returns every job in this node's metadata, sorted by name.
+    /// Returns every job in this node's copy, sorted by name.
     pub async fn list(&self) -> Vec<Job> {
-        let (jobs, mut instances) = records::read(&self.0.metadata).await;
-        let with_instances = |(name, stored): (JobName, StoredJob)| {
-            let (spec, is_being_removed) = match stored {
-                StoredJob::Job(spec) => (spec, false),
-                StoredJob::Removing(spec) => (spec, true),
-            };
-            let mut instances = instances.remove(&name).unwrap_or_default();
-            instances.sort_by(|a, b| a.instance.cmp(&b.instance));
-            Job { spec, instances, is_being_removed }
-        };
-        jobs.into_iter().map(with_instances).collect()
+        records::jobs(&self.0.records).map(|stored| self.with_instances(stored)).collect()
     }
 
-    /// Returns the named job from this node's metadata, if it exists.
+    /// Returns the named job from this node's copy, if it exists.
     pub async fn job(&self, name: &JobName) -> Option<Job> {
-        self.list().await.into_iter().find(|job| job.spec.name == *name)
+        records::find(&self.0.records, name).map(|stored| self.with_instances(stored))
+    }
+
+    fn with_instances(&self, stored: StoredJob) -> Job {
+        let is_being_removed = matches!(stored, StoredJob::Removing(_));
+        let (StoredJob::Job(spec) | StoredJob::Removing(spec)) = stored;
+        let mut instances = records::instances(&self.0.records, &spec.name);
+        instances.sort_by(|a, b| a.instance.cmp(&b.instance));
+        Job { spec, instances, is_being_removed }
     }
 
     /// Returns the state of a job, taking its rolling update into account.
@@ -282,35 +211,28 @@ impl Jobs {
         if job.is_being_removed {
             return JobState::Removing;
         }
-        match JobState::of(&job.spec, &job.instances, self.update_state(job).await.as_ref()) {
+        let status = *self.0.records.status().borrow();
+        match JobState::of(&job.spec, &job.instances, self.update_of(&job.spec).as_ref()) {
             ended @ (JobState::Complete | JobState::Failed | JobState::Stopped) => ended,
-            _ if !self.0.view.borrow().majority => JobState::Unknown,
+            _ if !self.0.view.borrow().majority || (status.has_settled && !status.has_quorum) => {
+                JobState::Unknown
+            }
             state => state,
         }
     }
 
     /// Returns the state of a job's rolling update, or `None` if there is none or it has completed.
     pub async fn update_state(&self, job: &Job) -> Option<UpdateState> {
-        let value = self.0.metadata.value(records::job_record_key(&job.spec.name)).await?;
-        records::decode_job_record(&value)?.update(&job.spec)
+        self.update_of(&job.spec)
     }
 
-    /// Returns a watch that is notified whenever this node's job metadata may have changed.
+    fn update_of(&self, spec: &JobSpec) -> Option<UpdateState> {
+        records::job_record(&self.0.records, &spec.name)?.update(spec)
+    }
+
+    /// Returns a watch that is notified whenever this node's copy of the jobs may have changed.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
-        self.0.metadata.changes()
-    }
-
-    /// Returns the current spec of a job. Fails if the job does not exist or is being removed.
-    async fn current(&self, name: &JobName) -> Result<JobSpec, JobChangeError> {
-        match self.stored(name).await {
-            None => Err(JobChangeError::NotFound(name.clone())),
-            Some(StoredJob::Removing(_)) => Err(JobChangeError::BeingRemoved(name.clone())),
-            Some(StoredJob::Job(spec)) => Ok(spec),
-        }
-    }
-
-    async fn stored(&self, name: &JobName) -> Option<StoredJob> {
-        records::find(&self.0.metadata, name).await
+        self.0.records.changes()
     }
 }

@@ -1,26 +1,28 @@
-//! The keys and encodings of jobs and their instances in the metadata.
+//! The tables of jobs, and the keys and encodings of their records.
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
-use phalanx_metadata::{Key, Rule};
-use phalanx_node::internal::{MetadataHandle, TableSpec, table};
+use phalanx_node::internal::{RecordTable, Records};
 use phalanx_supervision::{InstanceName, InstanceRecord, JobName, JobRecord, JobSpec};
 use serde::{Deserialize, Serialize};
 
-const JOBS: &str = "jobs";
-const INSTANCES: &str = "instances";
-/// The table of the supervisor's per-job records. Control nodes older than 0.1.13 store and replicate it
-/// without reading it.
-const JOB_RECORDS: &str = "job-records";
+/// The [`StoredJob`] of each job.
+pub(crate) const JOBS: RecordTable = RecordTable::new("jobs");
+/// The record of each instance, by its [key](instance_key).
+pub(crate) const INSTANCES: RecordTable = JOBS.child("instances");
+/// The supervisor's record of each job.
+pub(crate) const JOB_RECORDS: RecordTable = JOBS.child("job-records");
+/// The recent versions of each job's spec.
+pub(crate) const HISTORY: RecordTable = JOBS.child("job-history");
+/// The name of each job's supervisor.
+pub(crate) const CLAIMS: RecordTable = RecordTable::claims("job-claims");
+/// The jobs whose specs are locked for a change.
+pub(crate) const LOCKS: RecordTable = RecordTable::claims("job-locks");
 
 /// The format number that begins each value in [`JOB_RECORDS`].
 const JOB_RECORD_FORMAT: u8 = 1;
-
-/// The metadata tables of jobs. The last writer wins.
-pub(crate) const TABLES: [TableSpec; 3] =
-    [(JOBS, Rule::LastWriter), (INSTANCES, Rule::LastWriter), (JOB_RECORDS, Rule::LastWriter)];
 
 /// The value that is stored under a job's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +38,11 @@ impl StoredJob {
         encode(self)
     }
 
+    /// Returns `None` for a format that this version does not know.
+    pub(crate) fn decode(value: &[u8]) -> Option<Self> {
+        postcard::from_bytes(value).ok()
+    }
+
     pub(crate) fn spec(&self) -> &JobSpec {
         match self {
             Self::Job(spec) | Self::Removing(spec) => spec,
@@ -49,33 +56,23 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
         .into()
 }
 
-/// Returns the metadata key of a job's spec.
-pub(crate) fn job_key(name: &JobName) -> Key {
-    key(JOBS, name.as_str())
-}
-
-/// Returns the metadata key of the supervisor's record of a job.
-pub(crate) fn job_record_key(name: &JobName) -> Key {
-    key(JOB_RECORDS, name.as_str())
-}
-
 pub(crate) fn encode_job_record(record: &JobRecord) -> Bytes {
     encode(&(JOB_RECORD_FORMAT, record))
 }
 
-/// Decodes a job record. Returns `None` for a format that this version does not know.
-pub(crate) fn decode_job_record(value: &[u8]) -> Option<JobRecord> {
+/// Reads the supervisor's record of a job.
+pub(crate) fn job_record(records: &Records, job: &JobName) -> Option<JobRecord> {
+    decode_job_record(&records.get(JOB_RECORDS, job.as_str())?.value)
+}
+
+/// Returns `None` for a format that this version does not know.
+fn decode_job_record(value: &[u8]) -> Option<JobRecord> {
     postcard::from_bytes(value.strip_prefix(&[JOB_RECORD_FORMAT])?).ok()
 }
 
-/// Returns the metadata key of a job's instance. A space is a safe separator, because job names contain none.
-pub(crate) fn instance_key(job: &JobName, instance: &InstanceName) -> Key {
-    key(INSTANCES, &format!("{job} {}", instance_text(instance)))
-}
-
-fn key(table_name: &'static str, name: &str) -> Key {
-    Key::new(table(table_name), name)
-        .expect("job and node names fit in a key and contain no control characters")
+/// Returns the name of an instance's record. A space is a safe separator, because job names contain none.
+pub(crate) fn instance_key(job: &JobName, instance: &InstanceName) -> String {
+    format!("{job} {}", instance_text(instance))
 }
 
 /// Formats an instance name for workers. The `#` before an index is unambiguous, because node names cannot
@@ -95,46 +92,34 @@ pub(crate) fn instance_name(text: &str) -> Option<InstanceName> {
     }
 }
 
-/// Reads all job specs and instance records. Skips values that cannot be decoded, such as those from a newer
-/// version.
-pub(crate) async fn read(
-    metadata: &MetadataHandle,
-) -> (BTreeMap<JobName, StoredJob>, BTreeMap<JobName, Vec<InstanceRecord>>) {
-    let jobs = metadata.table(table(JOBS)).await.into_iter().filter_map(|(_, value)| {
-        let stored: StoredJob = postcard::from_bytes(&value).ok()?;
-        Some((stored.spec().name.clone(), stored))
-    });
-    let jobs = jobs.collect();
-    let mut instances: BTreeMap<JobName, Vec<InstanceRecord>> = BTreeMap::new();
-    for (_, value) in metadata.table(table(INSTANCES)).await {
-        if let Ok(record) = postcard::from_bytes::<InstanceRecord>(&value) {
-            instances.entry(record.job.clone()).or_default().push(record);
-        }
-    }
-    (jobs, instances)
-}
-
-/// All job metadata that a supervisor reads.
-pub(crate) struct Snapshot {
-    pub(crate) jobs: BTreeMap<JobName, StoredJob>,
-    pub(crate) instances: BTreeMap<JobName, Vec<InstanceRecord>>,
-    /// The job records, still encoded because a supervisor decodes only those of the jobs that it takes over.
-    pub(crate) job_records: BTreeMap<Key, Bytes>,
-}
-
-impl Snapshot {
-    pub(crate) async fn read(metadata: &MetadataHandle) -> Self {
-        // Read the job records first. Each derives from a spec, and this order keeps a record from being
-        // newer than the spec that is read with it.
-        let job_records = metadata.table(table(JOB_RECORDS)).await.into_iter().collect();
-        let (jobs, instances) = read(metadata).await;
-        Self { jobs, instances, job_records }
-    }
-}
-
 /// Reads the stored spec of one job.
-pub(crate) async fn find(metadata: &MetadataHandle, name: &JobName) -> Option<StoredJob> {
-    postcard::from_bytes(&metadata.value(job_key(name)).await?).ok()
+pub(crate) fn find(records: &Records, job: &JobName) -> Option<StoredJob> {
+    StoredJob::decode(&records.get(JOBS, job.as_str())?.value)
+}
+
+/// Reads the stored specs of all jobs, sorted by name. Skips those that cannot be decoded.
+pub(crate) fn jobs(records: &Records) -> impl Iterator<Item = StoredJob> + use<> {
+    records.list(JOBS).into_iter().filter_map(|(_, record)| StoredJob::decode(&record.value))
+}
+
+/// Reads the instance records of a job. Skips those that cannot be decoded.
+pub(crate) fn instances(records: &Records, job: &JobName) -> Vec<InstanceRecord> {
+    let stored = records.children(INSTANCES, job.as_str()).into_iter();
+    stored.filter_map(|(_, record)| postcard::from_bytes(&record.value).ok()).collect()
+}
+
+/// Waits until a claim or a lock is deleted or replaced. Returns its revision if it is still there after `limit`.
+pub(crate) async fn wait_for_release(
+    records: &Records,
+    table: RecordTable,
+    name: &str,
+    limit: Duration,
+) -> Option<u64> {
+    let (mut changes, revision) =
+        (records.changes(), || records.get(table, name).map(|record| record.revision));
+    let held = revision()?;
+    let released = async { while revision() == Some(held) && changes.changed().await.is_ok() {} };
+    records.timeout(limit, released).await.is_none().then_some(held)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use phalanx_node::internal::{ControlContext, Definition, Families, Service, hash
 use phalanx_supervision::{InstanceState, JobName, JobState};
 
 use super::supervisor::SupervisorDriver;
-use super::{Inner, Job, Jobs, records};
+use super::{Inner, Job, Jobs, leases, records};
 use crate::data::DataSets;
 use crate::event::event_log::EventLog;
 
@@ -18,11 +18,16 @@ const JOBS_MAX: usize = 1_000;
 impl Jobs {
     /// Adds jobs to a control node, and starts the supervisor for the node's share of them.
     pub(crate) fn start(cx: &mut ControlContext, log: EventLog, data: DataSets) {
-        records::TABLES.into_iter().for_each(|table| cx.table(table));
+        [records::JOB_RECORDS, records::HISTORY, records::LOCKS]
+            .into_iter()
+            .for_each(|table| cx.record_table(table));
         let owned = cx.owned(|job: &JobName| hashed_key(job.as_str())).kept_while_syncing();
-        cx.spawn(SupervisorDriver::new(cx, owned.clone(), log.clone(), data).run());
-        let (metadata, view) = (cx.control.metadata.clone(), cx.control.membership.view());
-        cx.add(Self(Arc::new(Inner { metadata, view, owned, log })));
+        let supervisor = SupervisorDriver::new(cx, owned.clone(), log.clone(), data);
+        cx.spawn(supervisor.run());
+        leases::start(cx);
+        let (records, view) = (cx.control.records.clone(), cx.control.membership.view());
+        let wall_clock = cx.node.environment.wall_clock.clone();
+        cx.add(Self(Arc::new(Inner { records, wall_clock, view, owned, log })));
     }
 }
 

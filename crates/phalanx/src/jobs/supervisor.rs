@@ -1,29 +1,31 @@
 //! Drives the job supervisor for this control node's share of the jobs. Feeds the supervisor core with job
-//! metadata and the state of the workers, and runs the actions that the core decides on.
+//! records and the state of the workers, and runs the actions that the core decides on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use phalanx_base::{Generation, NodeId};
+use phalanx_base::{Generation, NodeId, planted};
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{ControlService, Nodes};
 use phalanx_membership::ClusterView;
-use phalanx_metadata::Key;
 use phalanx_node::internal::{
-    Authority, CertificateRegistry, ControlContext, MetadataHandle, Owned, OwnershipChange, until,
+    CertificateRegistry, ControlContext, MetadataHandle, Owned, Record, RecordObserver, Records, Write, until,
 };
 use phalanx_supervision::{
-    Action, End, HealthQuestion, InstanceName, InstanceRecord, InstanceState, JobError, JobEvent, JobName,
-    JobRecord, JobSpec, Listing, Supervisor, Tag,
+    Action, End, HealthQuestion, InstanceState, JobError, JobEvent, JobName, JobSpec, Listing, Supervisor,
+    Tag,
 };
-use tokio::sync::{broadcast, watch};
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Notify, broadcast, watch};
+use tokio::time::Instant;
 
-use super::records::{self, Snapshot, StoredJob};
+use super::CancelOnDrop;
+use super::claims::{Claims, Progress};
+use super::records::{self, CLAIMS, INSTANCES, JOBS, StoredJob};
 use super::task_calls::{self, NotStarted, Start};
 use super::workers::Workers;
 use crate::data::{DataSets, ObjectLocation};
@@ -37,20 +39,20 @@ use crate::labels::with_assigned_labels;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL_PER_WORKER: Duration = Duration::from_micros(200);
 
-/// How long metadata changes are batched before they are read. A rolling update writes many at once.
-const READ_DELAY: Duration = Duration::from_millis(50);
+/// How long after its last write a supervisor may send a start without confirming its claim again. A successor waits
+/// much longer before it concludes that a recorded start was never sent.
+const START_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// If two iterations of the supervisor's loop are this far apart, the node may have stalled. A stall matters
-/// because after five seconds, other nodes can declare this node dead and take over its jobs.
+/// because after five seconds, other nodes can declare this node dead and take over its jobs. Only the gossip
+/// backend needs this, because it has no epochs.
 const STALL_THRESHOLD: Duration = Duration::from_secs(4);
 
 /// The result of one of the supervisor driver's asynchronous operations.
 enum Completion {
-    /// The metadata after catching up with what other nodes wrote during a stall.
-    CaughtUp(Snapshot),
-    Read(Authority, Snapshot),
+    /// The node has caught up with what other nodes wrote during a stall.
+    CaughtUp,
     Polled(Nodes, Vec<ObjectLocation>),
-    Recorded(JobName, InstanceName, u64),
     Started(Tag, NodeId, Generation, Result<TaskId, NotStarted>),
     Ended(Tag, NodeId, End),
     Listed(NodeId, u64, Option<Listing>),
@@ -59,25 +61,46 @@ enum Completion {
     Nothing,
 }
 
+/// The jobs whose records have changed since the supervisor read them, each with the keys of its changed instances.
+#[derive(Default)]
+struct ChangedJobs {
+    jobs: Mutex<BTreeMap<JobName, BTreeSet<String>>>,
+    wake: Notify,
+}
+
+impl RecordObserver for ChangedJobs {
+    fn changed(&self, name: &str, _: Option<&Bytes>) {
+        let (job, instance) =
+            name.split_once(' ').map_or((name, None), |(job, _)| (job, Some(name.to_owned())));
+        if let Ok(job) = JobName::new(job) {
+            self.jobs.lock().unwrap_or_else(PoisonError::into_inner).entry(job).or_default().extend(instance);
+            self.wake.notify_one();
+        }
+    }
+}
+
 /// The task that supervises the jobs assigned to this control node.
 pub(crate) struct SupervisorDriver {
     core: Supervisor,
+    records: Records,
     metadata: MetadataHandle,
+    claims: Claims,
     service: ControlService,
     data: DataSets,
     objects: Objects,
     certificates: Arc<CertificateRegistry>,
     owned: Owned<JobName>,
     view: watch::Receiver<Arc<ClusterView>>,
-    changes: watch::Receiver<u64>,
+    changed: Arc<ChangedJobs>,
+    /// The names of all jobs of the cluster.
+    jobs: BTreeSet<JobName>,
     forgotten: broadcast::Receiver<NodeId>,
     log: EventLog,
     workers: Workers,
     followed: BTreeMap<(Tag, NodeId), Follower>,
-    job_record_writes: BTreeMap<JobName, CancelOnDrop>,
     work: FuturesUnordered<BoxFuture<'static, Completion>>,
-    read_at: Option<Instant>,
     poll_at: Option<Instant>,
+    is_polling: bool,
     /// When the driver's loop last ran, for detecting stalls.
     acted_at: Instant,
     /// The number of suspected stalls of this node that it has not yet recovered from by catching up with the
@@ -86,25 +109,29 @@ pub(crate) struct SupervisorDriver {
 }
 
 impl SupervisorDriver {
-    pub(super) fn new(cx: &ControlContext, owned: Owned<JobName>, log: EventLog, data: DataSets) -> Self {
+    pub(super) fn new(cx: &mut ControlContext, owned: Owned<JobName>, log: EventLog, data: DataSets) -> Self {
+        let changed = Arc::<ChangedJobs>::default();
+        [JOBS, INSTANCES, CLAIMS].into_iter().for_each(|table| cx.observed_table(table, changed.clone()));
         Self {
             core: Supervisor::new(now(), cx.node.environment.entropy.bits64()),
+            records: cx.control.records.clone(),
             metadata: cx.control.metadata.clone(),
+            claims: Claims::new(cx.control.records.clone(), cx.control.membership.view()),
             service: cx.control.service.clone(),
             data,
             objects: Objects::default(),
             certificates: cx.control.registry.clone(),
             owned,
             view: cx.control.membership.view(),
-            changes: cx.control.metadata.changes(),
+            changed,
+            jobs: BTreeSet::new(),
             forgotten: cx.control.subscribe_forgotten(),
             log,
             workers: Workers::default(),
             followed: BTreeMap::new(),
-            job_record_writes: BTreeMap::new(),
             work: FuturesUnordered::new(),
-            read_at: Some(Instant::now()),
             poll_at: None,
+            is_polling: false,
             acted_at: Instant::now(),
             pending_stalls: 0,
         }
@@ -117,8 +144,8 @@ impl SupervisorDriver {
 
     async fn turn(&mut self) -> bool {
         let core = self.core.poll_timeout().filter(|_| self.pending_stalls == 0).map(Instant::from_std);
-        let timeout = [core, self.read_at, self.poll_at].into_iter().flatten().min();
-        let mut read_soon = false;
+        let timeout = [core, self.poll_at].into_iter().flatten().min();
+        let mut must_reassign = false;
         tokio::select! {
             biased;
             Some(done) = self.work.next() => {
@@ -131,21 +158,20 @@ impl SupervisorDriver {
                 }
             }
             Ok(node) = self.forgotten.recv() => self.core.handle_node_removed(now(), &node),
-            changed = self.changes.changed() => match changed {
-                Ok(()) => read_soon = true,
-                Err(_) => return false,
-            },
+            progress = self.claims.next() => {
+                self.handle_progress(progress);
+                while let Some(progress) = self.claims.next().now_or_never() {
+                    self.handle_progress(progress);
+                }
+            }
             changed = self.owned.changed() => match changed {
-                Some(OwnershipChange::Cluster) => read_soon = true,
-                // Read at once: jobs are waiting for the sync, and its state changes rarely.
-                Some(OwnershipChange::Sync) => self.read_at = Some(Instant::now()),
+                Some(_) => must_reassign = true,
                 None => return false,
             },
             () = until(timeout) => self.handle_time(),
+            () = self.changed.wake.notified() => {}
         }
-        if read_soon {
-            self.read_at.get_or_insert(Instant::now() + READ_DELAY);
-        }
+        self.read_changes(must_reassign);
         self.check_for_stall();
         if self.pending_stalls == 0 {
             self.act();
@@ -159,33 +185,27 @@ impl SupervisorDriver {
     fn check_for_stall(&mut self) {
         let now = Instant::now();
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.acted_at, now));
-        if elapsed < STALL_THRESHOLD {
+        if elapsed < STALL_THRESHOLD || self.records.status().borrow().is_on_raft {
             return;
         }
         self.pending_stalls += 1;
         let metadata = self.metadata.clone();
         self.work.push(Box::pin(async move {
             metadata.wait_caught_up().await;
-            Completion::CaughtUp(Snapshot::read(&metadata).await)
+            Completion::CaughtUp
         }));
     }
 
     fn handle_time(&mut self) {
         let now = Instant::now();
-        if self.read_at.is_some_and(|at| at <= now) {
-            self.read_at = None;
-            let (metadata, authority) = (self.metadata.clone(), self.owned.authority());
-            self.work
-                .push(Box::pin(async move { Completion::Read(authority, Snapshot::read(&metadata).await) }));
-        }
         if self.poll_at.is_some_and(|at| at <= now) {
             // Set again when the poll completes.
-            self.poll_at = None;
-            let (service, metadata) = (self.service.clone(), self.metadata.clone());
+            (self.poll_at, self.is_polling) = (None, true);
+            let (service, records) = (self.service.clone(), self.records.clone());
             let (data, objects) = (self.data.clone(), self.objects_to_find());
             self.work.push(Box::pin(async move {
                 let near = ObjectLocation::locate_all(&data, objects).await;
-                Completion::Polled(with_assigned_labels(&metadata, service.nodes().await).await, near)
+                Completion::Polled(with_assigned_labels(&records, service.nodes().await), near)
             }));
         }
         self.core.handle_timeout(now.into_std());
@@ -193,17 +213,14 @@ impl SupervisorDriver {
 
     fn handle(&mut self, done: Completion) {
         match done {
-            Completion::Read(then, snapshot) => self.handle_read(then, snapshot),
-            Completion::CaughtUp(snapshot) => {
+            Completion::CaughtUp => {
                 self.pending_stalls -= 1;
-                self.handle_read(self.owned.authority(), snapshot);
+                self.read_changes(true);
             }
             Completion::Polled(nodes, near) => {
+                self.is_polling = false;
                 let nodes = self.labelled(nodes, near);
                 self.handle_nodes(nodes);
-            }
-            Completion::Recorded(job, instance, revision) => {
-                self.core.handle_recorded(now(), &job, &instance, revision);
             }
             Completion::Started(tag, node, generation, answer) => {
                 if let Ok(task) = &answer {
@@ -239,51 +256,76 @@ impl SupervisorDriver {
         }
     }
 
-    /// Starts supervising the jobs in `snapshot` that are assigned to this node, and stops supervising all
-    /// others. `read_under` is the authority that the node had before it read the snapshot.
-    fn handle_read(&mut self, read_under: Authority, snapshot: Snapshot) {
-        let Snapshot { jobs, mut instances, job_records } = snapshot;
-        let now = now();
-        let before = self.owned.keys().len();
-        let lost = self.owned.update(read_under, jobs.keys().cloned());
-        if !lost.is_empty() || self.owned.keys().len() != before {
-            tracing::debug!(jobs = ?self.owned.keys(), "the jobs assigned to this node changed");
+    fn handle_progress(&mut self, (job, durable): Progress) {
+        self.read(&job, BTreeSet::new());
+        for (instance, revision) in durable {
+            self.core.handle_recorded(now(), &job, &instance, revision);
         }
-        for released in &lost {
-            self.core.handle_release(released);
-            self.job_record_writes.remove(released);
-            self.followed.retain(|(tag, _), _| tag.job != *released);
-        }
-        self.core.handle_may_replace(now, self.may_replace());
-        for (name, stored) in jobs.into_iter().filter(|(name, _)| self.owned.keys().contains(name)) {
-            let (spec, is_removed) = match stored {
-                StoredJob::Job(spec) => (spec, false),
-                StoredJob::Removing(spec) => (spec, true),
+    }
+
+    /// Passes the changed records to the core. Also works out this node's share of the jobs again, if a job has come
+    /// or gone or `must_reassign` is set.
+    fn read_changes(&mut self, mut must_reassign: bool) {
+        let mut changed =
+            std::mem::take(&mut *self.changed.jobs.lock().unwrap_or_else(PoisonError::into_inner));
+        for job in changed.keys() {
+            must_reassign |= match self.records.get(JOBS, job.as_str()) {
+                Some(_) => self.jobs.insert(job.clone()),
+                None => self.jobs.remove(job),
             };
-            let records = instances.remove(&name).unwrap_or_default();
-            let rebased = self.core.job(&name).and_then(|job| spec.rebased(job.spec()));
-            let is_new = self.core.job(&name).is_none();
-            let taken = self.core.handle_job(now, spec, records);
-            let job_record = is_new.then(|| job_records.get(&records::job_record_key(&name))).flatten();
-            if let Some(record) = job_record.and_then(|value| records::decode_job_record(value)) {
-                self.core.handle_job_record(now, record);
-            }
-            match taken {
-                // A removal applies whichever version of the job the operator saw.
-                Ok(()) | Err(JobError::Stale { .. }) if is_removed => {
-                    self.core.handle_job_removed(now, &name)
-                }
-                Ok(()) | Err(JobError::Stale { .. }) => {
-                    self.work.extend(rebased.map(|spec| self.write_job(spec)))
-                }
-                Err(error) => {
-                    tracing::debug!(job = %name, %error, "ignoring a job that the supervisor rejected")
-                }
-            }
         }
-        self.send_stop_graces();
-        if !self.owned.keys().is_empty() && self.poll_at.is_none() {
-            self.poll_at = Some(Instant::now());
+        if must_reassign {
+            let before = self.owned.keys().len();
+            let lost = self.owned.update(self.owned.authority(), self.jobs.iter().cloned());
+            if !lost.is_empty() || self.owned.keys().len() != before {
+                tracing::debug!(jobs = ?self.owned.keys(), "the jobs assigned to this node changed");
+            }
+            let unsupervised = self.owned.keys().iter().filter(|job| self.core.job(job).is_none());
+            unsupervised.cloned().chain(lost).for_each(|job| _ = changed.entry(job).or_default());
+            self.core.handle_may_replace(now(), self.may_replace());
+        }
+        changed.into_iter().for_each(|(job, instances)| self.read(&job, instances));
+    }
+
+    /// Takes over, updates or releases a job. `changed` has the keys of the instance records that have changed.
+    fn read(&mut self, name: &JobName, changed: BTreeSet<String>) {
+        if !self.claims.want(name, self.owned.keys().contains(name)) {
+            self.core.handle_release(name);
+            return self.followed.retain(|(tag, _), _| tag.job != *name);
+        }
+        let Some(changed) = self.claims.readable(name, changed) else { return };
+        let Some(Record { value, revision }) = self.records.get(JOBS, name.as_str()) else { return };
+        let Some(stored) = StoredJob::decode(&value) else { return };
+        let is_removed = matches!(stored, StoredJob::Removing(_));
+        let (StoredJob::Job(spec) | StoredJob::Removing(spec)) = stored;
+        let (now, known) = (now(), self.core.job(name).map(|job| job.spec()));
+        let (is_new, rebased) = (known.is_none(), known.and_then(|known| spec.rebased(known)));
+        let has_new_grace = known.is_some_and(|known| known.stop_grace != spec.stop_grace);
+        let instances = match is_new {
+            true => records::instances(&self.records, name),
+            false => {
+                let stored = changed.iter().filter_map(|key| self.records.get(INSTANCES, key));
+                stored.filter_map(|record| postcard::from_bytes(&record.value).ok()).collect()
+            }
+        };
+        let taken = self.core.handle_job(now, spec, instances);
+        if let Some(record) = is_new.then(|| records::job_record(&self.records, name)).flatten() {
+            self.core.handle_job_record(now, record);
+        }
+        match taken {
+            // A removal applies whichever version of the job the operator saw.
+            Ok(()) | Err(JobError::Stale { .. }) if is_removed => self.core.handle_job_removed(now, name),
+            Ok(()) | Err(JobError::Stale { .. }) => {
+                self.work.extend(rebased.map(|spec| self.write_job(spec, revision)))
+            }
+            Err(JobError::BeingRemoved(_)) => {}
+            Err(error) => tracing::debug!(job = %name, %error, "ignoring a job that the supervisor rejected"),
+        }
+        if has_new_grace {
+            self.send_stop_graces();
+        }
+        if !self.is_polling {
+            self.poll_at.get_or_insert_with(Instant::now);
         }
     }
 
@@ -358,15 +400,6 @@ impl SupervisorDriver {
 
 // Follows each running task to its end, and keeps its worker informed of the job's stop grace.
 
-/// Cancels one of the supervisor's operations when dropped.
-struct CancelOnDrop(AbortHandle);
-
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 /// The operations in flight for one running task. Dropping this cancels them.
 struct Follower {
     task: TaskId,
@@ -424,39 +457,35 @@ impl SupervisorDriver {
 // Runs the actions of the supervisor core: starts and stops tasks, records the state of instances, and emits
 // job events.
 
-/// The delay before a failed metadata write is retried.
-const WRITE_RETRY: Duration = Duration::from_secs(2);
-
 impl SupervisorDriver {
     /// Starts all actions that the core has queued, and emits its events.
     fn act(&mut self) {
         while let Some(action) = self.core.poll_action() {
             match action {
-                Action::Record(record) => self.record(*record),
-                Action::Forget(record) => {
-                    let key = records::instance_key(&record.job, &record.instance);
-                    self.remove(key);
+                Action::Record(record) => {
+                    self.claims.put_instance(&record);
+                    if planted!("start-before-commit") {
+                        self.core.handle_recorded(now(), &record.job, &record.instance, record.revision);
+                    }
                 }
+                Action::Forget(record) => self.claims.delete_instance(&record),
                 Action::Start { tag, node, generation, class, body, stop_after } => {
-                    let worker = self.service.worker(node.clone());
-                    let object = self.core.job(&tag.job).and_then(|job| job.spec().requirements.object());
-                    let (object, data) = (object.map(str::to_owned), self.data.clone());
-                    self.work.push(Box::pin(async move {
-                        let near = match object {
-                            Some(object) => Some(ObjectLocation::locate(&data, &object).await),
-                            None => None,
-                        };
-                        let start = Start { tag: tag.clone(), generation, class, body, stop_after, near };
-                        let answer = task_calls::start(worker, start).await;
-                        Completion::Started(tag, node, generation, answer)
-                    }));
+                    let fencing_token = self.claims.fencing_token(&tag.job);
+                    self.start(
+                        node,
+                        Start { tag, generation, class, body, stop_after, fencing_token, near: None },
+                    );
                 }
-                Action::Stop { tag: _, node, task, grace } => {
+                Action::Stop { tag, node, task, grace } => {
                     let Some(task) = task_calls::task_of(&task) else { continue };
-                    let worker = self.service.worker(node);
+                    let (worker, is_held) =
+                        (self.service.worker(node), self.claims.confirm(&tag.job, Duration::ZERO));
                     self.work.push(Box::pin(async move {
-                        // The core repeats the stop if it has no effect.
-                        if let Err(error) = worker.stop_task(&task, grace).await {
+                        // A deposed supervisor would take its successor's tasks for orphans. The core repeats the
+                        // stop if it has no effect.
+                        if is_held.await
+                            && let Err(error) = worker.stop_task(&task, grace).await
+                        {
                             tracing::debug!(%task, %error, "cannot send a stop request for a task");
                         }
                         Completion::Nothing
@@ -470,7 +499,7 @@ impl SupervisorDriver {
             }
         }
         while let Some(record) = self.core.poll_job_record() {
-            self.store_job_record(&record);
+            self.claims.put_job_record(&record);
         }
         while let Some(HealthQuestion { tag, node, task, .. }) = self.core.poll_health() {
             let worker = self.service.worker(node.clone());
@@ -481,16 +510,32 @@ impl SupervisorDriver {
         self.emit_events();
     }
 
+    fn start(&mut self, node: NodeId, mut start: Start) {
+        let (tag, generation, worker) =
+            (start.tag.clone(), start.generation, self.service.worker(node.clone()));
+        let object =
+            self.core.job(&tag.job).and_then(|job| job.spec().requirements.object().map(str::to_owned));
+        let (data, records) = (self.data.clone(), self.records.clone());
+        let is_held = self.claims.confirm(&tag.job, START_DELAY_MAX);
+        self.work.push(Box::pin(async move {
+            if let Some(object) = object {
+                start.near = Some(ObjectLocation::locate(&data, &object).await);
+            }
+            let answer = match planted!("start-before-commit") || is_held.await {
+                true => task_calls::start(&records, worker, start).await,
+                false => Err(NotStarted::refused("its supervisor has lost the quorum or the job".to_owned())),
+            };
+            Completion::Started(tag, node, generation, answer)
+        }));
+    }
+
     /// Emits the pending events of the supervisor's state machine. Call this after each input. Otherwise the
     /// end of a task could stop the driver from following the task that replaced it.
     fn emit_events(&mut self) {
         while let Some(event) = self.core.poll_event() {
             tracing::debug!(?event, "job event");
             match &event {
-                JobEvent::JobRemoved { job } => {
-                    self.remove(records::job_record_key(job));
-                    self.remove(records::job_key(job));
-                }
+                JobEvent::JobRemoved { job } => self.claims.delete_job(job),
                 // Stop following the task. If the worker returns and still runs it, the next listing of its
                 // tasks finds it again.
                 JobEvent::InstanceChanged { tag, to, node: Some(node), .. } if to.is_terminal() => {
@@ -502,55 +547,18 @@ impl SupervisorDriver {
         }
     }
 
-    /// Stores a job's spec after it was rebased. Rebasing is needed when an operator's change was based on an
-    /// outdated version, and makes the change the successor of the latest version. The write makes the
-    /// supervisor read the jobs again.
-    fn write_job(&self, spec: JobSpec) -> BoxFuture<'static, Completion> {
-        let metadata = self.metadata.clone();
+    /// Stores a spec that was rebased onto the latest version. Only the gossip backend lets an operator's change
+    /// overwrite a version that it was not based on.
+    fn write_job(&self, spec: JobSpec, revision: u64) -> BoxFuture<'static, Completion> {
+        let (records, job) = (self.records.clone(), spec.name.clone());
+        let write = Write::new().if_revision(JOBS, job.as_str(), Some(revision));
+        let write = write.put(JOBS, job.as_str(), StoredJob::Job(spec).encode());
         Box::pin(async move {
-            let (key, name) = (records::job_key(&spec.name), spec.name.clone());
-            if let Err(error) = metadata.set(key, StoredJob::Job(spec).encode()).await {
-                tracing::warn!(job = %name, %error, "cannot store a change to a job, so it will not take effect; apply it again");
+            // After a conflict, the supervisor reads the job again.
+            if let Err(error) = records.commit(write).await {
+                tracing::debug!(%job, %error, "cannot store a rebased change to a job");
             }
             Completion::Nothing
         })
-    }
-
-    /// Writes an instance record, and retries until that succeeds. The instance's next step waits for it.
-    fn record(&mut self, record: InstanceRecord) {
-        let metadata = self.metadata.clone();
-        self.work.push(Box::pin(async move {
-            let InstanceRecord { job, instance, revision, .. } = record.clone();
-            let (key, value) = (records::instance_key(&job, &instance), records::encode(&record));
-            while let Err(error) = metadata.set(key.clone(), value.clone()).await {
-                tracing::warn!(%job, %error, "cannot store the record of a job's instance; retrying");
-                sleep(WRITE_RETRY).await;
-            }
-            Completion::Recorded(job, instance, revision)
-        }));
-    }
-
-    /// Stores a job record, and retries if that fails. A newer record of the job cancels the retries.
-    fn store_job_record(&mut self, record: &JobRecord) {
-        let (metadata, job) = (self.metadata.clone(), record.job().clone());
-        let (key, value) = (records::job_record_key(&job), records::encode_job_record(record));
-        let write = self.start_cancellable(async move {
-            while let Err(error) = metadata.set(key.clone(), value.clone()).await {
-                tracing::warn!(%job, %error, "cannot store the state of a job's update; retrying");
-                sleep(WRITE_RETRY).await;
-            }
-            Completion::Nothing
-        });
-        self.job_record_writes.insert(record.job().clone(), write);
-    }
-
-    fn remove(&mut self, key: Key) {
-        let metadata = self.metadata.clone();
-        self.work.push(Box::pin(async move {
-            if let Err(error) = metadata.remove(key).await {
-                tracing::warn!(%error, "cannot delete an obsolete job record");
-            }
-            Completion::Nothing
-        }));
     }
 }

@@ -2,17 +2,20 @@
 //! listing them.
 
 use phalanx_base::{Generation, NodeStatus, planted};
+use phalanx_jobs::internal::{Extensions, FencingToken};
 use phalanx_jobs::wire::{ClassId, Instance, OnDisconnect, TaskId};
 use phalanx_jobs::{
     CallError, Cap, ENDED_TASKS_MAX, EndSummary, EndedTask, JobClass, NodeInfo, OperationError, Reason,
     TaskDetails, TaskEnding, TaskError, TaskQuestions, TaskState, WorkerHandle,
 };
+use phalanx_node::internal::Records;
 use phalanx_placement::Class;
 use phalanx_supervision::{
     Attempt, End, EndKind, Found, JobName, Listing, StartFailure, StartFailureKind, Tag, TaskName,
 };
 use tokio::time::{Duration, Instant, sleep, timeout};
 
+use super::leases;
 use super::records::{instance_name, instance_text};
 use crate::data::ObjectLocation;
 
@@ -37,6 +40,8 @@ pub(crate) struct Start {
     pub(crate) class: Class,
     pub(crate) body: bytes::Bytes,
     pub(crate) stop_after: Option<Duration>,
+    /// A revision at which the attempt's record was committed, or `None` without Raft.
+    pub(crate) fencing_token: Option<u64>,
     /// The object that the task must run next to, if any.
     pub(crate) near: Option<ObjectLocation>,
 }
@@ -53,7 +58,7 @@ pub(crate) fn task_of(name: &TaskName) -> Option<TaskId> {
 
 /// Converts a tag (a job, an instance and an attempt) to the `Instance` that is sent to workers. Valid job
 /// and instance names always fit the worker's length limits.
-fn instance_of(tag: &Tag) -> Result<Instance, String> {
+pub(super) fn instance_of(tag: &Tag) -> Result<Instance, String> {
     Instance::new(tag.job.as_str(), instance_text(&tag.instance), tag.attempt.0)
         .map_err(|error| error.to_string())
 }
@@ -70,12 +75,21 @@ pub(crate) struct NotStarted {
     pub(crate) is_full: bool,
 }
 
-/// Starts a task on `worker`, after pinning its input object if it has one.
-pub(crate) async fn start(worker: WorkerHandle, start: Start) -> Result<TaskId, NotStarted> {
-    let refused = |reason: String| NotStarted {
-        failure: StartFailure { kind: StartFailureKind::Refused, reason },
-        is_full: false,
-    };
+impl NotStarted {
+    /// Returns the failure of a start that was not sent.
+    pub(crate) fn refused(reason: String) -> Self {
+        Self { failure: StartFailure { kind: StartFailureKind::Refused, reason }, is_full: false }
+    }
+}
+
+/// Starts a task on `worker`, after pinning its input object if it has one. On Raft, the start carries a
+/// fencing token, and a lease if the task has `stop-after`.
+pub(crate) async fn start(
+    records: &Records,
+    worker: WorkerHandle,
+    start: Start,
+) -> Result<TaskId, NotStarted> {
+    let refused = NotStarted::refused;
     let instance = instance_of(&start.tag).map_err(refused)?;
     let on_disconnect = match start.stop_after {
         Some(after) => {
@@ -87,6 +101,15 @@ pub(crate) async fn start(worker: WorkerHandle, start: Start) -> Result<TaskId, 
     let mut worker = worker.for_instance(instance).on_disconnect(on_disconnect);
     if let Some(near) = start.near {
         worker = near.pin(worker).await.map_err(|reason| refused(reason.to_string()))?;
+    }
+    if let Some(token) = start.fencing_token {
+        let mut list = Extensions::default().with(&FencingToken(token));
+        if start.stop_after.is_some()
+            && let Some(lease) = leases::for_start(records, &worker, &start.tag).await.map_err(refused)?
+        {
+            list = list.and_then(|list| list.with(&lease));
+        }
+        worker = worker.with_extensions(list.map_err(|error| refused(error.to_string()))?);
     }
     worker.start_encoded(class, start.body, start.generation).await.map_err(|error| {
         let kind = match &error {

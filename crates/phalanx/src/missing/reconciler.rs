@@ -8,7 +8,7 @@ use phalanx_base::{Boot, NodeId};
 use phalanx_jobs::{ControlService, Directory};
 use phalanx_membership::ClusterView;
 use phalanx_node::internal::{
-    ControlContext, HostedChange, HostedChanges, Locations, MetadataHandle, Owned, StoreWriter,
+    ControlContext, HostedChange, HostedChanges, Locations, MetadataHandle, Owned, Records, StoreWriter,
     is_implausible, until,
 };
 use phalanx_node::{Ownership, WallClock};
@@ -45,6 +45,7 @@ const STORE_KEY: &str = "hosted";
 /// The task that maintains the missing-worker table.
 pub(super) struct Reconciler {
     metadata: MetadataHandle,
+    records: Records,
     service: ControlService,
     changes: HostedChanges,
     table: Arc<MissingTable>,
@@ -82,6 +83,7 @@ impl Reconciler {
         let now = Instant::now();
         Self {
             metadata: cx.control.metadata.clone(),
+            records: cx.control.records.clone(),
             service: cx.control.service.clone(),
             changes: HostedChanges::new(cx.control.service.clone()),
             table,
@@ -127,9 +129,9 @@ impl Reconciler {
                 () = until(Some(at)) => {}
             }
             let now = Instant::now();
-            self.check_dead_hosts(now).await;
+            self.check_dead_hosts(now);
             if self.is_reconnect_grace_over(now) {
-                self.check_remembered(now).await;
+                self.check_remembered(now);
             }
             if self.write_at.is_some_and(|at| at <= now) {
                 self.write(now).await;
@@ -218,7 +220,7 @@ impl Reconciler {
 
     /// Queues the workers of dead control nodes as missing. Queues nothing without a majority, because this
     /// node is then more likely the one cut off.
-    async fn check_dead_hosts(&mut self, now: Instant) {
+    fn check_dead_hosts(&mut self, now: Instant) {
         let view = self.view.borrow().clone();
         let is_alive = |host: &Boot| {
             let member = view.member(&host.node);
@@ -247,7 +249,7 @@ impl Reconciler {
             return;
         }
         let workers = lost.keys().cloned().collect();
-        let mut placed = placed_on(&self.metadata, &workers).await;
+        let mut placed = placed_on(&self.records, &workers);
         for (worker, missing) in lost {
             let running = placed.remove(&worker).unwrap_or_default();
             self.add(MissingWorker { running, ..missing }, now);
@@ -276,7 +278,7 @@ impl Reconciler {
 
     /// After a restart of the whole cluster, finds the workers that this node hosted before and that have not
     /// reconnected. Queues them to be recorded as missing.
-    async fn check_remembered(&mut self, now: Instant) {
+    fn check_remembered(&mut self, now: Instant) {
         let Some(Returning { workers: remembered, .. }) = self.returning.take() else { return };
         self.store_at.get_or_insert(now);
         let (me, view) = (self.boot.clone(), self.view.borrow().clone());
@@ -293,7 +295,7 @@ impl Reconciler {
         };
         let missing: Vec<_> = remembered.missing(&me.node, started).filter(is_away).collect();
         let workers = missing.iter().map(|worker| worker.node.clone()).collect();
-        let mut placed = placed_on(&self.metadata, &workers).await;
+        let mut placed = placed_on(&self.records, &workers);
         for worker in missing {
             let running = placed.remove(&worker.node).unwrap_or_default();
             self.add(MissingWorker { running, ..worker }, now);

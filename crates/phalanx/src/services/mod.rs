@@ -2,6 +2,8 @@
 //!
 //! Services start in the listed order, and each phase of a shutdown runs in the reverse order.
 
+pub(crate) mod drains;
+pub(crate) mod machines;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +20,7 @@ use crate::missing::Missing;
 pub(crate) fn start_on_control(cx: &mut ControlContext, log: EventLog) {
     cx.add(log.clone());
     LabelTable::start(cx);
+    cx.record_table(machines::TABLE);
     Missing::start(cx);
     phalanx_broker::internal::start(cx);
     cx.add(ReplicaMetrics);
