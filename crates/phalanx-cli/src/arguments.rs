@@ -16,7 +16,7 @@ use crate::command::exec;
 use crate::command::kv;
 use crate::command::{
     audit, certificate, change, completion, config, data, debug, discover, doctor, events, invite, job, mqtt,
-    node, secret, state, status, task, token, top, topic, ui,
+    node, secret, snapshot, state, status, task, token, top, topic, ui,
 };
 use crate::config::ConfigArguments;
 
@@ -90,17 +90,23 @@ pub(crate) enum Command {
     State(Box<state::Arguments>),
     /// Restore the cluster state's quorum after most voters are lost for good
     Recover(state::Recover),
+    /// Save or restore the cluster state
+    Snapshot(snapshot::Arguments),
     /// Create an invitation for an operator or a worker
     #[command(subcommand)]
     Invite(invite::Invite),
     /// Log in to a cluster with an invitation
     Login(certificate::Login),
+    /// Delete your login from this machine
+    Logout(certificate::Logout),
+    /// Show the name and role with which you are authenticated
+    Whoami(certificate::Whoami),
     /// List the certificates of operators and workers
     #[command(alias = "passports")]
     Certificates(certificate::ListCertificates),
-    /// Revoke the certificate of an operator or a worker
+    /// Revoke all credentials of an operator or a worker
     Revoke(certificate::Revoke),
-    /// Create tokens for the HTTP API
+    /// Create tokens for the HTTP API; list and revoke tokens and invitations
     #[command(subcommand)]
     Token(token::Command),
     /// Show the audit log of operator actions

@@ -137,7 +137,7 @@ pub(crate) fn reword_denial(line: &str) -> String {
 impl From<Code> for Exit {
     fn from(code: Code) -> Self {
         match code {
-            Code::Failed => Self::Failed,
+            Code::Failed | Code::NoQuorum => Self::Failed,
             Code::Usage => Self::Usage,
             Code::NotFound => Self::NotFound,
             Code::Unreachable => Self::Unreachable,

@@ -6,11 +6,12 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use phalanx::{Login, SystemWallClock, WallClock};
+use phalanx::{Address, DialError, Login, OperatorError, SystemWallClock, WallClock};
 use phalanx_base::saved_text;
+use phalanx_operator::{Client, ConnectError};
 use zeroize::Zeroizing;
 
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
@@ -39,21 +40,35 @@ impl Logins {
     /// Returns the login for `cluster`. If no cluster is given, returns the only login, and fails if there
     /// are several.
     pub(crate) fn find(&self, cluster: Option<&str>) -> Result<Option<Login>, Failure> {
-        if let Some(cluster) = cluster {
-            return self.read(cluster);
-        }
+        self.select(cluster)?.map_or(Ok(None), |cluster| self.read(&cluster))
+    }
+
+    /// Deletes the login that [`find`](Self::find) would return. Returns the name of its cluster.
+    pub(crate) fn remove(&self, cluster: Option<&str>) -> Result<String, Failure> {
+        let Some(cluster) = self.select(cluster)? else {
+            let to = cluster.map(|cluster| format!(" to {cluster}")).unwrap_or_default();
+            return Err(Failure::new(Exit::NotFound, format!("you are not logged in{to}")));
+        };
+        let path = self.0.join(&cluster);
+        fs::remove_file(&path)
+            .map_err(|error| Failure::failed(format!("cannot delete {}: {error}", path.display())))?;
+        Ok(cluster)
+    }
+
+    /// Returns the name of the selected login's file, if it exists.
+    fn select(&self, cluster: Option<&str>) -> Result<Option<String>, Failure> {
         let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        let mut clusters: Vec<String> = names.filter(|name| !name.starts_with('.')).collect();
-        clusters.sort();
-        match &clusters[..] {
-            [] => Ok(None),
-            [only] => self.read(only),
-            several => Err(Failure::usage(format!(
-                "you are logged in to several clusters: specify --cluster {}",
-                several.join(" or --cluster ")
-            ))),
+        let is_selected = |name: &String| cluster.map_or(!name.starts_with('.'), |cluster| cluster == name);
+        let mut clusters: Vec<String> = names.filter(is_selected).collect();
+        if clusters.len() <= 1 {
+            return Ok(clusters.pop());
         }
+        clusters.sort();
+        Err(Failure::usage(format!(
+            "you are logged in to several clusters: specify --cluster {}",
+            clusters.join(" or --cluster ")
+        )))
     }
 
     fn read(&self, cluster: &str) -> Result<Option<Login>, Failure> {
@@ -88,6 +103,24 @@ impl Logins {
         let file = create(&temporary).map_err(failed)?;
         Ok(PendingLogin { file, temporary, path: self.0.join(cluster) })
     }
+}
+
+/// Connects with a login or an invitation. If `addresses` is empty, uses those in the login.
+pub(crate) async fn connect(login: &Login, addresses: &[Address]) -> Result<Client, Failure> {
+    Client::connect_as(login, addresses).await.map_err(|error| match error {
+        ConnectError::Network(OperatorError::Connect(phalanx::ConnectError::Dial {
+            error: DialError::WrongSecret,
+            ..
+        })) => {
+            let name = &login.passport().name;
+            let message = format!(
+                "the certificate of {name} was signed with a secret that the cluster has retired or never had: \
+                 ask an admin to run `phalanx invite operator {name} --role ROLE --out FILE`"
+            );
+            Failure::new(Exit::Denied, message)
+        }
+        error => error.into(),
+    })
 }
 
 /// A temporary file that atomically replaces the previous login once the new one is written.

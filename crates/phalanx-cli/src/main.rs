@@ -64,7 +64,6 @@ fn run(command: Command) -> Result<(), Failure> {
             runtime(&mut Builder::new_multi_thread())?.block_on(agent::run(settings, source))
         }
         Command::Config(arguments) => arguments.run(),
-        Command::Secret(arguments) => arguments.run(),
         Command::Completion(arguments) => arguments.run(),
         command => {
             let runtime = runtime(&mut Builder::new_current_thread())?;
@@ -76,7 +75,7 @@ fn run(command: Command) -> Result<(), Failure> {
     }
 }
 
-/// Runs a command that connects to a node.
+/// Runs a command that may connect to a node.
 async fn run_client_command(command: Command) -> Result<(), Failure> {
     match command {
         Command::Status(arguments) => arguments.run().await,
@@ -90,8 +89,12 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Remove(arguments) => arguments.run().await,
         Command::State(arguments) => arguments.run().await,
         Command::Recover(arguments) => arguments.run().await,
+        Command::Snapshot(arguments) => arguments.run().await,
+        Command::Secret(arguments) => arguments.run().await,
         Command::Invite(arguments) => arguments.run().await,
         Command::Login(arguments) => arguments.run().await,
+        Command::Logout(arguments) => arguments.run(),
+        Command::Whoami(arguments) => arguments.run().await,
         Command::Certificates(arguments) => arguments.run().await,
         Command::Revoke(arguments) => arguments.run().await,
         Command::Audit(arguments) => arguments.run().await,
@@ -114,7 +117,7 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Data(arguments) => arguments.run().await,
         #[cfg(feature = "kv")]
         Command::Kv(arguments) => arguments.run().await,
-        Command::Agent(_) | Command::Config(_) | Command::Secret(_) | Command::Completion(_) => Ok(()),
+        Command::Agent(_) | Command::Config(_) | Command::Completion(_) => Ok(()),
     }
 }
 

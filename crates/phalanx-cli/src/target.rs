@@ -3,11 +3,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use clap::Args;
 use phalanx::{Address, Login, TraceParent};
-use phalanx_operator::api::{ApiOperation, Context, Notice};
+use phalanx_operator::api::{ApiOperation, Context, Notice, RefreshRecords};
 use phalanx_operator::{Calls, Client, default_socket};
 
 use crate::config::runtime_dir;
@@ -65,7 +65,7 @@ impl Target {
                 && !has_socket(cluster)
                 && let Some(login) = login(cluster)
             {
-                return Ok(Client::connect_as(&login?, &[]).await?);
+                return crate::login::connect(&login?, &[]).await;
             }
             return Ok(Client::connect_socket(self.socket_path()?).await?);
         }
@@ -73,7 +73,7 @@ impl Target {
         if secrets.is_none()
             && let Some(login) = login(cluster)
         {
-            return Ok(Client::connect_as(&login?, &self.address).await?);
+            return crate::login::connect(&login?, &self.address).await;
         }
         let Some(cluster) = cluster else {
             return Err(Failure::usage(
@@ -95,6 +95,7 @@ impl Target {
         Ok(cx.with_notices(|notice| match notice {
             Notice::Warning(text) => errln!("phalanx: {text}"),
             Notice::Progress { lines, .. } => lines.iter().for_each(|line| errln!("{line}")),
+            Notice::Stale => warn_stale(),
             Notice::Page { .. } => {}
         }))
     }
@@ -104,12 +105,20 @@ impl Target {
         Ok(self.context().await?.invoke(operation).await?)
     }
 
+    /// Like [`connect`](Self::connect), but warns if the node's records may be stale.
+    pub(crate) async fn connect_for_records(&self) -> Result<Client, Failure> {
+        let cx = self.context().await?;
+        cx.invoke(RefreshRecords {}).await?;
+        Ok(cx.client().await?)
+    }
+
     /// Connects to a control node, through which any worker can be called.
     pub(crate) async fn calls(&self) -> Result<Calls, Failure> {
         Ok(in_trace(self.connect().await?.calls().await?))
     }
 
     /// Connects to a control node, and returns both a client for queries and a handle for calling workers.
+    #[cfg(feature = "docker")]
     pub(crate) async fn client_and_calls(&self) -> Result<(Client, Calls), Failure> {
         let client = self.connect().await?;
         let calls = in_trace(client.calls().await?);
@@ -129,12 +138,22 @@ impl Target {
     }
 }
 
+/// Prints a warning the first time that a node reports stale records.
+fn warn_stale() {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        errln!(
+            "phalanx: this result may be stale, because the control node has no quorum: see `phalanx state`"
+        );
+    });
+}
+
 /// Returns the caller's trace parent from the environment. An invalid value is ignored, as in other programs.
 fn trace() -> Option<TraceParent> {
     std::env::var(TraceParent::VARIABLE).ok()?.parse().ok()
 }
 
-fn in_trace(calls: Calls) -> Calls {
+pub(crate) fn in_trace(calls: Calls) -> Calls {
     trace().into_iter().fold(calls, Calls::in_trace)
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use phalanx::{Certificate, CertificateKind, Control, JobName, NodeId, OperatorRole, Permissions};
+use phalanx::{Certificate, CertificateKind, Control, JobName, JobSpec, NodeId, OperatorRole, Permissions};
 use phalanx_jobs::{Ended, GatewayGuard, GatewayUse, TaskUse};
 
 use crate::audit::{AuditEvent, AuditLog};
@@ -78,7 +78,7 @@ impl Caller {
         AuditEvent { who: self.who.clone(), from: self.from.clone(), action, object, is_call }
     }
 
-    fn check_class(&self, class: &str) -> Result<(), Failure> {
+    pub(crate) fn check_class(&self, class: &str) -> Result<(), Failure> {
         match self.permissions() {
             Some(permissions) if !permissions.may_run(class) => {
                 Err(self.denied(OperatorRole::Run, Some(class)))
@@ -93,7 +93,7 @@ impl Caller {
 
     /// Checks that the caller has the permission `required`. Skips any check for which a job's class would
     /// have to be looked up.
-    fn check(&self, required: &Requirement) -> Result<(), Failure> {
+    pub(crate) fn check(&self, required: &Requirement) -> Result<(), Failure> {
         let is_invited =
             self.certificate().is_some_and(|certificate| certificate.kind != CertificateKind::Passport);
         match required {
@@ -136,15 +136,19 @@ impl Caller {
         }
     }
 
-    /// Removes a job's body from `reply` unless the caller may run the job's class. A body may contain
-    /// passwords.
+    /// Applies [`redact_spec`](Self::redact_spec) to the job in `reply`, if it has one.
     pub(crate) fn redact(&self, mut reply: Reply) -> Reply {
-        if let Reply::Job(job) = &mut reply
-            && self.permissions().is_some_and(|permissions| !permissions.may_run(&job.spec.class.name))
-        {
-            job.spec.body = Bytes::new();
+        if let Reply::Job(job) = &mut reply {
+            self.redact_spec(&mut job.spec);
         }
         reply
+    }
+
+    /// Removes a job's body unless the caller may run the job's class. A body may contain passwords.
+    pub(crate) fn redact_spec(&self, spec: &mut JobSpec) {
+        if self.check_class(&spec.class.name).is_err() {
+            spec.body = Bytes::new();
+        }
     }
 }
 

@@ -56,6 +56,9 @@ pub enum Request {
     /// Get the details of a job.
     Job(JobName),
     /// Create a job, or update the job of the same name. The node assigns the spec's version numbers.
+    ///
+    /// If the connection's previous request read this job, and the spec still has the version that was read, the
+    /// node refuses the request if the job has changed since.
     ApplyJob(Box<JobSpec>),
     /// Stop a job's tasks and remove the job.
     RemoveJob(JobName),
@@ -189,6 +192,8 @@ pub(crate) struct Envelope {
     pub(crate) parameters: String,
     /// The W3C trace parent of the operation's calls to workers.
     pub(crate) trace: Option<String>,
+    /// The body, if the operation takes one.
+    pub(crate) body: Bytes,
 }
 
 impl RequestV2 {

@@ -98,6 +98,8 @@ impl Door {
         let mut connections = JoinSet::new();
         // Dropping the set aborts the task when this function ends.
         let mut forwarding = JoinSet::new();
+        #[cfg(feature = "json")]
+        forwarding.spawn(crate::api::nodes::drain::resume_drains(self.clone()));
         if let Some(operators) = network.clone() {
             forwarding.spawn(forwarded::serve(
                 self.service.node.clone(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use phalanx::{ClusterEvents, Control, WireRange};
+use phalanx::{ClusterEvents, Control, JobSpec, WireRange};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -18,8 +18,9 @@ use crate::handler::{RequestOrigin, Response, all_nodes};
 use crate::message::{ReplyV2, RequestV2};
 use crate::permissions::{AnyRequest, READ, Requirement};
 use crate::poll_now::poll_now;
+use crate::quorum::RecordAccess;
 use crate::subscription::Subscription;
-use crate::wire::{VERSION, WireError};
+use crate::wire::WireError;
 use crate::{Failure, FailureKind, Nodes, Operated, Reply, Request};
 
 /// How long an operator's connection may be idle before it is closed.
@@ -47,6 +48,16 @@ pub(crate) struct Service {
     leave: Option<CancellationToken>,
 }
 
+/// The result of authorizing a request.
+#[derive(Default)]
+pub(crate) struct Admission {
+    /// The audit log entry, if the request makes a change.
+    pub(crate) entry: Option<PendingEntry>,
+    /// Whether the request reads records that the node could not bring up to date.
+    #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "only an operation can report it"))]
+    pub(crate) is_stale: bool,
+}
+
 impl Service {
     pub(crate) fn new(node: Operated, audit: AuditLog, leave: Option<CancellationToken>) -> Self {
         Self { node, audit, leave }
@@ -54,7 +65,7 @@ impl Service {
 
     /// Authorizes the caller, and returns all workers of the cluster without encoding them.
     pub(crate) async fn nodes(&self, caller: &Caller) -> Result<Nodes, Failure> {
-        self.admit_change(caller, &READ, None, || "nodes".to_owned()).await?;
+        self.admit_change(caller, &READ, RecordAccess::None, None, || "nodes".to_owned()).await?;
         all_nodes(&self.node).await
     }
 
@@ -95,28 +106,48 @@ impl Service {
     }
 
     /// Authorizes an encoded request, as [`admit_change`](Self::admit_change) does.
-    async fn admit(&self, caller: &Caller, message: &[u8]) -> Result<Option<PendingEntry>, Failure> {
+    async fn admit(&self, caller: &Caller, message: &[u8]) -> Result<Admission, Failure> {
         // The handler rejects a request that cannot be decoded.
-        let Ok(request) = AnyRequest::decode(message) else { return Ok(None) };
-        self.admit_change(caller, &request.requirement(), request.audit_action(), || request.subject()).await
+        let Ok(request) = AnyRequest::decode(message) else { return Ok(Admission::default()) };
+        let (required, access) = (request.requirement(), request.record_access());
+        self.admit_change(caller, &required, access, request.audit_action(), || request.subject()).await
     }
 
-    /// Authorizes a request. If it makes a `change`, which is an action and its object, records that in the
-    /// audit log first, and returns the pending entry. A read is recorded only if it is denied, under `name`.
+    /// Authorizes a request, and brings the records up to date if it has `access` to them. If it makes a
+    /// `change`, which is an action and its object, records that in the audit log first. A read is recorded only
+    /// if it is denied, under `name`.
     pub(crate) async fn admit_change(
         &self,
         caller: &Caller,
         required: &Requirement,
+        access: RecordAccess,
         change: Option<(&'static str, String)>,
         name: impl FnOnce() -> String,
-    ) -> Result<Option<PendingEntry>, Failure> {
+    ) -> Result<Admission, Failure> {
+        // An operation refreshes the records once for all of its reads, or deliberately not at all.
+        let is_inner_read = caller.is_internal && access == RecordAccess::Read;
+        // This precedes `authorize`, which looks up a job's class.
+        let synced = match caller.check(required) {
+            Ok(()) if !is_inner_read => self.node.sync_records(access).await,
+            _ => Ok(false),
+        };
         let event = change.map(|(action, object)| caller.audit_event(action, object, false));
         if let Err(failure) = caller.authorize(&self.node, required).await {
             self.audit.record_denied(&event.unwrap_or_else(|| caller.audit_event("ask", name(), false)));
             return Err(failure);
         }
-        let pending = event.filter(|_| !caller.is_recorded).map(|event| self.audit.begin(event)).transpose();
-        pending.map_err(|text| Failure::new(FailureKind::Refused, text))
+        let event = event.filter(|_| !caller.is_recorded);
+        let action = event.as_ref().map(|event| event.action);
+        let entry = event.map(|event| self.audit.begin(event)).transpose();
+        let entry = entry.map_err(|text| Failure::new(FailureKind::Refused, text))?;
+        match synced {
+            Ok(is_stale) => Ok(Admission { entry, is_stale }),
+            Err(failure) => {
+                finish_audit(entry, false);
+                action.into_iter().for_each(|action| self.node.operator_counts().note(action, false));
+                Err(failure)
+            }
+        }
     }
 
     async fn handle_v2(&self, caller: &Caller, message: &[u8]) -> Option<Result<Bytes, WireError>> {
@@ -129,9 +160,9 @@ impl Service {
         }
         let reply = match request {
             RequestV2::Passports(request) => {
-                self.node.handle_certificates(request, caller.certificate()).await.map(ReplyV2::Passports)
+                self.node.handle_certificates(request, caller).await.map(ReplyV2::Passports)
             }
-            RequestV2::Tokens(request) => self.node.handle_tokens(request, caller).map(ReplyV2::Tokens),
+            RequestV2::Tokens(request) => self.node.handle_tokens(request, caller).await.map(ReplyV2::Tokens),
             _ => return None,
         };
         Some(match reply {
@@ -141,9 +172,15 @@ impl Service {
     }
 
     /// Handles a request of protocol version 1, and counts it if it makes a change.
-    async fn handle(&self, caller: &Caller, request: Request) -> Response {
+    async fn handle(&self, caller: &Caller, request: Request, last_read: Option<JobSpec>) -> Response {
         let action = request.action().filter(|_| !caller.is_recorded);
-        let response = match self.node.handle(request).await {
+        let response = match (&self.node, request) {
+            (Operated::Control(control), Request::ApplyJob(spec)) => {
+                Response::Replies(vec![caller.apply_job(control, *spec, last_read).await])
+            }
+            (node, request) => node.handle(request).await,
+        };
+        let response = match response {
             Response::Leave if self.leave.is_none() => {
                 let text = "cannot make this node leave: its application does not let operators stop it; stop \
                      the application instead";
@@ -165,7 +202,9 @@ impl Service {
         channel: &mut Channel,
         operations: Option<&dyn Operations>,
     ) -> io::Result<Option<Box<Control>>> {
+        let mut job_read = None;
         loop {
+            let last_read = job_read.take();
             let received = timeout(IDLE_TIMEOUT, channel.receive()).await;
             let Some(bytes) = received.map_err(io::Error::other)?? else { return Ok(None) };
             if let Some(operations) = operations
@@ -174,7 +213,7 @@ impl Service {
                 continue;
             }
             let audit_entry = match self.admit(caller, &bytes).await {
-                Ok(audit_entry) => audit_entry,
+                Ok(admission) => admission.entry,
                 Err(failure) => {
                     send(channel, &Reply::Failed(failure)).await?;
                     continue;
@@ -184,8 +223,7 @@ impl Service {
                 return subscription.serve(channel).await.map(|()| None);
             }
             if let Some(response) = self.handle_v2(caller, &bytes).await {
-                finish_audit(audit_entry, response.as_ref().is_ok_and(|response| !is_failure(response)));
-                channel.deliver(response).await?;
+                finish_v2(channel, caller, audit_entry, response).await?;
                 continue;
             }
             let (request, wire) = match self.decode_request(&bytes) {
@@ -195,7 +233,11 @@ impl Service {
                     return send(channel, &failed).await.map(|()| None);
                 }
             };
-            let response = self.handle(caller, request).await;
+            let response = self.handle(caller, request, last_read).await;
+            if let Response::Replies(replies) = &response {
+                close_if_unknown(caller, replies)?;
+                job_read = spec_in(replies);
+            }
             finish_audit(audit_entry, response.is_success());
             match response {
                 Response::Replies(replies) => {
@@ -207,12 +249,7 @@ impl Service {
                     return stream_events(channel, &self.node, events, from_now).await.map(|()| None);
                 }
                 Response::Calls(control) => {
-                    let node = control.boot().clone();
-                    match wire {
-                        Some(wire) => channel.deliver(ReplyV2::Calls { node, wire }.encode()).await?,
-                        None => send(channel, &Reply::Calls(node)).await?,
-                    }
-                    return Ok(Some(control));
+                    return confirm_calls(channel, &control, wire).await.map(|()| Some(control));
                 }
                 Response::Leave => return self.leave_cluster(channel).await.map(|()| None),
             }
@@ -236,10 +273,42 @@ fn finish_audit(audit_entry: Option<PendingEntry>, is_success: bool) {
     }
 }
 
-/// Returns whether an encoded reply to a request of protocol version 2 is a failure. The version byte shows
-/// this, because failures are always encoded in protocol version 1.
-fn is_failure(response: &[u8]) -> bool {
-    response.first() == Some(&VERSION)
+/// Ends the connection if a write may or may not have taken effect, which leaves its audit entry at `unknown`.
+/// Released clients take every [`Failure`] to mean that nothing has changed, and a closed connection to mean that
+/// the outcome is unknown.
+fn close_if_unknown(caller: &Caller, replies: &[Reply]) -> io::Result<()> {
+    match !caller.is_internal && replies.iter().any(Reply::is_outcome_unknown) {
+        true => Err(io::Error::other("the outcome of a write is unknown")),
+        false => Ok(()),
+    }
+}
+
+/// Audits and sends the response to a request of protocol version 2.
+async fn finish_v2(
+    channel: &mut Channel,
+    caller: &Caller,
+    audit_entry: Option<PendingEntry>,
+    response: Result<Bytes, WireError>,
+) -> io::Result<()> {
+    // Only a failure is encoded in protocol version 1.
+    let failure = response.as_ref().ok().and_then(|response| Reply::decode(response).ok());
+    close_if_unknown(caller, failure.as_slice())?;
+    finish_audit(audit_entry, response.is_ok() && failure.is_none());
+    channel.deliver(response).await
+}
+
+fn spec_in(replies: &[Reply]) -> Option<JobSpec> {
+    let [Reply::Job(job)] = replies else { return None };
+    Some(job.spec.clone())
+}
+
+/// Confirms the switch to gateway frames, in the protocol version of the request.
+async fn confirm_calls(channel: &mut Channel, control: &Control, wire: Option<u16>) -> io::Result<()> {
+    let node = control.boot().clone();
+    match wire {
+        Some(wire) => channel.deliver(ReplyV2::Calls { node, wire }.encode()).await,
+        None => send(channel, &Reply::Calls(node)).await,
+    }
 }
 
 /// Handles a request of protocol version 2 whose result does not depend on the caller's identity. The request

@@ -87,9 +87,11 @@ function Page({ route }) {
 }
 
 /** Polls the overview on every page. The server samples metrics only while it is polled, so this avoids gaps in the charts. */
-function Sampling() {
-  usePolling("overview", 10);
-  return null;
+function QuorumBanner() {
+  const { value } = usePolling("overview", 10);
+  if (!value?.stale) return null;
+  return html`<p class="offline" role="alert"><strong>${value.node} has no quorum.</strong> Jobs, data sets and topic rules may be stale, and
+    changes are refused. Run <code>phalanx state</code> to see the unreachable voters.</p>`;
 }
 
 /** Returns a key that identifies the page. Changing a list's filter keeps the key. */
@@ -111,7 +113,7 @@ function App() {
     <main id="main" tabindex="-1" ref=${main}>
       ${recording && html`<${RecordingBanner} />`}
       ${connection.state === "offline" && html`<${OfflineBanner} since=${connection.since} />`}
-      ${connection.state === "unauthorized" ? html`<${TokenForm} />` : html`<${Page} key=${pageKey(route)} route=${route} /><${Sampling} />`}
+      ${connection.state === "unauthorized" ? html`<${TokenForm} />` : html`<${QuorumBanner} /><${Page} key=${pageKey(route)} route=${route} />`}
     </main>`;
 }
 

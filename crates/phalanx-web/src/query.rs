@@ -38,11 +38,13 @@ impl Query {
     pub(crate) fn to_json(&self, spec: &Spec, request: &Value) -> Result<Value, ApiError> {
         let (path, mut parameters) = (spec.path, Map::new());
         let is_strict = spec.is_change() && !LENIENT.split(' ').any(|lenient| lenient == path);
-        for (name, text) in self.0.iter().filter(|(_, text)| is_strict || !text.is_empty()) {
+        // This condition is newer than its lenient route.
+        let is_strict = |name: &str| is_strict || name == "if_version";
+        for (name, text) in self.0.iter().filter(|(name, text)| is_strict(name) || !text.is_empty()) {
             let Some(schema) = request["properties"].get(name) else {
                 return Err(unknown(name, path, request));
             };
-            if is_strict
+            if is_strict(name)
                 && (text.is_empty() || parameters.contains_key(name) && schema.get("items").is_none())
             {
                 return Err(ApiError::usage(format!(

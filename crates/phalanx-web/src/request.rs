@@ -5,9 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::http::{HeaderMap, Method};
 use axum::response::Response;
 use futures_util::stream::BoxStream;
-use phalanx_operator::api::{Context, Entry, Notice};
+use phalanx_operator::api::{Context, Notice};
 use phalanx_operator::forms::{ApiError, Code};
-use serde_json::Value;
 
 use crate::auth::AuthSession;
 use crate::query::Query;
@@ -29,17 +28,31 @@ pub(crate) struct ApiRequest {
     pub(crate) upload: Upload,
 }
 
-/// Invokes an operation, and returns its response with its position in a longer list.
-pub(crate) async fn invoke(entry: &Entry, cx: Context, parameters: Value) -> Result<(Value, Page), ApiError> {
-    let page = Arc::new(Mutex::new(Page::default()));
-    let reported = page.clone();
+/// What an operation has reported beside its result.
+#[derive(Clone, Default)]
+pub(crate) struct Notices {
+    pub(crate) page: Page,
+    /// Whether the result comes from records that the node could not bring up to date.
+    pub(crate) is_stale: bool,
+}
+
+/// Runs `operation` in a context that collects its notices.
+pub(crate) async fn with_notices<F: Future>(
+    cx: Context,
+    operation: impl FnOnce(Context) -> F,
+) -> (F::Output, Notices) {
+    let notices = Arc::new(Mutex::new(Notices::default()));
+    let reported = notices.clone();
     let cx = cx.with_notices(move |notice| {
-        if let Notice::Page { total, next } = notice {
-            *reported.lock().unwrap_or_else(PoisonError::into_inner) = Page { total, next };
+        let mut reported = reported.lock().unwrap_or_else(PoisonError::into_inner);
+        match notice {
+            Notice::Page { total, next } => reported.page = Page { total, next },
+            Notice::Stale => reported.is_stale = true,
+            _ => {}
         }
     });
-    let response = (entry.invoke)(cx, parameters).await?;
-    Ok((response, page.lock().unwrap_or_else(PoisonError::into_inner).clone()))
+    let result = operation(cx).await;
+    (result, notices.lock().unwrap_or_else(PoisonError::into_inner).clone())
 }
 
 impl ApiRequest {

@@ -1,7 +1,7 @@
 //! Builders for HTTP responses: JSON, list pages and errors.
 
 use axum::body::Body;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use phalanx_operator::forms::{ApiError, Code};
 use schemars::JsonSchema;
@@ -12,6 +12,9 @@ use crate::query::Query;
 
 /// The response header with the number of rows that match a list's filter.
 const TOTAL_COUNT: &str = "total-count";
+
+/// The response header that is set when too few replicas responded to rule out a newer write.
+pub(crate) const STALE: HeaderName = HeaderName::from_static("phalanx-stale");
 
 /// The position of a response in a longer list.
 #[derive(Debug, Clone, Default)]
@@ -55,7 +58,7 @@ pub(crate) fn error_response(error: &ApiError) -> Response {
         Code::Usage => StatusCode::BAD_REQUEST,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::Denied => StatusCode::FORBIDDEN,
-        Code::Unreachable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unreachable | Code::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
         Code::Failed => StatusCode::CONFLICT,
     };
     error_with_status(status, error.code, &error.message)

@@ -17,11 +17,11 @@ use serde_json::Value;
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
-use crate::auth::AuthSession;
+use crate::auth::{AuthSession, bearer};
 use crate::connector::Connector;
 use crate::query::Query;
-use crate::request::{ApiRequest, invoke};
-use crate::response::{empty, error_response, error_with_status, json_response, page_response};
+use crate::request::{ApiRequest, with_notices};
+use crate::response::{STALE, empty, error_response, error_with_status, json_response, page_response};
 use crate::route::{Handler, Media, ROUTES, Route, read_route};
 use crate::shared::Shared;
 use crate::upload::Upload;
@@ -85,6 +85,11 @@ fn preflight_response() -> Response {
 
 async fn dispatch(shared: Arc<Shared>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
+    if let Some(certificates) = shared.certificates.as_ref().filter(|_| bearer(&parts).is_some())
+        && let Err(error) = certificates.wait_ready().await
+    {
+        return error_response(&ApiError::new(Code::Unreachable, error));
+    }
     let Some(session) = AuthSession::authenticate(&shared.authenticator, &parts) else {
         let message = "a valid token is required: send `Authorization: Bearer TOKEN`; get a token from `phalanx \
              ui` or `phalanx token create`";
@@ -168,8 +173,17 @@ async fn run(
     let cx = shared.connector.context(&session.user).await?.with_cache_age(CACHE_AGE).with_body(body);
     match route.handler {
         Handler::Operation(entry) => {
-            let (response, page) = invoke(entry, cx, parameters).await?;
-            Ok(page_response(&query, &response, page))
+            let (result, notices) = with_notices(cx, |cx| (entry.invoke)(cx, parameters)).await;
+            let mut response = match result {
+                Ok(body) => page_response(&query, &body, notices.page),
+                // That something does not exist can be stale too.
+                Err(error) if notices.is_stale => error_response(&error),
+                Err(error) => return Err(error),
+            };
+            response
+                .headers_mut()
+                .extend(notices.is_stale.then(|| (STALE, HeaderValue::from_static("true"))));
+            Ok(response)
         }
         Handler::Endpoint(respond) => {
             let (shared, method, headers) = (shared.clone(), parts.method, parts.headers);

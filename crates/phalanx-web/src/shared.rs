@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use phalanx::Certificates;
 use tokio::sync::Semaphore;
 
 use crate::auth::Authenticator;
@@ -13,6 +14,8 @@ use crate::samples::Samples;
 pub(crate) struct Shared {
     pub(crate) connector: Connector,
     pub(crate) authenticator: Arc<Authenticator>,
+    /// The source of the tokens that `authenticator` checks, unless the application has replaced it.
+    pub(crate) certificates: Option<Certificates>,
     pub(crate) origins: AllowedOrigins,
     pub(crate) samples: Samples,
     pub(crate) streams: Arc<Semaphore>,

@@ -1,5 +1,5 @@
-//! Authentication with the tokens that control nodes issue. A token's signature is verified once and cached,
-//! but its validity is checked on every request.
+//! Authentication with the tokens that control nodes issue. A token's signature is cached until the node's
+//! secrets change, but its validity is checked on every request.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -27,8 +27,10 @@ pub(crate) struct Tokens {
 }
 
 struct State {
-    /// The verified tokens, keyed by hash so that no secret is kept in memory.
-    verified: BTreeMap<[u8; blake3::OUT_LEN], OperatorToken>,
+    /// The verified tokens, keyed by hash so that no secret is kept in memory. `None` marks a token that must
+    /// be verified again. That is exempt from the rate limit, so that a rotation ends no valid stream.
+    verified: BTreeMap<[u8; blake3::OUT_LEN], Option<OperatorToken>>,
+    have_secrets_changed: Box<dyn FnMut() -> bool + Send>,
     second: Instant,
     checked: u32,
 }
@@ -46,21 +48,29 @@ impl State {
 
 impl Tokens {
     pub(crate) fn new(certificates: Certificates) -> Self {
-        let state = State { verified: BTreeMap::new(), second: Instant::now(), checked: 0 };
+        let have_secrets_changed = certificates.watch_secrets();
+        let state =
+            State { verified: BTreeMap::new(), have_secrets_changed, second: Instant::now(), checked: 0 };
         Self { certificates, state: Mutex::new(state) }
     }
 
     fn read(&self, text: &str) -> Option<OperatorToken> {
         let hash = *blake3::hash(text.as_bytes()).as_bytes();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(token) = state.verified.get(&hash) {
+        if (state.have_secrets_changed)() {
+            state.verified.values_mut().for_each(|token| *token = None);
+        }
+        if let Some(Some(token)) = state.verified.get(&hash) {
             return Some(token.clone());
         }
-        let token = if state.may_verify() { self.certificates.read_token(text)? } else { return None };
+        if state.verified.remove(&hash).is_none() && !state.may_verify() {
+            return None;
+        }
+        let token = self.certificates.read_token(text)?;
         if state.verified.len() >= CACHED_MAX {
             state.verified.clear();
         }
-        state.verified.insert(hash, token.clone());
+        state.verified.insert(hash, Some(token.clone()));
         Some(token)
     }
 

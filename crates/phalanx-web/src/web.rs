@@ -27,6 +27,7 @@ const STREAMS_MAX: usize = 256;
 pub struct Web {
     connector: Connector,
     authenticator: Arc<Authenticator>,
+    certificates: Option<phalanx::Certificates>,
     origins: Vec<WebOrigin>,
 }
 
@@ -37,14 +38,13 @@ impl Web {
     /// authenticate users differently. A worker cannot verify tokens, so by default it admits no one.
     pub fn new(node: impl Into<Door>) -> Self {
         let listener = node.into();
-        let authenticator: Arc<Authenticator> = match listener.node() {
-            Operated::Control(control) => {
-                let tokens = Tokens::new(control.certificates());
-                Arc::new(move |head: &Parts| tokens.authenticate(head))
-            }
-            Operated::Worker { .. } => Arc::new(|_: &Parts| None),
+        let certificates = match listener.node() {
+            Operated::Control(control) => Some(control.certificates()),
+            Operated::Worker { .. } => None,
         };
-        Self { connector: Connector::InProcess(listener), authenticator, origins: Vec::new() }
+        let tokens = certificates.clone().map(Tokens::new);
+        let authenticator = Arc::new(move |head: &Parts| tokens.as_ref()?.authenticate(head));
+        Self { connector: Connector::InProcess(listener), authenticator, certificates, origins: Vec::new() }
     }
 
     /// Creates the API for a node in another process. `connect` opens a connection to it as the user who runs
@@ -56,6 +56,7 @@ impl Web {
         Self {
             connector: Connector::Remote(Arc::new(connect), Arc::default()),
             authenticator: Arc::new(|_: &Parts| None),
+            certificates: None,
             origins: Vec::new(),
         }
     }
@@ -68,6 +69,7 @@ impl Web {
         authenticator: impl Fn(&Parts) -> Option<Visitor> + Send + Sync + 'static,
     ) -> Self {
         self.authenticator = Arc::new(authenticator);
+        self.certificates = None;
         self
     }
 
@@ -91,10 +93,11 @@ impl Web {
     }
 
     fn shared(self) -> Arc<Shared> {
-        let Self { connector, authenticator, origins } = self;
+        let Self { connector, authenticator, certificates, origins } = self;
         Arc::new(Shared {
             connector,
             authenticator,
+            certificates,
             origins: AllowedOrigins::new(origins),
             samples: Samples::default(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),

@@ -1,25 +1,25 @@
-//! `phalanx login`, `certificates` and `revoke`: log an operator in, and list and revoke certificates.
+//! `phalanx login`, `logout`, `whoami`, `certificates` and `revoke`: manage logins and certificates.
 
 use std::path::PathBuf;
 
 use clap::Args;
 use phalanx::{Address, CertificateKind, Login as SavedLogin, NodeId, Role};
-use phalanx_operator::Client;
 use phalanx_operator::api::Text;
-use phalanx_operator::api::access::{self, CertificateView, RevokeAccess, role_and_classes};
+use phalanx_operator::api::access::{
+    self, CertificateView, CredentialName, GetIdentity, RevokeAccess, role_and_classes,
+};
 use phalanx_operator::forms::time;
 use serde_json::json;
 
 use crate::exit::Failure;
-use crate::login::{Logins, read_text};
-use crate::output::{FormatArguments, Table, print_table};
+use crate::login::{Logins, connect, read_text};
+use crate::output::{FormatArguments, Table, print, print_table};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Later commands use the login if neither --socket nor a secret is given and no agent is running on this \
 machine.
-To log out, delete the file whose path this command prints.
 Example: phalanx login invitation")]
 pub(crate) struct Login {
     /// Invitation file, or - to read from standard input
@@ -52,20 +52,17 @@ impl Login {
             given => invitation.reached_at(given.to_vec()),
         };
         let prepared = Logins::for_current_user()?.prepare(invitation.cluster())?;
-        let mut client = Client::connect_as(&invitation, &[]).await?;
+        let mut client = connect(&invitation, &[]).await?;
         let login = client.enrol(&invitation).await?;
         let path = prepared.save(&login)?;
         let certificate = login.passport();
         let until = time(certificate.until_unix_ms);
         let (may, classes) = role_and_classes(certificate.rights.as_ref());
         errln!(
-            "logged in to {} as {} with role {}{}, valid until {until}; saved to {}",
+            "logged in to {} as {} with role {}, valid until {until}; saved to {}",
             login.cluster(),
             certificate.name,
-            may.as_deref().unwrap_or_default(),
-            classes
-                .as_ref()
-                .map_or_else(String::new, |classes| format!(" (classes: {})", classes.join(", "))),
+            role_text(may.as_deref().unwrap_or_default(), classes.as_deref()),
             path.display()
         );
         let view = json!({
@@ -77,6 +74,45 @@ impl Login {
             "file": path.display().to_string(),
         });
         self.format.done(&view)
+    }
+}
+
+fn role_text(role: &str, classes: Option<&[String]>) -> String {
+    classes.map_or_else(|| role.to_owned(), |classes| format!("{role} (classes: {})", classes.join(", ")))
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "A copy of the login stays valid until it expires or an admin runs `phalanx revoke`.")]
+pub(crate) struct Logout {
+    /// Name of the cluster [default: that of your only login]
+    #[arg(long, value_name = "NAME", env = "PHALANX_CLUSTER", hide_env_values = true)]
+    cluster: Option<String>,
+    #[command(flatten)]
+    format: FormatArguments,
+}
+
+impl Logout {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        let cluster = Logins::for_current_user()?.remove(self.cluster.as_deref())?;
+        errln!("logged out of {cluster}");
+        self.format.done(&json!({"cluster": cluster}))
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Whoami {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    format: FormatArguments,
+}
+
+impl Whoami {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        self.format.print(&self.target.invoke(GetIdentity {}).await?, |me| {
+            let until = me.until.as_ref().map(|until| format!(", valid until {until}")).unwrap_or_default();
+            print(&format!("{} with role {}{until}\n", me.name, role_text(&me.may, me.classes.as_deref())))
+        })
     }
 }
 
@@ -103,6 +139,12 @@ impl ListCertificates {
 pub(crate) struct Revoke {
     /// Name of the operator or worker
     name: NodeId,
+    /// Also revoke what this operator has issued to others, and what those have issued in turn
+    #[arg(long)]
+    issued: bool,
+    /// Revoke an unknown name, which may have unrecorded credentials or use the shared worker key
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -111,8 +153,23 @@ pub(crate) struct Revoke {
 
 impl Revoke {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        self.format.done(&self.target.invoke(RevokeAccess { name: Text(self.name) }).await?)
+        let Self { name, issued, force, target, format } = self;
+        let revoked = target.invoke(RevokeAccess { name: Text(name), issued, force }).await?;
+        let name = &revoked.name;
+        errln!("revoked {name}");
+        revoked.credentials.iter().for_each(|credential| errln!("  {}", describe(credential)));
+        if !revoked.remaining.is_empty() {
+            errln!("these remain valid; to revoke them too, run `phalanx revoke {name} --issued`");
+            revoked.remaining.iter().for_each(|credential| errln!("  {}", describe(credential)));
+        }
+        format.done(&revoked)
     }
+}
+
+fn describe(CredentialName { kind, name, id, issuer }: &CredentialName) -> String {
+    let id = id.as_ref().map(|id| format!(" {id}")).unwrap_or_default();
+    let issuer = issuer.as_ref().map(|issuer| format!(", issued by {issuer}")).unwrap_or_default();
+    format!("{kind}{id} of {name}{issuer}")
 }
 
 fn table(certificates: &[CertificateView]) -> Table {

@@ -32,6 +32,7 @@ mod progress;
 #[cfg(any(feature = "process", feature = "docker"))]
 mod remote;
 pub(crate) mod secret;
+pub(crate) mod snapshot;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod task;

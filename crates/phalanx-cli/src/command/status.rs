@@ -86,6 +86,13 @@ fn text(status: &StatusView, width: Option<usize>) -> String {
     if let Some(state) = &status.cluster_state {
         lines.push(format!("raft     {}", super::state::summary(state)));
     }
+    if status.gossip_backend {
+        lines.push(
+            "records  gossiped, and not durable on a quorum: a control node is older, or this node has not \
+             finished its switch to Raft"
+                .to_owned(),
+        );
+    }
     escape::lines(lines) + &tables(control, width)
 }
 

@@ -1,25 +1,53 @@
-//! `phalanx token create`: creates a token for the HTTP API.
+//! `phalanx token`: creates tokens for the HTTP API, and lists and revokes tokens and invitations.
 
 use clap::{Args, Subcommand};
 use phalanx::{NodeId, OperatorRole};
 use phalanx_operator::api::Text;
-use phalanx_operator::api::access::{CreateToken, create_own_token, permissions};
+use phalanx_operator::api::access::{
+    CreateToken, CredentialView, ListTokens, RevokeToken, create_own_token, permissions,
+};
 use phalanx_operator::forms::TimeSpan;
 
 use crate::exit::Failure;
-use crate::output::{FormatArguments, print_unescaped};
+use crate::output::{FormatArguments, Table, print_table, print_unescaped};
 use crate::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create and print a token for the HTTP API of the control nodes
     Create(Create),
+    /// List tokens and invitations, without their secrets
+    Ls(List),
+    /// Revoke one token or invitation
+    Revoke(Revoke),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct List {
+    /// Also list those that are used, expired, revoked or locked out
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    format: FormatArguments,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Revoking a used invitation also revokes the certificate that it was exchanged for.")]
+pub(crate) struct Revoke {
+    /// ID of the token or invitation, from `phalanx token ls`
+    id: String,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    format: FormatArguments,
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Anyone who has the token can act as that operator, so keep it secret. `phalanx revoke NAME` revokes all of \
-an operator's tokens.
+Anyone who has the token can act as that operator, so keep it secret. `phalanx token revoke ID` revokes \
+one token, and `phalanx revoke NAME` all of an operator's.
 Example: curl -H \"Authorization: Bearer $(phalanx token create dashboard --role read)\" \
 http://127.0.0.1:7070/v1/nodes")]
 pub(crate) struct Create {
@@ -44,8 +72,24 @@ impl Command {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
             Self::Create(create) => create.run().await,
+            Self::Ls(List { all, target, format }) => {
+                format.print(&target.invoke(ListTokens { all }).await?, |all| print_table(&table(all)))
+            }
+            Self::Revoke(Revoke { id, target, format }) => {
+                let revoked = target.invoke(RevokeToken { id }).await?;
+                errln!("revoked {} {} of {}", revoked.kind, revoked.id, revoked.name);
+                format.done(&revoked)
+            }
         }
     }
+}
+
+fn table(credentials: &[CredentialView]) -> Table {
+    let mut table = Table::new(&["ID", "TYPE", "NAME", "ROLE", "ISSUER", "EXPIRES", "STATE"]);
+    for CredentialView { id, kind, name, may, issuer, until, state, .. } in credentials.iter().cloned() {
+        table.row([id, kind, name, may.unwrap_or_else(|| "worker".to_owned()), issuer, until, state]);
+    }
+    table.key_columns(&["ID", "NAME", "STATE", "TYPE"])
 }
 
 impl Create {

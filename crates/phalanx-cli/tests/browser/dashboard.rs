@@ -26,7 +26,7 @@ fn user_drains_a_node() {
     browser.open(&shop.link);
     browser.wait_for_text("No problems found");
     browser.wait_for_text("Cluster state");
-    browser.wait_for_text("unformed");
+    browser.wait_for_text("single-voter");
     assert!(
         !browser.evaluate("location.href").as_str().unwrap().contains("token"),
         "the token must not remain in the browser history"

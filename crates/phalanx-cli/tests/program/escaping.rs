@@ -182,6 +182,7 @@ fn values(task: &str) -> BTreeMap<&'static str, String> {
         ("SRC", format!("worker-1:box/{HOSTILE}")),
         ("DST", "copied".to_owned()),
         ("COUNT", "2".to_owned()),
+        ("ID", HOSTILE.to_owned()),
         ("ROLE", "read".to_owned()),
         ("SIGNAL", "CONT".to_owned()),
         ("SHELL", "bash".to_owned()),

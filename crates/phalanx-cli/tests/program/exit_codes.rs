@@ -8,14 +8,22 @@ use crate::escaping::{Command, commands};
 
 /// The commands that read or write a file before they connect, and would therefore fail for another reason
 /// here.
-const FILE_COMMANDS: [&str; 7] =
-    ["agent", "config check", "config show", "debug", "invite operator", "invite worker", "class push"];
+const FILE_COMMANDS: [&str; 8] = [
+    "agent",
+    "config check",
+    "config show",
+    "debug",
+    "invite operator",
+    "invite worker",
+    "class push",
+    "secret retire",
+];
 
 /// The CLI commands that exit with a remote program's exit code, or with 255 if the program cannot run.
 const EXEC_COMMANDS: [&str; 3] = ["exec", "docker run", "docker exec"];
 
 /// The commands that succeed even if their argument names something that does not exist.
-const ANY_NAME_COMMANDS: [&str; 2] = ["data create", "revoke"];
+const ANY_NAME_COMMANDS: [&str; 1] = ["data create"];
 
 /// Returns a value for each placeholder in a usage line. Each value is valid, but names nothing that exists.
 fn values() -> BTreeMap<&'static str, String> {
@@ -31,6 +39,7 @@ fn values() -> BTreeMap<&'static str, String> {
         ("CLIENT", "absent"),
         ("FILE", "job.toml"),
         ("COUNT", "2"),
+        ("ID", "0123456789abcdef"),
         ("ROLE", "read"),
         ("SIGNAL", "CONT"),
         ("FILTER", "#"),

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::agents::{Agent, TestEnv, eventually, within};
+use crate::workers::{Cluster, start_worker};
 
 /// How soon every control node must disconnect a revoked worker.
 const REVOCATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -103,6 +104,26 @@ fn invited_worker_owns_its_name_until_it_is_revoked() {
     worker.wait_until_ready();
     eventually("the worker's notice is cleared", || {
         worker.status()["notices"].as_array()?.is_empty().then_some(())
+    });
+}
+
+#[test]
+fn job_replaces_the_tasks_of_a_revoked_worker() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let job =
+        "name = \"web\"\ncount = 1\nwhere = \"core\"\n[process]\nprogram = \"sleep\"\narguments = [\"60\"]\n";
+    fs::write(env.path("job.toml"), job).unwrap();
+    cluster.cli(&["job", "apply", "job.toml", "--wait=60s"]).exits_with(0);
+    let _second = start_worker(&env, "worker-2", &cluster.listen);
+    // A connected worker is known even though it uses the shared key.
+    cluster.cli(&["revoke", "worker-1"]).exits_with(0);
+    eventually("the job runs on the other worker", || {
+        let job = cluster.cli(&["job", "describe", "web", "-o", "json"]).json();
+        let mut instances = job["instances"].as_array()?.iter();
+        instances
+            .any(|instance| instance["node"] == "worker-2" && instance["state"] == "running")
+            .then_some(())
     });
 }
 

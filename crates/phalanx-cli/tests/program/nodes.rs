@@ -145,7 +145,7 @@ fn start_drain(env: &TestEnv, deadline: &str) -> Running {
 }
 
 #[test]
-fn a_drain_outlasts_a_graceful_restart_of_the_worker() {
+fn a_persistent_drain_outlasts_a_graceful_restart_of_the_worker() {
     let env = TestEnv::new();
     let mut cluster = Cluster::start(&env);
     let run = ["task", "run", "worker-1", "--keep"];
@@ -260,7 +260,6 @@ fn a_persistent_drain_outlasts_restarts_until_the_worker_is_made_ready() {
     cluster.worker.signal(Signal::KILL);
     cluster.worker.wait();
     cluster.worker = start_worker(&env, "worker-1", &cluster.listen);
-    assert!(cluster.worker.status()["explanation"].as_str().unwrap().starts_with("standby"));
     eventually("the worker is on standby and has its labels", || {
         (cluster.status() == "standby" && labels(&cluster).contains("gpu")).then_some(())
     });
@@ -274,20 +273,20 @@ fn a_persistent_drain_outlasts_restarts_until_the_worker_is_made_ready() {
     cluster.cli(&["node", "drain", "worker-1"]).exits_with(0);
     cluster.restart_worker(&env);
     assert!(!labels(&cluster).contains("draining"));
+    assert_eq!(sleepers(&env, 1, "0").len(), 1, "the worker must accept tasks again");
 }
 
 #[test]
-fn a_worker_without_a_data_directory_refuses_a_persistent_drain() {
+fn concurrent_label_changes_are_all_kept() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);
-    let identity = ["agent", "--cluster", "media", "--role", "worker", "--node", "diskless"];
-    let access = ["--worker-credential-file", "worker", "--discover", &cluster.listen, "--socket", "d.sock"];
-    let _worker = env.start_nohup(&[&identity[..], &access].concat());
-    let described = || cluster.cli(&["node", "describe", "diskless"]).out;
-    eventually("the worker is listed", || described().contains("ready").then_some(()));
-    let refused = cluster.cli(&["node", "drain", "diskless", "--persist"]).exits_with(1);
-    assert!(refused.err.contains("data-dir"), "{refused:?}");
-    eventually("the worker is not drained", || {
-        Some(described()).filter(|node| node.contains("ready") && !node.contains("draining"))
+    let names = ["aa", "bb", "cc", "dd", "ee", "ff"];
+    let label = |name| env.start(&via_control(&["node", "label", "worker-1", name], &[]), Stdio::null());
+    for running in names.map(label) {
+        running.wait().exits_with(0);
+    }
+    eventually("the worker has every label", || {
+        let labels = labels(&cluster);
+        names.iter().all(|name| labels.split(',').any(|label| label == *name)).then_some(())
     });
 }

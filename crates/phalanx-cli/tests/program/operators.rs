@@ -61,18 +61,75 @@ fn operator_logs_in_is_limited_by_role_and_is_revoked() {
     assert_eq!(entry("login").unwrap()["result"], "done");
     assert_eq!(audit.as_array().unwrap().len(), 3, "read-only requests must not be audited: {audit}");
 
-    agent.cli(&["revoke", "night"]).exits_with(0);
+    let mistyped = agent.cli(&["revoke", "nihgt"]).exits_with(3);
+    assert!(mistyped.err.contains("nothing was revoked"), "{mistyped:?}");
+    assert!(agent.cli(&["revoke", "control-1"]).exits_with(2).err.contains("`phalanx remove control-1`"));
+    assert!(agent.cli(&["revoke", "night"]).exits_with(0).err.contains("certificate of night"));
     let gone = laptop.run(&["status", "--address", &listen]);
     assert!(gone.code == 5 && gone.err.contains("was revoked"), "{gone:?}");
     assert_eq!(agent.cli(&["passports", "-o", "json"]).json()[0]["state"], "revoked");
-    agent.signal(Signal::TERM);
-    agent.exits_with(0);
+    agent.signal(Signal::KILL);
+    agent.wait();
     let agent = env.agent("control-1", &[]);
     let gone = laptop.run(&["status", "--address", &agent.listen()]);
     assert!(
         gone.code == 5 && gone.err.contains("was revoked"),
-        "the revocation must survive a restart: {gone:?}"
+        "the revocation must survive a crash: {gone:?}"
     );
+}
+
+#[test]
+fn revoking_an_admin_names_what_they_issued_and_can_revoke_it() {
+    let env = TestEnv::new();
+    let (laptop, agent) = (Laptop(&env), env.agent("control-1", &[]));
+    agent.wait_until_ready();
+    invite(&env, &agent, &["anna", "--role", "admin"]).exits_with(0);
+    laptop.run(&["login", "invitation"]).exits_with(0);
+    assert!(laptop.run(&["whoami"]).exits_with(0).out.starts_with("anna with role admin, valid until"));
+    let long = laptop.run(&["token", "create", "board", "--role", "read", "--within", "365d"]).exits_with(0);
+    assert!(long.err.contains("shortened to 30d"), "{long:?}");
+    laptop.run(&["invite", "operator", "ben", "--role", "admin", "--out", "second"]).exits_with(0);
+    laptop.run(&["login", "second"]).exits_with(0);
+    laptop.run(&["invite", "worker", "camera", "--out", "third"]).exits_with(0);
+    agent.cli(&["token", "create", "other", "--role", "read"]).exits_with(0);
+    let names = |list: &serde_json::Value| -> Vec<String> {
+        list.as_array().unwrap().iter().map(|item| item["name"].as_str().unwrap().to_owned()).collect()
+    };
+
+    let revoked = agent.cli(&["revoke", "anna", "-o", "json"]).json();
+    assert_eq!(names(&revoked["credentials"]), ["anna"]);
+    assert_eq!(names(&revoked["remaining"]), ["ben", "board", "camera"]);
+    laptop.run(&["status"]).exits_with(0);
+    let revoked = agent.cli(&["revoke", "anna", "--issued", "-o", "json"]).json();
+    assert_eq!(names(&revoked["credentials"]), ["ben", "board", "camera"]);
+    laptop.run(&["status"]).exits_with(5);
+    assert_eq!(names(&agent.cli(&["token", "ls", "-o", "json"]).json()), ["other"]);
+    agent.cli(&["revoke", "unrecorded", "--force"]).exits_with(0);
+
+    laptop.run(&["logout", "--cluster", "video"]).exits_with(3);
+    laptop.run(&["logout"]).exits_with(0);
+    laptop.run(&["whoami"]).exits_with(4);
+}
+
+#[test]
+fn retiring_a_secret_names_the_logins_that_it_locks_out() {
+    let env = TestEnv::new();
+    let (laptop, agent) = (Laptop(&env), env.agent("control-1", &[]));
+    agent.wait_until_ready();
+    invite(&env, &agent, &["night", "--role", "read"]).exits_with(0);
+    laptop.run(&["login", "invitation"]).exits_with(0);
+    env.run(&["secret", "rotate", "secret"]).exits_with(0);
+    agent.wait_until_logged("accepts both the current and the previous secret");
+    agent.cli(&["token", "create", "board", "--role", "read"]).exits_with(0);
+    for flags in [&["--dry-run"][..], &[]] {
+        let warning = agent.cli(&[&["secret", "retire", "secret"], flags].concat()).exits_with(0).err;
+        assert!(warning.contains("certificate of night") && !warning.contains("board"), "{warning}");
+    }
+    eventually("the login is listed as locked out", || {
+        (agent.cli(&["passports", "-o", "json"]).json()[0]["state"] == "locked-out").then_some(())
+    });
+    let refused = laptop.run(&["node", "ls"]).exits_with(5);
+    assert!(refused.err.contains("phalanx invite operator night"), "{refused:?}");
 }
 
 #[test]

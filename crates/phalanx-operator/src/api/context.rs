@@ -5,17 +5,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx::{Control, OperatorRole, TraceParent};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
 use super::drains::Drains;
+use super::operation::{Spec, record_access};
 use super::snapshot::NodeCache;
 use super::{ApiOperation, Snapshot, envelope};
 use crate::caller::Caller;
 use crate::client::Target;
-use crate::forms::ApiError;
+use crate::forms::{ApiError, Code};
 use crate::handler::control_only;
+use crate::quorum::{RecordAccess, is_outcome_unknown};
 use crate::service::Service;
 use crate::{Calls, Client, Operated};
 
@@ -32,6 +35,8 @@ pub struct State {
 pub enum Notice {
     /// A problem that does not make the operation fail.
     Warning(String),
+    /// The result comes from the node's own copy of the records, which may be out of date.
+    Stale,
     /// A progress report.
     Progress {
         /// The report for programs.
@@ -116,6 +121,13 @@ impl Context {
     /// # Errors
     /// Returns the operation's error, or the reason why it was refused or its outcome is unknown.
     pub async fn invoke<O: ApiOperation>(&self, operation: O) -> Result<O::Response, ApiError> {
+        if !O::SPEC.runs_in_node && record_access(&operation) == RecordAccess::Read {
+            self.dispatch(RefreshRecords {}).await?;
+        }
+        self.dispatch(operation).await
+    }
+
+    async fn dispatch<O: ApiOperation>(&self, operation: O) -> Result<O::Response, ApiError> {
         let result = match &self.target {
             Target::InProcess(service, caller) if O::SPEC.runs_in_node => {
                 self.run_in_node(service, caller, operation).await
@@ -143,21 +155,27 @@ impl Context {
         caller: &Caller,
         operation: O,
     ) -> Result<O::Response, ApiError> {
-        let change = O::SPEC.is_change().then(|| (O::SPEC.action, operation.subject()));
-        let required = operation.permission();
-        let entry = service.admit_change(caller, &required, change, || O::SPEC.name.to_owned()).await?;
+        let is_audited = O::SPEC.is_change() && !O::SPEC.action.is_empty();
+        let change = is_audited.then(|| (O::SPEC.action, operation.subject()));
+        let (required, access) = (operation.permission(), record_access(&operation));
+        let admission =
+            service.admit_change(caller, &required, access, change, || O::SPEC.name.to_owned()).await?;
+        if admission.is_stale {
+            self.notify(Notice::Stale);
+        }
         let cx = self.inside(service, caller, O::SPEC.is_change());
-        let Some(entry) = entry else { return operation.run(&cx).await };
+        let Some(entry) = admission.entry else { return operation.run(&cx).await };
         let counts = service.node.operator_counts();
         let running = tokio::spawn(async move {
             let result = operation.run(&cx).await;
-            entry.end(result.is_ok());
+            if !result.as_ref().is_err_and(|error| is_outcome_unknown(&error.message)) {
+                entry.end(result.is_ok());
+            }
             counts.note(O::SPEC.action, result.is_ok());
             result
         });
-        running
-            .await
-            .map_err(|_| ApiError::failed("the operation was interrupted; its outcome is unknown"))?
+        let interrupted = "the operation was interrupted; its outcome is unknown";
+        running.await.map_err(|_| ApiError::new(Code::Unreachable, interrupted))?
     }
 
     /// Returns the context of an authorized operation. Its requests are still limited to the caller's
@@ -187,6 +205,14 @@ impl Context {
             None => Err(ApiError::failed(
                 "this node is too old for the request: upgrade it, or connect to an upgraded one",
             )),
+        }
+    }
+
+    /// Like [`control`](Self::control), with the operator on whose behalf the operation runs.
+    pub(super) fn control_and_caller(&self) -> Result<(&Control, &Caller), ApiError> {
+        match (self.control()?, &self.target) {
+            (control, Target::InProcess(_, caller)) => Ok((control, caller)),
+            _ => Err(ApiError::failed("internal error: the operation does not run in the node")),
         }
     }
 
@@ -236,5 +262,21 @@ impl Context {
 
     pub(super) fn warn(&self, text: impl Into<String>) {
         self.notify(Notice::Warning(text.into()));
+    }
+}
+
+/// Bring the node's copy of the records up to date, or get a [`Notice::Stale`]. A command
+/// invokes this before released requests, whose replies cannot be marked as stale.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RefreshRecords {}
+
+impl ApiOperation for RefreshRecords {
+    const SPEC: Spec = Spec::get("refresh_records", "records");
+    type Response = ();
+
+    async fn run(self, _: &Context) -> Result<(), ApiError> {
+        // The dispatch has done the work, as for every read of records.
+        Ok(())
     }
 }

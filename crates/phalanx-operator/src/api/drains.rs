@@ -89,6 +89,10 @@ impl Drains {
         self.all().get(key).map(|running| running.progress.clone())
     }
 
+    pub(super) fn is_running(&self, key: &Key) -> bool {
+        self.watch(key).is_some_and(|progress| progress.borrow().outcome.is_none())
+    }
+
     /// Cancels the drain and the stop of a worker that accepts tasks again.
     pub(super) fn cancel(&self, node: &NodeId) {
         self.all().retain(|(other, _), _| other != node);

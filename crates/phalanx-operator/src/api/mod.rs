@@ -21,6 +21,8 @@ pub mod kv;
 pub mod mqtt;
 pub mod nodes;
 mod operation;
+#[cfg(test)]
+mod quorum_tests;
 mod snapshot;
 pub mod state;
 pub mod tasks;
@@ -29,6 +31,7 @@ pub mod topics;
 #[cfg(feature = "wasm")]
 pub mod wasm;
 
+pub use context::RefreshRecords;
 pub use context::{Context, Notice, State};
 pub use operation::{ApiOperation, Entry, Input, Method, Schemas, Spec, parse};
 pub use snapshot::{NodeRecords, Snapshot};
@@ -36,7 +39,10 @@ pub use text::Text;
 
 pub use crate::permissions::Requirement;
 
-/// Returns all operations of this build.
+/// The operations that only serve other operations and commands, and have no HTTP route.
+const UNROUTED: &[Entry] = &[Entry::of::<RefreshRecords>(), Entry::of::<jobs::WriteJob>()];
+
+/// Returns all operations of this build that have an HTTP route.
 pub fn operations() -> impl Iterator<Item = &'static Entry> {
     const RESOURCES: &[&[Entry]] = &[
         cluster::OPERATIONS,

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{Context, Requirement};
 use crate::forms::ApiError;
+use crate::quorum::RecordAccess;
 
 /// A request that an operator can make.
 ///
@@ -30,6 +31,11 @@ pub trait ApiOperation: Serialize + DeserializeOwned + JsonSchema + Send + 'stat
     /// Returns the object of a change, for the audit log. It must contain no secret.
     fn subject(&self) -> String {
         String::new()
+    }
+
+    /// Returns whether the operation reads or changes durable records, and so waits for consensus.
+    fn uses_records(&self) -> bool {
+        RECORD_ROUTES.iter().any(|prefix| Self::SPEC.path.starts_with(prefix))
     }
 
     /// Does the work. Callers use [`Context::invoke`].
@@ -123,6 +129,11 @@ impl Spec {
         Self { action, ..self }
     }
 
+    /// Leaves a step out of the audit log, because it has no effect without a later operation that is audited.
+    pub(super) const fn unaudited(self) -> Self {
+        self.audited_as("")
+    }
+
     /// Runs the operation in the caller's process, because it handles a private key or a user's data, or only
     /// calls a worker. The node then authorizes and audits each of its requests.
     #[must_use]
@@ -134,6 +145,11 @@ impl Spec {
     #[must_use]
     pub const fn with_body(self, bytes_max: usize) -> Self {
         Self { input: Input::Bytes(bytes_max), ..self.in_caller() }
+    }
+
+    /// Runs an operation [with a body](Self::with_body) in the node. The body must fit in one request.
+    pub(super) const fn in_node(self) -> Self {
+        Self { runs_in_node: true, ..self }
     }
 
     /// Takes the parameters as a JSON body, because they are nested or must not appear in a URL.
@@ -206,4 +222,30 @@ pub fn parse<T: DeserializeOwned>(parameters: Value) -> Result<T, ApiError> {
         Some(parameter) => ApiError::usage(format!("{parameter}: {}", error.inner())),
         None => ApiError::usage(error.inner()),
     })
+}
+
+/// The route prefixes of the operations on durable records. `node/label` and `node/drain` are absent, because
+/// they can be temporary: only the write that makes them permanent needs the quorum.
+pub(super) const RECORD_ROUTES: &[&str] = &[
+    "job",
+    "data/set",
+    "data/health",
+    "data/move",
+    "data/adopt",
+    "data/accept-loss",
+    "topics/rule",
+    "certificate",
+    "token",
+    "operator/invite",
+    "worker/invite",
+    "records",
+];
+
+pub(super) fn record_access<O: ApiOperation>(operation: &O) -> RecordAccess {
+    match operation.uses_records() {
+        false => RecordAccess::None,
+        // A `POST` that every operator may send is a dry run.
+        true if O::SPEC.is_change() && O::SPEC.role > OperatorRole::Read => RecordAccess::Write,
+        true => RecordAccess::Read,
+    }
 }

@@ -47,6 +47,7 @@ impl Calls {
             match self.query_sets(SetQuestion::List(after)).await? {
                 SetAnswer::List(page) if page.is_empty() => return Ok(sets),
                 SetAnswer::List(page) => sets.extend(page),
+                SetAnswer::Refused(why) => return Err(Failure::new(FailureKind::Refused, why)),
                 _ => return Err(unexpected()),
             }
         }
@@ -118,6 +119,7 @@ impl Calls {
     pub async fn orphaned_data_sets(&self) -> Result<Vec<OrphanedSet>, Failure> {
         match self.request_sets(SetRequest::Orphans).await? {
             SetReply::Orphans(orphans) => Ok(orphans),
+            SetReply::Answer(SetAnswer::Refused(why)) => Err(Failure::new(FailureKind::Refused, why)),
             _ => Err(unexpected()),
         }
     }

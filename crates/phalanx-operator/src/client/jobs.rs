@@ -34,6 +34,10 @@ impl Client {
     }
 
     /// Creates a job, or updates the job of the same name. Returns the stored spec, with its new version.
+    /// An unchanged spec keeps its version.
+    ///
+    /// If this client's previous request was [`job`](Self::job), and `spec` is a modification of its result, the
+    /// node refuses to overwrite a change that was made in between.
     ///
     /// # Errors
     /// Returns an [`AskError`] if the request fails.

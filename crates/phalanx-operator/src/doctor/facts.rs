@@ -25,6 +25,10 @@ pub struct Facts {
     pub jobs: Vec<JobFacts>,
     /// The data sets that workers hold but the control nodes have no record of.
     pub orphaned_sets: Vec<phalanx::SetName>,
+    /// The job of each running task whose job no longer exists, by the task's full name.
+    pub(crate) orphaned_tasks: BTreeMap<String, String>,
+    /// Whether the queried node still gossips its records, and has not switched to Raft.
+    pub(crate) is_on_gossip: bool,
 }
 
 /// Returns the value of a counter or gauge, and 0 for any other metric type.

@@ -62,7 +62,7 @@ pub(super) fn leader(facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     }
     let description = format!(
-        "The cluster state has no leader on {}, so applications cannot change it there.",
+        "The cluster state has no leader on {}, so operators and applications cannot change it there.",
         name_list(&nodes)
     );
     let remedy = "Start the voters that `phalanx state` shows as unreachable, or repair the network. If most \
@@ -83,6 +83,19 @@ pub(super) fn voters(facts: &Facts) -> Vec<Finding> {
     let remedy = "Restart them with their data directories, or repair the network. While there is a leader, a \
          new control node with a data directory can replace a lost voter.";
     vec![Finding::new("state-voter-unreachable", voters, description, remedy)]
+}
+
+/// Reports records that are not replicated by Raft yet.
+pub(super) fn gossip_backend(facts: &Facts) -> Vec<Finding> {
+    if !facts.is_on_gossip {
+        return Vec::new();
+    }
+    let description = "Changes of jobs and other records are gossiped, and not yet durable on a quorum, so a crash \
+         or a concurrent change can undo one. Either a control node runs an older version, or this node has not \
+         finished its switch to Raft.";
+    let remedy = "Upgrade every control node, and run `phalanx remove NODE` for one that will not return. If all \
+         are upgraded, check `phalanx state` and this node's log for the cause, such as a full disk.";
+    vec![Finding::new("state-on-gossip", Vec::new(), description.to_owned(), remedy)]
 }
 
 /// Reports control nodes that see another quorum group.
@@ -108,8 +121,8 @@ pub(super) fn conflicts(facts: &Facts) -> Vec<Finding> {
     }
     let description =
         format!("A merge of the cluster state has overwritten values. Kept for review: {count}.");
-    let remedy = "Review them with `phalanx state conflicts`, have the application write again any that it \
-         needs, and delete them with `phalanx state conflicts --clear`.";
+    let remedy = "Review them with `phalanx state conflicts`, write again any that are still \
+         needed, and delete them with `phalanx state conflicts --clear`.";
     vec![Finding::new("state-conflicts", Vec::new(), description, remedy)]
 }
 

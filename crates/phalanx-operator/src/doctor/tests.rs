@@ -279,3 +279,10 @@ fn past_problems_are_marked_and_sorted_last() {
     let codes: Vec<String> = examine(&facts).into_iter().map(|finding| finding.code).collect();
     assert_eq!(codes, ["handlers-block", "wrong-secret"]);
 }
+
+#[test]
+fn records_on_the_gossip_backend_are_reported() {
+    let findings = examine(&Facts { is_on_gossip: true, ..Facts::default() });
+    assert_eq!(findings.iter().map(|finding| finding.code.as_str()).collect::<Vec<_>>(), ["state-on-gossip"]);
+    assert!(findings[0].words.contains("older version, or this node has not finished its switch"));
+}

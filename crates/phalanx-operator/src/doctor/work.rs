@@ -1,4 +1,6 @@
-//! Checks for missing workers, unhealthy jobs and overloaded handlers.
+//! Checks for missing workers, unhealthy jobs, orphaned tasks and overloaded handlers.
+
+use std::collections::BTreeMap;
 
 use super::{Facts, Finding, JobFacts, name_list};
 
@@ -48,6 +50,22 @@ pub(super) fn unhealthy_jobs(facts: &Facts) -> Vec<Finding> {
         Some(Finding::new(code, vec![name.to_string()], description, &remedy))
     };
     facts.jobs.iter().filter_map(finding).collect()
+}
+
+/// Reports each job that no longer exists, but still has running tasks.
+pub(super) fn orphaned_tasks(facts: &Facts) -> Vec<Finding> {
+    let mut jobs: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+    for (task, job) in &facts.orphaned_tasks {
+        jobs.entry(job).or_default().push(task.clone());
+    }
+    let finding = |(job, tasks): (&String, Vec<String>)| {
+        let description =
+            format!("Job {job} no longer exists, but these of its tasks still run: {}.", name_list(&tasks));
+        let remedy = "Stop each with `phalanx task stop TASK`. `phalanx task ls` lists all tasks with their jobs. \
+             If you still need the job, apply its job file again.";
+        Finding::new("job-tasks-orphaned", vec![job.clone()], description, remedy)
+    };
+    jobs.into_iter().map(finding).collect()
 }
 
 /// Reports nodes on which handlers block all threads for application code.

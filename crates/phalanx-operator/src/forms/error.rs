@@ -8,6 +8,7 @@ use phalanx_transport::{CloseReason, DialError};
 use serde::{Deserialize, Serialize};
 
 use super::Size;
+use crate::quorum::{is_outcome_unknown, lacks_quorum};
 use crate::{AskError, ConnectError, Denied, Failure, FailureKind};
 
 /// The category of an [`ApiError`]. Scripts rely on the corresponding exit codes.
@@ -18,10 +19,12 @@ pub enum Code {
     Usage,
     /// The requested item does not exist.
     NotFound,
-    /// A node that the operation needs is unreachable or busy.
+    /// A node that the operation needs is unreachable or busy. The outcome of a change may be unknown.
     Unreachable,
     /// The operator is not authenticated, or lacks the permission.
     Denied,
+    /// The change was refused because the cluster state has no quorum. Nothing has changed.
+    NoQuorum,
     /// The operation failed. A category that only a later version knows also counts as this one.
     #[serde(other)]
     Failed,
@@ -32,7 +35,7 @@ impl Code {
     #[must_use]
     pub fn number(self) -> u8 {
         match self {
-            Self::Failed => 1,
+            Self::Failed | Self::NoQuorum => 1,
             Self::Usage => 2,
             Self::NotFound => 3,
             Self::Unreachable => 4,
@@ -51,9 +54,16 @@ pub struct ApiError {
 }
 
 impl ApiError {
-    /// Creates an error from its category and message.
+    /// Creates an error from its category and message. [`Code::Failed`] is refined if the message includes an
+    /// error of the cluster state, which the released error types carry only as text.
     pub fn new(code: Code, message: impl fmt::Display) -> Self {
-        Self { code, message: message.to_string() }
+        let message = message.to_string();
+        let code = match code {
+            Code::Failed if is_outcome_unknown(&message) => Code::Unreachable,
+            Code::Failed if lacks_quorum(&message) => Code::NoQuorum,
+            code => code,
+        };
+        Self { code, message }
     }
 
     /// Creates an error with [`Code::Failed`], for an operation that failed.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use phalanx::{Certificate, Control, SignedCertificate};
+use phalanx::{Control, SignedCertificate};
 
 use super::control_only;
 use super::status::members;
+use crate::caller::Caller;
 use crate::certificates::{CertificateReply, CertificateRequest, Invited, OperatorPassport};
 use crate::page::{Page, next_page};
 use crate::{Failure, FailureKind, Liveness, Operated};
@@ -14,12 +15,10 @@ use crate::{Failure, FailureKind, Liveness, Operated};
 const ADDRESSES_MAX: usize = 16;
 
 impl Operated {
-    /// Handles a certificate request. `presented` is the certificate or invitation that the caller
-    /// authenticated with.
     pub(crate) async fn handle_certificates(
         &self,
         request: CertificateRequest,
-        presented: Option<&Certificate>,
+        caller: &Caller,
     ) -> Result<CertificateReply, Failure> {
         let control = match self {
             Self::Control(control) => control,
@@ -28,15 +27,18 @@ impl Operated {
         let certificates = control.certificates();
         match request {
             CertificateRequest::Invite { name, permissions, key, lifetime_ms } => {
-                let signed = certificates.invite(&name, permissions, key, Duration::from_millis(lifetime_ms));
+                let life = Duration::from_millis(lifetime_ms);
+                let signed =
+                    certificates.issue_invitation(&name, Some(permissions), key, life, caller.who()).await;
                 Ok(invitation_reply(control, &signed.map_err(|error| refused(&error))?))
             }
             CertificateRequest::InviteWorker { name, key, lifetime_ms } => {
-                let signed = certificates.invite_worker(&name, key, Duration::from_millis(lifetime_ms));
+                let life = Duration::from_millis(lifetime_ms);
+                let signed = certificates.issue_invitation(&name, None, key, life, caller.who()).await;
                 Ok(invitation_reply(control, &signed.map_err(|error| refused(&error))?))
             }
             CertificateRequest::Enrol { key } => {
-                let Some(invitation) = presented else {
+                let Some(invitation) = caller.certificate() else {
                     return Err(refused(
                         "cannot issue a certificate: the caller did not present an invitation",
                     ));

@@ -1,6 +1,6 @@
 //! Handlers that list, describe and change jobs.
 
-use phalanx::{Control, JobChangeError, JobName, JobSpec};
+use phalanx::{Control, JobChangeError, JobName};
 
 use crate::job::change_failure;
 use crate::page::{Page, next_page};
@@ -29,13 +29,6 @@ pub(super) async fn describe(control: &Control, name: JobName) -> Reply {
             Reply::Job(Box::new(JobDetails { status, ..job.into() }))
         }
         None => Reply::Failed(change_failure(&JobChangeError::NotFound(name))),
-    }
-}
-
-pub(super) async fn apply(control: &Control, spec: JobSpec) -> Reply {
-    match control.jobs().apply(spec).await {
-        Ok(spec) => Reply::Applied(Box::new(spec)),
-        Err(error) => Reply::Failed(change_failure(&error)),
     }
 }
 

@@ -146,10 +146,9 @@ async fn handle_on_control(control: &Control, request: Request) -> Response {
         },
         Request::Jobs => return Response::Replies(jobs::list(control).await),
         Request::Job(name) => jobs::describe(control, name).await,
-        Request::ApplyJob(spec) => jobs::apply(control, *spec).await,
         Request::RemoveJob(name) => jobs::remove(control, &name).await,
-        // `Operated::handle` has already handled these, for both node roles.
-        Request::Status | Request::Events { .. } | Request::Leave | Request::Calls => {
+        // `Service::handle` and `Operated::handle` have already handled these.
+        Request::ApplyJob(_) | Request::Status | Request::Events { .. } | Request::Leave | Request::Calls => {
             Reply::failed(FailureKind::NotUnderstood, "internal error: the request reached the wrong handler")
         }
     };

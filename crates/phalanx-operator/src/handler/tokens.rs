@@ -10,7 +10,7 @@ use crate::tokens::{TokenReply, TokenRequest};
 use crate::{Failure, FailureKind, Operated};
 
 impl Operated {
-    pub(crate) fn handle_tokens(
+    pub(crate) async fn handle_tokens(
         &self,
         request: TokenRequest,
         caller: &Caller,
@@ -30,7 +30,8 @@ impl Operated {
                 )
             }
         };
-        let created = control.certificates().make_token(&name, permissions, Duration::from_millis(life_ms));
+        let life = Duration::from_millis(life_ms);
+        let created = control.certificates().issue_token(&name, permissions, life, caller.who()).await;
         created
             .map(|(text, token)| TokenReply::Created { text, token })
             .map_err(|error| refused(error.to_string()))

@@ -113,7 +113,8 @@ fn after_v2(last: Option<&RequestV2>) -> Option<RequestV2> {
             lifetime_ms: 1,
         }),
         Some(RequestV2::Tokens(TokenRequest::ForOperator { .. })) => {
-            RequestV2::Operation(Envelope { name: "unknown".into(), parameters: "{}".into(), trace: None })
+            let (name, parameters) = ("unknown".into(), "{}".into());
+            RequestV2::Operation(Envelope { name, parameters, trace: None, body: Bytes::new() })
         }
         Some(RequestV2::Operation(_)) => return None,
     })

@@ -227,7 +227,7 @@ async fn job_is_created_inspected_and_removed() {
     let name: JobName = "sums".parse().unwrap();
     let spec = Jobs::spec::<Sum>(name.clone(), &7, Count::PerNode).unwrap();
     let applied = client.apply_job(spec.clone()).await.unwrap();
-    assert_eq!(client.apply_job(spec).await.unwrap().version, applied.version + 1);
+    assert_eq!(client.apply_job(spec).await.unwrap().version, applied.version);
     let details = until("the job is placed", async || {
         let details = client.job(name.clone()).await.unwrap();
         (details.status == "placed" && details.instances.len() == 1).then_some(details)

@@ -9,10 +9,7 @@ use futures_util::{StreamExt, stream};
 use phalanx_data::{DataError, Reading};
 use phalanx_operator::forms::{ApiError, Code};
 
-use crate::response::{empty, error_with_status};
-
-/// The response header that is set when too few in-sync replicas responded to rule out a newer write.
-const STALE: HeaderName = HeaderName::from_static("phalanx-stale");
+use crate::response::{STALE, empty, error_with_status};
 
 /// The response that a request's conditional and range headers call for.
 #[derive(Debug, PartialEq, Eq)]

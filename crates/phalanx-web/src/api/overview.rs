@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use axum::response::Response;
 use phalanx::NodeId;
-use phalanx_operator::api::{Snapshot, Spec, Text};
+use phalanx_operator::api::{RefreshRecords, Snapshot, Spec, Text};
 use phalanx_operator::forms::ApiError;
 use phalanx_operator::{Liveness, Member};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::request::ApiRequest;
+use crate::request::{ApiRequest, with_notices};
 use crate::response::json_response;
 use crate::route::{Endpoint, Media};
 use crate::samples::{MetricHistory, Sample};
@@ -31,6 +31,8 @@ pub(super) struct Overview {
     node: String,
     version: String,
     majority: Option<bool>,
+    /// Whether the node has no quorum, so that its jobs and other records may be out of date.
+    stale: bool,
     /// The number of nodes in each state.
     nodes: BTreeMap<String, usize>,
     tasks: u64,
@@ -60,7 +62,12 @@ impl Endpoint for GetOverview {
 
     async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
         let (snapshot, now) = sample(&request).await?;
-        let jobs = request.cx.client().await?.jobs().await?;
+        let refresh =
+            with_notices(request.cx.clone(), |cx| async move { cx.invoke(RefreshRecords {}).await });
+        let mut client = request.cx.client().await?;
+        let ((refreshed, notices), jobs) = futures_util::future::join(refresh, client.jobs()).await;
+        refreshed?;
+        let jobs = jobs?;
         let control = |member: &Member| ControlSummary {
             node: member.node.node.to_string(),
             liveness: member.liveness.as_str(),
@@ -76,6 +83,7 @@ impl Endpoint for GetOverview {
             node: snapshot.status.node.node.to_string(),
             version: snapshot.status.version.clone(),
             majority: snapshot.control().map(|control| control.majority),
+            stale: notices.is_stale,
             nodes: count(snapshot.records().values().filter_map(|records| records.state())),
             tasks: snapshot.nodes.nodes.iter().map(|node| u64::from(node.tasks)).sum(),
             jobs: count(jobs.into_iter().map(|job| job.status)),

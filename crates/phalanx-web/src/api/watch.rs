@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::overview::CACHE_AGE;
 use crate::query::Query;
-use crate::request::{ApiRequest, invoke};
+use crate::request::{ApiRequest, with_notices};
 use crate::route::{Endpoint, Handler, Media, Route, read_route};
 use crate::stream::Message;
 
@@ -29,7 +29,7 @@ const CHANGE_DELAY: Duration = Duration::from_millis(200);
 
 /// Stream a page of a list and its changes: `rows` events have new and changed rows, `gone` events the keys of
 /// removed rows, `total` events the row count, and `silent` events the nodes whose rows are missing because
-/// they do not respond.
+/// they do not respond. A `stale` event is true when the node has lost its quorum, and false when it is back.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[expect(
@@ -65,6 +65,7 @@ struct Rows {
     /// The row count of all pages.
     total: Option<usize>,
     silent: Vec<Value>,
+    is_stale: bool,
 }
 
 /// Returns the page of the list at `path` that the query selects.
@@ -76,10 +77,13 @@ async fn rows(cx: &Context, path: &str, query: &Query) -> Result<Rows, ApiError>
     else {
         return Err(ApiError::usage("list: use nodes, tasks or jobs"));
     };
-    let (body, page) = invoke(entry, cx.clone(), query.known_to(schema).to_json(spec, schema)?).await?;
+    let parameters = query.known_to(schema).to_json(spec, schema)?;
+    let (body, notices) = with_notices(cx.clone(), |cx| (entry.invoke)(cx, parameters)).await;
+    let body = body?;
     let rows = body.get(path).unwrap_or(&body).as_array().into_iter().flatten();
     let rows = rows.filter_map(|row| Some((row[key].as_str()?.to_owned(), row.clone()))).collect();
-    Ok(Rows { rows, total: page.total, silent: body["silent"].as_array().cloned().unwrap_or_default() })
+    let silent = body["silent"].as_array().cloned().unwrap_or_default();
+    Ok(Rows { rows, total: notices.page.total, silent, is_stale: notices.is_stale })
 }
 
 /// The rows and total that were last sent to a viewer.
@@ -88,12 +92,16 @@ struct SentState {
     rows: BTreeMap<String, Value>,
     total: Option<usize>,
     silent: Vec<Value>,
+    is_stale: bool,
 }
 
 impl SentState {
     /// Records a page as sent, and returns the messages for its differences from the previous one.
-    fn update(&mut self, Rows { rows, total, silent }: Rows) -> VecDeque<Message> {
+    fn update(&mut self, Rows { rows, total, silent, is_stale }: Rows) -> VecDeque<Message> {
         let mut messages = VecDeque::new();
+        if std::mem::replace(&mut self.is_stale, is_stale) != is_stale {
+            messages.push_back(Message::with_event("stale", is_stale.into()));
+        }
         if self.silent != silent {
             self.silent.clone_from(&silent);
             messages.push_back(Message::with_event("silent", silent.into()));
@@ -157,7 +165,7 @@ mod tests {
 
     fn page(rows: &[(&str, u8)], total: usize) -> Rows {
         let rows = rows.iter().map(|(key, state)| ((*key).to_owned(), (*state).into())).collect();
-        Rows { rows, total: Some(total), silent: Vec::new() }
+        Rows { rows, total: Some(total), ..Rows::default() }
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //! dead.
 //!
 //! The `plan` module decides, and this module executes its orders. If several control nodes have the same
-//! configuration, only one of them acts; it is chosen in the same way as a job's supervisor. The others
-//! follow its events, so that they know every machine after a failover.
+//! configuration, only one of them acts; it is chosen in the same way as a job's supervisor. Each machine is
+//! recorded in the cluster state from before its start until after its stop, so a failover forgets none.
 
 mod plan;
 mod program;
@@ -12,9 +12,7 @@ mod survey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use phalanx::{
-    ClusterEvent, Control, Entropy, NodeId, NodeSummary, OperatorRole, Permissions, SystemEntropy,
-};
+use phalanx::{Control, Entropy, NodeId, NodeSummary, OperatorRole, Permissions, SystemEntropy};
 use phalanx_operator::forms::ApiError;
 use phalanx_operator::forms::leaving::{DrainKind, Leaving, Listener};
 use phalanx_operator::{Door, Visitor};
@@ -44,32 +42,29 @@ struct Provisioner {
     is_acting: bool,
     drains: JoinSet<(NodeId, Result<(), ApiError>)>,
     draining: BTreeMap<NodeId, AbortHandle>,
+    /// The machines that are gone, and whose records are still to be removed.
+    gone: BTreeSet<NodeId>,
 }
 
 /// Provisions workers until the future is dropped.
 pub(super) async fn run(control: Control, provision: Provision, cluster: String) {
-    let (mut events, mut forgotten) = (control.subscribe(), control.subscribe_forgotten());
+    let mut forgotten = control.subscribe_forgotten();
     let mut surveys = interval(SURVEY_INTERVAL);
     surveys.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (plan, drains, draining) = (Plan::new(provision.limits), JoinSet::new(), BTreeMap::new());
-    let mut this = Provisioner { control, provision, cluster, plan, is_acting: false, drains, draining };
+    let gone = BTreeSet::new();
+    let mut this =
+        Provisioner { control, provision, cluster, plan, is_acting: false, drains, draining, gone };
     loop {
         tokio::select! {
             biased;
-            Ok(worker) = forgotten.recv() => match this.is_acting {
-                true => this.plan.handle_forgotten(now(), &worker),
-                false => this.plan.handle_removed(&worker),
-            },
+            Ok(worker) = forgotten.recv() => this.plan.handle_forgotten(now(), &worker),
             Some(drained) = this.drains.join_next() => match drained {
                 Ok((worker, outcome)) => this.handle_drained(&worker, outcome).await,
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 Err(_) => {}
             },
             _ = surveys.tick() => this.run_survey().await,
-            Some(event) = events.next() => {
-                this.follow(&event);
-                continue;
-            }
         }
         this.control.set_provisioning_notice(this.plan.problems().filter(|_| this.is_acting));
     }
@@ -89,26 +84,34 @@ impl Provisioner {
         is_in_sync && self.control.owned(NodeId::clone).owns(&work)
     }
 
-    /// Records the machines that another control node starts and stops.
-    fn follow(&mut self, event: &ClusterEvent) {
-        let ClusterEvent::User { from, name, payload } = event else { return };
-        if name != EVENT || from == self.control.id() {
-            return;
-        }
-        let event: Value = serde_json::from_slice(payload).unwrap_or_default();
-        let worker = event["worker"].as_str().and_then(|worker| NodeId::new(worker).ok());
-        let Some(worker) = worker.filter(|worker| survey::is_ours(worker, &self.provision.prefix)) else {
-            return;
-        };
-        match event["what"].as_str().filter(|_| event["error"].is_null()) {
-            Some("start") => self.plan.handle_started_elsewhere(now(), worker),
-            Some("end") => self.plan.handle_removed(&worker),
-            _ => {}
+    /// Waits until this node's records are up to date. Returns `false` if there is no quorum.
+    async fn catch_up(&self) -> bool {
+        let caught_up = self.control.records().catch_up().await;
+        caught_up.inspect_err(|error| tracing::debug!(%error, "provisioning is paused")).is_ok()
+    }
+
+    /// Removes a machine's record, unless the machine may still exist.
+    async fn release(&mut self, worker: &NodeId) {
+        if !self.plan.may_exist(worker) {
+            self.gone.insert(worker.clone());
+            self.remove_gone().await;
         }
     }
 
+    /// Removes the records of the machines that are gone. Returns `false` if some are left.
+    async fn remove_gone(&mut self) -> bool {
+        while let Some(worker) = self.gone.first() {
+            if let Err(error) = self.control.machines().remove(worker).await {
+                tracing::warn!(%worker, %error, "cannot remove the record of a machine; will retry");
+                return false;
+            }
+            self.gone.pop_first();
+        }
+        true
+    }
+
     async fn run_survey(&mut self) {
-        let was_acting = self.is_acting;
+        let (was_acting, is_recorded) = (self.is_acting, self.remove_gone().await);
         self.is_acting = self.is_responsible();
         if !self.is_acting {
             self.drains.abort_all();
@@ -119,7 +122,10 @@ impl Provisioner {
                 "this control node is now the provisioner: it starts workers for waiting jobs and stops \
                  idle ones"
             );
-            self.plan.handle_takeover(now());
+            self.plan.handle_takeover();
+        }
+        if !is_recorded || !self.catch_up().await {
+            return;
         }
         let prefix = &self.provision.prefix;
         let Some((seen, nodes)) = survey::survey(&self.control, prefix).await else { return };
@@ -139,7 +145,25 @@ impl Provisioner {
         }
     }
 
+    /// Records a machine, and then starts it.
     async fn start(&mut self, worker: &NodeId) {
+        let (machines, Provision { prefix, limits, .. }) = (self.control.machines(), &self.provision);
+        match machines.add(worker, limits.max, |other| survey::is_ours(other, prefix)).await {
+            Ok(true) => self.run_start(worker).await,
+            // Another control node has just started a machine.
+            Ok(false) => return self.plan.handle_removed(worker),
+            Err(error) => {
+                tracing::warn!(%worker, %error, "cannot record a machine, so it was not started");
+                self.plan.handle_removed(worker);
+                // The write may have taken effect.
+                self.gone.insert(worker.clone());
+                return;
+            }
+        }
+        self.release(worker).await;
+    }
+
+    async fn run_start(&mut self, worker: &NodeId) {
         let outcome = program::run(&self.provision.start, worker, &self.cluster).await;
         self.report(worker, "start", &outcome);
         let Err(failure) = outcome else { return };
@@ -212,13 +236,22 @@ impl Provisioner {
         }
     }
 
+    /// Stops a machine, and then removes its record.
     async fn stop(&mut self, worker: &NodeId) {
+        if !self.catch_up().await {
+            // A later survey orders the stop again.
+            if self.plan.is_draining(worker) {
+                self.plan.handle_drain_failed(now(), worker);
+            }
+            return;
+        }
         let outcome = program::run(&self.provision.stop, worker, &self.cluster).await;
         self.report(worker, "end", &outcome);
         match outcome {
             Ok(()) => self.plan.handle_stopped(now(), worker),
             Err(failure) => self.plan.handle_stop_failed(now(), worker, &failure.to_string()),
         }
+        self.release(worker).await;
     }
 
     fn report(&self, worker: &NodeId, action: &str, outcome: &Result<(), program::Failure>) {

@@ -39,6 +39,7 @@ pub(super) async fn survey(control: &Control, prefix: &str) -> Option<(Snapshot,
     let snapshot = Snapshot {
         workers,
         missing: missing.collect(),
+        recorded: control.machines().list().into_iter().filter(|worker| is_ours(worker, prefix)).collect(),
         waiting: jobs.iter().map(|job| waiting(job, &ready)).sum(),
         has_sets: !control.data_sets().list().is_empty(),
     };

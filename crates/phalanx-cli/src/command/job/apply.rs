@@ -45,6 +45,9 @@ pub(crate) struct Apply {
     /// Show the differences from the current job without applying them
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
+    /// Refuse the change unless the job is at this version; 0 means that the job must not exist
+    #[arg(long, value_name = "VERSION")]
+    if_version: Option<u64>,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -59,9 +62,12 @@ impl Apply {
         let (spec, file) = read(&self.file)?;
         let cx = self.target.context().await?.with_body(file);
         if self.dry_run {
-            return print_diff(&cx.invoke(DiffJob {}).await?, self.format.output);
+            return print_diff(
+                &cx.invoke(DiffJob { if_version: self.if_version }).await?,
+                self.format.output,
+            );
         }
-        print_version(&cx.invoke(ApplyJob {}).await?, self.format.output)?;
+        print_version(&cx.invoke(ApplyJob { if_version: self.if_version }).await?, self.format.output)?;
         self.wait.until_settled(&cx, &spec, self.format.output).await
     }
 }
@@ -79,11 +85,14 @@ impl Wait {
     }
 }
 
-/// Prints the new version of a changed job.
+/// Prints the version of a job after a change.
 pub(super) fn print_version(job: &JobVersion, format: Format) -> Result<(), Failure> {
-    match format {
-        Format::Json => print_json_line(job)?,
-        Format::Table => errln!("{} is at version {}", job.name, job.version),
+    let JobVersion { name, version, .. } = job;
+    match (format, job.restored) {
+        (Format::Json, _) => print_json_line(job)?,
+        _ if job.unchanged => errln!("{name} is unchanged at version {version}"),
+        (_, Some(restored)) => errln!("{name} is at version {version}, which restores version {restored}"),
+        (_, None) => errln!("{name} is at version {version}"),
     }
     Ok(())
 }

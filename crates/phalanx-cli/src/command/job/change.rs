@@ -7,12 +7,16 @@ use phalanx::{JobName, JobSpec};
 use phalanx_operator::api::jobs::{JobVersion, RemoveJob, RestartJob, ScaleJob, StartJob, StopJob};
 use phalanx_operator::api::{ApiOperation, Text};
 use phalanx_operator::forms::TimeSpan;
+use tokio::time::timeout;
 
 use super::apply::{Wait, print_version};
 use super::poll::until_gone;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print_json_line};
 use crate::target::Target;
+
+/// How long a read may delay a change. Without a quorum, the read is slow, and the change is refused.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Running tasks are not restarted. Example: phalanx job scale shop/web 5 --wait")]
@@ -87,8 +91,13 @@ impl Change {
             return print_version(&cx.invoke(operation).await?, format);
         }
         // Read the spec first, so that the wait notices every later change by another command.
-        let spec = cx.client().await?.job(job.clone()).await?.spec;
+        let read = async || Ok::<_, Failure>(cx.client().await?.job(job.clone()).await?.spec);
+        let before = timeout(READ_TIMEOUT, read()).await.ok().transpose()?;
         print_version(&cx.invoke(operation).await?, format)?;
+        let spec = match before {
+            Some(spec) => spec,
+            None => read().await?,
+        };
         let expected = JobSpec { stopped: stopped.unwrap_or(spec.stopped), ..spec };
         self.wait.until_settled(&cx, &expected, format).await
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use phalanx::JobName;
 use phalanx_operator::api::Text;
-use phalanx_operator::api::jobs::{DescribeJob, JobCount, JobDescription, JobInstance};
+use phalanx_operator::api::jobs::{DescribeJob, JobDescription, JobInstance};
 
 use crate::exit::Failure;
 use crate::output::task::command_line;
@@ -35,10 +35,7 @@ fn format_seconds(seconds: f64) -> String {
 }
 
 fn summary_lines(job: &JobDescription) -> Vec<String> {
-    let count = match &job.count {
-        JobCount::Number(count) => count.to_string(),
-        JobCount::Keyword(keyword) => keyword.clone(),
-    };
+    let count = job.count.to_string();
     let on_lost = match (job.on_lost.stop_after_seconds, job.on_lost.replace_after_seconds) {
         (Some(after), _) => format!("stop after {}", format_seconds(after)),
         (_, Some(after)) => format!("replace after {}", format_seconds(after)),

@@ -25,6 +25,7 @@ fn summary(JobDiff { name, change, max_parallel, .. }: &JobDiff) -> String {
         JobEffect::Replace => {
             format!("{name} would be updated, and its tasks would be replaced, {max_parallel} at a time.")
         }
+        JobEffect::Resume => format!("{name} is unchanged, but its paused update would resume."),
         JobEffect::Unknown => format!(
             "The task definition of {name} was not compared, because you lack permission to run its job class."
         ),

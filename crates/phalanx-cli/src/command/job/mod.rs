@@ -4,6 +4,7 @@ mod apply;
 mod change;
 mod describe;
 mod diff;
+mod history;
 mod list;
 #[cfg(any(feature = "process", feature = "docker"))]
 mod logs;
@@ -29,6 +30,10 @@ pub(crate) enum Command {
     Logs(logs::Logs),
     /// Print a job's definition as a job file
     Show(show::Show),
+    /// List the last ten versions of a job
+    History(history::History),
+    /// Restore an earlier version of a job
+    Rollback(history::Rollback),
     /// Change the number of instances of a job
     Scale(change::Scale),
     /// Stop a job's tasks without removing the job
@@ -52,6 +57,8 @@ impl Command {
             #[cfg(any(feature = "process", feature = "docker"))]
             Self::Logs(logs) => logs.run().await,
             Self::Show(show) => show.run().await,
+            Self::History(history) => history.run().await,
+            Self::Rollback(rollback) => rollback.run().await,
             Self::Scale(scale) => scale.run().await,
             Self::Stop(stop) => stop.run().await,
             Self::Start(start) => start.run().await,

@@ -124,7 +124,7 @@ pub(super) async fn until_settled(
             };
             if let Some(cause) = cause.as_ref().filter(|_| details.status == "paused") {
                 return Err(Failure::failed(format!(
-                    "{name}: {cause}; apply a corrected or the previous job file"
+                    "{name}: {cause}; apply a corrected job file, or run `phalanx job rollback {name}`"
                 )));
             }
             report(

@@ -31,7 +31,7 @@ pub(crate) struct Wait {
 
 impl Wait {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let mut client = self.target.connect().await?;
+        let mut client = self.target.connect_for_records().await?;
         until_ended(&mut client, &self.job, self.timeout.map(Duration::from), self.format.output).await
     }
 }

@@ -3,14 +3,21 @@
 mod file;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Subcommand;
-use phalanx::{Secret, SystemEntropy};
+use phalanx::{Credential, Secret, SystemEntropy};
+use phalanx_operator::api::access::{ListCertificates, ListTokens, fingerprint};
+use tokio::time::timeout;
 
 use crate::credential::SecretText;
 use crate::exit::Failure;
-use crate::output::print;
+use crate::output::{plural, print};
+use crate::target::Target;
 use file::SecretsFile;
+
+/// How long `secret retire` waits for a node to list the credentials.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -30,15 +37,20 @@ pub(crate) enum Command {
     Retire {
         /// File that contains the cluster's secret
         file: PathBuf,
+        /// Only list the credentials that would stop working, and leave the file unchanged
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        target: Target,
     },
 }
 
 impl Command {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
             Self::Generate { worker } => generate(worker),
             Self::Rotate { file } => rotate(file),
-            Self::Retire { file } => retire(file),
+            Self::Retire { file, dry_run, target } => retire(file, dry_run, &target).await,
         }
     }
 }
@@ -77,17 +89,44 @@ fn rotate(path: PathBuf) -> Result<(), Failure> {
 2. Give each worker the new credential: `phalanx secret generate --worker {name}`.
 3. Invite operators again, and replace HTTP tokens and MQTT passwords: they stop working with the old \
 secret.
-4. Then remove the old secret: `phalanx secret retire {name}`.
+4. Then remove the old secret: `phalanx secret retire {name}`. With --dry-run, it lists who would be locked \
+out.
 "
     ))
 }
 
-fn retire(path: PathBuf) -> Result<(), Failure> {
+/// Describes the valid credentials that `older` has signed, or may have signed.
+async fn dependents(target: &Target, older: &Secret) -> Result<Vec<String>, Failure> {
+    let (cx, older) = (target.context().await?, fingerprint(&Credential::from(older).present_public()));
+    let certificates = cx.invoke(ListCertificates {}).await?.into_iter().filter(|it| it.state == "valid");
+    let certificates = certificates.filter_map(|it| match it.signed_by {
+        Some(secret) => (secret == older).then(|| format!("certificate of {}", it.name)),
+        None => Some(format!("certificate of {}, unless it was issued during this rotation", it.name)),
+    });
+    let others = cx.invoke(ListTokens { all: false }).await?.into_iter().filter(|it| it.signed_by == older);
+    Ok(certificates.chain(others.map(|it| format!("{} {} of {}", it.kind, it.id, it.name))).collect())
+}
+
+async fn retire(path: PathBuf, dry_run: bool, target: &Target) -> Result<(), Failure> {
     let file = SecretsFile::open(path)?;
     let name = file.path().display().to_string();
-    if file.secrets().older().is_none() {
+    let Some(older) = file.secrets().older() else {
         return Err(Failure::usage(format!("{name}: the file has no older secret to retire")));
+    };
+    let listed = timeout(LIST_TIMEOUT, dependents(target, older)).await;
+    let listed = listed.unwrap_or_else(|_| Err(Failure::failed("the node did not reply in time")));
+    if let Some(dependents) = listed.as_ref().ok().filter(|dependents| !dependents.is_empty()) {
+        errln!("phalanx: retiring the old secret locks out these credentials; issue new ones:");
+        dependents.iter().for_each(|dependent| errln!("  {dependent}"));
     }
+    if dry_run {
+        return print(&format!(
+            "{name}: unchanged; {} would be locked out\n",
+            plural(listed?.len(), "credential")
+        ));
+    }
+    let unchecked = listed.err().map(|error| format!("\nCannot check who is locked out: {error}\n"));
+    let unchecked = unchecked.unwrap_or_default();
     file.replace(&file.secrets().without_older())?;
     print(&format!(
         "\
@@ -96,6 +135,6 @@ fn retire(path: PathBuf) -> Result<(), Failure> {
 1. Copy the file to each control node, which then gradually closes the links that the old secret \
 authenticated.
 2. Give each worker the new credential: `phalanx secret generate --worker {name}`.
-"
+{unchecked}"
     ))
 }

@@ -118,6 +118,8 @@ fn only_admins_grant_and_revoke_access() {
         ("POST", "v1/operator/invite?name=script&role=read"),
         ("POST", "v1/worker/invite?name=camera"),
         ("POST", "v1/certificate/revoke?name=night"),
+        ("POST", "v1/token/revoke?id=0123456789abcdef"),
+        ("GET", "v1/tokens"),
         ("GET", "v1/certificates"),
         ("GET", "v1/audit"),
     ] {
@@ -125,9 +127,16 @@ fn only_admins_grant_and_revoke_access() {
     }
     assert_eq!(site.post("v1/certificate/revoke?name=script").json_with(200)["revoked"], true);
     runner.get("v1/status").json_with(401);
-    assert!(agent.cli(&["revoke", "nihgt"]).exits_with(0).err.contains("nihgt has no certificate"));
-    assert!(!agent.cli(&["revoke", "night"]).exits_with(0).err.contains("no certificate"));
+    let board = create_token(&site, "name=board&role=read");
+    assert_eq!(board.get("v1/whoami").json_with(200)["name"], "board");
+    let tokens = site.get("v1/tokens").json_with(200);
+    assert!(!tokens.to_string().contains(&board.token));
+    let listed = tokens.as_array().unwrap().iter().find(|token| token["name"] == "board").unwrap();
+    assert_eq!(listed["issuer"], "anna");
+    agent.cli(&["token", "revoke", listed["id"].as_str().unwrap()]).exits_with(0);
+    board.get("v1/status").json_with(401);
+    agent.cli(&["token", "revoke", "0123456789abcdef"]).exits_with(3);
 
     let objects = all_pages(&site, "v1/audit", "?who=anna&since=1h&limit=1", "/entries", "object");
-    assert_eq!(objects, ["night run process", "camera worker", "script run", "script"]);
+    assert_eq!(objects, ["night run process", "camera worker", "script run", "script", "board read"]);
 }

@@ -74,6 +74,22 @@ fn only_valid_tokens_are_accepted_and_their_role_is_enforced() {
 }
 
 #[test]
+fn retiring_a_secret_ends_its_tokens_even_if_they_are_in_use() {
+    let env = TestEnv::new();
+    let (agent, old) = agent(&env);
+    let mut stream = old.stream("v1/watch?list=nodes");
+    assert!(stream.next().is_some());
+    env.run(&["secret", "rotate", "secret"]).exits_with(0);
+    agent.wait_until_logged("accepts both the current and the previous secret");
+    let new = Site { token: create_token(&agent, &["board", "--role", "read"]), ..old.clone() };
+    assert_eq!([&old, &new].map(|site| site.get("v1/status").status), [200, 200]);
+    agent.cli(&["secret", "retire", "secret"]).exits_with(0);
+    eventually("the old token is refused", || (old.get("v1/status").status == 401).then_some(()));
+    assert!(stream.last().is_none_or(|(event, _)| event != "error"), "the stream must end too");
+    assert_eq!(new.get("v1/status").status, 200);
+}
+
+#[test]
 fn foreign_origins_and_hosts_are_rejected() {
     let env = TestEnv::new();
     let (_agent, site) = agent(&env);

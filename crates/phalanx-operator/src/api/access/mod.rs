@@ -1,16 +1,20 @@
 //! Operations on invitations, certificates, tokens and the audit log.
 
 mod audit;
+mod credentials;
 
 use std::time::Duration;
 
 use phalanx::OperatorRole::Admin;
 use phalanx::{Address, Certificates, Login, NodeId, OperatorRole, OperatorToken, Permissions, Role};
-use phalanx::{SystemWallClock, WallClock};
+use phalanx::{CertificateStatus, SystemWallClock, WallClock};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::audit::{AuditEntryList, AuditEntryView, ListAuditEntries};
+pub use self::credentials::{
+    CredentialName, CredentialView, ListTokens, RevokeAccess, RevokeToken, RevokedName,
+};
 use super::{ApiOperation, Context, Entry, Method, Spec, Text};
 use crate::forms::{ApiError, TimeSpan, time};
 use crate::{AskError, FailureKind, OperatorPassport};
@@ -21,6 +25,9 @@ pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListCertificates>(),
     Entry::of::<RevokeAccess>(),
     Entry::of::<CreateToken>(),
+    Entry::of::<ListTokens>(),
+    Entry::of::<RevokeToken>(),
+    Entry::of::<GetIdentity>(),
     Entry::of::<ListAuditEntries>(),
 ];
 
@@ -40,6 +47,12 @@ fn explain<T>(result: Result<T, AskError>, unsupported: &str) -> Result<T, ApiEr
         }
         result => Ok(result?),
     }
+}
+
+/// Returns the short form of the public key of a cluster secret.
+#[must_use]
+pub fn fingerprint(public: &[u8; 32]) -> String {
+    public[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns the permissions of a role, limited to `classes` unless that is empty.
@@ -166,8 +179,12 @@ pub struct CertificateView {
     pub classes: Option<Vec<String>>,
     pub issued: Option<String>,
     pub until: Option<String>,
-    /// One of valid, ended and revoked.
+    /// One of valid, ended, revoked and locked-out, which means that the secret that signed it is retired.
     pub state: String,
+    /// Who issued the invitation, if that is recorded.
+    pub issuer: Option<String>,
+    /// The fingerprint of the cluster secret that signed the certificate, if that is recorded.
+    pub signed_by: Option<String>,
 }
 
 /// Returns whose certificate this is, or `None` for a revoked name that never had one.
@@ -178,70 +195,78 @@ fn holder(certificate: &OperatorPassport) -> Option<Role> {
     }
 }
 
+impl CertificateView {
+    fn new(certificate: &OperatorPassport) -> Self {
+        let ((may, classes), holder) = (role_and_classes(certificate.rights.as_ref()), holder(certificate));
+        let state = match certificate {
+            _ if certificate.is_revoked => "revoked",
+            _ if certificate.until_unix_ms <= SystemWallClock.unix_ms() => "ended",
+            _ => "valid",
+        };
+        Self {
+            name: certificate.name.to_string(),
+            role: holder.map(|holder| holder.to_string()),
+            may,
+            classes,
+            issued: holder.map(|_| time(certificate.issued_unix_ms)),
+            until: holder.map(|_| time(certificate.until_unix_ms)),
+            state: state.to_owned(),
+            issuer: None,
+            signed_by: None,
+        }
+    }
+
+    fn detailed(status: CertificateStatus) -> Self {
+        let (issuer, signed_by) = (status.issuer.clone(), status.signed_by.as_ref().map(fingerprint));
+        let is_locked_out = status.is_locked_out;
+        let mut view = Self { issuer, signed_by, ..Self::new(&status.into()) };
+        if is_locked_out && view.state == "valid" {
+            "locked-out".clone_into(&mut view.state);
+        }
+        view
+    }
+}
+
 impl ApiOperation for ListCertificates {
     const SPEC: Spec = Spec::new("list_certificates", Method::Get, "certificates", Admin);
     type Response = Vec<CertificateView>;
 
     async fn run(self, cx: &Context) -> Result<Vec<CertificateView>, ApiError> {
-        let certificates = explain(cx.client().await?.passports().await, CERTIFICATES_UNSUPPORTED)?;
-        let now = SystemWallClock.unix_ms();
-        let views = certificates.iter().map(|certificate| {
-            let ((may, classes), holder) =
-                (role_and_classes(certificate.rights.as_ref()), holder(certificate));
-            let state = match certificate {
-                _ if certificate.is_revoked => "revoked",
-                _ if certificate.until_unix_ms <= now => "ended",
-                _ => "valid",
-            };
-            CertificateView {
-                name: certificate.name.to_string(),
-                role: holder.map(|holder| holder.to_string()),
-                may,
-                classes,
-                issued: holder.map(|_| time(certificate.issued_unix_ms)),
-                until: holder.map(|_| time(certificate.until_unix_ms)),
-                state: state.to_owned(),
-            }
-        });
-        Ok(views.collect())
+        if !cx.is_in_node() {
+            let certificates = explain(cx.client().await?.passports().await, CERTIFICATES_UNSUPPORTED)?;
+            return Ok(certificates.iter().map(CertificateView::new).collect());
+        }
+        Ok(cx.control()?.certificates().list().into_iter().map(CertificateView::detailed).collect())
     }
 }
 
-/// Revoke the certificate, invitations and tokens of an operator or a worker.
+/// Get the name and permissions with which the node has authenticated the caller.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct RevokeAccess {
-    /// The name of the operator or worker.
-    pub name: Text<NodeId>,
-}
+pub struct GetIdentity {}
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-pub struct RevokedName {
+pub struct IdentityView {
+    /// The caller's name in the audit log.
     pub name: String,
-    pub revoked: bool,
+    /// The caller's role. The cluster's secret and an agent's socket have the role admin.
+    pub may: String,
+    /// The job classes that the caller is limited to, if any.
+    pub classes: Option<Vec<String>>,
+    /// When the caller's login expires. Null without a login.
+    pub until: Option<String>,
 }
 
-impl ApiOperation for RevokeAccess {
-    const SPEC: Spec = Spec::post("revoke_access", "certificate/revoke", Admin).audited_as("revoke");
-    type Response = RevokedName;
+impl ApiOperation for GetIdentity {
+    const SPEC: Spec = Spec::get("get_identity", "whoami");
+    type Response = IdentityView;
 
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
-
-    async fn run(self, cx: &Context) -> Result<RevokedName, ApiError> {
-        let (name, mut client) = (self.name.0, cx.client().await?);
-        explain(client.revoke(name.clone()).await, CERTIFICATES_UNSUPPORTED)?;
-        // The revocation stands even if this request fails, as it may for operators who revoke themselves.
-        if let Ok(all) = client.passports().await
-            && !all.iter().any(|certificate| certificate.name == name && holder(certificate).is_some())
-        {
-            cx.warn(format!(
-                "{name} has no certificate, so only its tokens and invitations, if any, were revoked: check the \
-                 name with `phalanx certificates`"
-            ));
-        }
-        Ok(RevokedName { name: name.to_string(), revoked: true })
+    async fn run(self, cx: &Context) -> Result<IdentityView, ApiError> {
+        let (_, caller) = cx.control_and_caller()?;
+        let (may, classes) = role_and_classes(caller.permissions());
+        let until = caller.certificate().map(|certificate| time(certificate.until_unix_ms));
+        let may = may.unwrap_or_else(|| Admin.to_string());
+        Ok(IdentityView { name: caller.who().to_owned(), may, classes, until })
     }
 }
 
@@ -279,6 +304,12 @@ fn token_view(created: Result<(String, OperatorToken), AskError>) -> Result<Toke
     Ok(TokenView { token, name, may: may.unwrap_or_default(), classes, until })
 }
 
+fn warn_if_shortened(cx: &Context, lifetime: Duration) {
+    if lifetime > Certificates::TOKEN_LIFE_MAX {
+        cx.warn(format!("a token is valid for at most 30d, so {} is shortened to 30d", TimeSpan(lifetime)));
+    }
+}
+
 impl ApiOperation for CreateToken {
     const SPEC: Spec = Spec::post("create_token", "token/create", Admin).credential();
     type Response = TokenView;
@@ -292,6 +323,7 @@ impl ApiOperation for CreateToken {
     async fn run(self, cx: &Context) -> Result<TokenView, ApiError> {
         let permissions = permissions(*self.role, &self.classes)?;
         let lifetime = self.within.map_or(TOKEN_LIFETIME_DEFAULT, |within| within.0);
+        warn_if_shortened(cx, *lifetime);
         token_view(cx.client().await?.make_token_of(self.name.0, permissions, *lifetime).await)
     }
 }
@@ -307,5 +339,6 @@ pub async fn create_own_token(
     permissions: Option<Permissions>,
     lifetime: Duration,
 ) -> Result<TokenView, ApiError> {
+    warn_if_shortened(cx, lifetime);
     token_view(cx.client().await?.make_token(permissions, lifetime).await)
 }

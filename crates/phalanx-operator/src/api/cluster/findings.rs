@@ -1,6 +1,7 @@
 //! Diagnoses a cluster from the facts that its nodes report.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -9,10 +10,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use super::GetStatus;
+use super::orphans::orphaned_tasks;
+use crate::api::jobs::{JobSummary, ListJobs};
 use crate::api::{ApiOperation, Context, Spec};
 use crate::doctor::may_be_electing;
-use crate::forms::{ApiError, reasons};
-use crate::{Calls, Client, Facts, Finding, JobFacts, Liveness, Part, examine};
+use crate::forms::ApiError;
+use crate::{Calls, Client, Facts, Finding, JobFacts, JobLine, Liveness, Node, Part, examine};
 
 /// The maximum number of workers whose metrics are collected: enough to reveal a problem that affects all of
 /// them.
@@ -78,14 +82,18 @@ pub async fn gather(mut client: Client) -> Result<Facts, ApiError> {
         let is_live = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
         let members = control.members.iter().filter(|member| is_live(member.liveness));
         let controls: BTreeSet<NodeId> = members.map(|member| member.node.node.clone()).collect();
-        collect_metrics(&mut facts, &mut client, &controls).await?;
-        let jobs = client.jobs().await?;
-        let mut waits = reasons(&mut client, &jobs).await?;
-        facts.jobs = jobs
-            .into_iter()
-            .map(|job| (waits.remove(&job.name), job))
-            .map(|(why, job)| JobFacts::new(job, why))
-            .collect();
+        let nodes = client.nodes().await?.nodes;
+        collect_metrics(&mut facts, &client.calls().await?, &controls, &nodes).await;
+        let cx = Context::new(client.another().await?, Arc::default());
+        // A diagnosis must not wait for a quorum.
+        let jobs = cx.invoke(ListJobs { stale: true, ..ListJobs::default() }).await?;
+        facts.jobs = jobs.into_iter().filter_map(job_facts).collect();
+        let view = cx.invoke(GetStatus {}).await?;
+        facts.is_on_gossip = view.gossip_backend;
+        // With gossiped records or a rival group, another control node may have jobs that this one lacks.
+        if !view.gossip_backend && view.cluster_state.is_some_and(|state| state.rivals.is_empty()) {
+            facts.orphaned_tasks = orphaned_tasks(&cx, &facts, &nodes).await?;
+        }
         // An older node closes the connection on this request.
         facts.missing = client.missing().await?.unwrap_or_default();
         client = client.another().await?;
@@ -95,19 +103,19 @@ pub async fn gather(mut client: Client) -> Result<Facts, ApiError> {
     Ok(facts)
 }
 
+fn job_facts(job: JobSummary) -> Option<JobFacts> {
+    let JobSummary { name, status, running, desired, class, version, waits } = job;
+    Some(JobFacts::new(JobLine { name: name.parse().ok()?, version, class, desired, running, status }, waits))
+}
+
 /// Collects the metrics of the control nodes and of the first `WORKERS_MAX` workers, and the orphaned data
 /// sets.
-async fn collect_metrics(
-    facts: &mut Facts,
-    client: &mut Client,
-    controls: &BTreeSet<NodeId>,
-) -> Result<(), ApiError> {
-    let calls = client.calls().await?;
-    let nodes = client.nodes().await?.nodes.into_iter().map(|node| node.node);
+async fn collect_metrics(facts: &mut Facts, calls: &Calls, controls: &BTreeSet<NodeId>, nodes: &[Node]) {
+    let nodes = nodes.iter().map(|node| node.node.clone());
     let workers = nodes.filter(|node| !controls.contains(node)).take(WORKERS_MAX);
     let nodes: Vec<NodeId> = controls.iter().cloned().chain(workers).collect();
     let mut responses =
-        stream::iter(nodes).map(|node| query_metrics(&calls, node)).buffer_unordered(CONCURRENCY_MAX);
+        stream::iter(nodes).map(|node| query_metrics(calls, node)).buffer_unordered(CONCURRENCY_MAX);
     while let Some((node, response)) = responses.next().await {
         match response {
             Some(metrics) => drop(facts.metrics.insert(node, metrics)),
@@ -117,13 +125,12 @@ async fn collect_metrics(
             None => {}
         }
     }
-    wait_for_election(facts, &calls, controls).await;
+    wait_for_election(facts, calls, controls).await;
     // Ignore failures: an older node does not support this request, and other findings cover a node that does
     // not respond.
     if let Ok(Ok(orphans)) = tokio::time::timeout(QUERY_TIMEOUT, calls.orphaned_data_sets()).await {
         facts.orphaned_sets = orphans.into_iter().map(|orphan| orphan.set).collect();
     }
-    Ok(())
 }
 
 /// Refreshes the metrics of the control nodes until the cluster state has a leader, or `ELECTION_TIMEOUT`

@@ -1,6 +1,7 @@
 //! Operations on the cluster as a whole: its status, its membership, and broadcasts.
 
 mod findings;
+mod orphans;
 mod status;
 
 use std::time::Duration;

@@ -21,7 +21,13 @@ impl ApiOperation for GetStatus {
         let mut client = cx.client().await?;
         let status = client.status().await?;
         let cluster_state = cx.control().ok().map(ClusterStateView::local);
-        Ok(StatusView { cluster_state, ..StatusView::new(&status, &client.notices().await?) })
+        let gossip_backend = cx.control().is_ok_and(|control| {
+            let records = control.records().status();
+            let records = records.borrow();
+            // A node that is still starting has not learned the versions of the others.
+            status.ready && records.has_settled && !records.is_on_raft
+        });
+        Ok(StatusView { cluster_state, gossip_backend, ..StatusView::new(&status, &client.notices().await?) })
     }
 }
 
@@ -57,6 +63,10 @@ pub struct StatusView {
     /// control node that is too old to have one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_state: Option<ClusterStateView>,
+    /// Present and true while a control node runs an older version, or this node has not finished its switch to
+    /// Raft. Changes of jobs and other records are then gossiped, and not yet durable on a quorum.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub gossip_backend: bool,
     #[serde(flatten)]
     pub control: Option<ControlView>,
     #[serde(flatten)]
@@ -157,6 +167,7 @@ impl StatusView {
             explanation: status.explanation.clone(),
             notices: notices.iter().map(notice).collect(),
             cluster_state: None,
+            gossip_backend: false,
             control,
             worker,
         }

@@ -47,6 +47,10 @@ impl ApiOperation for ListData {
     const SPEC: Spec = Spec::get("list_data", "data").in_caller();
     type Response = Vec<DataRow>;
 
+    fn uses_records(&self) -> bool {
+        self.place.is_none()
+    }
+
     async fn run(self, cx: &Context) -> Result<Vec<DataRow>, ApiError> {
         let calls = cx.calls().await?;
         let Some(place) = &self.place else {

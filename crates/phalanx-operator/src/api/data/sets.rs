@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use phalanx::OperatorRole::Run;
-use phalanx::{Metric, NodeId, Selector};
+use phalanx::{Metric, NodeId, Selector, SetChangeError};
 use phalanx_data::{Policy, SetName};
 use phalanx_placement::LabelPath;
 use schemars::JsonSchema;
@@ -67,6 +67,17 @@ impl ApiOperation for CreateDataSet {
     }
 
     async fn run(self, cx: &Context) -> Result<DataSetView, ApiError> {
+        if let (true, Ok(control)) = (self.change, cx.control()) {
+            // Reject invalid settings here, where the error keeps its category.
+            let sets = control.data_sets();
+            self.applied_to(sets.known(&self.set).map(|known| known.policy.clone()).unwrap_or_default())?;
+            let change = |current: Option<Policy>| {
+                let policy = self.applied_to(current.unwrap_or_default());
+                policy.map_err(|error| SetChangeError::NotWritten(error.message))
+            };
+            let policy = sets.change(&self.set, change).await.map_err(ApiError::failed)?;
+            return Ok(DataSetView::new(&self.set, &policy));
+        }
         let calls = cx.calls().await?;
         let sets = if self.change { calls.data_sets().await? } else { Vec::new() };
         let current = sets.into_iter().find(|(set, _)| *set == *self.set);

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::{Context, Notice, Spec, State, operations};
+use super::{Context, Input, Notice, Spec, State, UNROUTED, operations};
 use crate::caller::Caller;
 use crate::channel::Channel;
 use crate::client::Target;
@@ -58,7 +58,8 @@ pub(super) async fn send(
         parameters.retain(|_, value| !is_default(value));
     }
     let trace = cx.trace.map(|trace| trace.to_string());
-    let envelope = Envelope { name: spec.name.to_owned(), parameters: parameters.to_string(), trace };
+    let body = if matches!(spec.input, Input::Bytes(_)) { cx.body() } else { Bytes::new() };
+    let envelope = Envelope { name: spec.name.to_owned(), parameters: parameters.to_string(), trace, body };
     let mut client = cx.client().await?;
     let mut reply = match client.request_v2(&RequestV2::Operation(envelope)).await {
         Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => return Ok(None),
@@ -108,7 +109,9 @@ async fn serve(
     channel: &mut Channel,
 ) -> io::Result<bool> {
     let Ok(RequestV2::Operation(envelope)) = RequestV2::decode(message) else { return Ok(false) };
-    let entry = operations().find(|entry| entry.spec.name == envelope.name && entry.spec.runs_in_node);
+    let entry = operations()
+        .chain(UNROUTED)
+        .find(|entry| entry.spec.name == envelope.name && entry.spec.runs_in_node);
     let Some(entry) = entry.filter(|_| service.node.wire_max() >= WireRange::SUPPORTED.max) else {
         return Ok(false);
     };
@@ -116,6 +119,7 @@ async fn serve(
     let target = Target::InProcess(Box::new(service.clone()), caller.clone());
     let cx = Context::of(target, state.clone())
         .with_trace(envelope.trace.and_then(|trace| trace.parse().ok()))
+        .with_body(envelope.body)
         .with_notices(move |notice| drop(sender.try_send(notice)));
     let mut running = std::pin::pin!(async {
         (entry.invoke)(cx, serde_json::from_str(&envelope.parameters).map_err(ApiError::usage)?).await

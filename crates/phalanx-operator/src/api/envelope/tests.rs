@@ -118,6 +118,18 @@ async fn a_drain_runs_in_the_client_only_if_the_node_is_older() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_whose_control_node_is_gone_is_resumed() {
+    let node = Node::start(WireRange::SUPPORTED.max).await;
+    let (name, drains) = (node.control.id(), node.control.worker_drains());
+    let worker = node.control.worker(name);
+    worker.drain().await.unwrap();
+    let generation = worker.info().await.unwrap().boot.generation;
+    drains.begin(name, generation, &"gone".parse().unwrap(), 0, Some(0)).await.unwrap();
+    test_kit::until("the drain has ended", async || drains.get(name).unwrap().runner.is_none()).await;
+    assert_eq!(worker.info().await.unwrap().status, phalanx::NodeStatus::Stopped);
+}
+
 #[tokio::test]
 async fn a_response_may_be_larger_than_a_reply() {
     let directory = tempfile::tempdir().unwrap();

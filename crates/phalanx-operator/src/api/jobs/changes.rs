@@ -6,10 +6,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::file::{FILE_BYTES_MAX, spec_in_body};
-use crate::JobDetails;
+use super::{check_version, not_found};
 use crate::api::{ApiOperation, Context, Method, Requirement, Spec, Text};
 use crate::forms::ApiError;
 use crate::job::change_failure;
+use crate::{Failure, FailureKind, JobDetails, REQUEST_BYTES_MAX};
 
 /// The versions of a job after a change.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -18,18 +19,59 @@ pub struct JobVersion {
     pub version: u64,
     /// The version that last replaced the job's tasks.
     pub task_version: u64,
+    /// Whether the job already had the requested definition, and has therefore kept its version.
+    #[serde(default)]
+    pub unchanged: bool,
+    /// After a rollback, the version whose definition was restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored: Option<u64>,
 }
 
 impl From<JobSpec> for JobVersion {
     fn from(spec: JobSpec) -> Self {
-        Self { name: spec.name.to_string(), version: spec.version, task_version: spec.task_version }
+        let JobSpec { name, version, task_version, .. } = spec;
+        Self { name: name.to_string(), version, task_version, unchanged: false, restored: None }
     }
+}
+
+/// Replaces a job's spec with the result of `edit`, atomically. Fails if the operation runs in the caller.
+pub(super) async fn edit_in_node(
+    cx: &Context,
+    name: &JobName,
+    mut edit: impl FnMut(Option<&JobSpec>) -> Result<JobSpec, Failure> + Send,
+) -> Result<JobVersion, ApiError> {
+    let (control, caller) = cx.control_and_caller()?;
+    let mut replaced = None;
+    let edited = caller.edit_job(control, name, |current| {
+        replaced = current.map(|spec| spec.version);
+        edit(current)
+    });
+    let spec = edited.await?;
+    Ok(JobVersion { unchanged: replaced == Some(spec.version), ..spec.into() })
+}
+
+/// Modifies an existing job. With a node older than 0.1.13, this can overwrite a concurrent change.
+async fn modify(
+    cx: &Context,
+    name: &JobName,
+    change: impl Fn(JobSpec) -> Result<JobSpec, Failure> + Send + Sync,
+) -> Result<JobVersion, ApiError> {
+    if cx.is_in_node() {
+        return edit_in_node(cx, name, |current| change(current.ok_or_else(|| not_found(name))?.clone()))
+            .await;
+    }
+    let mut client = cx.client().await?;
+    let spec = change(client.job(name.clone()).await?.spec)?;
+    Ok(client.apply_job(spec).await?.into())
 }
 
 /// Create or update a job. The request body is a job file, as for `phalanx job apply`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ApplyJob {}
+pub struct ApplyJob {
+    /// Refuse the change unless the job is at this version. 0 means that the job must not exist.
+    pub if_version: Option<u64>,
+}
 
 impl ApiOperation for ApplyJob {
     const SPEC: Spec = Spec::new("apply_job", Method::Put, "job", Run).with_body(FILE_BYTES_MAX);
@@ -37,7 +79,46 @@ impl ApiOperation for ApplyJob {
 
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
         let spec = spec_in_body(cx)?;
-        Ok(cx.client().await?.apply_job(spec).await?.into())
+        let body = postcard::to_stdvec(&spec).map_err(ApiError::failed)?;
+        let write = WriteJob { name: Text(spec.name), class: spec.class.name, if_version: self.if_version };
+        cx.clone().with_body(body.into()).invoke(write).await
+    }
+}
+
+/// The part of [`ApplyJob`] that runs in the node. The body is the encoded spec and not the file, because the node
+/// may be built without the driver that the file names.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(in crate::api) struct WriteJob {
+    name: Text<JobName>,
+    class: String,
+    if_version: Option<u64>,
+}
+
+impl ApiOperation for WriteJob {
+    const SPEC: Spec = Spec::new("write_job", Method::Put, "job", Run)
+        .audited_as("apply_job")
+        .with_body(REQUEST_BYTES_MAX)
+        .in_node();
+    type Response = JobVersion;
+
+    fn permission(&self) -> Requirement {
+        Requirement::JobAndClass(self.name.0.clone(), self.class.clone())
+    }
+
+    fn subject(&self) -> String {
+        self.name.to_string()
+    }
+
+    async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
+        let spec: JobSpec = postcard::from_bytes(&cx.body()).map_err(ApiError::usage)?;
+        if !cx.is_in_node() && self.if_version.is_none() {
+            return Ok(cx.client().await?.apply_job(spec).await?.into());
+        }
+        edit_in_node(cx, &self.name, |current| {
+            check_version(&self.name, current, self.if_version).map(|()| spec.clone())
+        })
+        .await
     }
 }
 
@@ -64,15 +145,17 @@ impl ApiOperation for ScaleJob {
     }
 
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
-        let mut client = cx.client().await?;
-        let spec = client.job(self.name.0).await?.spec;
-        if spec.count == Count::PerNode {
-            return Err(ApiError::failed(format!(
-                "cannot scale {}: it is a per-node job; apply it with a numeric count instead",
-                spec.name
-            )));
-        }
-        Ok(client.apply_job(JobSpec { count: Count::Exactly(self.to), ..spec }).await?.into())
+        modify(cx, &self.name, |spec| {
+            if spec.count == Count::PerNode {
+                let problem = "it is a per-node job; apply it with a numeric count instead";
+                return Err(Failure::new(
+                    FailureKind::Refused,
+                    format!("cannot scale {}: {problem}", spec.name),
+                ));
+            }
+            Ok(JobSpec { count: Count::Exactly(self.to), ..spec })
+        })
+        .await
     }
 }
 
@@ -97,9 +180,7 @@ impl ApiOperation for StopJob {
     }
 
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
-        let mut client = cx.client().await?;
-        let spec = client.job(self.name.0).await?.spec;
-        Ok(client.apply_job(JobSpec { stopped: true, ..spec }).await?.into())
+        modify(cx, &self.name, |spec| Ok(JobSpec { stopped: true, ..spec })).await
     }
 }
 
@@ -124,14 +205,13 @@ impl ApiOperation for StartJob {
     }
 
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
-        let mut client = cx.client().await?;
-        let JobDetails { spec, instances, more, .. } = client.job(self.name.0).await?;
+        let JobDetails { spec, instances, more, .. } = cx.client().await?.job(self.name.0).await?;
         let may_have_failed = more > 0 || instances.iter().any(|record| record.has_failed(&spec));
         if may_have_failed && !spec.stopped {
             let retried = restarting_node(cx)?.jobs().retry(&spec.name).await;
             return Ok(retried.map_err(|error| change_failure(&error))?.into());
         }
-        Ok(client.apply_job(JobSpec { stopped: false, ..spec }).await?.into())
+        modify(cx, &spec.name, |spec| Ok(JobSpec { stopped: false, ..spec })).await
     }
 }
 

@@ -7,7 +7,7 @@ use phalanx_base::saved_text;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::toml_table;
+use super::{check_version, toml_table};
 use crate::api::{ApiOperation, Context, Spec, Text};
 use crate::forms::{ApiError, Size, file_of, is_redacted, job_of};
 use crate::{AskError, FailureKind};
@@ -77,7 +77,10 @@ impl ApiOperation for ShowJob {
 /// Compare the job file in the request body with the current job, without changing anything.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct DiffJob {}
+pub struct DiffJob {
+    /// Fail unless the job is at this version. 0 means that the job must not exist.
+    pub if_version: Option<u64>,
+}
 
 /// The effect that applying a job file would have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -88,6 +91,7 @@ pub enum JobEffect {
     Update,
     Start,
     Replace,
+    Resume,
     Unknown,
 }
 
@@ -95,6 +99,7 @@ pub enum JobEffect {
 pub struct JobDiff {
     pub name: String,
     /// `update` keeps the tasks running, `start` starts a stopped job, and `replace` is a rolling update.
+    /// `resume` means that the job is unchanged, but its paused update would resume.
     /// `unknown` means that the effect depends on a task definition that the operator may not see.
     pub change: JobEffect,
     /// The current job as a normalized job file. Empty if the job does not exist.
@@ -113,9 +118,15 @@ impl ApiOperation for DiffJob {
         let new = spec_in_body(cx)?;
         let current = match cx.client().await?.job(new.name.clone()).await {
             Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => None,
-            details => Some(details?.spec),
+            details => Some(details?),
         };
-        Ok(JobDiff::new(current.as_ref(), new))
+        let spec = current.as_ref().map(|job| &job.spec);
+        check_version(&new.name, spec, self.if_version)?;
+        let mut diff = JobDiff::new(spec, new);
+        if diff.change == JobEffect::None && current.is_some_and(|job| job.status == "paused") {
+            diff.change = JobEffect::Resume;
+        }
+        Ok(diff)
     }
 }
 

@@ -2,36 +2,41 @@
 
 mod changes;
 mod file;
+mod history;
 mod toml_file;
 mod views;
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use phalanx::{CallOptions, InstanceRecord, JobChangeError, JobName, Jobs, UpdateState};
+use phalanx::{CallOptions, InstanceRecord, JobChangeError, JobName, JobSpec, Jobs, UpdateState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::changes::WriteJob;
 pub use self::changes::{ApplyJob, JobVersion, RemoveJob, RestartJob, ScaleJob, StartJob, StopJob};
 pub use self::file::{DiffJob, FILE_BYTES_MAX, JobDiff, JobEffect, ShowJob, parse_job_file};
+pub use self::history::{GetJobHistory, JobHistoryEntry, RollBackJob};
 pub use self::toml_file::toml_table;
 pub use self::views::{HealthCheckView, JobCount, JobDescription, JobInstance, JobSummary, RunTimes};
 use super::{ApiOperation, Context, Entry, Notice, Spec, Text};
 use crate::forms::{ApiError, reason, reasons};
 use crate::job::change_failure;
-use crate::{Calls, JobLine};
+use crate::{Calls, Failure, FailureKind, JobLine};
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListJobs>(),
     Entry::of::<DescribeJob>(),
     Entry::of::<GetJobUpdate>(),
     Entry::of::<ShowJob>(),
+    Entry::of::<GetJobHistory>(),
     Entry::of::<DiffJob>(),
     Entry::of::<ApplyJob>(),
     Entry::of::<ScaleJob>(),
     Entry::of::<StopJob>(),
     Entry::of::<StartJob>(),
     Entry::of::<RestartJob>(),
+    Entry::of::<RollBackJob>(),
     Entry::of::<RemoveJob>(),
 ];
 
@@ -40,6 +45,48 @@ const QUERIES_MAX: usize = 64;
 
 /// The timeout for querying one worker, so that an unreachable one does not delay the result.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+fn not_found(name: &JobName) -> Failure {
+    change_failure(&JobChangeError::NotFound(name.clone()))
+}
+
+/// The reason for the status `unknown` in a stale read.
+const STALE_REASON: &str = "this control node has no quorum, so it does not know which tasks are running";
+
+/// Brings the node's copy of the records up to date, or else marks the response as stale and returns true. An
+/// operation whose result depends on that calls this, and opts out of the dispatch's refresh.
+async fn refresh_or_mark_stale(cx: &Context) -> bool {
+    let Ok(control) = cx.control() else { return false };
+    let is_stale = !control.records().refresh().await;
+    if is_stale {
+        cx.notify(Notice::Stale);
+    }
+    is_stale
+}
+
+/// Returns whether a job's status describes running tasks, which a stale copy cannot know.
+fn depends_on_tasks(status: &str) -> bool {
+    !matches!(status, "complete" | "failed" | "stopped" | "removing")
+}
+
+/// Returns whether two specs differ at most in their versions.
+fn is_same_definition(a: &JobSpec, b: &JobSpec) -> bool {
+    *a == JobSpec { version: a.version, task_version: a.task_version, ..b.clone() }
+}
+
+/// Checks the condition `if_version`, in which 0 stands for a job that does not exist.
+fn check_version(name: &JobName, current: Option<&JobSpec>, expected: Option<u64>) -> Result<(), Failure> {
+    let problem = match (current.map_or(0, |spec| spec.version), expected) {
+        (_, None) => return Ok(()),
+        (version, Some(expected)) if version == expected => return Ok(()),
+        (0, Some(expected)) => format!("does not exist, but version {expected} was expected"),
+        (version, Some(0)) => format!("already exists, at version {version}"),
+        (version, Some(expected)) => {
+            format!("is at version {version}, not {expected}; see `phalanx job history {name}`")
+        }
+    };
+    Err(Failure::new(FailureKind::Refused, format!("nothing was changed: job {name} {problem}")))
+}
 
 /// List the jobs of the cluster, sorted by name.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -53,15 +100,25 @@ pub struct ListJobs {
     pub after: Option<Text<JobName>>,
     /// The number of rows per page. Defaults to 100, and is at most 1000.
     pub limit: Option<usize>,
+    /// Answer from the node's own copy at once, without asking the leader for later changes.
+    #[serde(default)]
+    pub stale: bool,
 }
 
 impl ApiOperation for ListJobs {
     const SPEC: Spec = Spec::get("list_jobs", "jobs");
     type Response = Vec<JobSummary>;
 
+    fn uses_records(&self) -> bool {
+        false
+    }
+
     async fn run(self, cx: &Context) -> Result<Vec<JobSummary>, ApiError> {
+        let is_stale = !self.stale && refresh_or_mark_stale(cx).await;
         let mut client = cx.client().await?;
         let mut jobs = client.jobs().await?;
+        let is_unknown = |job: &JobLine| is_stale && depends_on_tasks(&job.status);
+        jobs.iter_mut().filter(|job| is_unknown(job)).for_each(|job| job.status = "unknown".to_owned());
         jobs.retain(|job| {
             self.status.as_ref().is_none_or(|status| *status == job.status)
                 && self.class.as_ref().is_none_or(|class| *class == job.class)
@@ -72,7 +129,9 @@ impl ApiOperation for ListJobs {
         jobs.truncate(limit);
         let next = jobs.last().filter(|_| has_more).map(|last| last.name.to_string());
         cx.notify(Notice::Page { total, next });
-        let mut waits = reasons(&mut client, &jobs).await?;
+        let (unknown, known): (Vec<&JobLine>, Vec<&JobLine>) = jobs.iter().partition(|job| is_unknown(job));
+        let mut waits = reasons(&mut client, known).await?;
+        waits.extend(unknown.into_iter().map(|job| (job.name.clone(), STALE_REASON.to_owned())));
         Ok(jobs.iter().map(|job: &JobLine| JobSummary::new(job, waits.remove(&job.name))).collect())
     }
 }
@@ -89,10 +148,20 @@ impl ApiOperation for DescribeJob {
     const SPEC: Spec = Spec::get("describe_job", "job");
     type Response = JobDescription;
 
+    fn uses_records(&self) -> bool {
+        false
+    }
+
     async fn run(self, cx: &Context) -> Result<JobDescription, ApiError> {
+        let is_stale = refresh_or_mark_stale(cx).await;
         let mut client = cx.client().await?;
-        let details = client.job(self.name.0).await?;
-        let waits = reason(&mut client, &details).await?;
+        let mut details = client.job(self.name.0).await?;
+        let waits = if is_stale && depends_on_tasks(&details.status) {
+            details.status = "unknown".to_owned();
+            Some(STALE_REASON.to_owned())
+        } else {
+            reason(&mut client, &details).await?
+        };
         let run_times = run_times(&cx.calls().await?, &details.instances).await;
         Ok(JobDescription::new(&details, &run_times, waits))
     }
@@ -134,7 +203,7 @@ impl ApiOperation for GetJobUpdate {
     async fn run(self, cx: &Context) -> Result<JobUpdate, ApiError> {
         let jobs = cx.control()?.jobs();
         let job = jobs.job(&self.name).await;
-        let job = job.ok_or_else(|| change_failure(&JobChangeError::NotFound(self.name.0)))?;
+        let job = job.ok_or_else(|| not_found(&self.name))?;
         Ok(match jobs.update_state(&job).await {
             Some(UpdateState::Paused { reason }) => {
                 JobUpdate { in_progress: true, pause_reason: Some(reason) }
@@ -143,3 +212,6 @@ impl ApiOperation for GetJobUpdate {
         })
     }
 }
+
+#[cfg(all(test, feature = "process"))]
+mod tests;

@@ -61,6 +61,24 @@ pub enum JobCount {
     Keyword(String),
 }
 
+impl From<Count> for JobCount {
+    fn from(count: Count) -> Self {
+        match count {
+            Count::Exactly(count) => Self::Number(count),
+            Count::PerNode => Self::Keyword("per-node".to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for JobCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Number(count) => count.fmt(f),
+            Self::Keyword(keyword) => keyword.fmt(f),
+        }
+    }
+}
+
 /// A health check, which has one of `command`, `port` and `http`.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct HealthCheckView {
@@ -154,10 +172,7 @@ impl JobDescription {
             task_version: spec.task_version,
             class: format!("{}/{}", spec.class.name, spec.class.version),
             program: program(spec),
-            count: match spec.count {
-                Count::Exactly(count) => JobCount::Number(count),
-                Count::PerNode => JobCount::Keyword("per-node".to_owned()),
-            },
+            count: spec.count.into(),
             r#where: spec.requirements.selector.of_labels().to_string(),
             health: health(spec),
             stopped: spec.stopped,

@@ -1,20 +1,22 @@
 //! Operations that drain or stop a worker. The work continues in the node after the response, so that its
-//! deadline does not depend on the client.
+//! deadline does not depend on the client. A persistent drain is recorded in the cluster state, so that another control
+//! node can resume it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use phalanx::OperatorRole::Admin;
-use phalanx::{JobSpec, NodeId};
+use phalanx::{Control, JobSpec, NodeId, Permissions, SystemWallClock, WallClock, WorkerHandle};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::api::drains::{Key, Progress};
 use crate::api::{ApiOperation, Context, Entry, Notice, Spec, Text};
 use crate::forms::leaving::{DrainKind, DrainProgress, Leaving, explain};
 use crate::forms::{ApiError, Code, TimeSpan, shown};
+use crate::{Door, Operated, Visitor};
 
 pub(in crate::api) const OPERATIONS: &[Entry] = &[
     Entry::of::<DrainNode>(),
@@ -24,6 +26,9 @@ pub(in crate::api) const OPERATIONS: &[Entry] = &[
 ];
 
 const DEADLINE: Duration = Duration::from_secs(600);
+
+/// How often a control node looks for drains that have lost their control node, or that were replaced.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns a parameter's duration, unless it is so long that adding it to the clock could overflow.
 fn bounded(name: &str, span: Option<Text<TimeSpan>>) -> Result<Option<Duration>, ApiError> {
@@ -48,7 +53,7 @@ pub struct DrainNode {
     pub force: bool,
     /// With force, the grace period for stopping the tasks. Defaults to 30s.
     pub grace: Option<Text<TimeSpan>>,
-    /// Keep the worker drained across restarts, until node/ready is called.
+    /// Keep the worker drained across restarts, until node/ready or node/forget is called.
     #[serde(default)]
     pub persist: bool,
 }
@@ -64,15 +69,160 @@ impl ApiOperation for DrainNode {
     async fn run(self, cx: &Context) -> Result<DrainProgress, ApiError> {
         let deadline = bounded("deadline", self.deadline)?.unwrap_or(DEADLINE);
         let force = self.force.then_some(bounded("grace", self.grace)?.unwrap_or(JobSpec::STOP_GRACE));
-        let kind = if self.persist { DrainKind::PersistRequested } else { DrainKind::UntilRestart };
-        let drain =
-            move |worker: Leaving<_>| async move { worker.with_kind(kind).drain(deadline, force).await };
+        let control = self.persist.then(|| cx.control().cloned()).transpose()?;
+        if let Some(control) = &control {
+            // Without a quorum, fail before the worker is changed.
+            control.records().catch_up().await.map_err(ApiError::failed)?;
+        }
+        let name = self.name.0.clone();
+        let drain = move |mut worker: Leaving<_>| async move {
+            let Some(control) = control else { return worker.drain(deadline, force).await };
+            let mut worker = worker.with_kind(DrainKind::Persistent);
+            // Drain first, because the host removes the record of a worker that accepts tasks.
+            let generation = worker.begin_drain().await?.generation;
+            let deadline_ms = now_ms().saturating_add(millis(deadline));
+            let drains = control.worker_drains();
+            drains.begin(&name, generation, control.id(), deadline_ms, force.map(millis)).await.map_err(
+                |error| {
+                    ApiError::failed(format!(
+                        "{name} is drained only until it restarts; repeat the command: {error}"
+                    ))
+                },
+            )?;
+            run_recorded(&control, &name, deadline_ms, Box::pin(worker.drain(deadline, force))).await
+        };
         let progress = start(cx, (self.name.0, false), drain).await?;
         if !cx.is_in_node() {
             cx.warn("this control node is too old to run the drain itself: keep this command running");
         }
         Ok(progress)
     }
+}
+
+fn now_ms() -> u64 {
+    SystemWallClock.unix_ms()
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Removes the record of a worker's drain, if there is one and the worker responds.
+pub(super) async fn remove_record(cx: &Context, worker: &WorkerHandle) -> Result<(), ApiError> {
+    let Ok(control) = cx.control() else { return Ok(()) };
+    let (records, drains) = (control.records(), control.worker_drains());
+    if drains.get(worker.id()).is_none() {
+        records.refresh().await;
+    }
+    if drains.get(worker.id()).is_some() {
+        // Without a quorum, fail before the call, which is slow to fail in a partition.
+        records
+            .catch_up()
+            .await
+            .map_err(|error| ApiError::failed(format!("nothing was changed: {error}")))?;
+        worker.info().await?;
+        drains.change(worker.id(), |_| None).await.map_err(ApiError::failed)?;
+    }
+    Ok(())
+}
+
+/// Runs `drain`, which is recorded with this node as its runner, and then records that it has ended.
+async fn run_recorded(
+    control: &Control,
+    worker: &NodeId,
+    deadline_ms: u64,
+    drain: impl Future<Output = Result<(), ApiError>>,
+) -> Result<(), ApiError> {
+    let drains = control.worker_drains();
+    let replaced = async {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            match drains.get(worker).and_then(|record| record.runner) {
+                Some(runner) if runner != *control.id() => return runner,
+                _ => {}
+            }
+        }
+    };
+    let outcome = tokio::select! {
+        biased;
+        outcome = drain => outcome,
+        runner = replaced => {
+            return Err(ApiError::failed(format!("the control node {runner} has taken over the drain of {worker}")));
+        }
+    };
+    let ended = drains.change(worker, |record| {
+        let mut record = record?;
+        record.runner.take_if(|runner| runner == control.id() && record.deadline_ms == deadline_ms);
+        Some(record)
+    });
+    if let Err(error) = ended.await {
+        tracing::debug!(%worker, %error, "cannot record the end of a drain; it will run again");
+    }
+    outcome
+}
+
+/// Resumes the recorded drains whose control node has restarted or is gone, until the future is dropped.
+pub async fn resume_drains(door: Door) {
+    let Operated::Control(control) = door.node() else { return };
+    let cx = door.context(&Visitor::new("drain", Permissions::new(Admin)));
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        for (worker, record) in control.worker_drains().list() {
+            let (Some(runner), Some(host)) = (&record.runner, control.location_of(&worker)) else { continue };
+            let is_orphaned = host == *control.id() && !control.cluster().borrow().is_alive(runner);
+            let key = (worker, false);
+            if (is_orphaned || runner == control.id())
+                && !cx.state.drains.is_running(&key)
+                && let Err(error) = resume(&cx, control, &key, runner).await
+            {
+                tracing::debug!(worker = %key.0, %error, "cannot resume a drain; will retry");
+            }
+        }
+    }
+}
+
+/// Takes over a drain if `former` is still its runner.
+async fn resume(cx: &Context, control: &Control, key: &Key, former: &NodeId) -> Result<(), ApiError> {
+    let (worker, drains) = (key.0.clone(), control.worker_drains());
+    let claimed = drains.change(&worker, |record| {
+        let mut record = record?;
+        if record.runner.as_ref() == Some(former) {
+            record.runner = Some(control.id().clone());
+        }
+        Some(record)
+    });
+    let claimed = claimed.await.map_err(ApiError::failed)?;
+    let Some(record) = claimed.filter(|record| record.runner.as_ref() == Some(control.id())) else {
+        return Ok(());
+    };
+    let (client, control) = (cx.client().await?, control.clone());
+    if cx.state.drains.is_running(key) {
+        return Ok(());
+    }
+    tracing::info!(%worker, %former, "resuming a drain");
+    let (sender, progress) = watch::channel(Progress::default());
+    let listener = sender.clone();
+    let work = async move {
+        let drain = async {
+            let mut leaving = Leaving::new(client, &worker, listener).await?.with_kind(DrainKind::Persistent);
+            let left = Duration::from_millis(record.deadline_ms.saturating_sub(now_ms()));
+            leaving.drain(left, record.force_grace_ms.map(Duration::from_millis)).await
+        };
+        run_recorded(&control, &worker, record.deadline_ms, Box::pin(drain)).await
+    };
+    cx.state.drains.spawn(key.clone(), progress, report_outcome(key.0.clone(), sender, work))
+}
+
+async fn report_outcome(
+    worker: NodeId,
+    progress: watch::Sender<Progress>,
+    work: impl Future<Output = Result<(), ApiError>>,
+) {
+    let outcome = work.await;
+    if let Err(error) = &outcome {
+        tracing::warn!(%worker, %error, "a drain or stop has failed");
+    }
+    progress.send_modify(|progress| progress.outcome = Some((Instant::now(), outcome)));
 }
 
 /// Start stopping a worker and its tasks. The operation continues after the response.
@@ -193,14 +343,7 @@ async fn start<Work: Future<Output = Result<(), ApiError>> + Send + 'static>(
 ) -> Result<DrainProgress, ApiError> {
     let (node, (sender, mut progress)) = (key.0.clone(), watch::channel(Progress::default()));
     let work = work(Leaving::new(cx.client().await?, &node, sender.clone()).await?);
-    let name = node.clone();
-    cx.state.drains.spawn(key, progress.clone(), async move {
-        let outcome = work.await;
-        if let Err(error) = &outcome {
-            tracing::warn!(worker = %name, %error, "a drain or stop has failed");
-        }
-        sender.send_modify(|progress| progress.outcome = Some((Instant::now(), outcome)));
-    })?;
+    cx.state.drains.spawn(key, progress.clone(), report_outcome(node.clone(), sender, Box::pin(work)))?;
     // An error means that the work was cancelled or replaced before its first report.
     drop(progress.wait_for(|progress| progress.count > 0 || progress.outcome.is_some()).await);
     let Progress { mut reports, outcome, .. } = progress.borrow().clone();

@@ -6,8 +6,9 @@ mod views;
 
 use std::ops::Bound;
 
+use futures_util::future::join;
 use phalanx::OperatorRole::Admin;
-use phalanx::{Labels, NodeId, Selector};
+use phalanx::{Control, Labels, NodeId, Selector, WorkerHandle};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -127,7 +128,9 @@ impl ApiOperation for ReadyNode {
     }
 
     async fn run(self, cx: &Context) -> Result<NodeStatusChange, ApiError> {
-        let status = cx.calls().await?.worker(&self.name.0).take_tasks().await?;
+        let worker = cx.calls().await?.worker(&self.name.0);
+        drain::remove_record(cx, &worker).await?;
+        let status = worker.take_tasks().await?;
         cx.state.drains.cancel(&self.name);
         Ok(NodeStatusChange { node: self.name.to_string(), status: word(status) })
     }
@@ -190,6 +193,10 @@ impl ApiOperation for LabelNode {
         self.name.to_string()
     }
 
+    fn uses_records(&self) -> bool {
+        self.reset || !self.until_restart
+    }
+
     async fn run(self, cx: &Context) -> Result<NodeLabels, ApiError> {
         let (node, name) = (self.name.to_string(), self.name.0);
         if self.reset {
@@ -200,22 +207,60 @@ impl ApiOperation for LabelNode {
             return Err(ApiError::usage("the parameter change is missing: add ?change=gpu, or ?reset=true"));
         }
         let worker = cx.calls().await?.worker(&name);
-        let labels =
-            self.change.iter().try_fold(worker.labels().await?, |labels, change| change.apply(labels));
-        let labels = labels.map_err(ApiError::usage)?;
-        if !self.until_restart {
-            // The label that marks a drain must not become permanent.
-            let mut permanent = labels.clone();
-            permanent.remove(Labels::DRAINING);
-            cx.client().await?.set_labels(name, Some(permanent)).await?;
+        let current = worker.labels().await?;
+        if let (false, Ok(control)) = (self.until_restart, cx.control()) {
+            let labels = change_atomically(control, &worker, &current, &self.change).await?;
+            return Ok(NodeLabels { node, labels: Some(Text(labels)), reset: None });
         }
-        // The worker's owner also applies the labels shortly. Setting them now makes the next request see them.
+        let labels = changed(current, &self.change).map_err(ApiError::usage)?;
+        if !self.until_restart {
+            cx.client().await?.set_labels(name, Some(without_drain(labels.clone()))).await?;
+        }
         worker.set_labels(labels.clone()).await?;
         Ok(NodeLabels { node, labels: Some(Text(labels)), reset: None })
     }
 }
 
-/// Forget a disconnected worker that will not return.
+fn changed(labels: Labels, changes: &[Text<LabelChange>]) -> Result<Labels, String> {
+    changes.iter().try_fold(labels, |labels, change| change.apply(labels))
+}
+
+/// Removes the label that marks a drain, which must not become permanent.
+fn without_drain(mut labels: Labels) -> Labels {
+    labels.remove(Labels::DRAINING);
+    labels
+}
+
+/// Applies `changes` to a worker's permanent labels, or to its `current` ones if it has none. Returns the
+/// worker's new labels, which include concurrent changes.
+async fn change_atomically(
+    control: &Control,
+    worker: &WorkerHandle,
+    current: &Labels,
+    changes: &[Text<LabelChange>],
+) -> Result<Labels, ApiError> {
+    let change = |stored: Option<Labels>| {
+        changed(stored.unwrap_or_else(|| current.clone()), changes).map(without_drain)
+    };
+    let stored = control.change_labels(worker.id(), change).await.map_err(ApiError::failed)?;
+    let mut stored = stored.map_err(ApiError::usage)?;
+    // The worker's owner also applies the labels shortly. Setting them now makes the next request see them.
+    loop {
+        let mut labels = stored.clone();
+        if let Some(drain) = current.item(Labels::DRAINING) {
+            labels.update(drain.clone()).map_err(ApiError::usage)?;
+        }
+        worker.set_labels(labels.clone()).await?;
+        // That call may have overwritten a later change.
+        control.records().refresh().await;
+        match control.labels_of(worker.id()).await {
+            Some(latest) if latest != stored => stored = latest,
+            _ => return Ok(labels),
+        }
+    }
+}
+
+/// Forget a disconnected worker that will not return, with its labels and its drain.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ForgetNode {
@@ -238,7 +283,21 @@ impl ApiOperation for ForgetNode {
     }
 
     async fn run(self, cx: &Context) -> Result<ForgottenNode, ApiError> {
-        cx.client().await?.forget(self.name.0.clone()).await?;
+        let (mut client, name) = (cx.client().await?, &self.name.0);
+        let is_current = async {
+            match cx.control() {
+                Ok(control) => control.records().refresh().await,
+                Err(_) => true,
+            }
+        };
+        let (forgotten, is_current) = join(client.forget(name.clone()), is_current).await;
+        forgotten?;
+        if !is_current {
+            cx.warn(format!(
+                "{name} keeps any permanent labels and persistent drain, because the cluster state has no quorum; \
+                 once it has one, run `phalanx node label {name} --reset`, and forget a drained worker again"
+            ));
+        }
         Ok(ForgottenNode { node: self.name.to_string(), forgotten: true })
     }
 }

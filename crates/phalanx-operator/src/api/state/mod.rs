@@ -1,14 +1,18 @@
 //! Operations on the cluster state that the control nodes replicate with Raft.
 
+pub mod snapshots;
+
 use phalanx::OperatorRole::Admin;
-use phalanx::{Control, NodeId, StateEntry, StateError, StateMode, StateStatus, Transaction};
+use phalanx::{
+    Control, JobSpec, Labels, NodeId, StateEntry, StateError, StateMode, StateStatus, Transaction,
+};
 use phalanx_consensus::RecoverError;
 use phalanx_consensus::internal::CONFLICTS;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{ApiOperation, Context, Entry, Method, Spec};
-use crate::forms::{ApiError, Code, hex, time};
+use crate::forms::{ApiError, Code, file_of, hex, time};
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<GetState>(),
@@ -16,6 +20,10 @@ pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<MergeState>(),
     Entry::of::<ListStateConflicts>(),
     Entry::of::<ClearStateConflicts>(),
+    Entry::of::<snapshots::SaveSnapshot>(),
+    Entry::of::<snapshots::ReadSnapshot>(),
+    Entry::of::<snapshots::StageSnapshot>(),
+    Entry::of::<snapshots::RestoreSnapshot>(),
 ];
 
 /// The maximum number of conflicts in one response.
@@ -125,8 +133,16 @@ impl ApiOperation for RecoverState {
     type Response = RecoveredState;
 
     async fn run(self, cx: &Context) -> Result<RecoveredState, ApiError> {
-        match cx.control()?.consensus().recover().await {
-            Ok(source) => Ok(RecoveredState { source: source.to_string() }),
+        match cx.control()?.recover().await {
+            Ok((source, removed)) => {
+                if !removed.is_empty() {
+                    cx.warn(format!(
+                        "removed the dead control nodes from the cluster: {}",
+                        names(&removed).join(", ")
+                    ));
+                }
+                Ok(RecoveredState { source: source.to_string() })
+            }
             Err(error @ RecoverError::Unavailable) => Err(ApiError::new(Code::Unreachable, error)),
             Err(error) => Err(ApiError::failed(error)),
         }
@@ -179,7 +195,8 @@ pub struct StateConflicts {
     pub remaining: usize,
 }
 
-/// A value that lost a merge: `value` if it is valid UTF-8, and otherwise `value_hex`.
+/// A value that lost a merge. `value` is a job as a job file, a node's labels, or any other value that is valid
+/// UTF-8. `value_hex` has the stored bytes if `value` is absent or incomplete.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct StateConflictView {
     /// The key that had the value. The keys of applications begin with `app/`.
@@ -195,13 +212,41 @@ impl StateConflictView {
     fn new(entry: &StateEntry) -> Self {
         let name = entry.key.strip_prefix(CONFLICTS).unwrap_or(&entry.key);
         let (unix_ms, key) = name.split_once('/').unwrap_or(("", name));
+        let (value, value_hex) = match decode_record(key, &entry.value) {
+            Some((text, is_complete)) => {
+                (Some(text), (!is_complete).then(|| snapshots::to_hex(&entry.value)))
+            }
+            None => (String::from_utf8(entry.value.to_vec()).ok(), hex(&entry.value)),
+        };
         Self {
             key: key.to_owned(),
             written: unix_ms.parse().ok().map(time),
             value_bytes: entry.value.len() as u64,
-            value: String::from_utf8(entry.value.to_vec()).ok(),
-            value_hex: hex(&entry.value),
+            value,
+            value_hex,
         }
+    }
+}
+
+/// The encoding of a value in `core/jobs/`.
+#[derive(Deserialize)]
+enum StoredJob {
+    Job(JobSpec),
+    Removing(JobSpec),
+}
+
+/// Returns a job or a node's labels as text, and whether that text is complete.
+fn decode_record(key: &str, value: &[u8]) -> Option<(String, bool)> {
+    match key.strip_prefix("core/")?.split_once('/')?.0 {
+        "jobs" => {
+            let (note, file) = match postcard::from_bytes(value).ok()? {
+                StoredJob::Job(spec) => ("", file_of(&spec)),
+                StoredJob::Removing(spec) => ("# This job was being removed.\n", file_of(&spec)),
+            };
+            Some((format!("{note}{}", file.text), file.is_whole))
+        }
+        "labels" => Some((postcard::from_bytes::<Labels>(value).ok()?.to_string(), true)),
+        _ => None,
     }
 }
 
@@ -211,7 +256,9 @@ impl ApiOperation for ListStateConflicts {
     type Response = StateConflicts;
 
     async fn run(self, cx: &Context) -> Result<StateConflicts, ApiError> {
-        let entries = cx.control()?.consensus().local_entries(CONFLICTS.to_owned()).await?;
+        let mut entries = cx.control()?.consensus().local_entries(CONFLICTS.to_owned()).await?;
+        // A zero byte begins the name of an object's child record, such as an instance of a job.
+        entries.retain(|entry| !entry.key.contains('\0'));
         let entries = entries.get(self.skip.unwrap_or(0)..).unwrap_or_default();
         let mut bytes = 0;
         let page = entries.iter().take(CONFLICTS_MAX).take_while(|entry| {
@@ -253,9 +300,8 @@ impl ApiOperation for ClearStateConflicts {
 impl From<StateError> for ApiError {
     fn from(error: StateError) -> Self {
         match error {
-            StateError::NoQuorum { .. } | StateError::Unknown | StateError::Stopped => {
-                Self::new(Code::Unreachable, error)
-            }
+            StateError::NoQuorum { .. } => Self::new(Code::NoQuorum, error),
+            StateError::Unknown | StateError::Stopped => Self::new(Code::Unreachable, error),
             _ => Self::failed(error),
         }
     }

@@ -2,10 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::io::Cursor;
 use std::sync::Arc;
 
 use phalanx::{Config, OperatorRole, Permissions, Secret, WireRange};
 
+use super::snapshots::{ReadSnapshot, RestoreSnapshot, SaveSnapshot, StageSnapshot, restore, save};
 use super::*;
 use crate::api::cluster::{GetStatus, ListFindings};
 use crate::{Client, Door, Server, Socket, Visitor};
@@ -30,6 +32,12 @@ async fn only_an_admin_repairs_the_state_or_reads_conflicts() {
             cx.invoke(MergeState {}).await.unwrap_err(),
             cx.invoke(ListStateConflicts { skip: None }).await.unwrap_err(),
             cx.invoke(ClearStateConflicts {}).await.unwrap_err(),
+            cx.invoke(SaveSnapshot { stale: true }).await.unwrap_err(),
+            cx.invoke(ReadSnapshot { cursor: "1".into() }).await.unwrap_err(),
+            cx.invoke(StageSnapshot { cursor: None, data_hex: String::new(), force: false })
+                .await
+                .unwrap_err(),
+            cx.invoke(RestoreSnapshot { cursor: "1".into() }).await.unwrap_err(),
         ];
         assert!(errors.iter().all(|error| error.code == Code::Denied), "{errors:?}");
     }
@@ -80,4 +88,89 @@ async fn status_of_an_older_node_omits_the_cluster_state() {
     let status = cx.invoke(GetStatus {}).await.unwrap();
     assert!(status.control.is_some() && status.cluster_state.is_none());
     assert!(cx.invoke(GetState {}).await.unwrap_err().message.contains("upgrade"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_snapshot_moves_through_a_socket_into_another_cluster() {
+    let builder = Control::builder("shop", Secret::random()).id("c1").listen("127.0.0.1:0");
+    let source = builder.config(Config::local()).start().await.unwrap();
+    for number in 0..3 {
+        source
+            .state()
+            .commit(Transaction::new().put(number.to_string(), vec![number; 600_000]))
+            .await
+            .unwrap();
+    }
+    let mut file = Vec::new();
+    let saved = save(&context(&source, Admin), false, &mut file).await.unwrap();
+    assert_eq!((saved.cluster.as_str(), saved.keys), ("shop", 3));
+
+    let control = start(WireRange::SUPPORTED.max).await;
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("media.sock");
+    let _server = Server::start(&control, Some(Socket::bind(path.clone()).await.unwrap()));
+    let cx = Context::new(Client::connect_socket(&path).await.unwrap(), Arc::default());
+    let refused = restore(&cx, false, Cursor::new(&file)).await.unwrap_err();
+    assert!(refused.message.contains("--force"), "{refused}");
+    assert!(restore(&cx, true, Cursor::new(&file)).await.unwrap().revision > saved.revision);
+    assert_eq!(control.state().get("2").await.unwrap().unwrap().value, vec![2; 600_000]);
+    assert_eq!(save(&cx, false, Vec::new()).await.unwrap().keys, 3);
+
+    for data_hex in ["7", "zz", "\u{e9}"] {
+        let stage = StageSnapshot { cursor: None, data_hex: data_hex.into(), force: false };
+        assert_eq!(cx.invoke(stage).await.unwrap_err().code, Code::Usage);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshots_are_refused_while_an_older_control_node_runs() {
+    let secret = Secret::random();
+    let builder =
+        |id| Control::builder("media", &secret).id(id).listen("127.0.0.1:0").config(Config::local());
+    let old = builder("old").speaking(WireRange::SUPPORTED.max - 1).start().await.unwrap();
+    let new = builder("new").peers([old.local_addr().to_string()]).start().await.unwrap();
+    let uses_gossip = async || !new.records().status().borrow().is_on_raft;
+    test_kit::until("the new node has met the old one", uses_gossip).await;
+    let cx = context(&new, Admin);
+    let errors = [
+        cx.invoke(SaveSnapshot { stale: true }).await.unwrap_err(),
+        cx.invoke(StageSnapshot { cursor: None, data_hex: String::new(), force: false }).await.unwrap_err(),
+    ];
+    assert!(errors.iter().all(|error| error.message.contains("upgraded")), "{errors:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn losing_jobs_and_labels_are_listed_once_as_text() {
+    let control = start(WireRange::SUPPORTED.max).await;
+    let (cx, consensus) = (context(&control, Admin), control.consensus());
+    let class = phalanx::Class { name: "own".into(), version: 1 };
+    let spec = JobSpec::new("web".parse().unwrap(), class, "task".into(), phalanx::Count::Exactly(7));
+    control.jobs().apply(spec).await.unwrap();
+    control.set_labels(control.id(), "gpu".parse().unwrap()).await.unwrap();
+    let mut losers = Transaction::new().put(format!("{CONFLICTS}1000/core/jobs/web\0child"), "lost");
+    for key in ["core/jobs/web", "core/labels/c1"] {
+        let stored = consensus.local_entry(key.to_owned()).await.unwrap().unwrap();
+        losers = losers.put(format!("{CONFLICTS}1000/{key}"), stored.value);
+    }
+    consensus.commit(losers).await.unwrap();
+
+    let listed = cx.invoke(ListStateConflicts { skip: None }).await.unwrap().conflicts;
+    let [job, labels] = &listed[..] else { panic!("{listed:?}") };
+    assert!(job.value.as_ref().unwrap().contains("count = 7"), "{job:?}");
+    assert!(job.value_hex.is_some(), "a job file cannot describe a task of this class");
+    assert_eq!((labels.value.as_deref(), &labels.value_hex), (Some("gpu"), &None));
+    assert_eq!(cx.invoke(ClearStateConflicts {}).await.unwrap().cleared, 2);
+    assert!(consensus.local_entries(CONFLICTS.to_owned()).await.unwrap().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_keeps_a_later_drain() {
+    let control = start(WireRange::SUPPORTED.max).await;
+    let (cx, drains) = (context(&control, Admin), control.worker_drains());
+    control.state().commit(Transaction::new().put("a", "b")).await.unwrap();
+    let (mut file, worker) = (Vec::new(), NodeId::new("w1").unwrap());
+    save(&cx, false, &mut file).await.unwrap();
+    drains.begin(&worker, phalanx::Generation::from_u64(1), control.id(), 0, None).await.unwrap();
+    restore(&cx, false, Cursor::new(&file)).await.unwrap();
+    assert!(drains.get(&worker).is_some());
 }

@@ -204,22 +204,16 @@ impl<L: Listener> Leaving<L> {
         Clearance::query(&self.client, &self.calls, &self.worker).await
     }
 
-    async fn begin_drain(&mut self) -> Result<(), ApiError> {
-        if self.worker.drain_as(self.kind).await?.is_some() {
-            return Ok(());
-        }
-        Err(ApiError::failed(format!(
-            "{} cannot persist a drain, so the drain was not started: it needs version 0.1.13 or later \
-             and a writable data-dir",
-            self.worker.id()
-        )))
+    /// Makes the worker refuse new tasks, and returns the run that it had just before.
+    pub(crate) async fn begin_drain(&mut self) -> Result<Boot, ApiError> {
+        let boot = self.worker.info().await?.boot;
+        self.worker.drain_as(self.kind).await?;
+        Ok(boot)
     }
 
     /// Drains the worker until it is safe to remove or the deadline has passed, and reports the progress.
     async fn wait_for_clearance(&mut self, deadline: Instant) -> Result<Clearance, ApiError> {
-        let mut state =
-            DrainState { boot: self.worker.info().await?.boot, reported: None, waits_for_data: false };
-        self.begin_drain().await?;
+        let mut state = DrainState { boot: self.begin_drain().await?, reported: None, waits_for_data: false };
         let mut seen_at = Instant::now();
         loop {
             match self.poll_drain(&mut state).await {

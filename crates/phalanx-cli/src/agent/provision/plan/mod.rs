@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use phalanx::NodeId;
@@ -16,9 +16,6 @@ const STARTS_MAX: usize = 4;
 
 /// Maximum number of workers that are drained concurrently.
 const DRAINS_MAX: usize = 32;
-
-/// Maximum number of machines tracked from the events of other control nodes.
-const FOLLOWED_MAX: usize = 100_000;
 
 /// Maximum number of problems that the node's provisioning notice describes.
 const PROBLEMS_MAX: usize = 3;
@@ -46,6 +43,8 @@ pub(super) struct Snapshot {
     pub(super) workers: BTreeMap<NodeId, WorkerSnapshot>,
     /// The provisioned workers that the cluster lists as missing, and whether each may hold replicas.
     pub(super) missing: BTreeMap<NodeId, bool>,
+    /// The machines that are recorded in the cluster state. Those that 0.1.12 started are not.
+    pub(super) recorded: BTreeSet<NodeId>,
     /// The number of job instances that are waiting for a worker.
     pub(super) waiting: usize,
     /// Whether the cluster has any data set.
@@ -112,27 +111,18 @@ impl Plan {
         }
     }
 
-    /// Restarts the timeout of every machine when this control node takes over provisioning. The node has not
-    /// been watching the workers until now, so the old timeouts are unreliable.
-    pub(super) fn handle_takeover(&mut self, now: Instant) {
-        for machine in self.machines.values_mut() {
-            machine.state = match machine.state {
-                State::Starting { .. } => State::Starting { since: now },
-                stopped @ State::Stopped { .. } => stopped,
-                _ => State::Lost { stop_at: now + LOST_MAX },
-            };
-        }
+    /// Returns whether a machine may exist and is this node's responsibility.
+    pub(super) fn may_exist(&self, worker: &NodeId) -> bool {
+        self.machines.get(worker).is_some_and(|machine| !matches!(machine.state, State::Stopped { .. }))
     }
 
-    /// Records a machine that another control node started. The machine is assumed to hold data replicas,
-    /// because it can receive replicas without this node noticing.
-    pub(super) fn handle_started_elsewhere(&mut self, now: Instant, worker: NodeId) {
-        if self.machines.len() < FOLLOWED_MAX {
-            self.machines.entry(worker).or_insert(Machine::new(State::Starting { since: now }, true));
-        }
+    /// Discards what this control node knew before it took over provisioning, because another node may have
+    /// stopped machines since. The next snapshot lists the machines again, with new timeouts.
+    pub(super) fn handle_takeover(&mut self) {
+        self.machines.retain(|_, machine| matches!(machine.state, State::Stopped { .. }));
     }
 
-    /// Stops tracking a machine that does not exist or is no longer this node's responsibility.
+    /// Stops tracking a machine that does not exist.
     pub(super) fn handle_removed(&mut self, worker: &NodeId) {
         self.machines.remove(worker);
     }
@@ -234,6 +224,10 @@ impl Plan {
         let connected = seen.workers.iter().map(|(worker, seen)| (worker, &seen.has_data));
         for (worker, has_data) in connected.chain(&seen.missing) {
             self.machines.entry(worker.clone()).or_insert(Machine::new(lost, *has_data));
+        }
+        // Another control node started these machines, and they may have received replicas since.
+        for worker in &seen.recorded {
+            self.machines.entry(worker.clone()).or_insert(Machine::new(State::Starting { since: now }, true));
         }
         let mut late = None;
         for (name, machine) in &mut self.machines {

@@ -76,6 +76,7 @@ impl World {
         match order {
             Order::Start(worker) => {
                 self.machines.insert(worker.clone());
+                self.snapshot.recorded.insert(worker.clone());
                 let seen = WorkerSnapshot {
                     is_idle: true,
                     is_cordoned: false,
@@ -99,11 +100,15 @@ impl World {
     fn stop(&mut self, worker: &NodeId) {
         self.stops += 1;
         if !self.stop_works {
-            return self.plan.handle_stop_failed(self.now, worker, "access denied");
+            self.plan.handle_stop_failed(self.now, worker, "access denied");
+        } else {
+            self.machines.remove(worker);
+            self.kill(worker);
+            self.plan.handle_stopped(self.now, worker);
         }
-        self.machines.remove(worker);
-        self.kill(worker);
-        self.plan.handle_stopped(self.now, worker);
+        if !self.plan.may_exist(worker) {
+            self.snapshot.recorded.remove(worker);
+        }
     }
 
     fn kill(&mut self, worker: &NodeId) {
@@ -280,13 +285,22 @@ fn drain_is_cancelled_by_new_work_failure_or_failover() {
 fn a_machine_that_another_control_node_started_is_taken_over() {
     let mut world = World::new(1, 1);
     world.machines.insert(worker(9));
-    world.plan.handle_started_elsewhere(world.now, worker(9));
-    world.now += 60 * MINUTE;
-    world.plan.handle_takeover(world.now);
+    world.snapshot.recorded.insert(worker(9));
+    world.plan.handle_takeover();
     world.run(9 * MINUTE);
     assert_eq!((world.started, world.stops), (0, 0));
     world.run(2 * MINUTE);
     assert_eq!(world.machines, [worker(1)].into());
+}
+
+#[test]
+fn a_takeover_drops_the_machines_that_another_control_node_stopped() {
+    let mut world = World::new(1, 1);
+    world.run(MINUTE);
+    (world.machines, world.snapshot) = Default::default();
+    world.plan.handle_takeover();
+    world.run(10 * MINUTE);
+    assert_eq!((world.started, world.stops), (2, 0));
 }
 
 #[test]

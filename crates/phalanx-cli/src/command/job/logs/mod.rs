@@ -18,7 +18,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, FormatArguments, RawArguments, print_json_while_read, print_line_while_read};
-use crate::target::Target;
+use crate::target::{Target, in_trace};
 use history::History;
 use lines::Lines;
 use tail::{Kind, LogEntry, LogEvent, Tail};
@@ -53,7 +53,8 @@ pub(crate) struct Logs {
 
 impl Logs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.client_and_calls().await?;
+        let mut client = self.target.connect_for_records().await?;
+        let calls = in_trace(client.calls().await?);
         let details = client.job(self.job.clone()).await?;
         let class = &details.spec.class;
         let kind = Kind::of(&class.name)

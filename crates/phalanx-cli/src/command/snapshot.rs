@@ -1,0 +1,103 @@
+//! `phalanx snapshot`: back up the cluster state to a file, and restore it.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use phalanx_operator::api::Context;
+use phalanx_operator::api::state::snapshots::{self, SnapshotFileView};
+
+use crate::exit::Failure;
+use crate::output::{FormatArguments, plural, print};
+use crate::target::Target;
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Save a consistent copy of the cluster state to a file
+    #[command(after_help = "\
+The file is not encrypted, and includes job specs and application data. Only its owner can read it. An existing \
+file is replaced once the new one is complete.
+Example: phalanx snapshot save backup.snap")]
+    Save {
+        /// The file to write
+        file: PathBuf,
+        /// Copy the connected node's replica without a quorum; it may lack acknowledged writes
+        #[arg(long)]
+        stale: bool,
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        format: FormatArguments,
+    },
+    /// Replace the cluster state with a snapshot
+    #[command(after_help = "\
+Verifies the file, and then replaces the state in one step. Changes since the snapshot are lost, and all locks \
+end. Current credentials, revocations and drains are kept, and so are the jobs and data sets that the snapshot \
+lacks.
+Example: phalanx snapshot restore backup.snap")]
+    Restore {
+        /// A file that `phalanx snapshot save` has written
+        file: PathBuf,
+        /// Accept a snapshot of a cluster with another name
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        format: FormatArguments,
+    },
+}
+
+impl Arguments {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        match self.command {
+            Command::Save { file, .. } if file.as_os_str() == "-" => Err(Failure::usage(
+                "a snapshot cannot be written to standard output; give the path of a file",
+            )),
+            Command::Save { file, stale, target, format } => {
+                let saved = save(&target.context().await?, stale, &file).await?;
+                format.print(&saved, |saved| print(&format!("saved {}\n", describe(saved))))
+            }
+            Command::Restore { file, force, target, format } => {
+                let opened = File::open(&file)
+                    .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
+                let restored = snapshots::restore(&target.context().await?, force, opened).await?;
+                format.print(&restored, |it| print(&format!("restored {}\n", describe(&it.snapshot))))
+            }
+        }
+    }
+}
+
+/// Downloads a snapshot to a private file beside `path`, and renames that file once it is synced.
+async fn save(cx: &Context, stale: bool, path: &Path) -> Result<SnapshotFileView, Failure> {
+    let failed = |error: io::Error| Failure::failed(format!("cannot write {}: {error}", path.display()));
+    // The rename would replace a device such as /dev/stdout.
+    if fs::symlink_metadata(path).is_ok_and(|existing| !existing.is_file()) {
+        return Err(Failure::usage(format!("{} is not a regular file; choose another path", path.display())));
+    }
+    let partial = std::path::absolute(path).map_err(failed)?;
+    let partial = partial.with_added_extension(format!("partial-{}", std::process::id()));
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).map_err(failed)?;
+    let publish = || {
+        file.sync_all()?;
+        fs::rename(&partial, path)?;
+        partial.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+    };
+    let saved = snapshots::save(cx, stale, &file).await.map_err(Failure::from);
+    saved.and_then(|saved| publish().map(|()| saved).map_err(failed)).inspect_err(|_| {
+        let _ = fs::remove_file(&partial);
+    })
+}
+
+fn describe(snapshot: &SnapshotFileView) -> String {
+    let SnapshotFileView { cluster, taken, revision, keys } = snapshot;
+    format!("{} of the cluster {cluster} at revision {revision}, taken {taken}", plural(*keys, "key"))
+}

@@ -1,0 +1,137 @@
+//! Finds the running tasks of jobs that no longer exist. Nothing supervises or stops such tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::{StreamExt, stream};
+use phalanx::{Instance, NodeId};
+
+use crate::api::jobs::ListJobs;
+use crate::api::{Context, Notice};
+use crate::forms::{ASKED_AT_ONCE_MAX, ApiError, asked, shown};
+use crate::{Calls, Facts, Node};
+
+/// Returns the job of each orphaned task, by the task's full name. Covers the workers whose metrics are in
+/// `facts`, and finds nothing without a quorum.
+pub(super) async fn orphaned_tasks(
+    cx: &Context,
+    facts: &Facts,
+    nodes: &[Node],
+) -> Result<BTreeMap<String, String>, ApiError> {
+    // Query no worker while the jobs account for all tasks.
+    let supervised: u64 = facts.jobs.iter().map(|facts| u64::from(facts.job.running)).sum();
+    if nodes.iter().map(|node| u64::from(node.tasks)).sum::<u64>() <= supervised {
+        return Ok(BTreeMap::new());
+    }
+    let busy = nodes.iter().filter(|node| node.tasks > 0 && facts.metrics.contains_key(&node.node));
+    let (calls, workers) = (cx.calls().await?, busy.map(|node| node.node.clone()).collect());
+    let jobs = facts.jobs.iter().map(|facts| facts.job.name.to_string()).collect();
+    let suspects = tasks_outside(&calls, workers, &jobs).await;
+    if suspects.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    // A job is recorded before its first task starts, and until its last task has ended. A task is therefore an
+    // orphan if it runs both before and after a linearizable read that lacks its job.
+    let Some(jobs) = current_jobs(cx).await? else { return Ok(BTreeMap::new()) };
+    let workers = suspects.keys().map(|(worker, _)| worker.clone()).collect();
+    let tasks = tasks_outside(&calls, workers, &jobs).await.into_iter();
+    Ok(tasks.filter(|(task, _)| suspects.contains_key(task)).map(|((_, task), job)| (task, job)).collect())
+}
+
+/// Returns the names of all jobs, or `None` if the node's copy may be stale.
+async fn current_jobs(cx: &Context) -> Result<Option<BTreeSet<String>>, ApiError> {
+    let is_stale = Arc::new(AtomicBool::new(false));
+    let flag = is_stale.clone();
+    let cx = cx.clone().with_notices(move |notice| {
+        flag.fetch_or(notice == Notice::Stale, Ordering::Relaxed);
+    });
+    let jobs = cx.invoke(ListJobs::default()).await?;
+    Ok((!is_stale.load(Ordering::Relaxed)).then(|| jobs.into_iter().map(|job| job.name).collect()))
+}
+
+/// Returns the job of each task that belongs to none of `jobs`, by worker and task name. Skips a worker that does
+/// not respond.
+async fn tasks_outside(
+    calls: &Calls,
+    workers: BTreeSet<NodeId>,
+    jobs: &BTreeSet<String>,
+) -> BTreeMap<(NodeId, String), String> {
+    let queries = stream::iter(workers).map(|node| {
+        let worker = asked(calls, &node);
+        async move { (node, worker.tasks().await.unwrap_or_default()) }
+    });
+    let (mut responses, mut found) = (queries.buffer_unordered(ASKED_AT_ONCE_MAX), BTreeMap::new());
+    while let Some((node, tasks)) = responses.next().await {
+        for task in tasks {
+            let instance = task.instance.filter(|instance| is_supervised(instance, &node));
+            if let Some(instance) = instance.filter(|instance| !jobs.contains(instance.job())) {
+                found.insert((node.clone(), shown(&node, &task.task)), instance.job().to_owned());
+            }
+        }
+    }
+    found
+}
+
+/// Returns whether an instance is named as a job's supervisor names it. An application that numbers its own
+/// attempts needs no job.
+fn is_supervised(instance: &Instance, worker: &NodeId) -> bool {
+    instance.name().starts_with('#') || instance.name() == worker.as_str()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+mod tests {
+    use phalanx::{
+        Config, Control, Count, JobHandler, Jobs, Nothing, OperatorRole, Permissions, Secret, Signal,
+        TaskContext, job_class,
+    };
+    use test_kit::until;
+
+    use super::*;
+    use crate::api::cluster::{ListFindings, gather};
+    use crate::{Door, Visitor};
+
+    job_class! { struct Idle = "idle", version 1 { task: () => () } }
+
+    impl JobHandler<Idle> for Idle {
+        async fn task(&self, cx: TaskContext<Idle>, (): ()) -> Result<(), Nothing> {
+            while cx.recv().await.is_some_and(|signal| !matches!(signal, Signal::Stop { .. })) {}
+            Ok(())
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_tasks_of_a_missing_job_are_reported() {
+        let builder = Control::builder("media", Secret::random()).id("c1").listen("127.0.0.1:0");
+        let control = builder.config(Config::local()).job::<Idle>(Idle).start().await.unwrap();
+        control.wait_ready().await.unwrap();
+        let cx = Door::new(&control).context(&Visitor::new("anna", Permissions::new(OperatorRole::Read)));
+        let spec = Jobs::spec::<Idle>("web".parse().unwrap(), &(), Count::Exactly(1)).unwrap();
+        control.jobs().apply(spec).await.unwrap();
+        let start = async |job, name| {
+            let worker = control.worker(control.id()).for_instance(Instance::new(job, name, 1).unwrap());
+            worker.start::<Idle>(()).await.unwrap()
+        };
+        let (orphan, _own) = (start("gone", "#0").await, start("own", "0").await);
+        until("all tasks run", async || control.tasks().await.tasks.len() == 3).await;
+
+        let reported = async || {
+            let mut findings = cx.invoke(ListFindings {}).await.unwrap();
+            findings.retain(|finding| finding.finding == "job-tasks-orphaned");
+            findings
+        };
+        until("the orphan is reported", async || !reported().await.is_empty()).await;
+        let (findings, name) = (reported().await, shown(control.id(), orphan.id()));
+        assert!(
+            matches!(&findings[..], [it] if it.about == ["gone"] && it.text.contains(&name)),
+            "{findings:?}"
+        );
+
+        // The first list of jobs may lack one that has just been created.
+        let facts = Facts { jobs: Vec::new(), ..gather(cx.client().await.unwrap()).await.unwrap() };
+        let nodes = cx.client().await.unwrap().nodes().await.unwrap().nodes;
+        let found = orphaned_tasks(&cx, &facts, &nodes).await.unwrap();
+        assert_eq!(found, [(name, "gone".to_owned())].into());
+    }
+}

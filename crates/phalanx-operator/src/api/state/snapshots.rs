@@ -1,0 +1,256 @@
+//! Operations that save the cluster state as a snapshot file and restore it, and the clients that drive them.
+
+use std::io::{self, Read, Seek, Write};
+
+use phalanx::Control;
+use phalanx::OperatorRole::Admin;
+use phalanx_consensus::internal::{RestoreRules, SnapshotDecoder, SnapshotError, SnapshotInfo};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::api::{ApiOperation, Context, Method, Spec};
+use crate::forms::{ApiError, Code, time};
+
+/// The keys whose current values a restore keeps, so that a revoked credential stays revoked, no
+/// provisioned machine is forgotten, and a drained worker stays drained.
+const KEPT: &[&str] =
+    &["core/passports/", "core/revocations/", "core/credentials/", "core/machines/", "core/drains/"];
+
+/// The objects whose records describe tasks or replicas that exist now, by prefix and noun. Older records would
+/// repeat finished work or lose replicas, and deleting an object would leave orphans.
+const LIVE: &[(&str, &str)] = &[("core/jobs/", "job"), ("core/data-sets/", "data set")];
+
+/// The size of an uploaded piece. In hexadecimal, it fits in one request.
+const PIECE_BYTES: usize = 31 << 10;
+
+/// Take a snapshot of the cluster state, and get the first piece of its file.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SaveSnapshot {
+    /// Copy the serving node's replica without a quorum. It may lack acknowledged writes.
+    #[serde(default)]
+    pub stale: bool,
+}
+
+/// Get the next piece of a snapshot file.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReadSnapshot {
+    /// The cursor of the previous piece.
+    pub cursor: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct SnapshotPiece {
+    pub data_hex: String,
+    /// The cursor for the next piece, if there is one. It is valid for one request to this node within a minute.
+    pub cursor: Option<String>,
+}
+
+/// Upload the next piece of a snapshot file for a restore. The cluster state does not change.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StageSnapshot {
+    /// The cursor of the previous piece. Omit it for the first piece.
+    pub cursor: Option<String>,
+    /// At most 31 KiB of the file.
+    pub data_hex: String,
+    /// Accept a snapshot of a cluster with another name. Only the first piece needs this.
+    #[serde(default)]
+    pub force: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct StagedSnapshot {
+    /// The cursor for the next piece or the restore. It is valid for one request to this node within a minute.
+    pub cursor: String,
+}
+
+/// Replace the cluster state with an uploaded snapshot file, atomically. All locks end. Current credentials,
+/// revocations and drains are kept, and so are the jobs and data sets that the snapshot lacks.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreSnapshot {
+    /// The cursor of the last piece.
+    pub cursor: String,
+}
+
+/// The description of a snapshot file.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct SnapshotFileView {
+    pub cluster: String,
+    /// When the snapshot was taken.
+    pub taken: String,
+    pub revision: u64,
+    pub keys: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct RestoredSnapshot {
+    pub snapshot: SnapshotFileView,
+    /// The revision of the restored keys.
+    pub revision: u64,
+}
+
+impl ApiOperation for SaveSnapshot {
+    const SPEC: Spec = Spec::post("save_snapshot", "state/snapshot", Admin);
+    type Response = SnapshotPiece;
+
+    async fn run(self, cx: &Context) -> Result<SnapshotPiece, ApiError> {
+        let control = upgraded(cx)?;
+        if !self.stale {
+            control.consensus().catch_up().await.map_err(|error| {
+                let ApiError { code, message } = error.into();
+                ApiError::new(code, format!("{message}; to save this node's replica as it is, pass --stale"))
+            })?;
+        } else if !control.records().status().borrow().is_known {
+            return Err(ApiError::failed(
+                "this node has no replica of the cluster state yet; connect to another control node",
+            ));
+        }
+        piece(control, control.consensus().start_save(control.cluster_name()).await?).await
+    }
+}
+
+impl ApiOperation for ReadSnapshot {
+    const SPEC: Spec = Spec::new("read_snapshot", Method::Get, "state/snapshot", Admin);
+    type Response = SnapshotPiece;
+
+    async fn run(self, cx: &Context) -> Result<SnapshotPiece, ApiError> {
+        piece(cx.control()?, parse_cursor(&self.cursor)?).await
+    }
+}
+
+impl ApiOperation for StageSnapshot {
+    const SPEC: Spec = Spec::post("stage_snapshot", "state/stage", Admin).with_json().unaudited();
+    type Response = StagedSnapshot;
+
+    async fn run(self, cx: &Context) -> Result<StagedSnapshot, ApiError> {
+        let (control, bytes) = (upgraded(cx)?, from_hex(&self.data_hex)?);
+        let consensus = control.consensus();
+        let cursor = match &self.cursor {
+            Some(cursor) => parse_cursor(cursor)?,
+            None => consensus.start_restore((!self.force).then(|| control.cluster_name().to_owned()))?,
+        };
+        Ok(StagedSnapshot { cursor: consensus.stage_snapshot(cursor, &bytes).await?.to_string() })
+    }
+}
+
+impl ApiOperation for RestoreSnapshot {
+    const SPEC: Spec = Spec::post("restore_snapshot", "state/restore", Admin);
+    type Response = RestoredSnapshot;
+
+    async fn run(self, cx: &Context) -> Result<RestoredSnapshot, ApiError> {
+        let consensus = upgraded(cx)?.consensus();
+        let rules = RestoreRules {
+            kept: KEPT.iter().map(|prefix| (*prefix).to_owned()).collect(),
+            live: LIVE.iter().map(|(prefix, _)| (*prefix).to_owned()).collect(),
+        };
+        let (info, revision) = consensus.finish_restore(parse_cursor(&self.cursor)?, rules).await?;
+        for (prefix, noun) in LIVE {
+            // The restore has succeeded, whether or not this read does.
+            let entries = consensus.local_entries((*prefix).to_owned()).await.unwrap_or_default();
+            let kept = entries.iter().filter(|entry| entry.revision < revision && !entry.key.contains('\0'));
+            let names: Vec<&str> = kept.map(|entry| &entry.key[prefix.len()..]).collect();
+            if !names.is_empty() {
+                cx.warn(format!(
+                    "kept each {noun} that the snapshot lacks; remove those that you do not need: {}",
+                    names.join(", ")
+                ));
+            }
+        }
+        Ok(RestoredSnapshot { snapshot: info.into(), revision })
+    }
+}
+
+/// Returns the control node, if the cluster state holds the framework's own records.
+fn upgraded(cx: &Context) -> Result<&Control, ApiError> {
+    let control = cx.control()?;
+    if !control.records().status().borrow().is_on_raft {
+        return Err(ApiError::failed(
+            "snapshots are unavailable until every control node has been upgraded; until then, back up the \
+             data directories",
+        ));
+    }
+    Ok(control)
+}
+
+async fn piece(control: &Control, cursor: u64) -> Result<SnapshotPiece, ApiError> {
+    let (bytes, cursor) = control.consensus().read_snapshot(cursor).await?;
+    Ok(SnapshotPiece { data_hex: to_hex(&bytes), cursor: cursor.map(|cursor| cursor.to_string()) })
+}
+
+fn parse_cursor(text: &str) -> Result<u64, ApiError> {
+    text.parse().map_err(|_| ApiError::usage("cursor: expected the cursor of the previous response"))
+}
+
+pub(super) fn to_hex(bytes: &[u8]) -> String {
+    let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
+    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+}
+
+fn from_hex(text: &str) -> Result<Vec<u8>, ApiError> {
+    let digit = |digit: &u8| char::from(*digit).to_digit(16);
+    let bytes =
+        text.as_bytes().chunks(2).map(|pair| Some((digit(&pair[0])? << 4 | digit(pair.get(1)?)?) as u8));
+    bytes
+        .collect::<Option<_>>()
+        .ok_or_else(|| ApiError::usage("data_hex: expected pairs of hexadecimal digits"))
+}
+
+/// Writes a snapshot to `file`, and verifies it on the way. Blocks while it writes.
+///
+/// # Errors
+/// Fails if the node refuses, the transfer is interrupted, or the file cannot be written.
+pub async fn save(cx: &Context, stale: bool, mut file: impl Write) -> Result<SnapshotFileView, ApiError> {
+    let (mut piece, mut decoder) = (cx.invoke(SaveSnapshot { stale }).await?, SnapshotDecoder::default());
+    loop {
+        let bytes = from_hex(&piece.data_hex)?;
+        decoder.push(&bytes)?;
+        file.write_all(&bytes)
+            .map_err(|error| ApiError::failed(format!("cannot write the snapshot: {error}")))?;
+        let Some(cursor) = piece.cursor else { return Ok(decoder.finish()?.into()) };
+        piece = cx.invoke(ReadSnapshot { cursor }).await?;
+    }
+}
+
+/// Verifies the snapshot in `file`, uploads it and restores it. Blocks while it reads.
+///
+/// # Errors
+/// Fails if the file is invalid, the node refuses it, or the transfer is interrupted.
+pub async fn restore(
+    cx: &Context,
+    force: bool,
+    mut file: impl Read + Seek,
+) -> Result<RestoredSnapshot, ApiError> {
+    let failed = |error: io::Error| ApiError::failed(format!("cannot read the snapshot: {error}"));
+    let (mut buffer, mut decoder) = (vec![0; PIECE_BYTES], SnapshotDecoder::default());
+    while let length @ 1.. = file.read(&mut buffer).map_err(failed)? {
+        decoder.push(&buffer[..length])?;
+    }
+    decoder.finish()?;
+    file.rewind().map_err(failed)?;
+    let mut cursor = None;
+    while let length @ 1.. = file.read(&mut buffer).map_err(failed)? {
+        cursor = Some(
+            cx.invoke(StageSnapshot { cursor, data_hex: to_hex(&buffer[..length]), force }).await?.cursor,
+        );
+    }
+    cx.invoke(RestoreSnapshot { cursor: cursor.ok_or(SnapshotError::Truncated)? }).await
+}
+
+impl From<SnapshotInfo> for SnapshotFileView {
+    fn from(SnapshotInfo { cluster, unix_ms, revision, keys }: SnapshotInfo) -> Self {
+        Self { cluster, taken: time(unix_ms), revision, keys }
+    }
+}
+
+impl From<SnapshotError> for ApiError {
+    fn from(error: SnapshotError) -> Self {
+        match error {
+            SnapshotError::State(error) => error.into(),
+            SnapshotError::Interrupted | SnapshotError::Busy => Self::new(Code::Unreachable, error),
+            _ => Self::failed(error),
+        }
+    }
+}
