@@ -24,8 +24,11 @@ struct TestedMutant {
 
 const MQTT_CLIENTS: &str = "--package phalanx-mqtt --test clients";
 const CONSENSUS: &str = "--package phalanx-consensus --lib";
+const METADATA: &str = "--package phalanx-metadata --test suite";
+const NODE: &str = "--package phalanx-node --lib";
+const SIMULATOR: &str = "--package phalanx-sim --test suite";
 
-/// The mutants in code that the simulator does not run, or that need an exact sequence of faults.
+/// The mutants in code that the simulated workloads do not observe, or that need an exact sequence of faults.
 const IN_TESTS: &[TestedMutant] = &[
     TestedMutant {
         name: "no-marks",
@@ -63,6 +66,35 @@ const IN_TESTS: &[TestedMutant] = &[
         target: CONSENSUS,
         tests: &["tests::modes::pair_survives_the_loss_of_either_node"],
     },
+    TestedMutant {
+        name: "write-without-epoch",
+        target: SIMULATOR,
+        tests: &["epochs::late_write_of_a_deposed_supervisor_is_rejected"],
+    },
+    TestedMutant {
+        name: "start-before-commit",
+        target: SIMULATOR,
+        tests: &["epochs::supervisor_without_a_quorum_starts_nothing"],
+    },
+    TestedMutant {
+        name: "nothing-remembered",
+        target: METADATA,
+        tests: &["restore::restored_records_are_readable_and_writable_right_after_a_full_restart"],
+    },
+    TestedMutant {
+        name: "own-clock-only",
+        target: METADATA,
+        tests: &[
+            "clocks::clock_that_is_briefly_hours_ahead_loses_no_write",
+            "clocks::clock_that_is_briefly_hours_behind_loses_no_write",
+            "clocks::cluster_recovers_after_all_clocks_were_hours_ahead",
+        ],
+    },
+    TestedMutant {
+        name: "store-left-behind",
+        target: NODE,
+        tests: &["runtime::store_writer::tests::retries_on_full_disk_back_off"],
+    },
 ];
 
 /// Builds and runs the simulator with `arguments`. On Unix this replaces the process, and returns only on
@@ -80,17 +112,39 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         command.arg("--quiet");
     }
     build_with_mutants(&mut command, &root);
-    if arguments.iter().any(|argument| argument == "--mutants" || argument == "--mutant") {
-        let named: Vec<&str> =
-            arguments.windows(2).filter(|pair| pair[0] == "--mutant").map(|pair| &*pair[1]).collect();
-        for mutant in IN_TESTS.iter().filter(|mutant| named.is_empty() || named.contains(&mutant.name)) {
-            find_by_tests(&root, mutant)?;
-        }
-        if !named.is_empty() && named.iter().all(|name| IN_TESTS.iter().any(|mutant| mutant.name == *name)) {
-            return Ok(ExitCode::SUCCESS);
+    let (tested, rest) = select(arguments);
+    for mutant in &tested {
+        find_by_tests(&root, mutant)?;
+    }
+    let has = |flag: &str| rest.contains(&flag);
+    if has("--list") {
+        println!("mutants that tests detect");
+        IN_TESTS.iter().for_each(|mutant| println!("  {:28} {}", mutant.name, mutant.tests.join(", ")));
+    } else if !tested.is_empty() && rest.len() < arguments.len() && !has("--mutant") {
+        return Ok(ExitCode::SUCCESS);
+    }
+    exec(command.arg("--").args(&rest))
+}
+
+/// Returns the mutants that `arguments` select from [`IN_TESTS`], and the arguments that remain for the simulator.
+fn select(arguments: &[String]) -> (Vec<&'static TestedMutant>, Vec<&str>) {
+    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    let (mut tested, mut rest) = (Vec::new(), Vec::new());
+    for argument in arguments {
+        match IN_TESTS.iter().find(|mutant| mutant.name == argument && rest.last() == Some(&"--mutant")) {
+            Some(mutant) => {
+                rest.pop();
+                tested.push(mutant);
+            }
+            None => rest.push(argument.as_str()),
         }
     }
-    exec(command.arg("--").args(arguments))
+    if has("--list") || has("--help") || has("-h") {
+        tested.clear();
+    } else if has("--mutants") && !has("--mutant") {
+        tested.extend(IN_TESTS);
+    }
+    (tested, rest)
 }
 
 /// Configures a cargo command to build with the mutants.
@@ -108,15 +162,36 @@ fn find_by_tests(root: &Path, mutant: &TestedMutant) -> Result<(), String> {
         build_with_mutants(&mut command, root);
         command.args(["--", "--exact"]).args(mutant.tests).env("PHALANX_PLANTED", enabled);
         let output = command.output().map_err(|error| format!("cannot run cargo: {error}"))?;
-        if output.status.success() != enabled.is_empty() {
-            let problem = match enabled {
-                "" => "failed without a mutant".to_owned(),
-                name => format!("did not detect the mutant {name}"),
-            };
-            let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-            return Err(format!("{tests} {problem}:\n{text}"));
-        }
+        let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
+        let problem = match (enabled, output.status.success()) {
+            ("", false) => "failed without a mutant".to_owned(),
+            ("", true) if !text.contains(&format!("ok. {} passed", mutant.tests.len())) => {
+                "did not all run; correct their names in xtask/src/sim.rs".to_owned()
+            }
+            (name, true) if !name.is_empty() => format!("did not detect the mutant {name}"),
+            _ => continue,
+        };
+        return Err(format!("{tests} {problem}:\n{text}"));
     }
     eprintln!("{:28} found by {tests}", mutant.name);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of selected mutants, and the remaining arguments.
+    fn selected(line: &str) -> (usize, String) {
+        let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let (tested, rest) = select(&arguments);
+        (tested.len(), rest.join(" "))
+    }
+
+    #[test]
+    fn simulator_gets_only_its_own_mutants() {
+        assert_eq!(selected("--mutants"), (IN_TESTS.len(), "--mutants".to_owned()));
+        assert_eq!(selected("--mutant no-marks --mutant unsorted"), (1, "--mutant unsorted".to_owned()));
+        assert_eq!(selected("--mutants --help").0, 0);
+    }
 }

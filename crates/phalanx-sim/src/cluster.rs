@@ -1,13 +1,12 @@
 //! The handle through which a scenario accesses the simulated nodes and injects faults.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use phalanx::{Control, NodeId, Worker};
+use phalanx::{Control, Worker};
 use phalanx_base::{Boot, Role, Work};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -17,8 +16,8 @@ use crate::history::{Entry, History};
 use crate::job_entry::JOBS_RUNNING_WITHIN;
 use crate::operators::Operators;
 use crate::prober::{
-    Change, Changes, StateWorkload, Subscribers, Writes, check_changes, check_data, check_recovered_state,
-    check_topics, is_ready,
+    Changes, Group, StateWorkload, Subscribers, Writes, check_changes, check_data, check_recovered_state,
+    check_topics, is_ready, wait_for_quorum,
 };
 use crate::properties::name;
 use crate::sampler::{disagreement, job_mismatch, misplaced};
@@ -28,12 +27,11 @@ use crate::world::{Running, World};
 /// Interval between checks of a condition that is being waited for.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Length in seconds of one phase of the built-in workload, which alternates between a phase with changes and
-/// an idle phase.
-const IDLE_PHASE_S: u64 = 45;
-
 /// Time after the last fault within which all control nodes must agree on the membership.
 const VIEWS_AGREE_WITHIN: Duration = Duration::from_secs(30);
+
+/// Time after the last fault within which the cluster state must have a quorum again. Includes a recovery.
+const QUORUM_WITHIN: Duration = Duration::from_secs(60);
 
 /// Time after the last fault within which every worker must have a proxy.
 const PROXIES_WITHIN: Duration = Duration::from_secs(60);
@@ -51,6 +49,7 @@ const TOPICS_AGREE_WITHIN: Duration = Duration::from_secs(10);
 pub struct Cluster {
     pub(crate) world: Arc<World>,
     pub(crate) operators: Arc<Operators>,
+    pub(crate) group: Arc<Group>,
     /// The test writes to jobs and labels that control nodes have confirmed. Empty unless the simulation runs
     /// its built-in jobs.
     pub(crate) changes: Arc<Changes>,
@@ -72,6 +71,7 @@ impl Cluster {
         Self {
             world,
             operators: Arc::default(),
+            group: Arc::default(),
             changes: Arc::default(),
             subscribers: sim.has_topics.then(Arc::default),
             writes: sim.has_data.then(Arc::default),
@@ -123,10 +123,9 @@ impl Cluster {
         running.map(|(_, control)| control).collect()
     }
 
-    /// Returns whether the built-in workload is in one of the phases in which it makes no changes. These
-    /// phases test that a node retries a failed write to its store without waiting for the next change.
-    pub(crate) fn is_idle_phase(&self) -> bool {
-        self.elapsed().as_secs() % (2 * IDLE_PHASE_S) >= IDLE_PHASE_S
+    /// Returns the number of the current period in quorum mode without a recovery or a merge, if there is one.
+    pub(crate) fn period(&self) -> Option<u64> {
+        self.group.period(&self.world)
     }
 
     /// Returns whether this boot (process incarnation) of a node is still running.
@@ -230,13 +229,12 @@ impl Cluster {
     }
 
     /// Marks the end of the faults, stops the simulated operators, and checks that each liveness property
-    /// holds by its deadline. The last deadline is 90 seconds later.
+    /// holds by its deadline. The last deadline is 90 seconds later, unless the cluster state needs a recovery.
     pub async fn settle(&self) {
         self.operators.stop().await;
         self.world.history.record(&Entry::Quiet);
         let begin = self.elapsed();
         self.check_views_by(begin + VIEWS_AGREE_WITHIN).await;
-        // Waiting for a recovery of the cluster state must not extend the other deadlines.
         let state = async {
             if let Some(state) = &self.state {
                 Box::pin(state.check(self)).await;
@@ -251,10 +249,13 @@ impl Cluster {
             check_topics(self, subscribers, TOPICS_AGREE_WITHIN).await;
         }
         self.check_hosts_by(begin + PROXIES_WITHIN, false, name::ONE_PROXY).await;
+        if self.is_supervised || self.writes.is_some() {
+            wait_for_quorum(self, begin + QUORUM_WITHIN).await;
+        }
         if let Some(writes) = &self.writes {
             check_data(self, writes).await;
         }
-        self.check_jobs_by(begin + JOBS_RUNNING_WITHIN).await;
+        self.check_jobs_by(begin.max(self.group.recovered_at()) + JOBS_RUNNING_WITHIN).await;
         if self.is_supervised {
             check_changes(self).await;
         }
@@ -300,10 +301,6 @@ impl Cluster {
     }
 }
 
-/// Time within which a change that a control node accepted is persisted on at least one control node, given a
-/// writable disk.
-const STORED_WITHIN: Duration = Duration::from_secs(10);
-
 /// Time that a restarted control node may take to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
@@ -326,8 +323,7 @@ impl Cluster {
     /// In a [supervised](crate::Sim::supervised) cluster, also checks that each control node still has the
     /// changes that were confirmed before the stop.
     pub async fn blackout(&self, how: Blackout, length: Duration) {
-        let margin = if how == Blackout::Leave { Duration::ZERO } else { STORED_WITHIN };
-        let confirmed = self.changes.confirmed_by(self.elapsed().saturating_sub(margin));
+        let confirmed = self.changes.confirmed_in(self.period());
         let before: Vec<_> = self.world.controls().into_iter().map(|(process, _)| process.boot).collect();
         let stops = self.world.machines.keys().map(|node| {
             let node = node.clone();
@@ -349,16 +345,12 @@ impl Cluster {
                     sleep(READY_POLL_INTERVAL).await;
                 }
             };
-            if let Ok(control) = timeout(READY_WITHIN, ready).await {
-                self.check_restarted(&control, &confirmed).await;
+            if let Ok(control) = timeout(READY_WITHIN, ready).await
+                && self.is_supervised()
+            {
+                check_recovered_state(self, &control, &confirmed).await;
             }
         });
         join_all(starts).await;
-    }
-
-    async fn check_restarted(&self, control: &Control, confirmed: &BTreeMap<NodeId, Change>) {
-        if self.is_supervised() {
-            check_recovered_state(self, control, confirmed).await;
-        }
     }
 }

@@ -13,7 +13,7 @@ use phalanx_base::Boot;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobEntry {
-    /// Every running control node knows this job, and the cluster must keep it running from now on. The job's
+    /// The cluster has acknowledged this job, and must keep it running from now on. The job's
     /// tasks never exit on their own.
     Wanted(WantedJob),
     /// A task of a job started.

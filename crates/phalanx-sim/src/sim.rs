@@ -14,9 +14,9 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use crate::faults::{Episode, Faults, inject};
 use crate::prober::{
-    Probe, ProbeEvents, ProbeJobs, Scripted, ScriptedJobs, Steady, SteadyJobs, damage_disks, drain_workers,
-    move_data, run_callers, run_finite_jobs, run_jobs, run_topic_clients, run_updates, run_writers,
-    watch_controls,
+    Probe, ProbeEvents, ProbeJobs, Scripted, ScriptedJobs, Starts, Steady, SteadyJobs, check_attempts,
+    damage_disks, drain_workers, move_data, operate_group, run_callers, run_finite_jobs, run_increments,
+    run_jobs, run_topic_clients, run_updates, run_writers, watch_controls,
 };
 use crate::properties::register::Checker;
 use crate::report::{ONLY, Report, SEED, explain};
@@ -195,7 +195,7 @@ impl Sim {
     }
 
     /// Runs clients of the cluster state on the control nodes, and checks that it is linearizable and that its
-    /// locks are exclusive. A simulated operator recovers the state if a majority of the voters lose their disks.
+    /// locks are exclusive.
     ///
     /// This needs at least three control nodes, and the Cargo feature `cluster-state`.
     #[cfg(feature = "cluster-state")]
@@ -236,7 +236,7 @@ impl Sim {
         )
     }
 
-    pub(crate) fn plan(&self) -> Plan {
+    fn plan(&self, starts: Starts) -> Plan {
         let (make_control, make_worker) = (self.make_control.clone(), self.make_worker.clone());
         let (probed, supervised, has_lifecycles) = (self.probed, self.supervised, self.has_lifecycles);
         let data: Option<Arc<IndexDisks>> = (self.has_data || self.has_disk_damage).then(Arc::default);
@@ -254,9 +254,9 @@ impl Sim {
                 let builder = make_worker(builder, seams);
                 let builder = if probed { builder.job::<Probe>(ProbeJobs::new(seams)) } else { builder };
                 let builder =
-                    if supervised { builder.job::<Steady>(SteadyJobs::new(seams)) } else { builder };
+                    if supervised { builder.job::<Steady>(SteadyJobs::new(seams, &starts)) } else { builder };
                 let builder = if has_lifecycles {
-                    builder.job::<Scripted>(ScriptedJobs(seams.clone()))
+                    builder.job::<Scripted>(ScriptedJobs(seams.clone(), starts.clone()))
                 } else {
                     builder
                 };
@@ -347,7 +347,8 @@ impl Sim {
     where
         F: Future<Output = ()>,
     {
-        let world = World::new(seed, self.plan());
+        let (starts, started) = Starts::channel();
+        let world = World::new(seed, self.plan(starts));
         let names = |role| -> Vec<String> {
             let machines = world.machines.iter().filter(|(_, machine)| machine.role == role);
             machines.map(|(name, _)| name.clone()).collect()
@@ -372,6 +373,7 @@ impl Sim {
             }
         }
         tokio::spawn(watch_owners(world.clone()));
+        tokio::spawn(check_attempts(cluster.clone(), started));
         self.spawn_workloads(&cluster);
         let played = run_scenario(&cluster, &episodes, scenario(cluster.clone()));
         let failed = tokio::select! {
@@ -396,12 +398,14 @@ impl Sim {
 
     /// Spawns the built-in workloads and simulated operators that are enabled.
     fn spawn_workloads(&self, cluster: &Cluster) {
+        tokio::spawn(operate_group(cluster.clone()));
         if self.probed {
             tokio::spawn(run_callers(cluster.clone()));
         }
         if self.supervised {
             tokio::spawn(watch_controls(cluster.clone()));
             tokio::spawn(run_jobs(cluster.clone()));
+            tokio::spawn(run_increments(cluster.clone()));
         }
         if self.has_lifecycles {
             tokio::spawn(run_finite_jobs(cluster.clone()));

@@ -160,21 +160,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "drains",
     },
     Mutant {
-        name: "nothing-remembered",
-        description: "a control node neither serves nor republishes the state loaded from its store",
-        scenario: "blackouts",
-    },
-    Mutant {
-        name: "own-clock-only",
-        description: "a control node timestamps writes with its own clock only, even if that is wrong",
-        scenario: "blackouts",
-    },
-    Mutant {
-        name: "store-left-behind",
-        description: "a node never retries a write to its store that failed once",
-        scenario: "blackouts",
-    },
-    Mutant {
         name: "ack-before-taken",
         description: "a publish is acknowledged before the other control nodes have the message",
         scenario: "topics",
@@ -243,6 +228,10 @@ const SEEDS_MAX: u64 = 300;
 pub(crate) fn run(options: &Options) -> Result<Vec<MutantResult>, String> {
     if !cfg!(phalanx_planted) {
         return Err("this simulator was built without mutants: run `cargo xtask sim --mutants`".to_owned());
+    }
+    if let Some(name) = options.mutant.iter().find(|name| MUTANTS.iter().all(|mutant| mutant.name != **name))
+    {
+        return Err(format!("unknown mutant {name:?}; see --list"));
     }
     let wanted =
         |mutant: &&Mutant| options.mutant.is_empty() || options.mutant.iter().any(|name| name == mutant.name);

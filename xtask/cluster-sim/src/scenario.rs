@@ -51,9 +51,6 @@ const SEEDS_FOR_TOPICS: u64 = 4;
 
 /// The length of one round of the simulation's blackout scenario. In each round, the disks fill up at
 /// `DISKS_FULL_AT` and the blackout begins at `BLACKOUT_AT`.
-///
-/// A simulation with supervised jobs makes no changes in the second half of a round. This checks that changes
-/// accepted while the disks were full are persisted even if no later write follows.
 const ROUND: Duration = Duration::from_secs(90);
 const DISKS_FULL_AT: Duration = Duration::from_secs(35);
 const DISKS_FULL_FOR: Duration = Duration::from_secs(20);

@@ -2,10 +2,10 @@
 //! two places: a job that has no tasks, and the labels of a nonexistent worker.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use phalanx::{Control, Count, JobName, Jobs, NodeId};
+use phalanx::{Control, Count, JobName, Jobs, NodeId, StateMode};
 use phalanx_base::Boot;
 use tokio::time::{sleep, timeout};
 
@@ -15,10 +15,6 @@ use crate::cluster::Cluster;
 use crate::properties::name;
 use crate::world::random::stream;
 
-/// The number of confirmed changes that are remembered per control node. That is about half a minute's worth
-/// of changes.
-const CONFIRMED_MAX: usize = 16;
-
 /// The time limit for each of two checks that run after the injected faults have ended. First, every control
 /// node must accept a write. Then all other control nodes must learn of that write.
 const CHANGES_WITHIN: Duration = Duration::from_secs(10);
@@ -26,38 +22,35 @@ const CHANGES_WITHIN: Duration = Duration::from_secs(10);
 /// A change that a control node has confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Change {
-    /// The time of the confirmation, measured from the start of the run.
-    at: Duration,
+    /// The [period](super::group) in which the change was made and confirmed, if there is one.
+    period: Option<u64>,
     /// The number that this change wrote to the job and to the labels. Each change writes a higher number.
     number: u64,
     /// The job's version after the change.
     version: u64,
 }
 
-/// The most recent confirmed changes of each control node.
+/// The writers, by their control nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Changes(Mutex<BTreeMap<NodeId, Vec<Change>>>);
+pub(crate) struct Changes(Mutex<BTreeMap<NodeId, Writer>>);
+
+#[derive(Debug, Default)]
+struct Writer {
+    /// Held during a change, so that a lower number cannot overtake a higher one.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    confirmed: Option<Change>,
+}
 
 impl Changes {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Vec<Change>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Writer>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn confirm(&self, writer: &NodeId, change: Change) {
-        let mut changes = self.lock();
-        let changes = changes.entry(writer.clone()).or_default();
-        changes.push(change);
-        let surplus = changes.len().saturating_sub(CONFIRMED_MAX);
-        changes.drain(..surplus);
-    }
-
-    /// Returns each control node's last change that was confirmed at or before `then`.
-    pub(crate) fn confirmed_by(&self, then: Duration) -> BTreeMap<NodeId, Change> {
-        let changes = self.lock();
-        let last = changes.iter().filter_map(|(writer, changes)| {
-            Some((writer.clone(), *changes.iter().rfind(|change| change.at <= then)?))
-        });
-        last.collect()
+    /// Returns each control node's last confirmed change, if it belongs to `period`.
+    pub(crate) fn confirmed_in(&self, period: Option<u64>) -> BTreeMap<NodeId, Change> {
+        let writers = self.lock();
+        let last = writers.iter().filter_map(|(node, writer)| Some((node.clone(), writer.confirmed?)));
+        last.filter(|(_, change)| change.period == period).collect()
     }
 }
 
@@ -76,23 +69,41 @@ fn worker_of(writer: &NodeId) -> NodeId {
 /// Writes a new number to a control node's job and labels. Returns the confirmed change, or the reason for
 /// the failure.
 async fn write(cluster: &Cluster, control: &Control) -> Result<Change, String> {
-    let (writer, number) = (control.id(), cluster.number());
-    let spec = Jobs::spec::<Steady>(job_of(writer), &number, Count::Exactly(0))
-        .expect("a number should be a valid job input");
-    let labels = number.to_string().parse().expect("a number should be a valid label");
+    let writer = control.id();
+    let turn = cluster.changes.lock().entry(writer.clone()).or_default().turn.clone();
     let writing = async {
-        let spec = control.jobs().apply(spec).await.map_err(|error| error.to_string())?;
+        let _turn = turn.lock().await;
+        let (number, period) = (cluster.number(), cluster.period());
+        let spec = Jobs::spec::<Steady>(job_of(writer), &number, Count::Exactly(0))
+            .expect("a number should be a valid job input");
+        let labels = number.to_string().parse().expect("a number should be a valid label");
+        let version = control.jobs().apply(spec).await.map_err(|error| error.to_string())?.version;
         control.set_labels(worker_of(writer), labels).await.map_err(|error| error.to_string())?;
-        Ok::<_, String>(spec.version)
+        let change = Change { period: period.filter(|_| cluster.period() == period), number, version };
+        cluster.changes.lock().entry(writer.clone()).or_default().confirmed = Some(change);
+        Ok::<_, String>(change)
     };
-    let version =
-        timeout(REQUEST_TIMEOUT, writing).await.map_err(|_| "the request timed out".to_owned())??;
-    Ok(Change { at: cluster.elapsed(), number, version })
+    timeout(REQUEST_TIMEOUT, writing).await.map_err(|_| "the request timed out".to_owned())?
+}
+
+/// Checks that a control node that catches up has every change that was confirmed in this period.
+async fn check_kept(cluster: &Cluster, control: &Control) {
+    let period = cluster.period();
+    let confirmed = cluster.changes.confirmed_in(period);
+    if period.is_some()
+        && control.consensus().local_status().mode == StateMode::Quorum
+        && timeout(REQUEST_TIMEOUT, control.records().catch_up()).await == Ok(Ok(()))
+        && let Some(missing) = missing_change(control, &confirmed).await
+        && cluster.period() == period
+    {
+        let what = format!("{} has caught up, but lacks the change to {missing}", control.id());
+        cluster.history().violated(name::CHANGE_KEPT, what);
+    }
 }
 
 /// Describes one of the given changes that a control node has not received, if any. A later change by the
 /// same writer counts as received.
-pub(crate) async fn missing_change(control: &Control, changes: &BTreeMap<NodeId, Change>) -> Option<String> {
+async fn missing_change(control: &Control, changes: &BTreeMap<NodeId, Change>) -> Option<String> {
     for (writer, change) in changes {
         let job = control.jobs().job(&job_of(writer)).await;
         let job = job.and_then(|job| postcard::from_bytes::<u64>(&job.spec.body).ok());
@@ -112,21 +123,23 @@ pub(crate) async fn missing_change(control: &Control, changes: &BTreeMap<NodeId,
     None
 }
 
-/// Returns whether a control node reports that the cluster has formed and its metadata is in sync.
+/// Returns whether a control node reports that the cluster has formed, and it has caught up with a quorum.
 pub(crate) fn is_ready(control: &Control) -> bool {
-    control.formation().borrow().is_formed() && control.sync_state().borrow().is_whole
+    control.formation().borrow().is_formed()
+        && control.sync_state().borrow().is_whole
+        && control.records().status().borrow().has_quorum
 }
 
 /// Makes a change on a control node every few seconds, for as long as the node runs.
 pub(crate) async fn make_changes(cluster: Cluster, boot: Boot, control: Control) {
     let mut random = stream(cluster.world.seed, &format!("notes {}", boot));
     loop {
-        sleep(Duration::from_millis(random.u64(1_000..4_000))).await;
-        if !cluster.is_idle_phase()
-            && is_ready(&control)
-            && let Ok(change) = write(&cluster, &control).await
-        {
-            cluster.changes.confirm(control.id(), change);
+        sleep(Duration::from_millis(random.u64(2_000..8_000))).await;
+        if is_ready(&control) {
+            // Check first, because the next change would hide the loss of this node's previous one.
+            check_kept(&cluster, &control).await;
+            // Changes may fail during faults.
+            let _ = write(&cluster, &control).await;
         }
     }
 }
@@ -136,6 +149,7 @@ pub(crate) async fn make_changes(cluster: Cluster, boot: Boot, control: Control)
 pub(crate) async fn check_changes(cluster: &Cluster) {
     let controls = cluster.running_controls();
     for control in &controls {
+        check_kept(cluster, control).await;
         let limit = cluster.elapsed() + CHANGES_WITHIN;
         let change = loop {
             match write(cluster, control).await {

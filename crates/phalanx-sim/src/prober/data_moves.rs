@@ -32,8 +32,7 @@ pub(crate) async fn move_data(cluster: Cluster) {
         while cluster.elapsed() < until && !cluster.operators.is_stopping() {
             sleep(POLL_INTERVAL).await;
         }
-        // Retry, because the change has no effect on a control node that has not learned of the exclusion
-        // yet.
+        // Retry, because a change fails without a quorum.
         while !are_all_allowed(&cluster) {
             for worker in &workers {
                 avoid(&cluster, worker, false).await;

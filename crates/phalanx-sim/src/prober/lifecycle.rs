@@ -10,6 +10,7 @@ use phalanx_base::Role;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
+use super::Starts;
 use super::steady::Running;
 use super::supervised_jobs::{JOB_PREFIX, POLL_INTERVAL, REQUEST_TIMEOUT, apply};
 use crate::cluster::Cluster;
@@ -54,11 +55,12 @@ impl JobClass for Scripted {
 }
 
 /// The handler of [`Scripted`].
-pub(crate) struct ScriptedJobs(pub(crate) NodeSeams);
+pub(crate) struct ScriptedJobs(pub(crate) NodeSeams, pub(crate) Starts);
 
 impl JobHandler<Scripted> for ScriptedJobs {
     async fn task(&self, cx: TaskContext<Scripted>, script: Script) -> Result<(), String> {
         let instance = cx.instance().cloned().ok_or("the task is not part of a job")?;
+        self.1.report(&cx);
         let _running = Running::begin(&self.0, instance.clone());
         let history = &self.0.history;
         let work = async {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use phalanx::{Instance, JobClass, JobHandler, Nothing, Signal, TaskContext};
 use tokio::time::sleep;
 
+use super::Starts;
 use crate::job_entry::JobEntry;
 use crate::world::NodeSeams;
 
@@ -28,12 +29,13 @@ impl JobClass for Steady {
 /// The job handler of [`Steady`], which runs on workers.
 pub(crate) struct SteadyJobs {
     seams: NodeSeams,
+    starts: Starts,
 }
 
 impl SteadyJobs {
     /// Creates the job handler for the node that `seams` describes.
-    pub(crate) fn new(seams: &NodeSeams) -> Self {
-        Self { seams: seams.clone() }
+    pub(crate) fn new(seams: &NodeSeams, starts: &Starts) -> Self {
+        Self { seams: seams.clone(), starts: starts.clone() }
     }
 }
 
@@ -65,6 +67,7 @@ impl JobHandler<Steady> for SteadyJobs {
     async fn task(&self, cx: TaskContext<Steady>, _: u64) -> Result<(), String> {
         let instance = cx.instance().cloned().ok_or("the task is not part of a job")?;
         let attempt = instance.attempt();
+        self.starts.report(&cx);
         let _running = Running::begin(&self.seams, instance);
         while let Some(signal) = cx.recv().await {
             if let Signal::Stop { .. } = signal {

@@ -11,10 +11,12 @@ use phalanx_base::{Boot, Role};
 use tokio::time::{sleep, timeout};
 
 use super::changes::make_changes;
+use super::group::has_lost_disks;
 use super::on_each_control;
 use super::steady::Steady;
 use crate::cluster::Cluster;
 use crate::job_entry::{JobEntry, WantedJob, instance_of};
+use crate::sampler::disagreement;
 use crate::world::World;
 use crate::world::random::stream;
 
@@ -68,34 +70,45 @@ pub(crate) async fn run_jobs(cluster: Cluster) {
     }
     // Wait for all workers, or the first one to connect would get every task.
     sleep(WORKERS_JOIN_WITHIN).await;
-    for spec in specs(cluster.world.seed, workers) {
+    let specs = specs(cluster.world.seed, workers);
+    for spec in &specs {
         let Some(_work) = cluster.operators.begin_operation().await else { return };
-        apply(&cluster, &spec).await;
-        cluster.history().record_job(&JobEntry::Wanted(WantedJob::of(&spec)));
+        apply(&cluster, spec).await;
+        cluster.history().record_job(&JobEntry::Wanted(WantedJob::of(spec)));
     }
-    stop_tasks(&cluster).await;
+    tokio::join!(biased; stop_tasks(&cluster), restore_jobs(&cluster, &specs));
 }
 
-/// Applies a job, retrying until a majority of the control nodes is running and every running one knows the
-/// job.
+/// Applies a job, retrying at each control node in turn until one acknowledges it.
 pub(super) async fn apply(cluster: &Cluster, spec: &JobSpec) {
-    let majority =
-        cluster.world.machines.values().filter(|machine| machine.role == Role::Control).count() / 2 + 1;
     loop {
-        let running = cluster.running_controls();
-        let mut up_to_date = 0;
-        for control in &running {
-            let known = timeout(REQUEST_TIMEOUT, control.jobs().job(&spec.name)).await;
-            up_to_date += usize::from(matches!(known, Ok(Some(job)) if job.spec.body == spec.body));
-        }
-        if up_to_date == running.len() && up_to_date >= majority {
-            return;
-        }
-        if let Some(control) = running.first().filter(|_| up_to_date == 0) {
-            // A control node that stops during the call may already have replicated the job.
-            let _ = timeout(REQUEST_TIMEOUT, control.jobs().apply(spec.clone())).await;
+        for control in cluster.running_controls() {
+            if let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, control.jobs().apply(spec.clone())).await {
+                return;
+            }
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Applies the jobs again that were lost with the disks of control nodes, for as long as the simulation runs.
+async fn restore_jobs(cluster: &Cluster, specs: &[JobSpec]) {
+    loop {
+        sleep(super::POLL_INTERVAL).await;
+        if !has_lost_disks(&cluster.world) || disagreement(&cluster.world).is_some() {
+            continue;
+        }
+        let Some(control) = cluster.running_controls().into_iter().next() else { continue };
+        for spec in specs {
+            // The manual tells an operator to stop a lost job's tasks first. Those with `stop-after` lose their leases.
+            let tasks = cluster.history().running_tasks();
+            let must_wait = spec.on_lost.stop_after().is_some()
+                && tasks.iter().any(|(_, instance)| instance.job() == spec.name.as_str());
+            // If only this node's copy lacks the job, applying it changes nothing.
+            if !must_wait && control.jobs().job(&spec.name).await.is_none() {
+                let _ = timeout(REQUEST_TIMEOUT, control.jobs().apply(spec.clone())).await;
+            }
+        }
     }
 }
 
@@ -104,11 +117,11 @@ pub(super) async fn apply(cluster: &Cluster, spec: &JobSpec) {
 async fn stop_tasks(cluster: &Cluster) {
     let mut random = stream(cluster.world.seed, "stops");
     loop {
-        sleep(Duration::from_millis(random.u64(5_000..25_000))).await;
+        sleep(Duration::from_millis(random.u64(10_000..40_000))).await;
         let (index, is_killed) = (random.usize(..), random.bool());
         let Some(_work) = cluster.operators.begin_operation().await else { return };
         let tasks = cluster.history().running_tasks();
-        if cluster.is_idle_phase() || !cluster.history().has_had_fault() || tasks.is_empty() {
+        if !cluster.history().has_had_fault() || tasks.is_empty() {
             continue;
         }
         let (worker, instance) = &tasks[index % tasks.len()];

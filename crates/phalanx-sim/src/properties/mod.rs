@@ -106,6 +106,17 @@ pub mod name {
     /// confirmed before the cluster stopped.
     pub const READY_KNOWS: &str =
         "always: a control node that is ready knows what was confirmed before the cluster stopped";
+    /// A control node that catches up with a quorum has every acknowledged change to a job or to labels.
+    pub const CHANGE_KEPT: &str = "always: no acknowledged change is lost in quorum mode";
+    /// Of concurrent changes to a job, each acknowledged one applies exactly once, and no refused one applies.
+    pub const EDITS_COUNT: &str = "always: concurrent changes to a job all count in quorum mode";
+    /// An attempt of an instance starts on at most one worker.
+    pub const ATTEMPT_ONCE: &str = "always: an attempt starts on at most one worker in quorum mode";
+    /// An attempt starts only after the record that places it on its worker is committed.
+    pub const COMMIT_BEFORE_START: &str =
+        "always: an attempt starts only after its record is committed in quorum mode";
+    /// A later attempt of an instance has a greater fencing token.
+    pub const ATTEMPT_TOKENS_RISE: &str = "always: the fencing tokens of an instance rise in quorum mode";
 
     /// When a publisher gets its acknowledgement, the message has reached every subscriber on a live control
     /// node.
@@ -174,6 +185,11 @@ pub mod name {
         SUCCESS_IS_FINAL,
         UPDATE_IS_BOUNDED,
         JOB_PROGRESSES,
+        CHANGE_KEPT,
+        EDITS_COUNT,
+        ATTEMPT_ONCE,
+        COMMIT_BEFORE_START,
+        ATTEMPT_TOKENS_RISE,
     ];
 
     /// The properties of ownership, calls, tasks and events.

@@ -1,10 +1,11 @@
-//! Tests the built-in jobs on small clusters: workers are drained and restarted, and a whole cluster stops
-//! after its disks were full.
+//! Tests the built-in jobs on small clusters: workers are drained and restarted, and whole clusters crash
+//! or lose their disks.
 
 use std::time::Duration;
 
-use phalanx::{Count, JobClass, JobName, Jobs, Nothing};
+use phalanx::{Count, JobClass, JobName, Jobs, Nothing, Transaction};
 use phalanx_sim as sim;
+use phalanx_sim::properties::name;
 use phalanx_sim::{Blackout, Fault, Faults};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -36,10 +37,8 @@ fn jobs_keep_their_tasks_during_a_rolling_restart() {
     assert!(report.is_good(), "{}", sim::explain(&report));
 }
 
-/// Both control nodes crash before the instance records are persisted. When the job is applied again, it
-/// adopts its running tasks.
 #[test]
-fn tasks_without_persisted_records_are_adopted() {
+fn jobs_survive_overlapping_crashes_of_a_pair() {
     let crash = |number: u8| Fault::Crash { node: format!("control-{number}"), silent: false, wipe: false };
     let faults = Faults::none().episode(4_800 * SECOND / 1_000, 13 * SECOND, crash(2)).episode(
         8_700 * SECOND / 1_000,
@@ -49,6 +48,43 @@ fn tasks_without_persisted_records_are_adopted() {
     let sim = sim::cluster().controls(2).workers(2).supervised().faults(faults);
     let report = sim.run_seed(1, async |cluster| cluster.sleep(30 * SECOND).await);
     assert!(report.is_good(), "{}", sim::explain(&report));
+}
+
+#[test]
+fn changes_and_successes_survive_crashes_of_all_nodes() {
+    sim::cluster().controls(3).workers(3).job_lifecycles().run(async |cluster| {
+        for _ in 0..2 {
+            cluster.sleep(45 * SECOND).await;
+            cluster.blackout(Blackout::Crash, 2 * SECOND).await;
+        }
+    });
+}
+
+#[test]
+fn jobs_run_again_after_the_disks_of_two_or_all_voters_are_lost() {
+    for lost in [2, 3] {
+        sim::cluster().controls(3).workers(2).supervised().run(async |cluster| {
+            cluster.sleep(30 * SECOND).await;
+            for number in 1..=lost {
+                let node = format!("control-{number}");
+                cluster.fault(Fault::Crash { node, silent: false, wipe: true }, 2 * SECOND);
+            }
+        });
+    }
+}
+
+#[test]
+fn lost_changes_and_increments_are_violations() {
+    let report = sim::cluster().controls(3).supervised().run_seed(1, async |cluster| {
+        cluster.sleep(40 * SECOND).await;
+        let loss = Transaction::new().delete_prefix("core/jobs/");
+        cluster.any_control().consensus().commit(loss).await.unwrap();
+        cluster.sleep(60 * SECOND).await;
+    });
+    for property in [name::CHANGE_KEPT, name::EDITS_COUNT] {
+        let is_violated = report.violations.iter().any(|violation| violation.property == property);
+        assert!(is_violated, "{property} holds in {}", sim::explain(&report));
+    }
 }
 
 /// A job class that no worker handles, so its job is stored but never runs.
@@ -68,16 +104,19 @@ impl JobClass for Idle {
 }
 
 #[test]
-fn change_accepted_while_disks_were_full_survives_a_blackout() {
+fn change_is_acknowledged_only_once_it_survives_a_blackout() {
     sim::cluster().controls(2).run(async |cluster| {
         cluster.formed().await;
         for control in ["control-1", "control-2"] {
-            cluster.fault(Fault::DiskFull { node: control.to_owned() }, 10 * SECOND);
+            cluster.fault(Fault::DiskFull { node: control.to_owned() }, 40 * SECOND);
         }
+        cluster.sleep(SECOND).await;
         let name: JobName = "idle".parse().unwrap();
         let spec = Jobs::spec::<Idle>(name.clone(), &(), Count::Exactly(1)).unwrap();
-        cluster.control(1).unwrap().jobs().apply(spec).await.unwrap();
-        cluster.sleep(20 * SECOND).await;
+        let jobs = cluster.control(1).unwrap().jobs();
+        jobs.apply(spec.clone()).await.expect_err("no disk can take the change");
+        cluster.sleep(60 * SECOND).await;
+        jobs.apply(spec).await.unwrap();
         cluster.blackout(Blackout::Crash, SECOND).await;
         for number in [1, 2] {
             let control = cluster.control(number).unwrap();

@@ -5,10 +5,12 @@
 #[cfg(feature = "cluster-state")]
 mod cluster_state;
 mod disk_damage;
+mod epochs;
 mod failures;
 mod faults;
 mod forming;
 mod jobs;
+mod leases;
 mod losses;
 mod one_seed;
 mod probed;

@@ -8,10 +8,10 @@ use futures_util::FutureExt;
 use phalanx::Lock;
 use tokio::time::{sleep, timeout};
 
-use super::group::is_forked;
 use super::{Client, PREFIX, StateWorkload};
 use crate::cluster::Cluster;
 use crate::prober::POLL_INTERVAL;
+use crate::prober::group::is_forked;
 use crate::properties::name;
 use crate::world::random::stream;
 use crate::world::{Process, World};

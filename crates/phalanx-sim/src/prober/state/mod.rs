@@ -1,11 +1,7 @@
-//! The workload of the cluster state: clients that use registers and a lock, and an operator who recovers a
-//! group that has lost its majority.
+//! The workload of the cluster state: clients that use registers and a lock.
 //!
-//! The guarantees hold within an *era*. An era begins when the group has had three voters for a while, and
-//! ends when its state may rightly be lost: at a recovery, or when enough disks are gone to form a new group.
-//! Each era has its own keys and its own lock.
+//! The guarantees hold within an [era](super::group). Each era has its own keys and its own lock.
 
-mod group;
 mod locks;
 mod registers;
 
@@ -15,7 +11,7 @@ use std::time::Duration;
 use phalanx::{Control, StateMode, Transaction};
 use tokio::time::{sleep, timeout};
 
-use super::POLL_INTERVAL;
+use super::{POLL_INTERVAL, group};
 use crate::cluster::Cluster;
 use crate::properties::name;
 use crate::properties::register::Checker;
@@ -28,7 +24,7 @@ const PREFIX: &str = "phalanx-sim/";
 /// membership. It includes a recovery.
 const WRITABLE_WITHIN: Duration = Duration::from_secs(60);
 
-/// The state that the clients, the operator and the final check share.
+/// The state that the clients and the final check share.
 pub(crate) struct StateWorkload {
     is_linearizable: Checker,
     records: Mutex<Records>,
@@ -36,7 +32,6 @@ pub(crate) struct StateWorkload {
 
 #[derive(Default)]
 struct Records {
-    eras: group::Eras,
     registers: registers::Registers,
     lock: locks::Holders,
 }
@@ -50,9 +45,12 @@ impl StateWorkload {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Spawns the clients and the operator.
+    pub(super) fn excuse_lock_holders(&self) {
+        self.records().lock.excuse_holders();
+    }
+
+    /// Spawns the clients.
     pub(crate) fn spawn(self: &Arc<Self>, cluster: &Cluster) {
-        tokio::spawn(group::operate(cluster.clone(), self.clone()));
         tokio::spawn(registers::run_clients(cluster.clone(), self.clone()));
         tokio::spawn(locks::run_contenders(cluster.clone(), self.clone()));
     }
@@ -95,7 +93,7 @@ impl StateWorkload {
     /// Returns a client for each control node whose calls the guarantees cover. That includes paused nodes,
     /// which make their calls when they resume with an outdated view.
     fn clients(self: &Arc<Self>, cluster: &Cluster) -> Vec<Client> {
-        let Some(era) = self.records().eras.current(&cluster.world) else { return Vec::new() };
+        let Some(era) = cluster.group.era(&cluster.world) else { return Vec::new() };
         let clients = cluster.world.controls().into_iter().map(|(process, control)| Client {
             cluster: cluster.clone(),
             workload: self.clone(),
@@ -122,7 +120,7 @@ impl Client {
     /// form a group of its own, whose writes are merged later by timestamp.
     fn is_covered(&self) -> bool {
         self.control.consensus().local_status().mode == StateMode::Quorum
-            && self.workload.records().eras.current(&self.cluster.world) == Some(self.era)
+            && self.cluster.group.era(&self.cluster.world) == Some(self.era)
     }
 
     fn trace(&self, what: std::fmt::Arguments<'_>) {

@@ -1,15 +1,19 @@
-//! The operator of the Raft group, who begins and ends the eras and recovers a group without a majority.
+//! The operator of the Raft group, who recovers it after it has lost its majority, and the times at which its
+//! guarantees hold.
+//!
+//! An *era* begins when the group has had three voters for a while, and ends when its state may rightly be lost: at
+//! a recovery, or when enough disks are gone to form a new group. A *period* is a part of an era without a
+//! single-voter group, whose merge can replace records and void claims.
 
-use std::sync::Arc;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use phalanx::{StateMode, StateStatus};
 use phalanx_base::Role;
 use tokio::time::{sleep, timeout};
 
-use super::StateWorkload;
+use super::POLL_INTERVAL;
 use crate::cluster::Cluster;
-use crate::prober::POLL_INTERVAL;
 use crate::sampler::disagreement;
 use crate::world::World;
 
@@ -50,28 +54,59 @@ impl Losses {
     }
 }
 
+/// The operator's knowledge of the group.
 #[derive(Default)]
-pub(super) struct Eras {
-    /// The number of the latest era.
-    number: u64,
+pub(crate) struct Group(Mutex<Eras>);
+
+#[derive(Default)]
+struct Eras {
+    /// The numbers of the latest era and period.
+    era: u64,
+    period: u64,
     is_ended_by_recovery: bool,
+    has_forked: bool,
     /// The losses at the time when the group was last intact.
     intact: Option<Losses>,
+    recovered_at: Duration,
 }
 
-impl Eras {
-    /// Returns the number of the current era, or `None` between two eras.
-    pub(super) fn current(&self, world: &World) -> Option<u64> {
-        let lost_disks = Losses::so_far(world).disks - self.intact?.disks;
-        (!self.is_ended_by_recovery && lost_disks < VOTERS_MIN).then_some(self.number)
+impl Group {
+    fn eras(&self) -> MutexGuard<'_, Eras> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn confirm_intact(&mut self, world: &World, losses: Losses) {
-        if self.current(world).is_none() {
-            self.number += 1;
-        }
-        (self.is_ended_by_recovery, self.intact) = (false, Some(losses));
+    /// Returns the number of the current era, or `None` between two eras.
+    pub(super) fn era(&self, world: &World) -> Option<u64> {
+        let eras = self.eras();
+        let lost_disks = Losses::so_far(world).disks - eras.intact?.disks;
+        (!eras.is_ended_by_recovery && lost_disks < VOTERS_MIN).then_some(eras.era)
     }
+
+    /// Returns the number of the current period, or `None` between two periods.
+    pub(crate) fn period(&self, world: &World) -> Option<u64> {
+        self.era(world)?;
+        let mut eras = self.eras();
+        eras.has_forked |= is_forked(world);
+        (!eras.has_forked).then_some(eras.period)
+    }
+
+    /// Returns the time at which the last recovery ended, or zero.
+    pub(crate) fn recovered_at(&self) -> Duration {
+        self.eras().recovered_at
+    }
+
+    fn confirm_intact(&self, world: &World, losses: Losses) {
+        let (era, period) = (self.era(world), self.period(world));
+        let mut eras = self.eras();
+        eras.era += u64::from(era.is_none());
+        eras.period += u64::from(period.is_none());
+        (eras.is_ended_by_recovery, eras.has_forked, eras.intact) = (false, false, Some(losses));
+    }
+}
+
+/// Returns whether a control node has lost its disk so far.
+pub(super) fn has_lost_disks(world: &World) -> bool {
+    Losses::so_far(world).disks > 0
 }
 
 /// Returns the status of every control node, or the name of one that is down, stopping or paused.
@@ -111,34 +146,52 @@ pub(super) fn is_forked(world: &World) -> bool {
 fn needs_recovery(world: &World, intact: Option<Losses>) -> bool {
     let is_leaderless = |status: &StateStatus| status.leader.is_none() && status.storage_error.is_none();
     Losses::so_far(world).may_include_majority(intact)
-        && statuses(world).is_ok_and(|statuses| statuses.iter().all(is_leaderless))
+        && statuses(world).is_ok_and(|statuses| {
+            statuses.iter().all(is_leaderless)
+                && statuses.iter().any(|status| status.mode == StateMode::Quorum)
+        })
         && disagreement(world).is_none()
 }
 
 /// Watches the group for as long as the simulation runs.
-pub(super) async fn operate(cluster: Cluster, workload: Arc<StateWorkload>) {
-    let world = &cluster.world;
+pub(crate) async fn operate_group(cluster: Cluster) {
+    let (world, group) = (&cluster.world, &cluster.group);
     let (mut intact_since, mut stalled_since) = (None, None);
     loop {
         sleep(POLL_INTERVAL).await;
         let now = cluster.elapsed();
         if is_forked(world) {
-            workload.records().lock.excuse_holders();
+            group.eras().has_forked = true;
+            cluster.state.iter().for_each(|workload| workload.excuse_lock_holders());
         }
 
         intact_since = check_intact(world).ok().and(intact_since.or(Some((now, Losses::so_far(world)))));
         if let Some((_, losses)) = intact_since.take_if(|(since, _)| now >= *since + INTACT_FOR) {
-            workload.records().eras.confirm_intact(world, losses);
+            group.confirm_intact(world, losses);
         }
 
-        let intact = workload.records().eras.intact;
+        let intact = group.eras().intact;
         stalled_since = needs_recovery(world, intact).then(|| stalled_since.unwrap_or(now));
         if stalled_since.take_if(|since| now >= *since + RECOVER_AFTER).is_some() {
-            workload.records().eras.is_ended_by_recovery = true;
+            group.eras().is_ended_by_recovery = true;
             let outcome = timeout(RECOVER_TIMEOUT, cluster.any_control().consensus().recover()).await;
             world.trace.add(cluster.elapsed(), format_args!("cluster state recovery: {outcome:?}"));
+            group.eras().recovered_at = cluster.elapsed();
         }
     }
+}
+
+/// Waits until every control node can catch up with a leader, which may take a recovery. Gives up at `limit`, and
+/// leaves it to the following checks to report the consequences.
+pub(crate) async fn wait_for_quorum(cluster: &Cluster, limit: Duration) {
+    let waiting = async {
+        for control in cluster.running_controls() {
+            while control.consensus().catch_up().await.is_err() {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    };
+    let _ = timeout(limit.saturating_sub(cluster.elapsed()), waiting).await;
 }
 
 #[cfg(test)]
