@@ -62,10 +62,4 @@ impl Disk {
     pub(crate) fn has(&self, file: &str) -> bool {
         self.directory.join(file).exists()
     }
-
-    /// Returns whether `file` contains `text`.
-    pub(crate) fn contains(&self, file: &str, text: &str) -> bool {
-        let bytes = fs::read(self.directory.join(file)).unwrap_or_default();
-        bytes.windows(text.len()).any(|window| window == text.as_bytes())
-    }
 }

@@ -100,17 +100,11 @@ impl Fixture {
         serde_json::from_str(&self.cli(&["status", "-o", "json"])).unwrap_or_default()
     }
 
-    fn apply(&self, name: &str, bytes: usize) {
+    /// Applies a job, and returns whether that was acknowledged.
+    fn apply(&self, name: &str, bytes: usize) -> bool {
         let path = self.path("job.toml");
         fs::write(&path, job(name, bytes)).unwrap();
-        let applied = self.cli(&["job", "apply", path.to_str().unwrap(), "-o", "json"]);
-        assert!(applied.contains(name), "{name} was not accepted: {applied}; {}", self.log());
-    }
-
-    fn jobs(&self) -> Vec<String> {
-        let names = ["before", "meanwhile", "afterwards"];
-        let listed = self.cli(&["job", "ls", "-o", "json"]);
-        names.into_iter().filter(|name| listed.contains(name)).map(str::to_owned).collect()
+        self.cli(&["job", "apply", path.to_str().unwrap(), "-o", "json"]).contains(name)
     }
 
     fn log(&self) -> String {
@@ -123,35 +117,31 @@ impl Fixture {
 }
 
 #[test]
-fn changes_accepted_on_a_full_disk_survive_a_later_crash() {
-    let mut fixture = Fixture::new();
+fn full_disk_refuses_changes_and_loses_no_acknowledged_one() {
+    let mut fixture = Fixture::with_disk("16m");
     fixture.start();
-    fixture.apply("before", 1);
+    assert!(fixture.apply("before", 1), "{}", fixture.log());
+    let mut acknowledged = vec!["before".to_owned(), "afterwards".to_owned()];
     fixture.disk.fill();
-    fixture.apply("meanwhile", 30_000);
-    fixture.until("the node reports that its store is behind", |fixture| {
-        fixture.status()["notices"][0]["notice"] == "store-behind"
+    // The first jobs may still fit into pages that the file already has.
+    within(TIMEOUT, "a change fails, and the node reports the reason", || {
+        let name = format!("meanwhile-{}", acknowledged.len());
+        if fixture.apply(&name, 30_000) {
+            acknowledged.push(name);
+            return false;
+        }
+        let state: Value = serde_json::from_str(&fixture.cli(&["state", "-o", "json"])).unwrap();
+        state["storage_error"].is_string()
     });
-    let status = fixture.status();
-    assert_eq!(status["ready"], true, "the node should stay ready");
-    assert!(status["explanation"].as_str().unwrap().contains("changes are not stored"), "{status}");
+    assert_eq!(fixture.status()["ready"], true, "the node should stay ready");
     fixture.disk.free_space();
-    fixture.apply("afterwards", 1);
-    fixture
-        .until("all changes are stored", |fixture| fixture.status()["notices"] == Value::Array(Vec::new()));
-    let occurrences = |text| fixture.log().matches(text).count();
-    assert_eq!(
-        (occurrences("WARN phalanx_node::runtime::store_writer"), occurrences("the store works again")),
-        (1, 1),
-        "{}",
-        fixture.log()
-    );
-    // The last change is only persisted by the store's next write.
-    fixture
-        .until("the last job is stored too", |fixture| fixture.disk.contains("c1/node.redb", "afterwards"));
+    fixture.until("a change is acknowledged again", |fixture| fixture.apply("afterwards", 1));
     fixture.kill();
     fixture.start();
-    fixture.until("all jobs are restored", |fixture| fixture.jobs() == ["before", "meanwhile", "afterwards"]);
+    let jobs: Vec<Value> = serde_json::from_str(&fixture.cli(&["job", "ls", "-o", "json"])).unwrap();
+    for name in acknowledged {
+        assert!(jobs.iter().any(|job| job["name"] == name), "{name} is missing from {jobs:?}");
+    }
 }
 
 #[test]

@@ -154,15 +154,13 @@ async fn full_restart_restores_jobs_and_labels_without_duplicate_tasks() {
         (running.len() == 2).then_some(running)
     })
     .await;
-    // A store writes all records atomically, so a store that has the last record has all of them.
-    first_node.set_labels("the-last".parse::<NodeId>().unwrap(), labels.clone()).await.unwrap();
-    until("every store has the last record", async || {
-        nodes.iter().all(|node| {
-            let stored = node.store.read("metadata").unwrap().unwrap_or_default();
-            stored.windows(8).any(|bytes| bytes == b"the-last")
-        })
-    })
-    .await;
+    // A node syncs the entries that it has applied when it appends the next one.
+    for last in ["the-last", "after-the-last"].map(|name| name.parse::<NodeId>().unwrap()) {
+        first_node.set_labels(&last, labels.clone()).await.unwrap();
+        for node in &nodes {
+            until("the node has the record", async || node.control.labels_of(&last).await.is_some()).await;
+        }
+    }
 
     drop(nodes);
     let mut nodes = Vec::new();

@@ -44,7 +44,7 @@ const USAGE: &str = "cargo xtask TASK
       inject faults into a cluster of real processes in network namespaces, and check its guarantees; needs root
         --seed N         derive the fault schedule from this number (default: 1)
         --seconds N      inject faults for this long (default: 20)
-        --workload NAME  run this workload: jobs (default)
+        --workload NAME  run this workload: jobs (default) or registers
         --program PATH   use this prebuilt executable instead of building one
   bench [ARGUMENT]…
       compare the performance of Phalanx with alternatives (TCP, TLS, QUIC, gRPC, NATS, Erlang);

@@ -1,8 +1,10 @@
 //! The cluster state keeps every acknowledged write while control nodes join, stop, crash and meet.
 
 mod fixture;
+mod jobs;
 mod links;
 mod stores;
+mod upgrade;
 
 use futures_util::FutureExt;
 use phalanx::{StateError, StateMode, Transaction};

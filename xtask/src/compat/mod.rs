@@ -1,18 +1,22 @@
 //! `cargo xtask compat REVISION`: checks that an earlier version and the current one work together.
 //!
-//! The task checks three guarantees of a release. Programs written against it compile and run with the
+//! The task checks four guarantees of a release. Programs written against it compile and run with the
 //! current crates. Its nodes form one cluster with current nodes, whichever role is upgraded first. Either
-//! version's CLI can operate nodes of both versions.
+//! version's CLI can operate nodes of both versions. An upgrade keeps its jobs and other records.
 
 mod build;
+mod cluster;
+mod migration;
 mod node;
 mod upgrade;
 
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
 
 use crate::Workspace;
 pub(crate) use build::current_program;
+use cluster::with_cluster;
+use migration::Plan;
 use upgrade::Order;
 
 /// The command-line options of `cargo xtask compat`.
@@ -33,6 +37,16 @@ struct Programs {
     new: PathBuf,
 }
 
+impl Programs {
+    fn get(&self, is_new: bool) -> &Path {
+        if is_new { &self.new } else { &self.old }
+    }
+
+    fn old_has_command(&self, command: &str) -> bool {
+        Command::new(&self.old).args([command, "--help"]).output().is_ok_and(|output| output.status.success())
+    }
+}
+
 /// Runs the task. Stops at the first failed check.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let options = parse(arguments)?;
@@ -45,7 +59,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let programs = Programs { old, new: current_program(&workspace)? };
     for order in [Order::ControlsFirst, Order::WorkersFirst] {
         println!("==> upgrading a cluster from {}, {order}", options.revision);
-        upgrade::run(&programs, order)?;
+        with_cluster(&programs, |cluster| upgrade::run(cluster, order))?;
+    }
+    // A version with this command already keeps its records in the cluster state.
+    if !programs.old_has_command("state") {
+        for plan in [Plan::Rolling, Plan::ControlsAtOnce, Plan::AllAtOnce] {
+            println!("==> moving the records of {} to the cluster state, {plan}", options.revision);
+            with_cluster(&programs, |cluster| migration::run(cluster, plan))?;
+        }
     }
     if !options.without_examples {
         println!("==> running the examples of {} with the current crates", options.revision);

@@ -31,6 +31,19 @@ impl fmt::Display for CommandOutput {
 }
 
 impl CommandOutput {
+    fn of(command: &mut Command) -> Result<Self, String> {
+        let output = command.output();
+        let output =
+            output.map_err(|error| format!("cannot run {}: {error}", command.get_program().display()))?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Ok(Self { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) })
+    }
+
+    /// Fails unless the command has exited with `code`.
+    pub(super) fn with_code(self, code: i32) -> Result<Self, String> {
+        if self.code == Some(code) { Ok(self) } else { Err(self.to_string()) }
+    }
+
     pub(super) fn json(&self) -> Option<Value> {
         serde_json::from_str(&self.out).ok().filter(|_| self.code == Some(0))
     }
@@ -45,10 +58,17 @@ impl ClusterDir {
 
     /// Runs a command in the cluster's directory, and returns its output.
     pub(super) fn run(&self, program: &Path, arguments: &[&str]) -> Result<CommandOutput, String> {
-        let output = self.command(program, arguments).output();
-        let output = output.map_err(|error| format!("cannot run {}: {error}", program.display()))?;
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ok(CommandOutput { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) })
+        CommandOutput::of(&mut self.command(program, arguments))
+    }
+
+    /// Like [`run`](Self::run), with the saved logins of the operator `user`.
+    pub(super) fn run_as(
+        &self,
+        user: &str,
+        program: &Path,
+        arguments: &[&str],
+    ) -> Result<CommandOutput, String> {
+        CommandOutput::of(self.command(program, arguments).env("XDG_CONFIG_HOME", self.0.join(user)))
     }
 
     pub(super) fn write(&self, name: &str, text: &str) -> Result<(), String> {
@@ -78,6 +98,18 @@ impl Node {
         let mut command = directory.command(program, &["agent", "--config", &configuration]);
         let process = Process::logged(&mut command, directory.0.join(format!("{name}.log")))?;
         Ok(Self { name, is_new, process })
+    }
+
+    pub(super) fn log(&self) -> String {
+        self.process.log()
+    }
+
+    /// Waits for the agent to exit with an error, and returns its log.
+    pub(super) fn wait_for_failure(mut self) -> Result<String, String> {
+        match self.process.wait_for_exit(TIMEOUT) {
+            Ok(status) if matches!(status.code(), Some(1 | 2)) => Ok(self.log()),
+            outcome => Err(format!("{} should have exited with an error: {outcome:?}", self.name)),
+        }
     }
 
     /// Stops the agent with `SIGTERM`, as a service manager does, and waits for it to exit.

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use test_kit::{Process, poll};
 
 use super::schedule::{CONTROLS, Fault, NODES, Node};
@@ -72,25 +73,21 @@ impl Cluster {
     }
 
     fn start_agent(&mut self, node: Node) -> Result<(), String> {
-        let mut command = self.command(&["ip", "netns", "exec", node]);
+        let mut command = command(&["ip", "netns", "exec", node], &self.program, &self.directory);
         command.args(["agent", "--config", &format!("{node}.toml")]);
         self.agents.insert(node, Process::logged(&mut command, self.directory.join(format!("{node}.log")))?);
         Ok(())
     }
 
-    /// Returns a command that runs `phalanx` under `wrapper`, without the user's `PHALANX_*` settings.
-    fn command(&self, wrapper: &[&str]) -> Command {
-        let mut command = Command::new(wrapper[0]);
-        command.args(&wrapper[1..]).arg(&self.program).current_dir(&self.directory);
-        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-        command
+    /// Returns a client of `node`.
+    pub(super) fn client(&self, node: Node) -> Client {
+        Client { node, program: self.program.clone(), directory: self.directory.clone() }
     }
 
     /// Runs a CLI command with space-separated `arguments` against `node`, and returns its stdout.
     pub(super) fn cli(&self, node: Node, arguments: &str) -> Result<String, String> {
-        let mut command = self.command(&["timeout", "--signal=KILL", COMMAND_TIMEOUT]);
-        command.args(arguments.split(' ')).env("PHALANX_SOCKET", format!("{node}.sock"));
-        output(&mut command).map_err(|error| format!("`phalanx {arguments}` on {node} failed: {error}"))
+        output(&mut self.client(node).command(arguments))
+            .map_err(|error| format!("`phalanx {arguments}` on {node} failed: {error}"))
     }
 
     /// Runs a CLI command against `node`, and parses its JSON output.
@@ -108,6 +105,19 @@ impl Cluster {
     pub(super) fn wait_until_ready(&self) -> Result<(), String> {
         eventually("all nodes become ready", || {
             NODES.into_iter().try_for_each(|node| self.cli(node, "status --ready").map(drop))
+        })
+    }
+
+    /// Waits until all control nodes vote. Before that, a partition could fork the cluster state.
+    pub(super) fn wait_for_voters(&self) -> Result<(), String> {
+        eventually("all control nodes become voters", || {
+            CONTROLS.into_iter().try_for_each(|node| {
+                let state: Value = self.query(node, "state")?;
+                let voters =
+                    state["members"].as_array().into_iter().flatten().filter(|it| it["voter"] == true);
+                let is_complete = state["mode"] == "quorum" && voters.count() == CONTROLS.len();
+                if is_complete { Ok(()) } else { Err(format!("{node} reports {state}")) }
+            })
         })
     }
 
@@ -140,6 +150,32 @@ impl Cluster {
                 .try_for_each(|node| run(&format!("ip netns exec {node} iptables --wait --flush"))),
         }
     }
+}
+
+/// Runs CLI commands against one node, from any thread.
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) node: Node,
+    program: PathBuf,
+    pub(super) directory: PathBuf,
+}
+
+impl Client {
+    /// Returns a CLI command with space-separated `arguments`, which is killed after `COMMAND_TIMEOUT`.
+    pub(super) fn command(&self, arguments: &str) -> Command {
+        let mut command =
+            command(&["timeout", "--signal=KILL", COMMAND_TIMEOUT], &self.program, &self.directory);
+        command.args(arguments.split(' ')).env("PHALANX_SOCKET", format!("{}.sock", self.node));
+        command
+    }
+}
+
+/// Returns a command that runs `program` under `wrapper`, without the user's `PHALANX_*` settings.
+fn command(wrapper: &[&str], program: &Path, directory: &Path) -> Command {
+    let mut command = Command::new(wrapper[0]);
+    command.args(&wrapper[1..]).arg(program).current_dir(directory);
+    command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    command
 }
 
 fn address(node: Node) -> String {

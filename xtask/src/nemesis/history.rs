@@ -50,13 +50,17 @@ pub(super) fn check_service(count: usize, live: &[&Run], reported: &[Instance]) 
 }
 
 /// Checks the runs of a job with one instance and `when = "never"` against its reported status.
-pub(super) fn check_run_once(runs: &[&Run], status: Option<&str>, may_repeat: bool) -> Result<(), String> {
-    let promise = if runs.len() > 1 && !may_repeat {
+pub(super) fn check_run_once(
+    runs: &[&Run],
+    status: Option<&str>,
+    is_acknowledged: bool,
+) -> Result<(), String> {
+    let promise = if runs.len() > 1 {
         "a job that never restarts runs each instance at most once"
     } else if status == Some("complete") && !runs.iter().any(|run| run.succeeded) {
         "a reported success really ran"
-    } else if status.is_none() && !may_repeat {
-        "a replicated job survives the loss of one control node"
+    } else if status.is_none() && (is_acknowledged || !runs.is_empty()) {
+        "a job that was acknowledged or has started survives every fault"
     } else {
         return Ok(());
     };
@@ -80,24 +84,25 @@ mod tests {
         parse(&lines.iter().map(line).collect::<Vec<_>>().join("\n")).unwrap()
     }
 
-    fn check(lines: &[(u32, bool)], status: Option<&str>, may_repeat: bool) -> Result<(), String> {
-        check_run_once(&runs(lines).iter().collect::<Vec<_>>(), status, may_repeat)
+    fn check(lines: &[(u32, bool)], status: Option<&str>, is_acknowledged: bool) -> Result<(), String> {
+        check_run_once(&runs(lines).iter().collect::<Vec<_>>(), status, is_acknowledged)
     }
 
     #[test]
     fn duplicate_run_is_rejected() {
-        assert_eq!(check(&[(7, false), (7, true)], Some("complete"), false), Ok(()));
+        assert_eq!(check(&[(7, false), (7, true)], Some("complete"), true), Ok(()));
         let twice = [(7, false), (8, false), (8, true)];
         assert!(check(&twice, Some("complete"), false).unwrap_err().contains("at most once"));
-        assert_eq!(check(&twice, Some("complete"), true), Ok(()));
     }
 
     #[test]
     fn false_success_and_lost_job_are_rejected() {
-        assert!(check(&[], Some("complete"), true).unwrap_err().contains("really ran"));
-        assert!(check(&[(7, false)], Some("complete"), false).unwrap_err().contains("really ran"));
-        assert_eq!(check(&[(7, false)], Some("failed"), false), Ok(()));
-        assert!(check(&[], None, false).unwrap_err().contains("survives"));
+        assert!(check(&[], Some("complete"), false).unwrap_err().contains("really ran"));
+        assert!(check(&[(7, false)], Some("complete"), true).unwrap_err().contains("really ran"));
+        assert_eq!(check(&[(7, false)], Some("failed"), true), Ok(()));
+        assert!(check(&[], None, true).unwrap_err().contains("survives"));
+        assert!(check(&[(7, false)], None, false).unwrap_err().contains("survives"));
+        assert_eq!(check(&[], None, false), Ok(()));
     }
 
     #[test]

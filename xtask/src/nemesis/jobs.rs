@@ -1,8 +1,4 @@
 //! The jobs workload: two services, and a stream of jobs that must run at most once.
-//!
-//! A fault that separates control nodes can lose a recent change, or give a job two supervisors. The
-//! guarantees allow both. A run-once job may therefore repeat or vanish if such a fault occurs between its
-//! submission and the moment when all control nodes report its start.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,16 +27,6 @@ record false
 sleep "$1" && [ "$2" = 0 ] && record true
 "#;
 
-/// How far a run-once job has been replicated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Replication {
-    Pending,
-    /// All control nodes have reported the job's start.
-    Complete,
-    /// The job was not acknowledged, or control nodes were separated while it was pending.
-    Interrupted,
-}
-
 /// A row of `job ls`.
 #[derive(Deserialize)]
 struct JobRow {
@@ -60,7 +46,8 @@ pub(super) struct Jobs {
     /// The time between two run-once jobs.
     interval: Duration,
     next_submission: Instant,
-    submitted: BTreeMap<String, Replication>,
+    /// The run-once jobs, each with whether it was acknowledged.
+    submitted: BTreeMap<String, bool>,
 }
 
 impl Jobs {
@@ -83,24 +70,8 @@ impl Jobs {
         let controls: Vec<Node> = CONTROLS.into_iter().filter(|node| !is_down(node)).collect();
         let applied =
             cluster.cli(controls[number / WORKERS.len() % controls.len()], &format!("job apply {name}.job"));
-        self.submitted.insert(name, applied.map_or(Replication::Interrupted, |_| Replication::Pending));
+        self.submitted.insert(name, applied.is_ok());
         self.next_submission = now() + self.interval;
-        Ok(())
-    }
-
-    fn pending(&mut self) -> impl Iterator<Item = (&String, &mut Replication)> {
-        self.submitted.iter_mut().filter(|(_, replication)| **replication == Replication::Pending)
-    }
-
-    /// Marks the pending jobs whose start all control nodes report.
-    fn observe_replication(&mut self, cluster: &Cluster) -> Result<(), String> {
-        let views = statuses(cluster)?;
-        for (name, replication) in self.pending() {
-            let started = |status: &String| ["placed", "complete", "failed"].contains(&status.as_str());
-            if views.iter().all(|view| view.get(name).is_some_and(started)) {
-                *replication = Replication::Complete;
-            }
-        }
         Ok(())
     }
 }
@@ -123,25 +94,16 @@ impl Workload for Jobs {
             })?;
         }
         wait_for_services(cluster)?;
-        // These jobs start before the first fault, so every schedule checks some jobs without exemption.
+        // Every schedule thus has acknowledged jobs, some of which still run during the first fault.
         (0..2 * WORKERS.len()).try_for_each(|_| self.submit(cluster, None))?;
-        eventually("a healthy cluster starts every job", || {
-            self.observe_replication(cluster)?;
-            self.pending().next().map_or(Ok(()), |(name, _)| Err(format!("{name} has not started")))
-        })
+        match self.submitted.iter().find(|(_, is_acknowledged)| !**is_acknowledged) {
+            Some((name, _)) => Err(format!("a healthy cluster has refused the job {name}")),
+            None => Ok(()),
+        }
     }
 
     fn step(&mut self, cluster: &Cluster, fault: Option<&Fault>) -> Result<(), String> {
-        if now() >= self.next_submission {
-            self.submit(cluster, fault)?;
-        }
-        if fault.is_some_and(Fault::separates_controls) {
-            self.pending().for_each(|(_, replication)| *replication = Replication::Interrupted);
-        } else if self.pending().next().is_some() {
-            // This fails while a control node restarts. The next step tries again.
-            let _ = self.observe_replication(cluster);
-        }
-        Ok(())
+        if now() >= self.next_submission { self.submit(cluster, fault) } else { Ok(()) }
     }
 
     fn check(&mut self, cluster: &Cluster) -> Result<String, String> {
@@ -160,19 +122,16 @@ impl Workload for Jobs {
             })?;
         wait_for_services(cluster)?;
         let truth = truth(cluster)?;
-        let (mut exempt, mut repeated) = (0, 0);
-        for (name, replication) in &self.submitted {
+        for (name, is_acknowledged) in &self.submitted {
             let runs: Vec<&Run> = truth.iter().filter(|run| run.job == *name).collect();
-            let may_repeat = *replication == Replication::Interrupted;
-            history::check_run_once(&runs, view.get(name).map(String::as_str), may_repeat)
+            history::check_run_once(&runs, view.get(name).map(String::as_str), *is_acknowledged)
                 .map_err(|error| format!("job {name} {error}"))?;
-            exempt += usize::from(may_repeat);
-            repeated += usize::from(runs.len() > 1);
         }
+        let acknowledged = self.submitted.values().filter(|is_acknowledged| **is_acknowledged).count();
         let complete = view.values().filter(|status| *status == "complete").count();
         Ok(format!(
-            "the services converged; of {} run-once jobs, {complete} succeeded, {exempt} were allowed to \
-             repeat and {repeated} did",
+            "the services converged; of {} run-once jobs, {acknowledged} were acknowledged and {complete} \
+             succeeded",
             self.submitted.len()
         ))
     }

@@ -6,6 +6,7 @@
 mod cluster;
 mod history;
 mod jobs;
+mod registers;
 mod sandbox;
 mod schedule;
 mod workload;
@@ -66,8 +67,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
 
 /// Returns the workload that `--workload` names.
 fn workload(options: &Options) -> Result<Box<dyn Workload>, String> {
+    let duration = Duration::from_secs(options.seconds.into());
     match options.workload.as_str() {
-        "jobs" => Ok(Box::new(jobs::Jobs::new(Duration::from_secs(options.seconds.into())))),
+        "jobs" => Ok(Box::new(jobs::Jobs::new(duration))),
+        "registers" => Ok(Box::new(registers::Registers::new(duration))),
         unknown => Err(format!("unknown workload {unknown:?}; see `cargo xtask help`")),
     }
 }
@@ -80,6 +83,7 @@ fn round(
     workload: &mut dyn Workload,
 ) -> Result<String, String> {
     let mut cluster = Cluster::start(program, directory)?;
+    cluster.wait_for_voters()?;
     workload.prepare(&cluster)?;
     let mut run_for = |cluster: &mut Cluster, seconds: u32, fault: Option<&Fault>| {
         // Each phase gets its full length, so a busy machine stretches the schedule but skips nothing.

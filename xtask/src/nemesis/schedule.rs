@@ -13,8 +13,7 @@ pub(super) const NODES: [Node; 6] = ["c1", "c2", "c3", "w1", "w2", "w3"];
 /// The valid lengths of a schedule. The shortest has room for one fault.
 pub(super) const SECONDS: RangeInclusive<u32> = 5..=86_400;
 
-/// The lengths of a fault, in seconds. The shortest exceeds the two seconds in which a change is not durable,
-/// so successive kills cannot lose a replicated change. The longest exceeds every failure detection time.
+/// The lengths of a fault, in seconds. The longest exceeds every failure detection time.
 const FAULT_SECONDS: RangeInclusive<u32> = 3..=40;
 
 /// A fault that can be injected and healed.
@@ -28,17 +27,6 @@ pub(super) enum Fault {
     Partition(Vec<Node>, Vec<Node>),
     /// Packets from the first group to the second are dropped.
     OneWay(Vec<Node>, Vec<Node>),
-}
-
-impl Fault {
-    /// Returns whether the fault keeps any control node from reaching another.
-    pub(super) fn separates_controls(&self) -> bool {
-        let has_control = |nodes: &[Node]| nodes.iter().any(|node| CONTROLS.contains(node));
-        match self {
-            Self::Kill(node) | Self::Freeze(node) => CONTROLS.contains(node),
-            Self::Partition(a, b) | Self::OneWay(a, b) => has_control(a) && has_control(b),
-        }
-    }
 }
 
 /// A fault with its start and end, in seconds from the start of the schedule.

@@ -127,6 +127,8 @@ const MODELS: [&str; 3] = ["phalanx-consensus", "phalanx-jobs", "phalanx-members
 pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     let mut steps = steps(workspace, tools);
     steps.push(step(Foreground, "nemesis long", nemesis(workspace, tools, "--seed 1 --seconds 600")));
+    let registers = nemesis(workspace, tools, "--seed 2 --seconds 120 --workload registers");
+    steps.push(step(Foreground, "nemesis registers", registers));
     let others = MODELS.map(|name| format!("package({name})")).join(" or ");
     steps.push(step(Foreground, "ignored", ignored(workspace, tools, "--workspace --all-features", &others)));
     // `compat` replaces the executable that the steps before it run.
@@ -379,8 +381,8 @@ mod tests {
         assert_eq!(
             names,
             [
-                "nemesis", "ignored", "compat", "compat", "inputs", "sim", "mutants", "ignored", "semver",
-                "alone"
+                "nemesis", "nemesis", "ignored", "compat", "compat", "inputs", "sim", "mutants", "ignored",
+                "semver", "alone"
             ]
         );
     }
