@@ -146,13 +146,26 @@ impl TestEnv {
         arguments: &[&str],
         manager: Option<&Path>,
     ) -> Agent<'_> {
-        self.spawn_agent((node, node), arguments, manager)
+        self.spawn_agent(
+            (node, node),
+            &[&["--data-dir", &format!("{node}.data")], arguments].concat(),
+            manager,
+        )
     }
 
     /// Starts an agent named `node` whose socket, log and data directory are named after `files`, so that two
     /// agents can share a node name.
     pub(crate) fn agent_as(&self, files: &str, node: &str, arguments: &[&str]) -> Agent<'_> {
-        self.spawn_agent((files, node), arguments, None)
+        self.spawn_agent(
+            (files, node),
+            &[&["--data-dir", &format!("{files}.data")], arguments].concat(),
+            None,
+        )
+    }
+
+    /// Starts an agent without a data directory.
+    pub(crate) fn agent_in_memory(&self, node: &str, arguments: &[&str]) -> Agent<'_> {
+        self.spawn_agent((node, node), arguments, None)
     }
 
     fn spawn_agent(
@@ -161,9 +174,8 @@ impl TestEnv {
         arguments: &[&str],
         manager: Option<&Path>,
     ) -> Agent<'_> {
-        let (socket, data) = (format!("{node}.sock"), format!("{node}.data"));
-        let fixed =
-            ["agent", "--node", name, "--socket", &socket, "--data-dir", &data, "--listen", "127.0.0.1:0"];
+        let socket = format!("{node}.sock");
+        let fixed = ["agent", "--node", name, "--socket", &socket, "--listen", "127.0.0.1:0"];
         let cluster_args = ["--cluster", "media", "--preset", "local", "--log", "info,phalanx=debug"];
         let mut command = self.command(&fixed);
         if !arguments.contains(&"worker") && !arguments.contains(&"--secret-file") {

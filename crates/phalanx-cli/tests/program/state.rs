@@ -121,6 +121,55 @@ fn snapshot_is_not_saved_to_a_file_named_dash() {
     assert!(env.run(&["snapshot", "save", "-"]).exits_with(2).err.contains("standard output"));
 }
 
+/// Waits until the agent follows a leader of `members` reachable nodes in `mode`, and returns that leader.
+fn wait_for_group(agent: &Agent<'_>, mode: &str, members: usize) -> Value {
+    let state = wait_for_state(agent, &format!("{members} nodes are in {mode} mode"), |state| {
+        let in_sync = state["members"].as_array().unwrap().iter();
+        let in_sync = in_sync.filter(|member| member["reachable"] == true && member["lag"] == 0);
+        state["mode"] == mode && state["leader"].is_string() && in_sync.count() == members
+    });
+    state["leader"].clone()
+}
+
+#[test]
+fn jobs_survive_growing_to_three_nodes_and_shrinking_to_one() {
+    let env = TestEnv::new();
+    let mut first = env.agent("grow-1", &[]);
+    first.wait_until_ready();
+    apply(&env, &first, "alone", 1);
+    let [mut second, third] =
+        ["grow-2", "grow-3"].map(|node| env.agent(node, &["--discover", &first.listen()]));
+    third.wait_until_ready();
+    wait_for_state(&third, "three nodes vote", |state| state["mode"] == "quorum" && voters(state, true) == 3);
+    apply(&env, &second, "together", 2);
+    for agent in [&mut first, &mut second] {
+        agent.signal(Signal::TERM);
+        agent.exits_with(0);
+    }
+    wait_for_group(&third, "quorum", 1);
+    apply(&env, &third, "last", 3);
+    assert_eq!(job_counts(&third), json!({"alone": 1, "together": 2, "last": 3}));
+}
+
+#[test]
+fn pair_keeps_acknowledged_jobs_when_either_node_is_killed() {
+    for (has_disks, kills_leader) in [(true, true), (true, false), (false, true)] {
+        let env = TestEnv::new();
+        let start = if has_disks { TestEnv::agent } else { TestEnv::agent_in_memory };
+        let first = start(&env, "pair-1", &["--expected-controls", "2"]);
+        let second = start(&env, "pair-2", &["--expected-controls", "2", "--discover", &first.listen()]);
+        [&first, &second].into_iter().for_each(Agent::wait_until_ready);
+        apply(&env, &first, "first", 1);
+        let is_leader = wait_for_group(&first, "single-voter", 2) == "pair-1";
+        let (victim, survivor) = if is_leader == kills_leader { (first, second) } else { (second, first) };
+        apply(&env, &victim, "before", 2);
+        victim.signal(Signal::KILL);
+        wait_for_group(&survivor, "single-voter", 1);
+        apply(&env, &survivor, "after", 3);
+        assert_eq!(job_counts(&survivor), json!({"first": 1, "before": 2, "after": 3}));
+    }
+}
+
 #[test]
 fn rival_groups_merge_on_command() {
     let env = TestEnv::new();
