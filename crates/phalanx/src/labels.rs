@@ -139,8 +139,7 @@ pub(crate) fn with_assigned_labels(records: &Records, mut nodes: Nodes) -> Nodes
     nodes
 }
 
-/// The workers whose record was changed on any control node, and whose change this node has not processed
-/// yet. The size of the table bounds this set.
+/// The workers with a record update that this node has yet to process. The size of the table bounds this set.
 #[derive(Default)]
 struct ChangedWorkers {
     workers: Mutex<BTreeSet<NodeId>>,
