@@ -27,6 +27,9 @@ pub(crate) struct Peer {
     /// The digest with which the peer has asked for the records that it lacks, while this node has yet to
     /// respond.
     pub(crate) pulling_from: Option<Digest>,
+    /// The last digest that the peer sent before it was in this node's roster. The peer is waiting for the
+    /// response.
+    pub(crate) early_digest: Option<Digest>,
     /// Set if a digest must be sent to the peer. The value is whether the peer should pull in return.
     pub(crate) pending_pull: Option<bool>,
     /// Whether this node has pulled from the peer since the link came up.
@@ -55,6 +58,8 @@ impl Peers {
     pub(crate) fn up(&mut self, node: &NodeId, pushed: u64) -> bool {
         let has_capacity = self.peers.len() < PEERS_MAX || self.peers.contains_key(node);
         if has_capacity {
+            // A request on the previous link may be lost.
+            self.finish_pull(node);
             self.peers.insert(node.clone(), Peer { pushed, ..Peer::default() });
         }
         has_capacity
@@ -101,9 +106,17 @@ impl Peers {
         self.pull.as_ref().is_some_and(|(_, until)| now < *until)
     }
 
-    /// Returns the next peer that has not been pulled from since its link came up.
-    pub(crate) fn next_unpulled(&self) -> Option<&NodeId> {
-        self.peers.iter().find(|(_, peer)| !peer.has_pulled).map(|(node, _)| node)
+    /// Returns the peers that have not been pulled from since their links came up.
+    pub(crate) fn unpulled(&self) -> impl Iterator<Item = &NodeId> {
+        self.peers.iter().filter(|(_, peer)| !peer.has_pulled).map(|(node, _)| node)
+    }
+
+    /// Makes this node pull again from the peers with which it has not synced.
+    pub(crate) fn repeat_failed_pulls(&mut self) {
+        let in_flight = self.pull.as_ref().map(|(node, _)| node);
+        for (node, peer) in &mut self.peers {
+            peer.has_pulled &= peer.is_synced || in_flight == Some(node);
+        }
     }
 
     /// Records that this node has everything that the peer offers.

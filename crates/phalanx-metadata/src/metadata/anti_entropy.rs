@@ -46,6 +46,9 @@ impl Metadata {
     ) -> Result<(), Refused> {
         self.tick(now, unix_ms);
         if !self.origins.is_member(from) || *from == self.boot.node {
+            if let (Body::Digest(digest), Some(peer)) = (message.0, self.peers.peer(from)) {
+                peer.early_digest = Some(digest);
+            }
             return Err(Refused::Stranger { from: from.clone() });
         }
         let result = match message.0 {
@@ -85,13 +88,27 @@ impl Metadata {
         }
     }
 
-    /// Requests missing metadata from the next peer that has not been asked since its link came up. Does
-    /// nothing while another such request is in flight.
+    /// Continues the exchanges that an incomplete roster has held up. A link often comes up before its peer is
+    /// in the roster, and a response may contain the log of a third node that is not.
+    pub(super) fn resume_exchanges(&mut self) {
+        let members = self.peers.nodes().filter(|node| self.origins.is_member(node));
+        for node in members.cloned().collect::<Vec<_>>() {
+            if let Some(digest) = self.peers.peer(&node).and_then(|peer| peer.early_digest.take()) {
+                self.handle_digest(&node, digest);
+            }
+        }
+        self.peers.repeat_failed_pulls();
+        self.pull_from_new_peer();
+    }
+
+    /// Requests missing metadata from the next peer in the roster that has not been asked since its link came
+    /// up. Does nothing while another such request is in flight.
     pub(super) fn pull_from_new_peer(&mut self) {
         if self.peers.is_pulling(self.now) {
             return;
         }
-        if let Some(peer) = self.peers.next_unpulled().cloned() {
+        let next = self.peers.unpulled().find(|node| self.origins.is_member(node)).cloned();
+        if let Some(peer) = next {
             self.peers.pull(self.now, &peer, true);
         }
     }

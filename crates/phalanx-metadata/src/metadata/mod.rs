@@ -340,6 +340,7 @@ impl Metadata {
         self.advance(now);
         self.origins.set_roster(now, known, live);
         self.peers.clear_declined();
+        self.resume_exchanges();
         self.update_sync_status();
     }
 

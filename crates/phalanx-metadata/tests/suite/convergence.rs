@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::{Boot, Generation};
 use phalanx_metadata::{Key, Order, Stamp, WriteError};
 use proptest::prelude::*;
 
@@ -226,5 +227,39 @@ proptest! {
         let (visible, status) = (world.cluster.seen_by(name).len(), world.cluster.core(name).status());
         prop_assert!(status.logs <= world.cluster.nodes.len());
         prop_assert_eq!(status.records, visible, "{}", world.cluster.describe());
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+
+    /// The first write to the cluster state waits for this sync, so it must not depend on a retry.
+    #[test]
+    fn new_nodes_sync_at_once_if_their_links_come_up_before_their_rosters(
+        learned in Just(vec![(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)]).prop_shuffle(),
+    ) {
+        let mut cluster = Cluster::new(config(), 1);
+        let boot = |node: usize| Boot { node: id(NAMES[node]), generation: Generation::from_u64(1) };
+        let mut rosters = [0, 1, 2].map(|node| vec![boot(node)]);
+        for (name, roster) in NAMES.iter().zip(&rosters) {
+            cluster.start(name, 1, 0);
+            cluster.with(name, |core, now, unix_ms| {
+                core.handle_roster(now, roster, &[id(name)]);
+                core.set(now, unix_ms, &key("own", name), Bytes::new()).unwrap();
+            });
+        }
+        for (node, peer) in &learned {
+            cluster.with(NAMES[*node], |core, now, _| core.handle_peer_up(now, &boot(*peer)));
+        }
+        for (node, peer) in learned {
+            cluster.run_for(Duration::from_millis(10));
+            rosters[node].push(boot(peer));
+            let live: Vec<_> = rosters[node].iter().map(|boot| boot.node.clone()).collect();
+            cluster.with(NAMES[node], |core, now, _| core.handle_roster(now, &rosters[node], &live));
+        }
+        cluster.run_for(Duration::from_millis(10));
+        for name in &NAMES[..3] {
+            prop_assert!(cluster.core(name).has_asked(), "{} is still syncing", name);
+        }
     }
 }
