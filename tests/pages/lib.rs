@@ -6,6 +6,10 @@
 mod front_page {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../../docs/guides/batches.md")]
+mod batches {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/data.md")]
 mod data {}
 
@@ -28,6 +32,10 @@ mod job_classes {}
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/jobs.md")]
 mod jobs {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/guides/resources.md")]
+mod resources {}
 
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/secret.md")]

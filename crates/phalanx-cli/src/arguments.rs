@@ -15,7 +15,7 @@ use crate::command::exec;
 #[cfg(feature = "kv")]
 use crate::command::kv;
 use crate::command::{
-    audit, certificate, change, completion, config, data, debug, discover, doctor, events, invite, job, mqtt,
+    audit, batch, certificate, change, completion, config, data, debug, discover, doctor, events, invite, job, mqtt,
     node, secret, snapshot, state, status, task, token, top, topic, ui,
 };
 use crate::config::ConfigArguments;
@@ -52,6 +52,9 @@ pub(crate) enum Command {
     /// Manage jobs, which keep a number of tasks running
     #[command(subcommand)]
     Job(Box<job::Command>),
+    /// Run a command over many items, and collect the results
+    #[command(subcommand)]
+    Batch(Box<batch::Command>),
     /// Run, list, inspect and stop tasks
     #[command(subcommand)]
     Task(task::Command),

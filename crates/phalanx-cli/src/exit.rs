@@ -26,10 +26,8 @@ pub(crate) enum Exit {
     /// The node denied this user access.
     Denied,
     /// The output pipe was closed, for example by `head`. This is not a failure, and the exit code is 0.
-    #[cfg(any(feature = "process", feature = "docker"))]
     BrokenPipe,
     /// A remote program exited with this code, which becomes the CLI's exit code.
-    #[cfg(any(feature = "process", feature = "docker"))]
     Program(u8),
 }
 
@@ -41,9 +39,7 @@ impl Exit {
             Self::NotFound => Code::NotFound.number(),
             Self::Unreachable => Code::Unreachable.number(),
             Self::Denied => Code::Denied.number(),
-            #[cfg(any(feature = "process", feature = "docker"))]
             Self::BrokenPipe => 0,
-            #[cfg(any(feature = "process", feature = "docker"))]
             Self::Program(code) => code,
         }
     }
@@ -69,6 +65,11 @@ impl Failure {
         Self::new(Exit::Usage, message)
     }
 
+    /// Returns the same failure with a further line.
+    pub(crate) fn with_hint(self, hint: &str) -> Self {
+        Self { message: format!("{}\n{hint}", self.message), ..self }
+    }
+
     /// Returns whether no node could be reached, in which case a retry may succeed.
     pub(crate) fn is_unreachable(&self) -> bool {
         self.exit == Exit::Unreachable
@@ -91,7 +92,6 @@ impl Failure {
     }
 
     /// Returns whether the output pipe was closed.
-    #[cfg(any(feature = "process", feature = "docker"))]
     pub(crate) fn is_broken_pipe(&self) -> bool {
         self.exit == Exit::BrokenPipe
     }

@@ -105,6 +105,7 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Topic(arguments) => arguments.run().await,
         Command::Mqtt(arguments) => arguments.run().await,
         Command::Task(arguments) => arguments.run().await,
+        Command::Batch(arguments) => arguments.run().await,
         Command::Job(arguments) => arguments.run().await,
         #[cfg(feature = "process")]
         Command::Exec(arguments) => arguments.run().await,

@@ -1,6 +1,7 @@
 //! The CLI's commands, with one module per noun.
 
 pub(crate) mod audit;
+pub(crate) mod batch;
 pub(crate) mod certificate;
 pub(crate) mod change;
 #[cfg(feature = "wasm")]
@@ -19,6 +20,7 @@ pub(crate) mod events;
 #[cfg(feature = "process")]
 pub(crate) mod exec;
 mod input;
+mod interrupts;
 pub(crate) mod invite;
 pub(crate) mod job;
 #[cfg(feature = "kv")]

@@ -66,7 +66,7 @@ pub(crate) fn line(text: &str) -> Cow<'_, str> {
 }
 
 /// Escapes bytes that are mostly UTF-8, so that they stay on one line.
-pub(super) fn bytes(bytes: &[u8]) -> String {
+pub(crate) fn bytes(bytes: &[u8]) -> String {
     bytes
         .utf8_chunks()
         .map(|chunk| format!("{}{}", line(chunk.valid()), chunk.invalid().escape_ascii()))
@@ -139,7 +139,7 @@ pub(super) fn width(escaped: &str) -> usize {
 }
 
 /// Truncates `text` with `…` so that its escaped form fits in `columns`. Never splits a grapheme.
-pub(super) fn truncate(text: &str, columns: usize) -> Cow<'_, str> {
+pub(crate) fn truncate(text: &str, columns: usize) -> Cow<'_, str> {
     if width(&line(text)) <= columns {
         return text.into();
     }

@@ -45,10 +45,6 @@ impl RawOutput {
         write(io::stdout().lock(), self.out.as_mut(), bytes)
     }
 
-    #[cfg_attr(
-        not(any(feature = "process", feature = "docker")),
-        allow(dead_code, reason = "only remote programs write to standard error")
-    )]
     pub(crate) fn write_err(&mut self, bytes: &[u8]) -> io::Result<()> {
         write(io::stderr().lock(), self.err.as_mut(), bytes)
     }

@@ -175,9 +175,12 @@ impl TestEnv {
         manager: Option<&Path>,
     ) -> Agent<'_> {
         let socket = format!("{node}.sock");
-        let fixed = ["agent", "--node", name, "--socket", &socket, "--listen", "127.0.0.1:0"];
+        let fixed = ["agent", "--node", name, "--socket", &socket];
         let cluster_args = ["--cluster", "media", "--preset", "local", "--log", "info,phalanx=debug"];
         let mut command = self.command(&fixed);
+        if !arguments.contains(&"--listen") {
+            command.args(["--listen", "127.0.0.1:0"]);
+        }
         if !arguments.contains(&"worker") && !arguments.contains(&"--secret-file") {
             command.args(["--secret-file", "secret"]);
         }

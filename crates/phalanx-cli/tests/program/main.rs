@@ -8,6 +8,8 @@
     allow(dead_code, reason = "long-running commands are tested only with all drivers enabled")
 )]
 mod agents;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod batches;
 #[cfg(all(feature = "kv", feature = "files", feature = "process", feature = "wasm"))]
 mod classes;
 mod cluster;
@@ -61,6 +63,8 @@ mod prometheus;
 mod provision;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod reload;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod resources;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod rolling_restart;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

@@ -12,7 +12,8 @@ use phalanx_drivers::docker::{Chunk, Gap, Stream};
 #[cfg(feature = "process")]
 use phalanx_drivers::process::{Chunk, Gap, Stream};
 
-pub(crate) use signals::{Interruptible, Interrupts, abandon, forward_signals, interrupted};
+pub(crate) use super::interrupts::Interrupts;
+pub(crate) use signals::{Interruptible, abandon, forward_signals, interrupted};
 pub(crate) use writer::{Why, Writer};
 
 use crate::exit::{Exit, Failure};

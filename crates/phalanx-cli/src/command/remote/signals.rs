@@ -1,14 +1,11 @@
 //! Forwards the signals that the CLI receives to a remote program or container.
 
-use std::future::poll_fn;
-use std::task::Poll;
 use std::time::Duration;
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
+use crate::command::interrupts::Interrupts;
 use crate::exit::{Exit, Failure};
-use crate::ignored_signals::is_ignored;
 
 /// The exit code after an interrupt: 128 plus the number of SIGINT, as in shells.
 const INTERRUPTED: u8 = 130;
@@ -18,31 +15,6 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for delivering a forwarded signal.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Handlers for the signals that are forwarded. Once they are installed, those signals no longer terminate
-/// the CLI. A signal that was ignored when the CLI started, for example under `nohup`, stays ignored.
-pub(crate) struct Interrupts(Vec<(SignalKind, Signal)>);
-
-impl Interrupts {
-    pub(crate) fn listen() -> Result<Self, Failure> {
-        let kinds =
-            [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::quit(), SignalKind::hangup()];
-        let handled = kinds.into_iter().filter(|kind| !is_ignored(*kind));
-        let listen = |kind| signal(kind).map(|signal| (kind, signal)).map_err(Failure::failed);
-        handled.map(listen).collect::<Result<_, _>>().map(Self)
-    }
-
-    /// Waits for the next signal and returns its number. Cancellation safe.
-    pub(crate) async fn next(&mut self) -> i32 {
-        poll_fn(|cx| {
-            let mut handlers = self.0.iter_mut();
-            let received =
-                handlers.find_map(|(kind, signal)| signal.poll_recv(cx).is_ready().then_some(*kind));
-            received.map_or(Poll::Pending, |kind| Poll::Ready(kind.as_raw_value()))
-        })
-        .await
-    }
-}
 
 /// A remote program or container to which signals can be forwarded.
 pub(crate) trait Interruptible {

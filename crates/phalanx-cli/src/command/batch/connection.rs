@@ -1,0 +1,111 @@
+//! The requests about batches that are not operations, because they carry bulk data or wait.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx::{BatchError, BatchErrorKind, Batches};
+use phalanx_batch::internal::{Request, Response, Status};
+use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
+use phalanx_operator::api::Context;
+use phalanx_operator::forms::ApiError;
+use tokio::time::{Instant, sleep};
+
+use crate::exit::Failure;
+use crate::target::Target;
+
+/// How long a transfer or a wait outlasts the loss of the network or of all known control nodes.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The backoff after the client's own retries have failed.
+const BACKOFF: Duration = Duration::from_secs(1);
+
+/// A connection to a control node, which is reestablished when it breaks.
+pub(super) struct Connection {
+    pub(super) cx: Context,
+    batches: Batches,
+    /// The error of the first request that timed out. Later ones fail at once.
+    outage: OnceLock<BatchError>,
+}
+
+impl Connection {
+    pub(super) async fn open(target: &Target) -> Result<Self, Failure> {
+        let cx = target.context().await?;
+        Ok(Self { batches: cx.batches(), cx, outage: OnceLock::new() })
+    }
+
+    /// Sends a request, and retries it only briefly.
+    pub(super) async fn call(&self, request: Request) -> Result<Response, Failure> {
+        Ok(self.batches.call(request).await.map_err(ApiError::from)?)
+    }
+
+    /// Like [`call`](Self::call), but an error also says whether the request may have taken effect.
+    pub(super) async fn create(&self, request: Request) -> Result<Response, (Failure, bool)> {
+        self.batches.call(request).await.map_err(|error| {
+            let is_unknown = error.kind() == BatchErrorKind::Unavailable;
+            (ApiError::from(error).into(), is_unknown)
+        })
+    }
+
+    /// Sends a request, and retries it throughout an outage.
+    pub(super) async fn persist(&self, request: Request) -> Result<Response, Failure> {
+        let deadline = Instant::now() + OUTAGE_TIMEOUT;
+        loop {
+            self.check()?;
+            match self.batches.call(request.clone()).await {
+                Err(error) if error.kind() == BatchErrorKind::Unavailable && Instant::now() >= deadline => {
+                    self.outage.get_or_init(|| error);
+                }
+                Err(error) if error.kind() == BatchErrorKind::Unavailable => sleep(BACKOFF).await,
+                response => return Ok(response.map_err(ApiError::from)?),
+            }
+        }
+    }
+
+    /// Fails if an outage has lasted too long.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        self.outage.get().map_or(Ok(()), |error| Err(ApiError::from(error.clone()).into()))
+    }
+
+    /// Returns a batch's status once it is finished, or after `wait`.
+    pub(super) async fn status(&self, id: BatchId, wait: Duration) -> Result<Status, Failure> {
+        match self.persist(Request::Status { id, wait }).await? {
+            Response::Status(status) => Ok(*status),
+            _ => Err(unexpected()),
+        }
+    }
+
+    pub(super) fn chunks(&self, id: BatchId) -> Chunks<'_> {
+        Chunks(self, id)
+    }
+}
+
+/// Returns the error for a response of the wrong kind.
+pub(super) fn unexpected() -> Failure {
+    Failure::failed("the control node sent an unexpected response")
+}
+
+/// The chunks of one batch, whose transfers outlast an outage.
+pub(super) struct Chunks<'a>(&'a Connection, BatchId);
+
+impl Chunks<'_> {
+    async fn send(&self, request: Request) -> Result<Response, ContentError> {
+        self.0.persist(request).await.map_err(|failure| ContentError(failure.to_string()))
+    }
+}
+
+impl ChunkStore for Chunks<'_> {
+    fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        Box::pin(async move { self.send(Request::PutChunk(self.1, chunk)).await.map(drop) })
+    }
+
+    fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+        Box::pin(async move {
+            match self.send(Request::GetChunk(self.1, hash)).await? {
+                Response::Chunk(chunk) => Ok(chunk),
+                _ => Err(ContentError(unexpected().to_string())),
+            }
+        })
+    }
+}

@@ -1,0 +1,238 @@
+//! Writes the files of items below an output directory. Workers choose the names, so they are not trusted.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use futures_util::TryStreamExt;
+use phalanx::{Entropy, SystemEntropy};
+use phalanx_jobs::items::{ChunkStore, Content, NamedFile};
+use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
+use rustix::io::Errno;
+
+use super::content::{Discard, store_file};
+use crate::exit::Failure;
+
+/// An output directory, and the totals of the files that were saved in it.
+pub(super) struct Directory {
+    root: OwnedFd,
+    /// The index of the item to which each path belongs. Paths are hashed, because there may be millions.
+    owners: RefCell<BTreeMap<[u8; 16], u64>>,
+    pub(super) totals: Cell<Totals>,
+}
+
+/// The numbers of saved files.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Totals {
+    /// The files that are now in the directory.
+    pub(super) files: u64,
+    /// Their size.
+    pub(super) bytes: u64,
+    /// The files among them that were already there.
+    pub(super) unchanged: u64,
+}
+
+impl Directory {
+    /// Creates the directory if necessary, and checks that it is writable.
+    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+        let open = || -> io::Result<OwnedFd> {
+            fs::create_dir_all(path)?;
+            let root = rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+            drop(Temporary::create(&root, false)?);
+            Ok(root)
+        };
+        let unusable =
+            |error| Failure::usage(format!("cannot write to the directory {}: {error}", path.display()));
+        Ok(Self { root: open().map_err(unusable)?, owners: RefCell::default(), totals: Cell::default() })
+    }
+
+    /// Reserves a path for the item at `index`. Fails if the path is invalid or belongs to another item.
+    fn claim(&self, index: u64, path: &[u8]) -> io::Result<()> {
+        if path.contains(&0)
+            || path.split(|byte| *byte == b'/').any(|name| matches!(name, b"" | b"." | b".."))
+        {
+            return Err(io::Error::other("the name is not a path below the output directory"));
+        }
+        let mut key = [0; 16];
+        key.copy_from_slice(&blake3::hash(path).as_bytes()[..16]);
+        match *self.owners.borrow_mut().entry(key).or_insert(index) {
+            owner if owner == index => Ok(()),
+            owner => Err(io::Error::other(format!(
+                "item {} has a file of the same name; use {{out}} or {{#}} to make names unique",
+                owner + 1
+            ))),
+        }
+    }
+
+    /// Saves a file, unless it is already there. The file appears only once it is complete and verified.
+    pub(super) async fn save(&self, index: u64, file: &NamedFile, store: &dyn ChunkStore) -> io::Result<()> {
+        self.claim(index, &file.path)?;
+        let mut names = file.path.split(|byte| *byte == b'/');
+        let name = names.next_back().unwrap_or_default();
+        let parent = names.try_fold(self.root.try_clone()?, |parent, name| enter(&parent, name))?;
+        let is_unchanged = is_present(&parent, name, file).await.unwrap_or(false);
+        if !is_unchanged {
+            let mut temporary = Temporary::create(&parent, file.is_executable)?;
+            let (mut chunks, mut missing) = (file.content.stream(store), file.content.size());
+            let wrong_size = || io::Error::other("the stored content does not have its recorded size");
+            while let Some(chunk) = chunks.try_next().await.map_err(io::Error::other)? {
+                missing = missing.checked_sub(chunk.len() as u64).ok_or_else(wrong_size)?;
+                temporary.file.write_all(&chunk)?;
+            }
+            if missing > 0 {
+                return Err(wrong_size());
+            }
+            renameat(&parent, &temporary.name, &parent, name)?;
+        }
+        self.totals.update(|Totals { files, bytes, unchanged }| Totals {
+            files: files + 1,
+            bytes: bytes + file.content.size(),
+            unchanged: unchanged + u64::from(is_unchanged),
+        });
+        Ok(())
+    }
+}
+
+/// Opens a subdirectory, which is created if necessary and must not be a link.
+fn enter(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
+    match mkdirat(parent, name, Mode::from_raw_mode(0o777)) {
+        Ok(()) | Err(Errno::EXIST) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    openat(parent, name, flags, Mode::empty()).map_err(|error| match error {
+        Errno::NOTDIR | Errno::LOOP => {
+            io::Error::other("a file or a symbolic link is in the place of its directory")
+        }
+        error => error.into(),
+    })
+}
+
+async fn is_present(parent: &OwnedFd, name: &[u8], expected: &NamedFile) -> io::Result<bool> {
+    // Without NONBLOCK, opening a FIFO would wait for a writer.
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let mut file = File::from(openat(parent, name, flags, Mode::empty())?);
+    let metadata = file.metadata()?;
+    let is_executable = metadata.permissions().mode() & 0o100 != 0;
+    if !metadata.is_file()
+        || (metadata.len(), is_executable) != (expected.content.size(), expected.is_executable)
+    {
+        return Ok(false);
+    }
+    if let Content::Inline(expected) = &expected.content {
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        return Ok(*expected == bytes);
+    }
+    Ok(store_file(&Discard, &file).await? == expected.content)
+}
+
+/// A file that is deleted on drop, unless it has been renamed.
+struct Temporary<'a> {
+    parent: &'a OwnedFd,
+    name: String,
+    file: File,
+}
+
+impl<'a> Temporary<'a> {
+    fn create(parent: &'a OwnedFd, is_executable: bool) -> io::Result<Self> {
+        let name = format!(".phalanx-{:016x}.part", SystemEntropy::new().bits64());
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let file =
+            openat(parent, &name, flags, Mode::from_raw_mode(if is_executable { 0o777 } else { 0o666 }))?;
+        Ok(Self { parent, name, file: file.into() })
+    }
+}
+
+impl Drop for Temporary<'_> {
+    fn drop(&mut self) {
+        let _ = unlinkat(self.parent, &self.name, AtFlags::empty());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use bytes::Bytes;
+    use futures_util::future::{BoxFuture, ready};
+    use phalanx_jobs::items::{ChunkHash, ContentError};
+
+    use super::*;
+
+    /// Returns the same chunk for every hash.
+    struct OneChunk(&'static [u8]);
+
+    impl ChunkStore for OneChunk {
+        fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+            Discard.put(chunk)
+        }
+
+        fn get(&self, _: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+            Box::pin(ready(Ok(Bytes::from_static(self.0))))
+        }
+    }
+
+    fn named(path: &str, content: Content) -> NamedFile {
+        NamedFile { path: path.to_owned().into(), is_executable: false, content }
+    }
+
+    async fn save(directory: &Directory, index: u64, path: &str, text: &'static str) -> Result<(), String> {
+        let file = named(path, Content::Inline(text.into()));
+        directory.save(index, &file, &Discard).await.map_err(|error| error.to_string())
+    }
+
+    #[tokio::test]
+    async fn nothing_is_written_outside_the_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let (out, outside) = (root.path().join("out"), root.path().join("outside"));
+        let directory = Directory::open(&out).unwrap();
+        fs::write(&outside, "kept").unwrap();
+        for path in
+            ["", "../outside", outside.to_str().unwrap(), "a/../../outside", "a//b", "./a", "a/", "a\0"]
+        {
+            assert!(
+                save(&directory, 0, path, "x").await.unwrap_err().contains("not a path below"),
+                "{path:?}"
+            );
+        }
+        symlink("..", out.join("up")).unwrap();
+        assert!(save(&directory, 0, "up/outside", "x").await.unwrap_err().contains("symbolic link"));
+        symlink(&outside, out.join("link")).unwrap();
+        save(&directory, 0, "link", "new").await.unwrap();
+        assert_eq!(fs::read_to_string(out.join("link")).unwrap(), "new");
+        assert_eq!(fs::read_to_string(&outside).unwrap(), "kept");
+        assert!(Directory::open(&outside).is_err());
+    }
+
+    #[tokio::test]
+    async fn items_cannot_overwrite_each_other() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = Directory::open(root.path()).unwrap();
+        save(&directory, 0, "a/b", "first").await.unwrap();
+        assert!(save(&directory, 1, "a/b", "second").await.unwrap_err().contains("item 1 has a file"));
+        assert!(save(&directory, 2, "a", "third").await.is_err());
+        assert_eq!(fs::read_to_string(root.path().join("a/b")).unwrap(), "first");
+    }
+
+    #[tokio::test]
+    async fn only_verified_files_appear_and_are_not_downloaded_twice() {
+        const BYTES: &[u8] = &[7; 2_000];
+        let root = tempfile::tempdir().unwrap();
+        let directory = Directory::open(root.path()).unwrap();
+        let stored = |len| named("a", Content::Stored { len, hash: *blake3::hash(BYTES).as_bytes() });
+        for (len, chunk) in [(2_000, &[8; 2_000][..]), (1_999, BYTES), (2_001, BYTES)] {
+            assert!(directory.save(0, &stored(len), &OneChunk(chunk)).await.is_err());
+            assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+        }
+        fs::write(root.path().join("a"), [9; 2_000]).unwrap();
+        directory.save(0, &stored(2_000), &OneChunk(BYTES)).await.unwrap();
+        directory.save(0, &stored(2_000), &Discard).await.unwrap();
+        assert_eq!(fs::read(root.path().join("a")).unwrap(), BYTES);
+        assert_eq!(directory.totals.get(), Totals { files: 2, bytes: 4_000, unchanged: 1 });
+    }
+}

@@ -1,0 +1,258 @@
+//! Reads a batch's results in the order of their recording, prints them and saves their files.
+
+use std::future::pending;
+use std::io::{self, ErrorKind, IsTerminal};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Status};
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Cause, ChunkStore, Content, ContentError, ItemFailure};
+use phalanx_operator::api::batches::{ItemView, items};
+use tokio::time::sleep;
+
+use super::connection::{Connection, unexpected};
+use super::directory::Directory;
+use super::order::{HELD_BYTES_MAX, ReorderBuffer};
+use super::progress::{INTERVAL, Progress, is_settled};
+use crate::exit::{Exit, Failure};
+use crate::output::{Format, RawOutput, escape, json_line, plural};
+
+/// How long one request waits for results.
+const POLL: Duration = Duration::from_secs(10);
+
+/// The number of results whose short outputs are downloaded before any of them is printed.
+const GROUP: usize = 64;
+
+/// The number of concurrent downloads.
+const CONCURRENCY: usize = 8;
+
+/// A reader of one batch's results.
+pub(super) struct Reader<'a> {
+    pub(super) connection: &'a Connection,
+    pub(super) id: BatchId,
+    pub(super) filter: Filter,
+    pub(super) keeps_order: bool,
+    pub(super) printer: Option<Printer>,
+    pub(super) directory: Option<&'a Directory>,
+    pub(super) progress: &'a Progress,
+    /// The number of files and outputs that could not be downloaded. Each has been reported.
+    pub(super) errors: u64,
+}
+
+impl<'a> Reader<'a> {
+    /// Creates a reader of all final results that neither prints nor saves them.
+    pub(super) fn new(connection: &'a Connection, id: BatchId, progress: &'a Progress) -> Self {
+        let (printer, directory) = (None, None);
+        Self {
+            connection,
+            id,
+            filter: Filter::Final,
+            keeps_order: false,
+            printer,
+            directory,
+            progress,
+            errors: 0,
+        }
+    }
+
+    /// Reads until the batch is finished, while showing its progress, and returns its last status.
+    pub(super) async fn follow(&mut self) -> Result<Status, Failure> {
+        let (connection, id, progress) = (self.connection, self.id, self.progress);
+        let watch = async {
+            // The reader meets and reports the same errors.
+            let _ = progress.watch(connection, id).await;
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            status = self.read(None) => status,
+            status = watch => status,
+        }
+    }
+
+    /// Reads at least the results that `snapshot` counts, or else until the batch is finished.
+    pub(super) async fn read(&mut self, snapshot: Option<&Status>) -> Result<Status, Failure> {
+        let (id, filter, wait) =
+            (self.id, self.filter, if snapshot.is_some() { Duration::ZERO } else { POLL });
+        let (mut cursor, mut order) = (0, self.keeps_order.then(|| ReorderBuffer::new(HELD_BYTES_MAX)));
+        let mut is_item_done = false;
+        loop {
+            let response = self.connection.persist(Request::Results { id, cursor, filter, wait }).await?;
+            let Response::Results { results, cursor: next, is_caught_up, is_end } = response else {
+                return Err(unexpected());
+            };
+            if let (Filter::Item(_), Some(last)) = (filter, results.last()) {
+                is_item_done = last.is_final;
+            }
+            let last = match snapshot {
+                Some(status) => (next >= status.pages).then(|| status.clone()),
+                None if is_item_done && is_caught_up => {
+                    Some(self.connection.status(id, Duration::ZERO).await?)
+                }
+                // The node may have no quorum, or the batch may have been retried since.
+                None if is_end => Some(self.connection.status(id, Duration::ZERO).await?)
+                    .filter(|status| is_settled(status) && next >= status.pages),
+                None => None,
+            };
+            let (mut results, again) = match &mut order {
+                Some(order) => order.push(cursor, results, last.is_some()),
+                None => (results, None),
+            };
+            self.save(&results).await?;
+            self.print(&mut results).await?;
+            match (again, last) {
+                (None, Some(status)) => return Ok(status),
+                (None, None) if next == cursor && (is_end || snapshot.is_some()) => sleep(INTERVAL).await,
+                _ => cursor = again.unwrap_or(next),
+            }
+        }
+    }
+
+    async fn save(&mut self, results: &[ItemResult]) -> Result<(), Failure> {
+        let Some(directory) = self.directory else { return Ok(()) };
+        let chunks = &self.connection.chunks(self.id);
+        let files =
+            results.iter().flat_map(|result| result.end.files.iter().map(|file| (result.index, file)));
+        let saved = stream::iter(files)
+            .map(|(index, file)| async move { (index + 1, file, directory.save(index, file, chunks).await) });
+        let mut saved = saved.buffer_unordered(CONCURRENCY);
+        while let Some((item, file, outcome)) = saved.next().await {
+            self.progress.note_if_idle(|| format!("saved {}", plural(directory.totals.get().files, "file")));
+            let Err(error) = outcome else { continue };
+            self.connection.check()?;
+            self.errors += 1;
+            let path = escape::bytes(&file.path);
+            self.progress.suspend(|| errln!("phalanx: cannot save {path} of item {item}: {error}"));
+        }
+        Ok(())
+    }
+
+    async fn print(&mut self, results: &mut [ItemResult]) -> Result<(), Failure> {
+        let Some(printer) = &mut self.printer else { return Ok(()) };
+        let chunks = &self.connection.chunks(self.id);
+        let indexes: Vec<u64> = results.iter().map(|result| result.index).collect();
+        let mut inputs = match printer.format {
+            Format::Json => items(&self.connection.cx.batches(), self.id, &indexes).await?.into_iter(),
+            Format::Table => Vec::new().into_iter(),
+        };
+        for group in results.chunks_mut(GROUP) {
+            let contents = group.iter_mut().flat_map(|result| [&mut result.end.output, &mut result.end.log]);
+            let short = contents.filter(
+                |content| matches!(content, Content::Stored { len, .. } if *len <= CHUNK_BYTES as u64),
+            );
+            stream::iter(short)
+                .for_each_concurrent(CONCURRENCY, |content| async move {
+                    // Printing tries again, and reports the error.
+                    if let Ok(bytes) = content.read(chunks).await {
+                        *content = Content::Inline(bytes);
+                    }
+                })
+                .await;
+            for result in group.iter_mut() {
+                if let Some(item) = inputs.next() {
+                    printer.push(
+                        Stream::Out,
+                        json_line(&ItemView::new(result, &item)).as_bytes(),
+                        self.progress,
+                    )?;
+                } else if let Err(error) = printer.print(result, chunks, self.progress).await? {
+                    self.connection.check()?;
+                    self.errors += 1;
+                    printer.note(
+                        &format!("the output of item {} is incomplete: {error}", result.index + 1),
+                        self.progress,
+                    )?;
+                }
+                (result.end.output, result.end.log) = Default::default();
+            }
+            printer.flush(self.progress)?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stream {
+    Out,
+    Err,
+}
+
+/// Writes the output of items without interleaving them, and many short outputs with one system call.
+pub(super) struct Printer {
+    format: Format,
+    output: RawOutput,
+    is_terminal: bool,
+    stream: Stream,
+    buffer: Vec<u8>,
+}
+
+impl Printer {
+    pub(super) fn new(format: Format, is_raw: bool) -> Self {
+        let (output, is_terminal) = (RawOutput::new(is_raw), io::stdout().is_terminal());
+        Self { format, output, is_terminal, stream: Stream::Out, buffer: Vec::new() }
+    }
+
+    /// Prints a result. The inner error is that of a download.
+    async fn print(
+        &mut self,
+        result: &ItemResult,
+        chunks: &dyn ChunkStore,
+        progress: &Progress,
+    ) -> Result<Result<(), ContentError>, Failure> {
+        for (stream, content) in [(Stream::Out, &result.end.output), (Stream::Err, &result.end.log)] {
+            let (mut pieces, mut ends_line) = (content.stream(chunks), true);
+            while let Some(piece) = pieces.next().await {
+                let piece = match piece {
+                    Ok(piece) => piece,
+                    Err(error) => return Ok(Err(error)),
+                };
+                ends_line = piece.last().map_or(ends_line, |last| *last == b'\n');
+                self.push(stream, &piece, progress)?;
+            }
+            // Files and pipes get the exact output. On a terminal, the bar would erase an unfinished line.
+            if !ends_line && (stream == Stream::Err || self.is_terminal) {
+                self.push(stream, b"\n", progress)?;
+            }
+        }
+        if let Some(ItemFailure { cause, message }) = &result.end.failure {
+            let (item, attempt, worker) = (result.index + 1, result.attempt, &result.worker);
+            // After an exit, the message only repeats the end of the log.
+            let is_new = !message.is_empty() && !matches!(cause, Cause::Exit(_));
+            let details = if is_new { format!(": {message}") } else { String::new() };
+            self.note(
+                &format!("item {item} failed in attempt {attempt} on {worker}: {cause}{details}"),
+                progress,
+            )?;
+        }
+        Ok(Ok(()))
+    }
+
+    fn note(&mut self, text: &str, progress: &Progress) -> Result<(), Failure> {
+        self.push(Stream::Err, format!("phalanx: {}\n", escape::line(text)).as_bytes(), progress)
+    }
+
+    fn push(&mut self, stream: Stream, bytes: &[u8], progress: &Progress) -> Result<(), Failure> {
+        if !bytes.is_empty() {
+            if stream != self.stream || self.buffer.len() >= CHUNK_BYTES {
+                self.flush(progress)?;
+            }
+            self.stream = stream;
+            self.buffer.extend_from_slice(bytes);
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self, progress: &Progress) -> Result<(), Failure> {
+        let written = match self.stream {
+            _ if self.buffer.is_empty() => Ok(()),
+            Stream::Out => progress.suspend(|| self.output.write_out(&self.buffer)),
+            // As with every diagnostic, a closed standard error does not end the command.
+            Stream::Err => progress.suspend(|| self.output.write_err(&self.buffer)).or(Ok(())),
+        };
+        self.buffer.clear();
+        written.map_err(|error| match error.kind() {
+            ErrorKind::BrokenPipe => Failure::new(Exit::BrokenPipe, ""),
+            _ => Failure::failed(format!("cannot write to standard output: {error}")),
+        })
+    }
+}

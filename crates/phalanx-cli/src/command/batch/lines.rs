@@ -1,0 +1,96 @@
+//! Reads a text file of any size line by line, in the encodings that editors and spreadsheets write.
+
+use std::io::{self, BufRead, Cursor, Read};
+
+use phalanx_batch::internal::ITEM_BYTES_MAX;
+
+use crate::size::Size;
+
+#[derive(Clone, Copy)]
+enum Encoding {
+    /// UTF-8, or any other superset of ASCII. The bytes pass through unchanged.
+    Bytes,
+    Utf16(fn([u8; 2]) -> u16),
+}
+
+/// The lines of a file, without a byte order mark and without their LF, CRLF or CR.
+pub(super) struct Lines {
+    input: Box<dyn BufRead + Send>,
+    encoding: Encoding,
+    is_after_return: bool,
+    /// The number of the line that was read last, counted from 1.
+    pub(super) number: u64,
+}
+
+impl Lines {
+    /// Detects the encoding by the rules of [`phalanx_base::saved_text`], which needs the whole file.
+    pub(super) fn new(mut input: impl BufRead + Send + 'static) -> io::Result<Self> {
+        let mut start = Vec::new();
+        input.by_ref().take(2).read_to_end(&mut start)?;
+        let encoding = match start[..] {
+            [0xff, 0xfe] | [1..0x80, 0] => Encoding::Utf16(u16::from_le_bytes),
+            [0xfe, 0xff] | [0, 1..0x80] => Encoding::Utf16(u16::from_be_bytes),
+            _ => Encoding::Bytes,
+        };
+        let input = Box::new(Cursor::new(start).chain(input));
+        Ok(Self { input, encoding, is_after_return: false, number: 0 })
+    }
+
+    /// Returns the next line, or an error that names it.
+    pub(super) fn read(&mut self) -> Result<Option<Vec<u8>>, String> {
+        self.number += 1;
+        let mut line = self.decode().map_err(|error| format!("line {}: {error}", self.number))?;
+        if let Some(line) = &mut line
+            && self.number == 1
+            && line.starts_with("\u{feff}".as_bytes())
+        {
+            line.drain(..3);
+        }
+        Ok(line)
+    }
+
+    fn decode(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let mut units = Vec::new();
+        loop {
+            let Some(unit) = self.unit()? else {
+                if units.is_empty() {
+                    return Ok(None);
+                }
+                break;
+            };
+            let was_after_return = std::mem::replace(&mut self.is_after_return, unit == 0x0d);
+            match unit {
+                0x0a if was_after_return => {}
+                0x0a | 0x0d => break,
+                0 => return Err(io::Error::other("contains a NUL byte, so the input is not text")),
+                _ if units.len() == ITEM_BYTES_MAX => return Err(io::Error::other(too_large())),
+                _ => units.push(unit),
+            }
+        }
+        Ok(Some(match self.encoding {
+            Encoding::Bytes => units.iter().map(|unit| *unit as u8).collect(),
+            Encoding::Utf16(_) => String::from_utf16(&units).map_err(|_| not_utf16())?.into_bytes(),
+        }))
+    }
+
+    fn unit(&mut self) -> io::Result<Option<u16>> {
+        let mut bytes = self.input.by_ref().bytes();
+        let Some(first) = bytes.next().transpose()? else { return Ok(None) };
+        Ok(Some(match self.encoding {
+            Encoding::Bytes => first.into(),
+            Encoding::Utf16(to_unit) => to_unit([first, bytes.next().ok_or_else(not_utf16)??]),
+        }))
+    }
+}
+
+fn not_utf16() -> io::Error {
+    io::Error::other("is not valid UTF-16; save the file as UTF-8")
+}
+
+/// Returns the error for an item that exceeds the size limit.
+pub(super) fn too_large() -> String {
+    format!(
+        "an item may have at most {}; pass larger inputs as files with --each",
+        Size(ITEM_BYTES_MAX as u64)
+    )
+}

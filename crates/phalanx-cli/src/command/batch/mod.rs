@@ -1,0 +1,108 @@
+//! `phalanx batch`: runs a command for each of many items, and collects the results.
+
+mod add;
+mod connection;
+mod content;
+mod directory;
+mod dry_run;
+mod follow;
+mod lines;
+mod order;
+mod progress;
+mod records;
+mod results;
+mod run;
+mod source;
+mod submit;
+mod views;
+
+use clap::{Args, Subcommand};
+use phalanx_operator::api::ApiOperation;
+use phalanx_operator::api::batches::{
+    BatchView, CancelBatch, DescribeBatch, ListBatches, PauseBatch, RemoveBatch, ResumeBatch, RetryBatch,
+};
+
+use crate::exit::Failure;
+use crate::output::{FormatArguments, print, print_table};
+use crate::target::Target;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run a command once for each number, file, line or row
+    Run(Box<run::Run>),
+    /// Show a batch's progress until it has finished; exit with 1 unless all items succeeded
+    Wait(results::Wait),
+    /// List batches
+    Ls(Common),
+    /// Show a batch's settings, its failures by cause, and why its items wait
+    Describe(Named),
+    /// Print the standard output and standard error of items
+    Logs(results::Logs),
+    /// Download the files that a batch's items have written
+    Get(results::Get),
+    /// Run the failed items again, and continue a batch that was cancelled or aborted
+    Retry(Named),
+    /// Start no further items; running items finish
+    Pause(Named),
+    /// Continue a paused batch
+    Resume(Named),
+    /// Stop the running items and start no further ones; results are kept
+    Cancel(Named),
+    /// Add items to a batch that was started with --open, or close it
+    Add(add::Add),
+    /// Remove a finished batch, with its results and files
+    Rm(Named),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Common {
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    format: FormatArguments,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Named {
+    /// Name or ID of the batch
+    batch: String,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Named {
+    async fn change<O>(self, operation: fn(String) -> O) -> Result<(), Failure>
+    where
+        O: ApiOperation<Response = BatchView>,
+    {
+        let batch = self.common.target.invoke(operation(self.batch)).await?;
+        self.common.format.print(&batch, |batch| print(&format!("{}\n", views::headline(batch))))
+    }
+}
+
+impl Command {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        match self {
+            Self::Run(run) => Box::pin(run.run()).await,
+            Self::Wait(wait) => Box::pin(wait.run()).await,
+            Self::Logs(logs) => Box::pin(logs.run()).await,
+            Self::Get(get) => Box::pin(get.run()).await,
+            Self::Add(add) => Box::pin(add.run()).await,
+            Self::Ls(Common { target, format }) => {
+                let batches = target.invoke(ListBatches::default()).await?;
+                format.print(&batches, |batches| print_table(&views::table(batches)))
+            }
+            Self::Describe(Named { batch, common }) => {
+                let batch = common.target.invoke(DescribeBatch { name: batch }).await?;
+                common.format.print(&batch, |batch| print(&views::description(batch)))
+            }
+            Self::Retry(named) => named.change(|name| RetryBatch { name }).await,
+            Self::Pause(named) => named.change(|name| PauseBatch { name }).await,
+            Self::Resume(named) => named.change(|name| ResumeBatch { name }).await,
+            Self::Cancel(named) => named.change(|name| CancelBatch { name }).await,
+            Self::Rm(Named { batch, common }) => {
+                common.format.done(&common.target.invoke(RemoveBatch { name: batch }).await?)
+            }
+        }
+    }
+}

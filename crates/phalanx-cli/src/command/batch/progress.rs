@@ -1,0 +1,116 @@
+//! Shows a batch's progress on standard error: as a bar on a terminal, and elsewhere only why nothing runs.
+
+use std::io::{self, IsTerminal};
+use std::pin::pin;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use phalanx_batch::internal::{BatchState, Status};
+use phalanx_jobs::items::BatchId;
+use phalanx_operator::api::batches::BatchView;
+use tokio::time::{sleep, timeout};
+
+use super::connection::Connection;
+use super::views::counts;
+use crate::exit::Failure;
+use crate::output::{Format, escape};
+
+/// The interval between two updates.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time without a status after which the control node is reported as unresponsive.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A progress bar, which appears with its first update and is cleared on drop.
+pub(super) struct Progress(ProgressBar);
+
+impl Progress {
+    pub(super) fn new(format: Format) -> Self {
+        let is_shown = format == Format::Table && io::stderr().is_terminal();
+        let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+        let style = ProgressStyle::with_template("").unwrap_or_else(|_| ProgressStyle::default_bar());
+        Self(
+            ProgressBar::with_draw_target(None, target)
+                .with_style(style)
+                .with_finish(ProgressFinish::AndClear),
+        )
+    }
+
+    fn show(&self, template: &str, message: &str) {
+        if let Ok(style) = ProgressStyle::with_template(template) {
+            self.0.set_style(style);
+        }
+        self.0.set_message(escape::line(message).into_owned());
+    }
+
+    /// Replaces the bar with one line of text.
+    pub(super) fn note(&self, text: &str) {
+        self.show("{wide_msg}", text);
+    }
+
+    /// Shows a line of text, unless the bar shows the progress of the batch.
+    pub(super) fn note_if_idle(&self, text: impl FnOnce() -> String) {
+        if !self.0.is_hidden() && self.0.length().is_none() {
+            self.note(&text());
+        }
+    }
+
+    /// Hides the bar while `write` writes to the terminal.
+    pub(super) fn suspend<T>(&self, write: impl FnOnce() -> T) -> T {
+        self.0.suspend(write)
+    }
+
+    /// Updates the bar until the batch is finished, and returns its last status.
+    pub(super) async fn watch(&self, connection: &Connection, id: BatchId) -> Result<Status, Failure> {
+        let mut reported = String::new();
+        let mut report = |reason: String| {
+            if reason != reported && !reason.is_empty() && self.0.is_hidden() {
+                errln!("phalanx: {}", escape::line(&reason));
+            }
+            reported = reason;
+        };
+        loop {
+            let mut request = pin!(connection.status(id, INTERVAL));
+            let status = match timeout(RESPONSE_TIMEOUT, &mut request).await {
+                Ok(status) => status?,
+                Err(_) => {
+                    let reason =
+                        "the control node is not responding; the batch is not affected, reconnecting";
+                    self.note(reason);
+                    report(reason.to_owned());
+                    request.await?
+                }
+            };
+            if is_settled(&status) {
+                return Ok(status);
+            }
+            let batch = BatchView::from(&status);
+            let reason = wait_reason(&batch);
+            self.0.set_length(status.items.max(1));
+            self.0.set_position(status.totals.succeeded + status.totals.failed);
+            self.0.set_prefix(escape::line(&reason).into_owned());
+            let template =
+                if reason.is_empty() { "[{bar:20}] {wide_msg}" } else { "[{bar:20}] {wide_msg}\n{prefix}" };
+            self.show(template, &counts(&batch));
+            report(if batch.running.unwrap_or(0) == 0 { reason } else { String::new() });
+            if status.state.is_finished() {
+                sleep(INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Returns whether a batch is known to be finished. Without a quorum, a node may have missed a retry.
+pub(super) fn is_settled(status: &Status) -> bool {
+    status.state == BatchState::Succeeded || status.state.is_finished() && !status.is_stale
+}
+
+fn wait_reason(batch: &BatchView) -> String {
+    match batch.state.as_str() {
+        _ if batch.stale => "waiting: the control node has no quorum; see `phalanx state`".to_owned(),
+        "paused" => format!("paused: continue with `phalanx batch resume {}`", batch.name),
+        "submitting" => "waiting: the batch is still being submitted".to_owned(),
+        _ if batch.waiting.is_empty() => String::new(),
+        _ => format!("waiting: {}", batch.waiting.join("; ")),
+    }
+}

@@ -1,0 +1,224 @@
+//! `phalanx batch wait`, `logs` and `get`, and the summary of a finished batch.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use phalanx_batch::internal::{BatchState, Filter, Status};
+use phalanx_operator::api::batches::{BatchView, find, items};
+use phalanx_operator::forms::TimeSpan;
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::connection::Connection;
+use super::directory::{Directory, Totals};
+use super::follow::{Printer, Reader};
+use super::progress::Progress;
+use super::views::{self, headline, quote};
+use crate::exit::{Exit, Failure};
+use crate::output::{Format, FormatArguments, RawArguments, escape, plural};
+use crate::size::Size;
+use crate::target::Target;
+
+/// The width to which an item's values are truncated in a summary.
+const LABEL_WIDTH: usize = 40;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Exits with 0 when every item has succeeded, and with 1 if items failed, the batch was cancelled, or the \
+timeout expired.
+The batch continues if this command is interrupted.")]
+pub(crate) struct Wait {
+    /// Name or ID of the batch
+    batch: String,
+    /// Maximum time to wait [default: no limit]
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<TimeSpan>,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    format: FormatArguments,
+}
+
+impl Wait {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let connection = Connection::open(&self.target).await?;
+        let id = find(&connection.cx, &self.batch).await?.id;
+        let progress = Progress::new(self.format.output);
+        let watched =
+            timeout(self.timeout.map_or(Duration::MAX, Duration::from), progress.watch(&connection, id))
+                .await;
+        drop(progress);
+        let status = match watched {
+            Ok(status) => status?,
+            Err(_) => find(&connection.cx, &id.to_string()).await?,
+        };
+        self.format.done(&BatchView::from(&status))?;
+        summarize(&connection, &status, self.format.output).await
+    }
+}
+
+/// Reports how a batch has ended, and fails unless every item has succeeded.
+pub(super) async fn summarize(
+    connection: &Connection,
+    status: &Status,
+    format: Format,
+) -> Result<(), Failure> {
+    let (batch, name) = (BatchView::from(status), &status.spec.name);
+    let took = status.finished_ms.map(|finished| finished.saturating_sub(status.created_ms) as f64 / 1e3);
+    let took = took.map(|seconds| format!(" in {}", views::rounded(seconds))).unwrap_or_default();
+    if status.state == BatchState::Succeeded {
+        if format == Format::Table {
+            errln!("batch {name}: {} succeeded{took}", plural(status.items, "item"));
+        }
+        return Ok(());
+    }
+    let mut lines = vec![headline(&batch)];
+    let indexes: Vec<u64> =
+        status.totals.failures.iter().flat_map(|group| &group.examples).copied().collect();
+    // An operator who may not read the items still gets their numbers.
+    let inputs = items(&connection.cx.batches(), status.id, &indexes).await.unwrap_or_default();
+    let label = |item: u64| match indexes.iter().zip(&inputs).find(|(index, _)| **index + 1 == item) {
+        Some((_, input)) if batch.command.is_some() => {
+            format!("{item} ({})", escape::truncate(&escape::bytes(&input.values.join(&b' ')), LABEL_WIDTH))
+        }
+        _ => item.to_string(),
+    };
+    lines.extend(batch.failures.iter().map(|group| views::failure(group, label)));
+    if batch.failed > 0 {
+        lines.push(format!("see their output with `phalanx batch logs {name} --failed`"));
+    }
+    lines.push(match (status.state.is_finished(), batch.remaining) {
+        (false, _) => format!("the batch has not finished; keep waiting with `phalanx batch wait {name}`"),
+        (true, 0) => format!("run them again with `phalanx batch retry {name}`"),
+        (true, count) => {
+            format!("{} did not finish; continue with `phalanx batch retry {name}`", plural(count, "item"))
+        }
+    });
+    Err(Failure::failed(lines.join("\n")))
+}
+
+/// Fails if a reader has reported downloads that failed.
+pub(super) fn check_downloads(errors: u64) -> Result<(), Failure> {
+    match errors {
+        0 => Ok(()),
+        errors => Err(Failure::failed(format!(
+            "{} failed; the results remain in the cluster for `phalanx batch get` and `phalanx batch logs`",
+            plural(errors, "download")
+        ))),
+    }
+}
+
+/// Reports what was saved in a directory.
+pub(super) fn report_files(directory: &Directory, path: &std::path::Path) {
+    let Totals { files, bytes, unchanged } = directory.totals.get();
+    let unchanged =
+        if unchanged > 0 { format!(", of which {unchanged} were already there") } else { String::new() };
+    let path = quote(path.as_os_str().as_encoded_bytes());
+    errln!("saved {} ({}) in {path}{unchanged}", plural(files, "file"), Size(bytes));
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+An item's output is available once the item has ended. With ITEM, failed attempts are shown too.
+With -o json, prints one line for each result.")]
+pub(crate) struct Logs {
+    /// Name or ID of the batch
+    batch: String,
+    /// Number of an item, counted from 1 [default: all items]
+    #[arg(conflicts_with_all = ["failed", "keep_order"])]
+    item: Option<u64>,
+    /// Only the items that have failed
+    #[arg(long)]
+    failed: bool,
+    /// Keep printing until the batch has finished
+    #[arg(short, long)]
+    follow: bool,
+    /// Print in the order of the items, instead of the order in which they ended
+    #[arg(short, long)]
+    keep_order: bool,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    format: FormatArguments,
+    #[command(flatten)]
+    raw: RawArguments,
+}
+
+impl Logs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let connection = Connection::open(&self.target).await?;
+        let status = find(&connection.cx, &self.batch).await?;
+        let filter = match self.item {
+            Some(item) if (1..=status.items).contains(&item) => Filter::Item(item - 1),
+            Some(item) => {
+                let (name, count) = (&status.spec.name, status.items);
+                let message =
+                    format!("batch {name} has no item {item}: it has {count}, which are numbered from 1");
+                return Err(Failure::new(Exit::NotFound, message));
+            }
+            None if self.failed => Filter::Failed,
+            None => Filter::Final,
+        };
+        let (progress, printer) =
+            (Progress::new(self.format.output), Printer::new(self.format.output, self.raw.raw));
+        let reader = Reader::new(&connection, status.id, &progress);
+        let mut reader = Reader { filter, keeps_order: self.keep_order, printer: Some(printer), ..reader };
+        if self.follow {
+            reader.follow().await?;
+        } else if !reader.read(Some(&status)).await?.state.is_finished() {
+            errln!("phalanx: the batch has not finished; use --follow to wait for further results");
+        }
+        check_downloads(reader.errors)
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+A file appears only once it is complete and verified, and replaces a different file of the same name. \
+Repeat the command to resume: files that are already there are not downloaded again.")]
+pub(crate) struct Get {
+    /// Name or ID of the batch
+    batch: String,
+    /// Destination directory, which is created if necessary
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Keep downloading until the batch has finished; exit with 1 unless all items succeeded
+    #[arg(short, long)]
+    follow: bool,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    format: FormatArguments,
+}
+
+impl Get {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let connection = Connection::open(&self.target).await?;
+        let status = find(&connection.cx, &self.batch).await?;
+        let (directory, progress) = (Directory::open(&self.directory)?, Progress::new(self.format.output));
+        let mut reader =
+            Reader { directory: Some(&directory), ..Reader::new(&connection, status.id, &progress) };
+        let status = if self.follow { reader.follow().await? } else { reader.read(Some(&status)).await? };
+        let (errors, name) = (reader.errors, &status.spec.name);
+        drop(progress);
+        let (Totals { files, bytes, unchanged }, is_done) =
+            (directory.totals.get(), status.state == BatchState::Succeeded);
+        let complete = is_done && errors == 0;
+        let view = json!({
+            "name": name, "files": files, "bytes": bytes, "unchanged": unchanged, "complete": complete,
+        });
+        self.format.print(&view, |_| {
+            report_files(&directory, &self.directory);
+            if files == 0 && complete {
+                errln!("the items wrote no files; print their output with `phalanx batch logs {name}`");
+            }
+            Ok(())
+        })?;
+        if !is_done && !self.follow {
+            errln!("phalanx: some items have no files yet: {}", headline(&BatchView::from(&status)));
+        }
+        check_downloads(errors)?;
+        if self.follow { summarize(&connection, &status, self.format.output).await } else { Ok(()) }
+    }
+}

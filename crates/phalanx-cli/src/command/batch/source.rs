@@ -1,0 +1,373 @@
+//! The sources of a batch's items, which are read page by page on a thread of their own.
+
+use std::ffi::OsString;
+use std::fs::{self, File, FileType};
+use std::io::{self, BufReader, IsTerminal};
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use clap::Args;
+use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX};
+use phalanx_jobs::items::{Content, INLINE_BYTES_MAX, Item};
+use phalanx_operator::forms::batch::parse_range;
+use tokio::sync::mpsc;
+
+use super::lines::{Lines, too_large};
+use super::records::{self, Rows};
+use crate::exit::Failure;
+use crate::output::escape;
+
+/// The argument that starts a list of values.
+pub(super) const LIST: &str = ":::";
+
+/// The number of pages that are read ahead of the upload.
+const PAGES_AHEAD: usize = 2;
+
+/// The options that select the items
+#[derive(Debug, Default, Args)]
+#[command(next_help_heading = "Items")]
+pub(super) struct SourceArguments {
+    /// One item for each number, such as 1..100, or 001..100 for leading zeros; both ends are included
+    #[arg(long, value_name = "FIRST..LAST", group = "source", allow_hyphen_values = true)]
+    range: Option<String>,
+    /// One item for each regular file below a directory; the file is sent to the worker as {in}
+    #[arg(long, value_name = "DIR", group = "source")]
+    each: Option<PathBuf>,
+    /// Pass absolute paths instead of sending the files, for workers that share this file system
+    #[arg(long, requires = "each")]
+    no_copy: bool,
+    /// One item for each line of a file [default: standard input]
+    #[arg(long, value_name = "FILE", group = "source")]
+    lines: Option<PathBuf>,
+    /// One item for each row of a CSV file, whose first row names the columns
+    #[arg(long, value_name = "FILE", group = "source")]
+    csv: Option<PathBuf>,
+    /// One item for each line of a JSON Lines file
+    #[arg(long, value_name = "FILE", group = "source")]
+    jsonl: Option<PathBuf>,
+}
+
+/// Items that have not been read yet.
+pub(super) struct Source {
+    /// The names of the values, if they have any.
+    pub(super) columns: Vec<String>,
+    /// The number of values of each item.
+    pub(super) width: usize,
+    /// The directory of the files to send. Each item has a relative path, and a placeholder for the content.
+    pub(super) root: Option<PathBuf>,
+    pub(super) pages: Pages,
+}
+
+/// Pages of items that each fit into one request. The same input always yields the same pages.
+pub(super) struct Pages(mpsc::Receiver<Result<Option<Items>, String>>);
+
+type ItemIterator = Box<dyn Iterator<Item = Result<Item, String>> + Send>;
+
+impl SourceArguments {
+    fn is_given(&self) -> bool {
+        self.range.is_some()
+            || [&self.each, &self.lines, &self.csv, &self.jsonl].iter().any(|path| path.is_some())
+    }
+
+    /// Opens the source. `lists` is the end of the command line, from its first `:::`. If `may_be_absent` is
+    /// set, a terminal on standard input means no items.
+    pub(super) fn open(&self, lists: &[OsString], may_be_absent: bool) -> Result<Source, Failure> {
+        let source = |width, pages| Source { columns: Vec::new(), width, root: None, pages };
+        if !lists.is_empty() {
+            if self.is_given() {
+                return Err(Failure::usage("::: cannot be combined with another source of items"));
+            }
+            let values =
+                |list: &[OsString]| list.iter().map(|value| value.clone().into_vec().into()).collect();
+            let lists: Vec<Vec<Bytes>> = lists.split(|word| word == LIST).skip(1).map(values).collect();
+            return Ok(source(lists.len(), Pages::of(product(lists)?)?));
+        }
+        if let Some(range) = &self.range {
+            let range = parse_range(range).map_err(Failure::usage)?;
+            return Ok(source(1, Pages::spawn(std::iter::once(Ok(range)))?));
+        }
+        if let Some(directory) = &self.each {
+            let root = std::path::absolute(directory)
+                .map_err(|error| Failure::usage(unreadable(directory, &error)))?;
+            let pages = Pages::of(files(root.clone(), self.no_copy).map_err(Failure::usage)?)?;
+            return Ok(Source { root: (!self.no_copy).then_some(root), ..source(1, pages) });
+        }
+        if !self.is_given() && io::stdin().is_terminal() {
+            if may_be_absent {
+                return Ok(source(1, Pages::spawn(std::iter::empty())?));
+            }
+            return Err(Failure::usage(
+                "no items: use --range, --each, --lines, --csv, --jsonl or :::, or pipe lines in",
+            ));
+        }
+        self.open_text()
+    }
+
+    fn open_text(&self) -> Result<Source, Failure> {
+        let path = self.lines.as_ref().or(self.csv.as_ref()).or(self.jsonl.as_ref());
+        let path = path.filter(|path| path.as_os_str() != "-");
+        let name = path.map_or("standard input".to_owned(), |path| path.display().to_string());
+        let lines = match path {
+            Some(path) => File::open(path).and_then(|file| Lines::new(BufReader::new(file))),
+            None => Lines::new(BufReader::new(io::stdin())),
+        };
+        let lines = lines.map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
+        let opened = match (&self.csv, &self.jsonl) {
+            (Some(_), _) => records::table(lines),
+            (_, Some(_)) => records::json_lines(lines),
+            _ => Ok((Vec::new(), records::plain(lines))),
+        };
+        let (columns, rows) = opened.map_err(|error| Failure::usage(format!("{name}: {error}")))?;
+        Ok(Source {
+            width: columns.len().max(1),
+            columns,
+            root: None,
+            pages: Pages::of(items_of(name, rows))?,
+        })
+    }
+}
+
+fn items_of(name: String, mut rows: Rows) -> ItemIterator {
+    Box::new(std::iter::from_fn(move || rows().transpose()).map(move |row| {
+        let (line, values) = row.map_err(|error| format!("{name}: {error}"))?;
+        checked(Item { values, file: None }).map_err(|error| format!("{name}: line {line}: {error}"))
+    }))
+}
+
+/// Returns every combination of one value from each list. The last list varies fastest.
+fn product(lists: Vec<Vec<Bytes>>) -> Result<ItemIterator, Failure> {
+    let count = lists.iter().try_fold(1_usize, |count, list| count.checked_mul(list.len()));
+    let count = count.ok_or_else(|| Failure::usage("the ::: lists have too many combinations"))?;
+    Ok(Box::new((0..count).map(move |mut rest| {
+        let mut values = vec![Bytes::new(); lists.len()];
+        for (value, list) in values.iter_mut().zip(&lists).rev() {
+            (*value, rest) = (list[rest % list.len()].clone(), rest / list.len());
+        }
+        checked(Item { values, file: None })
+    })))
+}
+
+fn files(root: PathBuf, no_copy: bool) -> Result<ItemIterator, String> {
+    Ok(Box::new(Walk::new(root.clone())?.map(move |path| {
+        let (path, file) = if no_copy { (root.join(path?), None) } else { (path?, Some(Content::default())) };
+        Ok(Item { values: vec![path.into_os_string().into_vec().into()], file })
+    })))
+}
+
+/// Returns an upper bound of an item's encoded size, once its file is filled in.
+fn encoded_size(item: &Item) -> usize {
+    let file = if item.file.is_some() { INLINE_BYTES_MAX + 8 } else { 0 };
+    item.values.iter().map(|value| value.len() + 3).sum::<usize>() + 4 + file
+}
+
+fn checked(item: Item) -> Result<Item, String> {
+    if encoded_size(&item) <= ITEM_BYTES_MAX { Ok(item) } else { Err(too_large()) }
+}
+
+impl Pages {
+    fn of(items: ItemIterator) -> io::Result<Self> {
+        let mut items = items.fuse().peekable();
+        Self::spawn(std::iter::from_fn(move || {
+            let (mut page, mut bytes) = (Vec::new(), 8);
+            while let Some(item) = items.next_if(|item| {
+                bytes += item.as_ref().map_or(0, encoded_size);
+                bytes <= PAGE_BYTES_MAX
+            }) {
+                match item {
+                    Ok(item) => page.push(item),
+                    Err(error) => return Some(Err(error)),
+                }
+            }
+            (!page.is_empty()).then_some(Ok(Items::List(page)))
+        }))
+    }
+
+    /// Reads on a thread, because a slow pipe must block neither the connection nor Ctrl-C.
+    fn spawn(pages: impl Iterator<Item = Result<Items, String>> + Send + 'static) -> io::Result<Self> {
+        let (sender, receiver) = mpsc::channel(PAGES_AHEAD);
+        std::thread::Builder::new().spawn(move || {
+            for page in pages.map(|page| page.map(Some)).chain([Ok(None)]) {
+                let is_error = page.is_err();
+                if sender.blocking_send(page).is_err() || is_error {
+                    return;
+                }
+            }
+        })?;
+        Ok(Self(receiver))
+    }
+
+    /// Returns the next page. Must not be called after the end or an error.
+    pub(super) async fn next(&mut self) -> Result<Option<Items>, Failure> {
+        self.0.recv().await.ok_or_else(|| Failure::failed("cannot read the items"))?.map_err(Failure::usage)
+    }
+}
+
+/// The relative paths of the regular files below a directory, sorted by name. Links are not followed.
+pub(super) struct Walk {
+    root: PathBuf,
+    /// The entries to visit, with the next one at the end.
+    stack: Vec<(PathBuf, FileType)>,
+}
+
+impl Walk {
+    pub(super) fn new(root: PathBuf) -> Result<Self, String> {
+        let mut walk = Self { root, stack: Vec::new() };
+        walk.enter(Path::new(""))?;
+        Ok(walk)
+    }
+
+    fn enter(&mut self, directory: &Path) -> Result<(), String> {
+        let (path, start) = (self.root.join(directory), self.stack.len());
+        for entry in fs::read_dir(&path).map_err(|error| unreadable(&path, &error))? {
+            let entry = entry.and_then(|entry| Ok((directory.join(entry.file_name()), entry.file_type()?)));
+            self.stack.push(entry.map_err(|error| unreadable(&path, &error))?);
+        }
+        self.stack[start..].sort_unstable_by(|one, other| other.0.as_os_str().cmp(one.0.as_os_str()));
+        Ok(())
+    }
+}
+
+impl Iterator for Walk {
+    type Item = Result<PathBuf, String>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let (path, kind) = self.stack.pop()?;
+            if kind.is_file() {
+                return Some(Ok(path));
+            } else if !kind.is_dir() {
+                let kind = if kind.is_symlink() { "a symbolic link" } else { "not a regular file" };
+                errln!("phalanx: skipping {}, which is {kind}", escape::line(&path.to_string_lossy()));
+            } else if let Err(error) = self.enter(&path) {
+                return Some(Err(error));
+            }
+        }
+    }
+}
+
+/// Returns the error for an input that cannot be read.
+pub(super) fn unreadable(path: &Path, error: &io::Error) -> String {
+    format!("cannot read {}: {error}", escape::line(&path.to_string_lossy()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt;
+
+    use super::*;
+
+    /// Returns the columns and then the items, with `|` between values.
+    async fn read(arguments: SourceArguments, lists: &[OsString]) -> Result<Vec<String>, String> {
+        let mut source = arguments.open(lists, false).map_err(|error| error.to_string())?;
+        let mut rows = vec![source.columns.join("|")];
+        while let Some(page) = source.pages.next().await.map_err(|error| error.to_string())? {
+            for item in (0..page.count()).filter_map(|offset| page.get(offset)) {
+                rows.push(escape::bytes(&item.values.join(&b'|')));
+            }
+        }
+        Ok(rows)
+    }
+
+    async fn parse(format: &str, text: impl AsRef<[u8]>) -> Result<Vec<String>, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, text).unwrap();
+        let path = |name| (format == name).then(|| file.path().to_owned());
+        let arguments = SourceArguments {
+            lines: path("lines"),
+            csv: path("csv"),
+            jsonl: path("jsonl"),
+            ..Default::default()
+        };
+        read(arguments, &[]).await
+    }
+
+    #[tokio::test]
+    async fn every_encoding_and_line_ending_yields_the_same_lines() {
+        for mark in ["", "\u{feff}"] {
+            for end in ["\n", "\r\n", "\r"] {
+                let text = format!("{mark}Zürich 🦀\n\n \n $(x) \n007").replace('\n', end);
+                let wide =
+                    |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
+                for bytes in [text.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
+                    assert_eq!(parse("lines", &bytes).await.unwrap(), ["", "Zürich 🦀", " $(x) ", "007"]);
+                }
+            }
+        }
+        assert_eq!(parse("lines", b"Z\xfcrich\n").await.unwrap(), ["", r"Z\xfcrich"]);
+        assert_eq!(parse("lines", "1").await.unwrap(), ["", "1"]);
+    }
+
+    #[tokio::test]
+    async fn csv_is_read_as_spreadsheets_save_it() {
+        for text in [
+            "id,name\n01,\"a,;\n\n\"\"b\"\n,\n\n2,",
+            "\u{feff}\r\nid; name\r\n01;\"a,;\r\n\r\n\"\"b\"\r\n;\r\n2;\r\n",
+            "id\tname\n01\t\"a,;\n\n\"\"b\"\n2\t\n",
+            "sep=:\nid:name\n01:\"a,;\n\n\"\"b\"\n2:\n",
+        ] {
+            assert_eq!(parse("csv", text).await.unwrap(), ["id|name", r#"01|a,;\n\n"b"#, "2|"], "{text:?}");
+        }
+        assert_eq!(parse("csv", "\"a,b,c\";d\n1,5;2").await.unwrap(), ["a,b,c|d", "1,5|2"]);
+        assert_eq!(parse("csv", "").await.unwrap(), [""]);
+    }
+
+    #[tokio::test]
+    async fn json_values_keep_their_spelling() {
+        let text = "{\"b\": 1.10, \"a\": \"x\\ty\"}\n\n{\"a\": [1, null], \"b\": 12345678901234567890123}";
+        assert_eq!(
+            parse("jsonl", text).await.unwrap(),
+            ["a|b", r"x\ty|1.10", "[1, null]|12345678901234567890123"]
+        );
+        assert_eq!(parse("jsonl", "1e3\n\"a\"").await.unwrap(), ["", "1e3", "a"]);
+    }
+
+    #[tokio::test]
+    async fn errors_name_the_line() {
+        let (long, unclosed) =
+            (format!("a\n{}", "x".repeat(1 << 20)), format!("a\n\"{}", "x\n".repeat(1 << 17)));
+        for (format, text, expected) in [
+            ("lines", &b"ab\n\nc\0"[..], "line 3: contains a NUL byte"),
+            ("lines", b"\xff\xfea\0\n\0b", "line 2: is not valid UTF-16"),
+            ("lines", long.as_bytes(), "line 2: an item may have at most 128.0 KiB"),
+            ("csv", b"sep=,\na,b\n\"1\n\",2\n\n3\n", "line 6: has 1 fields, but the header has 2"),
+            ("csv", b"a,b\n1,\"2\n3,4\n", "line 2: a quote is not closed"),
+            ("csv", unclosed.as_bytes(), "line 2: a quote is not closed"),
+            ("csv", b"a,a\n", "names the column \"a\" twice"),
+            ("jsonl", b"{\"a\":1}\n{\"a\":}", "line 2: expected value at column 6"),
+            ("jsonl", b"{\"a\":1}\n{}", "line 2: lacks the key \"a\""),
+            ("jsonl", b"{\"a\":1}\n{\"a\":1,\"b\":2}", "line 2: has the key \"b\""),
+        ] {
+            let error = parse(format, text).await.unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn long_input_is_split_into_pages_without_loss() {
+        let lines: Vec<String> = (0..3_000).map(|number| format!("{number:0200}")).collect();
+        assert!(parse("lines", lines.join("\n")).await.unwrap()[1..] == lines);
+    }
+
+    #[tokio::test]
+    async fn lists_are_multiplied() {
+        let lists = [":::", "a", "b", ":::", "1", "2"].map(OsString::from);
+        assert_eq!(read(SourceArguments::default(), &lists).await.unwrap(), ["", "a|1", "a|2", "b|1", "b|2"]);
+        assert_eq!(read(SourceArguments::default(), &lists[..4]).await.unwrap(), [""]);
+    }
+
+    #[tokio::test]
+    async fn directory_yields_its_regular_files_in_order() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(root.path().join("b/empty")).unwrap();
+        for name in [&b"c"[..], b"b/\xff", b"b/1", b"a"] {
+            fs::write(root.path().join(OsStr::from_bytes(name)), "").unwrap();
+        }
+        std::os::unix::fs::symlink(".", root.path().join("loop")).unwrap();
+        let each =
+            |no_copy| SourceArguments { each: Some(root.path().to_owned()), no_copy, ..Default::default() };
+        assert_eq!(read(each(false), &[]).await.unwrap(), ["", "a", "b/1", r"b/\xff", "c"]);
+        assert_eq!(Path::new(&read(each(true), &[]).await.unwrap()[1]), root.path().join("a"));
+    }
+}

@@ -1,0 +1,191 @@
+//! Sends a batch, its items and their files to the cluster.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Component, Path, PathBuf};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use phalanx_batch::internal::{Change, Items, Request, Response, Spec, Start};
+use phalanx_jobs::items::{BatchId, ChunkStore, Content, NamedFile};
+
+use super::connection::{Connection, unexpected};
+use super::content::{Discard, store_file};
+use super::progress::Progress;
+use super::source::{Source, Walk, unreadable};
+use crate::exit::Failure;
+use crate::output::{escape, plural};
+
+/// The number of files that are uploaded concurrently.
+const CONCURRENCY: usize = 16;
+
+/// A file that every item finds in its directory, and its local path.
+pub(super) struct Upload(PathBuf, pub(super) NamedFile);
+
+/// Hashes the files and directories of `--upload`. A path below the current directory keeps its name on the
+/// worker, so that the command can use it as typed. Any other path keeps its last component.
+pub(super) async fn hash_uploads(paths: &[PathBuf]) -> Result<Vec<Upload>, Failure> {
+    let mut files = Vec::new();
+    for path in paths {
+        let name: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
+        let is_below = name.components().all(|part| matches!(part, Component::Normal(_)));
+        let name = if is_below { name } else { path.file_name().unwrap_or_default().into() };
+        if !path.is_dir() {
+            files.push((name, path.clone()));
+            continue;
+        }
+        for below in Walk::new(path.clone()).map_err(Failure::usage)? {
+            let below = below.map_err(Failure::usage)?;
+            files.push((name.join(&below), path.join(&below)));
+        }
+    }
+    files.sort();
+    files.dedup();
+    if let Some([(_, one), (_, other)]) = files.array_windows().find(|[one, other]| one.0 == other.0) {
+        let (one, other) = (one.display(), other.display());
+        return Err(Failure::usage(format!("the uploads {one} and {other} would have the same name")));
+    }
+    let mut uploads = Vec::new();
+    for (name, path) in files {
+        let (content, is_executable) = send_file(&Discard, &path).await?;
+        uploads.push(Upload(
+            path,
+            NamedFile { path: name.into_os_string().into_vec().into(), is_executable, content },
+        ));
+    }
+    Ok(uploads)
+}
+
+/// Stores a file, and returns whether it is executable.
+async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool), Failure> {
+    let unreadable = |error| Failure::usage(unreadable(path, &error));
+    let metadata = fs::metadata(path).map_err(unreadable)?;
+    if !metadata.is_file() {
+        return Err(Failure::usage(format!("{} is not a regular file", path.display())));
+    }
+    let content = store_file(store, &File::open(path).map_err(unreadable)?).await;
+    let content =
+        content.map_err(|error| Failure::failed(format!("cannot upload {}: {error}", path.display())))?;
+    Ok((content, metadata.permissions().mode() & 0o100 != 0))
+}
+
+/// Prints the caveats in the response to `Check` or `Create`.
+pub(super) fn print_warnings(response: &Response) {
+    if let Response::Warnings(warnings) = response {
+        warnings.iter().for_each(|warning| errln!("phalanx: warning: {}", escape::line(warning)));
+    }
+}
+
+/// Returns the error for a source without items.
+pub(super) fn no_items() -> Failure {
+    Failure::usage("the input has no items, so nothing was submitted; use --open for an empty queue")
+}
+
+/// The transfer of items to one batch.
+pub(super) struct Submission<'a> {
+    connection: &'a Connection,
+    id: BatchId,
+    /// Whether the batch may exist.
+    pub(super) is_created: bool,
+    /// The number of items that the cluster has acknowledged.
+    pub(super) items: u64,
+}
+
+impl<'a> Submission<'a> {
+    pub(super) fn new(connection: &'a Connection, id: BatchId) -> Self {
+        Self { connection, id, is_created: false, items: 0 }
+    }
+
+    /// Creates and starts the batch. No item runs unless all of them are stored.
+    pub(super) async fn submit(
+        &mut self,
+        (spec, start): (Spec, Start),
+        uploads: &[Upload],
+        mut source: Source,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let first = source.pages.next().await?;
+        let second = if first.is_some() { source.pages.next().await? } else { None };
+        if first.is_none() && !start.is_open {
+            return Err(no_items());
+        }
+        let stored: Vec<_> =
+            uploads.iter().filter(|upload| !matches!(upload.1.content, Content::Inline(_))).collect();
+        let empty = Items::List(Vec::new());
+        if second.is_none() && source.root.is_none() && stored.is_empty() {
+            return self.create(spec, first.unwrap_or(empty), Some(start)).await;
+        }
+        self.create(spec, empty, None).await?;
+        let chunks = &self.connection.chunks(self.id);
+        let send = |Upload(path, file): &Upload| {
+            let (path, expected) = (path.clone(), file.content.clone());
+            async move {
+                progress.note(&format!("uploading {}", path.display()));
+                let changed = || Failure::failed(format!("{} changed during the upload", path.display()));
+                (send_file(chunks, &path).await?.0 == expected).then_some(()).ok_or_else(changed)
+            }
+        };
+        stream::iter(stored).map(send).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+        let (mut page, mut following) = (first, second);
+        while let Some(items) = page {
+            self.add(self.items.into(), items, source.root.as_deref(), progress).await?;
+            page = following.take();
+            if page.is_some() {
+                following = source.pages.next().await?;
+            }
+        }
+        self.connection.persist(Request::Change(self.id, Change::Start(start))).await.map(drop)
+    }
+
+    async fn create(&mut self, spec: Spec, items: Items, start: Option<Start>) -> Result<(), Failure> {
+        let count = items.count();
+        self.is_created = true;
+        let response =
+            self.connection.create(Request::Create { id: self.id, spec: Box::new(spec), items, start }).await;
+        self.is_created = !matches!(response, Err((_, false)));
+        print_warnings(&response.map_err(|(failure, _)| failure)?);
+        self.items = count;
+        Ok(())
+    }
+
+    /// Uploads the files of a page from below `root`, and adds its items. Returns the index of the first one.
+    pub(super) async fn add(
+        &mut self,
+        key: u128,
+        mut items: Items,
+        root: Option<&Path>,
+        progress: &Progress,
+    ) -> Result<u64, Failure> {
+        if let (Some(root), Items::List(items)) = (root, &mut items) {
+            let chunks = &self.connection.chunks(self.id);
+            let files = stream::iter(items).map(|item| async move {
+                let path = root.join(OsStr::from_bytes(item.values.first().map_or(&[][..], |name| name)));
+                item.file = Some(send_file(chunks, &path).await?.0);
+                Ok::<_, Failure>(())
+            });
+            let mut sent = self.items;
+            let count = |()| {
+                sent += 1;
+                progress.note(&format!("uploaded {}", plural(sent, "file")));
+            };
+            files.buffer_unordered(CONCURRENCY).map_ok(count).try_collect::<()>().await?;
+        }
+        let count = items.count();
+        let Response::Added(first) =
+            self.connection.persist(Request::Add { id: self.id, key, items }).await?
+        else {
+            return Err(unexpected());
+        };
+        self.items += count;
+        progress.note(&format!("submitted {}", plural(self.items, "item")));
+        Ok(first)
+    }
+
+    /// Removes the batch, whether or not it has started.
+    pub(super) async fn withdraw(&self) -> Result<(), Failure> {
+        // Cancelling fails if the batch is missing or has not started, and then it is not needed.
+        let _ = self.connection.call(Request::Change(self.id, Change::Cancel)).await;
+        self.connection.call(Request::Change(self.id, Change::Remove)).await.map(drop)
+    }
+}

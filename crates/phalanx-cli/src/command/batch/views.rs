@@ -1,0 +1,128 @@
+//! Formats batches for people.
+
+use phalanx_operator::api::batches::{BatchView, FailureView};
+
+use crate::output::{Table, escape, plural};
+use crate::size::Size;
+
+/// Formats a duration in seconds, with a precision that suits its length.
+pub(super) fn rounded(seconds: f64) -> String {
+    match seconds.round() as u64 {
+        0..10 => format!("{seconds:.1}s"),
+        whole @ 10..60 => format!("{whole}s"),
+        whole @ 60..3_600 => format!("{}m{}s", whole / 60, whole % 60),
+        whole => format!("{}h{}m", whole / 3_600, whole / 60 % 60),
+    }
+}
+
+/// Formats the progress, such as `40 of 100 items succeeded, 2 failed, 8 running, 4.0/s, ETA 15s`.
+pub(super) fn counts(batch: &BatchView) -> String {
+    let mut parts = vec![format!("{} of {} succeeded", batch.succeeded, plural(batch.items, "item"))];
+    parts.extend((batch.failed > 0).then(|| format!("{} failed", batch.failed)));
+    parts.extend(batch.running.filter(|count| *count > 0).map(|count| format!("{count} running")));
+    if let (Some(rate), Some(seconds @ 1..)) = (batch.items_per_second, batch.eta_seconds) {
+        parts.push(format!("{rate:.1}/s, ETA {}", rounded(seconds as f64)));
+    }
+    parts.join(", ")
+}
+
+/// Formats the name, the state and the progress as one line.
+pub(super) fn headline(batch: &BatchView) -> String {
+    format!("batch {} {}: {}", batch.name, batch.state, counts(batch))
+}
+
+/// Formats a group of failures as one line. `label` formats the number of an item.
+pub(super) fn failure(group: &FailureView, label: impl Fn(u64) -> String) -> String {
+    let mut items: Vec<String> = group.items.iter().copied().map(label).collect();
+    let others = group.count.saturating_sub(items.len() as u64);
+    items.extend((others > 0).then(|| format!("{others} more")));
+    let noun = if group.count == 1 { "item" } else { "items" };
+    let message = if group.message.is_empty() { String::new() } else { format!(": {}", group.message) };
+    escape::line(&format!("{} for {noun} {}{message}", group.cause, items.join(", "))).into_owned()
+}
+
+pub(super) fn table(batches: &[BatchView]) -> Table {
+    let header = ["BATCH", "STATE", "ITEMS", "SUCCEEDED", "FAILED", "RUNNING", "ETA", "OWNER", "CREATED"];
+    let mut table = Table::new(&header).key_columns(&["BATCH", "STATE"]);
+    for batch in batches {
+        table.row([
+            batch.name.clone(),
+            batch.state.clone(),
+            batch.items.to_string(),
+            batch.succeeded.to_string(),
+            batch.failed.to_string(),
+            batch.running.map_or("?".to_owned(), |count| count.to_string()),
+            batch.eta_seconds.map(|seconds| rounded(seconds as f64)).unwrap_or_default(),
+            batch.owner.clone(),
+            batch.created.clone(),
+        ]);
+    }
+    table
+}
+
+pub(super) fn description(batch: &BatchView) -> String {
+    let need = |(name, amount): (&String, &f64)| match name.as_str() {
+        "memory" => format!("memory={}", Size(*amount as u64)),
+        _ => format!("{name}={amount}"),
+    };
+    let workers: Vec<String> =
+        batch.workers.iter().map(|(worker, count)| format!("{worker} ({count})")).collect();
+    let quoted =
+        |words: &Vec<String>| words.iter().map(|word| quote(word.as_bytes())).collect::<Vec<_>>().join(" ");
+    let fields = [
+        ("batch", Some(format!("{} ({})", batch.name, batch.id))),
+        ("state", Some(format!("{}{}", batch.state, if batch.open { ", open for more items" } else { "" }))),
+        ("progress", Some(counts(batch))),
+        ("retried", (batch.retried > 0).then(|| plural(batch.retried, "attempt"))),
+        ("run time", Some(format!("{} in all", rounded(batch.busy_seconds)))),
+        ("owner", Some(batch.owner.clone())),
+        ("class", Some(batch.class.clone())),
+        ("command", batch.command.as_ref().map(quoted)),
+        ("needs", Some(batch.needs.iter().map(need).collect::<Vec<_>>().join(", "))),
+        ("where", batch.selector.clone()),
+        ("retries", Some(batch.retries.to_string())),
+        ("timeout", batch.timeout.clone()),
+        ("max running", batch.max_running.map(|count| count.to_string())),
+        ("max failures", batch.max_failures.map(|count| count.to_string())),
+        ("priority", (batch.priority != 0).then(|| batch.priority.to_string())),
+        ("data set", batch.data_set.clone()),
+        ("created", Some(batch.created.clone())),
+        ("finished", batch.finished.clone()),
+        ("scheduler", batch.scheduler.clone()),
+        ("workers", (!workers.is_empty()).then(|| workers.join(", "))),
+    ];
+    let waiting = batch.waiting.iter().map(|reason| ("waiting", Some(reason.clone())));
+    let failures =
+        batch.failures.iter().map(|group| ("failed", Some(failure(group, |item| item.to_string()))));
+    let fields = fields.into_iter().chain(waiting).chain(failures);
+    escape::lines(fields.filter_map(|(name, value)| Some(format!("{name:<13} {}", value?))))
+}
+
+/// Quotes an argument for a shell. Control characters and invalid UTF-8 use the `$'…'` syntax.
+pub(super) fn quote(word: &[u8]) -> String {
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"%+,-./:=@_".contains(byte);
+    match std::str::from_utf8(word) {
+        Ok(text) if !word.is_empty() && word.iter().all(is_plain) => text.to_owned(),
+        Ok(text) if escape::line(text) == text => format!("'{}'", text.replace('\'', r"'\''")),
+        _ => format!("$'{}'", word.escape_ascii()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_are_quoted_for_a_shell() {
+        let words = [&b"./a-1.txt"[..], b"", b"a b;$(c)", b"it's", "ü".as_bytes(), b"\x1b'\n\xff"];
+        assert_eq!(words.map(quote).join(" "), r"./a-1.txt '' 'a b;$(c)' 'it'\''s' 'ü' $'\x1b\'\n\xff'");
+    }
+
+    #[test]
+    fn failures_stay_on_one_line() {
+        let (cause, message) = ("exit code 1".to_owned(), "a\n\u{1b}[2J".to_owned());
+        let line =
+            failure(&FailureView { cause, count: 9, items: vec![3, 5], message }, |item| item.to_string());
+        assert_eq!(line, r"exit code 1 for items 3, 5, 7 more: a\n\u{1b}[2J");
+    }
+}

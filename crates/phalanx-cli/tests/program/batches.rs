@@ -1,0 +1,193 @@
+//! Tests of `phalanx batch` against a control node and a worker.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::agents::{CommandOutput, Running, TestEnv};
+use crate::workers::{Cluster, via_control};
+
+/// Builds the arguments of `phalanx batch`, with options that are separated by spaces.
+fn arguments<'a>(options: &'a str, command: &[&'a str]) -> Vec<&'a str> {
+    via_control(&["batch"].into_iter().chain(options.split(' ')).collect::<Vec<_>>(), command)
+}
+
+fn batch(env: &TestEnv, options: &str, command: &[&str]) -> CommandOutput {
+    env.run(&arguments(options, command))
+}
+
+fn names(env: &TestEnv) -> Vec<Value> {
+    batch(env, "ls -o json", &[])
+        .json()
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|batch| batch["name"].clone())
+        .collect()
+}
+
+#[test]
+fn files_are_shipped_and_their_results_collected() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
+    let files = [("a", "small".to_owned()), ("empty", String::new()), ("sub/b c", "large".repeat(120_000))];
+    fs::create_dir_all(env.path("photos/sub")).unwrap();
+    for (name, text) in &files {
+        fs::write(env.path("photos").join(name), text).unwrap();
+    }
+    fs::write(env.path("convert.sh"), format!("#{:2000}\ntr a-z A-Z < \"$1\" > \"$2\"\n", "")).unwrap();
+    let options = "run --name thumbs --each photos/ --out thumbs/ --cores 1 --retries 2 --upload convert.sh";
+    let run = batch(&env, options, &["sh", "convert.sh", "{in}", "{out}"]).exits_with(0);
+    assert!(run.err.contains("3 items succeeded"), "{run:?}");
+    let check = || {
+        for (name, text) in &files {
+            assert!(
+                fs::read_to_string(env.path("thumbs").join(name)).unwrap() == text.to_uppercase(),
+                "{name}"
+            );
+        }
+    };
+    check();
+
+    fs::write(env.path("thumbs/a"), "SMELL").unwrap();
+    let resumed = batch(&env, "get thumbs thumbs -o json", &[]).json();
+    assert_eq!(
+        [&resumed["files"], &resumed["unchanged"], &resumed["complete"]],
+        [&json!(3), &json!(2), &json!(true)]
+    );
+    check();
+
+    let printed = batch(&env, "run --each photos -k", &["cat"]).exits_with(0);
+    assert!(printed.out == files.iter().map(|(_, text)| text.as_str()).collect::<String>());
+    let same = batch(&env, "run --out same --stdout {/}.txt", &["sh", "-c", "echo", ":::", "a/x", "b/x"]);
+    assert!(same.exits_with(1).err.contains("has a file of the same name"));
+}
+
+#[test]
+fn text_of_items_stays_one_argument() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
+    let lines = ["a  b", "$(echo x); `echo y` > z", "'\"\\", "*", "-n", "{} {#}", "007", "größer"];
+    fs::write(env.path("lines"), format!("\u{feff}{}", lines.join("\r\n"))).unwrap();
+    let print = ["sh", "-c", "printf '%s:%s\\n' $# \"$1\"", "sh"];
+    let run =
+        env.start(&arguments("run --keep-order", &print), File::open(env.path("lines")).unwrap().into());
+    assert_eq!(run.wait().exits_with(0).out, lines.map(|line| format!("1:{line}\n")).concat());
+
+    fs::write(env.path("rows.csv"), "id;name\r\n01;\"a;b\"\r\n;\r\n").unwrap();
+    let row = batch(&env, "run --csv rows.csv --env ID={id}", &["sh", "-c", "echo \"$ID $0\"", "{name}"]);
+    assert_eq!(row.exits_with(0).out, "01 a;b\n");
+    let pooled = batch(&env, "run --range 8..10 --pool lines -k", &["cat"]);
+    assert_eq!(pooled.exits_with(0).out, "8\n9\n10\n");
+}
+
+#[test]
+fn failures_are_named_and_can_be_retried() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
+    let fixed = env.path("fixed");
+    let script = "[ $1 != bad ] || [ -e \"$0\" ] || { echo broken >&2; exit 3; }; echo $1";
+    let command = ["sh", "-c", script, fixed.to_str().unwrap(), ":::", "good", "bad"];
+    let run = batch(&env, "run --name flaky --retries 1", &command).exits_with(1);
+    assert!(
+        run.err.contains("exit code 3 for item 2 (bad)") && run.err.contains("batch retry flaky"),
+        "{run:?}"
+    );
+    assert!(batch(&env, "describe flaky", &[]).exits_with(0).out.contains("exit code 3 for item 2"));
+    assert_eq!(batch(&env, "logs flaky 2", &[]).exits_with(0).err.matches("broken").count(), 2);
+    assert_eq!(batch(&env, "logs flaky --failed -o json", &[]).json()["values"], json!(["bad"]));
+    batch(&env, "logs flaky 3", &[]).exits_with(3);
+    batch(&env, "wait flaky", &[]).exits_with(1);
+
+    fs::write(&fixed, "").unwrap();
+    batch(&env, "retry flaky", &[]).exits_with(0);
+    assert_eq!(batch(&env, "wait flaky -o json", &[]).json()["succeeded"], 2);
+    assert_eq!(batch(&env, "logs flaky -k", &[]).exits_with(0).out, "good\nbad\n");
+    batch(&env, "rm flaky", &[]).exits_with(0);
+    batch(&env, "wait flaky", &[]).exits_with(3);
+}
+
+#[test]
+fn bad_input_leaves_no_batch() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
+    // The error follows several pages that have already been sent.
+    fs::write(env.path("late"), format!("{:1000}\n", 1).repeat(1_000) + "\0").unwrap();
+    for (options, command, code, expected) in [
+        ("run", &["cat"][..], 2, "no items"),
+        ("run --lines missing", &["cat"], 2, "cannot read missing"),
+        ("run --lines late", &["cat"], 2, "line 1001"),
+        ("run --range 1..2 --upload missing", &["cat"], 2, "cannot read missing"),
+        ("run --range 1..2", &["cat", "{out}"], 2, "add --out DIR"),
+        ("run --range 1..2 --out late", &["cat", "{out}"], 2, "cannot write to the directory late"),
+        ("run --range 1..2 --out x --stdout same", &["cat"], 2, "differs between items"),
+        ("run --range 1..2", &["cat", "{2}"], 2, "refers to no value"),
+        ("run --range 1..2 --cores 100000", &["cat"], 1, "cores"),
+        ("run --range 1..2", &["forbidden"], 1, "forbidden"),
+        ("run --range 1..2 --dry-run", &["forbidden"], 1, "forbidden"),
+    ] {
+        let output = batch(&env, options, command).exits_with(code);
+        assert!(output.err.contains(expected), "{options}: {output:?}");
+    }
+    assert_eq!(names(&env), [] as [Value; 0]);
+}
+
+#[test]
+fn dry_run_needs_no_cluster() {
+    let env = TestEnv::new();
+    let run = batch(&env, "run --dry-run", &["convert", "{1}", "{out}-{2}", ":::", "it's", "\n", ":::", "x"]);
+    assert!(run.err.contains("not checked against a cluster"), "{run:?}");
+    assert_eq!(run.exits_with(0).out, "convert 'it'\\''s' ./out/1-x\nconvert $'\\n' ./out/2-x\n");
+}
+
+/// Starts a foreground run of a queue, and waits for the output of its first item.
+fn attach(env: &TestEnv, name: &str) -> (Running, impl Iterator<Item = String> + use<>) {
+    let options = format!("run --open --name {name}");
+    let mut run = env.start(&arguments(&options, &["sh", "-c", "echo $0", ":::", "first"]), Stdio::null());
+    let mut lines = BufReader::new(run.child().stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "first");
+    (run, lines)
+}
+
+#[test]
+fn only_ctrl_c_cancels_a_foreground_run() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
+    let state = |name: &str| batch(&env, &format!("describe {name} -o json"), &[]).json()["state"].clone();
+    for (name, signal, code, expected) in
+        [("a", Signal::INT, 130, "cancelled"), ("b", Signal::HUP, 129, "running")]
+    {
+        let (mut run, _lines) = attach(&env, name);
+        run.signal(signal);
+        run.wait().exits_with(code);
+        assert_eq!(state(name), expected);
+    }
+    let (run, lines) = attach(&env, "c");
+    drop(lines);
+    batch(&env, "add c second", &[]).exits_with(0);
+    assert!(run.wait().exits_with(141).err.contains("phalanx batch logs c --follow"));
+    assert_eq!(state("c"), "running");
+}
+
+#[test]
+fn foreground_queue_survives_a_restart_of_its_control_node() {
+    let env = TestEnv::new();
+    let mut cluster = Cluster::start(&env);
+    let (run, lines) = attach(&env, "queue");
+    assert_eq!(batch(&env, "pause queue -o json", &[]).json()["state"], "paused");
+    assert_eq!(batch(&env, "add queue second --key k -o json", &[]).json()["first"], 2);
+    batch(&env, "wait queue --timeout 10ms", &[]).exits_with(1);
+
+    cluster.control.signal(Signal::KILL);
+    cluster.control.wait();
+    cluster.control = env.agent("control-1", &["--listen", &cluster.listen]);
+    cluster.control.wait_until_ready();
+    assert_eq!(batch(&env, "add queue second --key k --close -o json", &[]).json()["first"], 2);
+    batch(&env, "resume queue", &[]).exits_with(0);
+    assert_eq!(lines.collect::<Vec<_>>(), ["second"]);
+    run.wait().exits_with(0);
+    assert_ne!(batch(&env, "add queue third", &[]).code, 0);
+}
