@@ -149,6 +149,13 @@ impl DataSets {
         DataSet::new(self.0.clone(), name.clone())
     }
 
+    /// Returns the interface through which another service reads and writes objects.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster(&self) -> Arc<dyn Cluster> {
+        self.0.clone()
+    }
+
     /// Returns every set in this node's copy with its policy, sorted by name.
     #[must_use]
     pub fn list(&self) -> Vec<(SetName, Policy)> {

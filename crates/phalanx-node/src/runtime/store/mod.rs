@@ -4,6 +4,7 @@ mod file;
 mod format;
 mod held_file;
 mod permissions;
+mod service_files;
 mod state_disk;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 pub use file::{FileStore, FileStoreError};
+pub use service_files::ServiceFiles;
 pub(crate) use state_disk::StateDisk;
 
 /// An error reading or writing a value in a [`Store`]. The previous value is unchanged.

@@ -13,8 +13,8 @@ use redb::backends::FileBackend;
 use super::held_file::HeldFile;
 use super::{Store, file, permissions};
 
-/// The name of the value that holds the length of the file. Block `n` is the value `state-n`.
-const LENGTH: &str = "state";
+/// The name of the file in a store without a path.
+const NAME: &str = "state";
 
 /// The size of a block. A block that was never written, or is shorter, continues with zeros.
 const BLOCK_BYTES: u64 = 16 << 10;
@@ -28,12 +28,12 @@ impl StateDisk {
             Some(path) => Box::new(
                 FileBackend::new(permissions::open(&path).map_err(at(&path))?).map_err(io::Error::other)?,
             ),
-            None => Box::new(Blocks::open(self.0.clone())?),
+            None => Box::new(Blocks::open(self.0.clone(), NAME.to_owned())?),
         }))
     }
 }
 
-fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -73,8 +73,10 @@ impl Disk for StateDisk {
 }
 
 /// A file made of a store's values. Writes reach the store at the next sync, one block at a time.
-struct Blocks {
+pub(super) struct Blocks {
     store: Arc<dyn Store>,
+    /// The name of the value that holds the length of the file. Block `n` is the value `NAME-n`.
+    name: String,
     unsynced: Mutex<Unsynced>,
 }
 
@@ -85,13 +87,14 @@ struct Unsynced {
 }
 
 impl Blocks {
-    fn open(store: Arc<dyn Store>) -> io::Result<Self> {
-        let length = match store.read(LENGTH).map_err(io::Error::other)? {
+    pub(super) fn open(store: Arc<dyn Store>, name: String) -> io::Result<Self> {
+        let length = match store.read(&name).map_err(io::Error::other)? {
             Some(bytes) => u64::from_le_bytes(bytes.try_into().map_err(|_| io::ErrorKind::InvalidData)?),
             None => 0,
         };
         Ok(Self {
             store,
+            name,
             unsynced: Mutex::new(Unsynced { blocks: BTreeMap::new(), length, stored_length: length }),
         })
     }
@@ -103,14 +106,14 @@ impl Blocks {
     fn block(&self, unsynced: &Unsynced, number: u64) -> io::Result<Vec<u8>> {
         let block = match unsynced.blocks.get(&number) {
             Some(block) => Some(block.clone()),
-            None => self.store.read(&format!("{LENGTH}-{number}")).map_err(io::Error::other)?,
+            None => self.store.read(&format!("{}-{number}", self.name)).map_err(io::Error::other)?,
         };
         let block = block.unwrap_or_default();
         Ok([block.as_slice(), &vec![0; (BLOCK_BYTES as usize).saturating_sub(block.len())]].concat())
     }
 
     fn store_length(&self, unsynced: &mut Unsynced) -> io::Result<()> {
-        self.store.write(LENGTH, &unsynced.length.to_le_bytes()).map_err(io::Error::other)?;
+        self.store.write(&self.name, &unsynced.length.to_le_bytes()).map_err(io::Error::other)?;
         unsynced.stored_length = unsynced.length;
         Ok(())
     }
@@ -172,7 +175,7 @@ impl StorageBackend for Blocks {
         }
         // Block 0 has the header, which makes the other blocks valid.
         while let Some((number, block)) = unsynced.blocks.last_key_value() {
-            self.store.write(&format!("{LENGTH}-{number}"), block).map_err(io::Error::other)?;
+            self.store.write(&format!("{}-{number}", self.name), block).map_err(io::Error::other)?;
             unsynced.blocks.pop_last();
         }
         if unsynced.length < unsynced.stored_length {
@@ -201,7 +204,7 @@ mod tests {
         #[test]
         fn blocks_behave_like_a_file(steps in prop::collection::vec((0..60_000usize, 0..40_000usize, 0..4u8), 0..12)) {
             let (store, mut model) = (Arc::new(MemoryStore::default()), Vec::new());
-            let file = Blocks::open(store.clone()).unwrap();
+            let file = Blocks::open(store.clone(), NAME.to_owned()).unwrap();
             for (offset, length, byte) in steps {
                 if byte == 0 {
                     file.set_len(offset as u64).unwrap();
@@ -214,7 +217,7 @@ mod tests {
                 }
             }
             file.sync_data().unwrap();
-            let reopened = Blocks::open(store).unwrap();
+            let reopened = Blocks::open(store, NAME.to_owned()).unwrap();
             let mut bytes = vec![9; reopened.len().unwrap() as usize];
             reopened.read(0, &mut bytes).unwrap();
             prop_assert!(bytes == model);

@@ -1,0 +1,327 @@
+//! The storage of the batches' chunks, and their transfer to and from workers.
+//!
+//! A batch's chunks are on three control nodes, which rendezvous hashing chooses, durable nodes first. A put is
+//! acknowledged once two durable nodes have synced it. One is enough if the cluster has only one, or if a pair has lost
+//! one. A batch with a data set stores its chunks there instead.
+//!
+//! | failure | outcome |
+//! |---|---|
+//! | a replica is down, or its disk is full or failing | the next control node stores the chunk; repair restores three copies |
+//! | too few control nodes are reachable | items wait, and clients retry |
+//! | too few disks have space beyond the reserve of 1 GiB or a tenth | the put fails, and so does its item |
+//! | a chunk or a database is corrupt | the read uses another replica, and repair replaces the copy |
+//! | no control node in the cluster can read a chunk | the get fails as lost, and so does its item |
+//! | a control node stops gracefully | it first copies its chunks until two other nodes have them, for up to 45 s |
+//! | the scheduler dies | the worker hands its unanswered requests to the next one |
+//! | a data set has no quorum | items wait |
+//! | a batch is removed | each node deletes the chunks after it has confirmed that with the leader |
+//! | a node has chunks of a batch that it has never seen | it keeps them for two minutes, in case the batch is being created |
+//! | a batch is missing after a change of the Raft group | its chunks are kept for seven days |
+
+mod courier;
+mod disk;
+mod maintenance;
+mod objects;
+mod replicas;
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
+use futures_util::stream::{self, StreamExt};
+use phalanx_base::{NodeId, RosterState, Spawn};
+use phalanx_consensus::internal::Consensus;
+use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
+use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing};
+use phalanx_membership::ClusterView;
+use phalanx_node::WallClock;
+use phalanx_node::internal::{ControlContext, Service, ServiceFiles, StopPhase};
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::time::{Instant, timeout};
+
+pub(crate) use self::courier::Courier;
+use self::courier::{CourierClass, Relay};
+use self::disk::{Disk, DiskHandle, Record, Signals};
+use self::replicas::{ChunksClass, Member, Network, REQUEST_TIMEOUT, Replicas, Server};
+use self::transfer::{Transfer, TransferStore, check_size};
+use crate::catalog::Catalog;
+use crate::error::{BatchError, BatchErrorKind};
+
+/// The number of chunks that a node transfers at once for workers, and for clients.
+const WORKER_TRANSFERS_MAX: usize = 64;
+const CLIENT_TRANSFERS_MAX: usize = 32;
+
+/// The time limit of a client's transfer, and of each step of a worker's.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
+const WORKER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The share of the shutdown phase that the copying of chunks may take.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The minimum interval between warnings that items wait for the storage.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A control node's handle to the chunks of all batches. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Files {
+    replicas: Arc<Replicas>,
+    service: ControlService,
+    data: Arc<dyn phalanx_data::Cluster>,
+    worker_permits: Arc<Semaphore>,
+    client_permits: Arc<Semaphore>,
+    warned: watch::Sender<Option<Instant>>,
+}
+
+impl Files {
+    /// Starts the node's share of the storage.
+    pub(crate) fn start(cx: &mut ControlContext, data: Arc<dyn phalanx_data::Cluster>) -> Self {
+        let (store, spawn): (_, Arc<dyn Spawn>) = (cx.node.environment.store.clone(), cx.node.spawn.clone());
+        let (signals, is_durable) = (Signals::default(), store.is_durable());
+        let disk = DiskHandle::start(Disk::new(ServiceFiles::new(store, "chunks"), signals.clone()), &spawn);
+        let (server, service) = (Server { disk, signals, is_durable }, cx.control.service.clone());
+        cx.class::<ChunksClass>(server.clone());
+        let (view, state) = (cx.control.membership.view(), cx.control.state.clone());
+        let network = Arc::new(ControlNodes { view, state, service: service.clone() });
+        let files = Self {
+            replicas: Arc::new(Replicas::new(cx.node.boot.node.clone(), server, network, spawn)),
+            service,
+            data,
+            worker_permits: Arc::new(Semaphore::new(WORKER_TRANSFERS_MAX)),
+            client_permits: Arc::new(Semaphore::new(CLIENT_TRANSFERS_MAX)),
+            warned: watch::Sender::new(None),
+        };
+        cx.add(files.clone());
+        files
+    }
+
+    /// Starts the repair of replicas, and the deletion of the chunks of batches that no longer exist.
+    pub(crate) fn maintain(&self, cx: &ControlContext, catalog: Catalog) {
+        let (mut view, entries) = (cx.control.membership.view(), catalog.entries());
+        view.mark_changed();
+        let views = stream::unfold((view, None), |(mut view, last)| async move {
+            loop {
+                view.changed().await.ok()?;
+                let now = view.borrow_and_update().clone();
+                let boots: Vec<_> = now.members.iter().map(|member| member.boot.clone()).collect();
+                let current = Some((members(&now), boots));
+                if current != last {
+                    return Some(((), (view, current)));
+                }
+            }
+        });
+        let changes = stream::unfold(entries, |mut it| async move { it.changed().await.ok().map(|()| ((), it)) });
+        let (data, clock) = (self.data.clone(), cx.node.environment.wall_clock.clone());
+        let context = Arc::new(NodeState { catalog, data, clock });
+        cx.spawn(maintenance::repair(self.replicas.clone(), context.clone(), views.boxed()));
+        cx.spawn(maintenance::collect(self.replicas.clone(), context, changes.boxed()));
+    }
+
+    /// Returns the chunks of a batch. Its calls fail within about ten seconds, and run on any executor.
+    pub(crate) fn store(&self, batch: BatchId, data_set: Option<&str>) -> Arc<dyn ChunkStore> {
+        let (files, set) = (self.clone(), data_set.map(str::to_owned));
+        Arc::new(TransferStore(move |transfer| {
+            files.for_client(batch, set.clone(), transfer).map_err(|it| ContentError(it.to_string())).boxed()
+        }))
+    }
+
+    /// Stores a chunk within about ten seconds, on any executor. Only an `Unavailable` error is temporary.
+    pub(crate) async fn put(&self, batch: BatchId, data_set: Option<&str>, chunk: Bytes) -> Result<(), BatchError> {
+        self.for_client(batch, data_set.map(str::to_owned), Transfer::Put(chunk)).await.map(drop)
+    }
+
+    /// Returns a chunk. See [`put`](Self::put).
+    pub(crate) async fn get(&self, batch: BatchId, data_set: Option<&str>, hash: ChunkHash) -> Result<Bytes, BatchError> {
+        self.for_client(batch, data_set.map(str::to_owned), Transfer::Get(hash)).await
+    }
+
+    /// Returns why a new batch could not store chunks, or else warnings about their durability.
+    pub(crate) async fn check(&self, data_set: Option<&str>) -> Result<Vec<String>, BatchError> {
+        let (files, set) = (self.clone(), data_set.map(str::to_owned));
+        let check = async move {
+            match set {
+                Some(set) => objects::check(files.data, &set).await,
+                None => files.replicas.check().await,
+            }
+        };
+        self.detach(|spawn, task| spawn.spawn(task), CLIENT_TIMEOUT, check.boxed()).await
+    }
+
+    /// Serves the chunk requests of a worker's items of one batch. Returns once the worker has had none for a moment, or
+    /// is unreachable. The scheduler calls it for a worker that holds a grant and reports waiting requests.
+    pub(crate) fn serve(&self, worker: NodeId, batch: BatchId, data_set: Option<&str>) -> BoxFuture<'static, ()> {
+        let (files, service, set) = (self.clone(), self.service.clone(), data_set.map(str::to_owned));
+        let relay = Relay {
+            batch,
+            worker: Box::new(move |message| call::<CourierClass>(&service, &worker, WORKER_TIMEOUT, message)),
+            storage: Box::new(move |transfer| files.clone().for_worker(batch, set.clone(), transfer).boxed()),
+            permits: self.worker_permits.clone(),
+        };
+        relay.run().boxed()
+    }
+
+    fn for_client(
+        &self,
+        batch: BatchId,
+        set: Option<String>,
+        transfer: Transfer,
+    ) -> BoxFuture<'static, Result<Bytes, BatchError>> {
+        let files = self.clone();
+        let work = async move {
+            let _permit = files.client_permits.acquire().await;
+            files.transfer(batch, set, transfer).await
+        };
+        self.detach(|spawn, task| spawn.spawn(task), CLIENT_TIMEOUT, work.boxed())
+    }
+
+    async fn for_worker(self, batch: BatchId, set: Option<String>, transfer: Transfer) -> Result<Bytes, BatchError> {
+        self.transfer(batch, set, transfer).await.inspect_err(|error| {
+            if self.warned.borrow().is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
+                self.warned.send_replace(Some(Instant::now()));
+                tracing::warn!(%batch, %error, "cannot transfer a file of an item");
+            }
+        })
+    }
+
+    async fn transfer(&self, batch: BatchId, set: Option<String>, transfer: Transfer) -> Result<Bytes, BatchError> {
+        if let Transfer::Put(chunk) = &transfer {
+            check_size(chunk.len() as u64).map_err(|why| BatchError::new(BatchErrorKind::Invalid, why))?;
+        }
+        match (set, transfer) {
+            (None, Transfer::Put(chunk)) => self.replicas.put(batch, chunk).await.map(|()| Bytes::new()),
+            (None, Transfer::Get(hash)) => self.replicas.get(batch, hash).await,
+            (Some(set), transfer) => {
+                if matches!(transfer, Transfer::Put(_)) {
+                    self.remember(batch, set.clone()).await;
+                }
+                let data = self.data.clone();
+                let work = async move { objects::transfer(data, &set, batch, transfer).await };
+                self.detach(|spawn, task| spawn.spawn_bulk(task), WORKER_TIMEOUT, work.boxed()).await
+            }
+        }
+    }
+
+    /// Records a batch's data set, in case the batch is removed before maintenance has seen it.
+    async fn remember(&self, batch: BatchId, set: String) {
+        let record = Record { group: self.replicas.network.group(), data_set: Some(set), ..Record::default() };
+        let write = move |disk: &mut Disk| disk.record(batch)?.map_or_else(|| disk.set_record(batch, record), |_| Ok(()));
+        // If this disk fails, the other nodes delete the objects.
+        drop(self.replicas.local.disk.run(write).await);
+    }
+
+    /// Runs `work` on one of the node's threads, until it ends, times out or the returned future is dropped.
+    fn detach<T: Send + 'static>(
+        &self,
+        spawn: fn(&dyn Spawn, BoxFuture<'static, ()>),
+        limit: Duration,
+        work: BoxFuture<'static, Result<T, BatchError>>,
+    ) -> BoxFuture<'static, Result<T, BatchError>> {
+        let (mut sender, result) = oneshot::channel();
+        let task = async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                result = timeout(limit, work) => drop(result.map(|result| sender.send(result))),
+            }
+        };
+        spawn(self.replicas.spawn.as_ref(), task.boxed());
+        let error = |_| Err(BatchError::new(BatchErrorKind::Unavailable, "the storage of the batch's files does not respond"));
+        result.map(move |result| result.unwrap_or_else(error)).boxed()
+    }
+}
+
+impl Service for Files {
+    fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if phase == StopPhase::HandOver
+                && timeout(HAND_OVER_TIMEOUT, maintenance::hand_over(&self.replicas)).await != Ok(true)
+            {
+                tracing::warn!("cannot copy all files of batches to other control nodes; keep this node's data");
+            }
+            if phase == StopPhase::Close {
+                let close = |disk: &mut Disk| {
+                    disk.close(0);
+                    Ok(())
+                };
+                drop(self.replicas.local.disk.run(close).await);
+            }
+        })
+    }
+}
+
+fn call<C: JobClass<Request = Bytes, Reply = Bytes, Error = Nothing>>(
+    service: &ControlService,
+    node: &NodeId,
+    deadline: Duration,
+    request: Bytes,
+) -> BoxFuture<'static, Result<Bytes, String>> {
+    let options = CallOptions { deadline, patience: Duration::from_secs(1), idempotent: true };
+    let node = service.worker(node.clone()).with(options);
+    Box::pin(async move { node.request::<C>(request).await.map_err(|error| error.to_string()) })
+}
+
+fn members(view: &ClusterView) -> Vec<Member> {
+    let entries = view.roster.entries().iter().filter(|entry| entry.state != RosterState::Gone);
+    let members = entries.map(|entry| Member {
+        node: entry.node.clone(),
+        is_alive: view.is_alive(&entry.node),
+        is_leaving: entry.state == RosterState::Draining,
+    });
+    let mut members: Vec<_> = members.collect();
+    if members.iter().all(|member| member.node != view.local.node) {
+        members.push(Member { node: view.local.node.clone(), is_alive: true, is_leaving: false });
+    }
+    members
+}
+
+struct ControlNodes {
+    view: watch::Receiver<Arc<ClusterView>>,
+    state: Consensus,
+    service: ControlService,
+}
+
+impl Network for ControlNodes {
+    fn members(&self) -> Vec<Member> {
+        members(&self.view.borrow())
+    }
+
+    fn group(&self) -> Option<u64> {
+        self.state.group()
+    }
+
+    fn call(&self, node: &NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        call::<ChunksClass>(&self.service, node, REQUEST_TIMEOUT, request)
+    }
+}
+
+struct NodeState {
+    catalog: Catalog,
+    data: Arc<dyn phalanx_data::Cluster>,
+    clock: Arc<dyn WallClock>,
+}
+
+impl maintenance::Context for NodeState {
+    fn batches(&self) -> BTreeMap<BatchId, Option<String>> {
+        let entries = self.catalog.entries();
+        entries.borrow().iter().map(|(id, entry)| (*id, entry.header.spec.data_set.clone())).collect()
+    }
+
+    fn catch_up(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { self.catalog.catch_up().await.is_ok() && self.catalog.is_known() })
+    }
+
+    fn remove_objects<'a>(&'a self, set: &'a str, batch: BatchId) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let removed = objects::remove(self.data.clone(), set, batch).await;
+            removed.inspect_err(|error| tracing::warn!(%batch, %error, "cannot delete a removed batch's objects")).is_ok()
+        })
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.clock.unix_ms()
+    }
+}

@@ -1,0 +1,41 @@
+//! The put or get of one chunk, and the adapter that offers transfers as a [`ChunkStore`].
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, ready};
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, ChunkStore, ContentError};
+use serde::Serialize;
+
+/// An operation on a chunk. The result of a put is empty.
+pub(super) enum Transfer {
+    Put(Bytes),
+    Get(ChunkHash),
+}
+
+/// A [`ChunkStore`] that passes each call to a function.
+pub(super) struct TransferStore<F>(pub(super) F);
+
+impl<F> ChunkStore for TransferStore<F>
+where
+    F: Fn(Transfer) -> BoxFuture<'static, Result<Bytes, ContentError>> + Send + Sync,
+{
+    fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        match check_size(chunk.len() as u64) {
+            Ok(()) => self.0(Transfer::Put(chunk)).map_ok(drop).boxed(),
+            Err(error) => ready(Err(ContentError(error))).boxed(),
+        }
+    }
+
+    fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+        self.0(Transfer::Get(hash))
+    }
+}
+
+pub(super) fn check_size(bytes: u64) -> Result<(), String> {
+    let error = || format!("a chunk of {bytes} bytes exceeds the limit of {CHUNK_BYTES}");
+    (bytes <= CHUNK_BYTES as u64).then_some(()).ok_or_else(error)
+}
+
+/// Encodes a message of this module, which cannot fail.
+pub(super) fn encode(message: &impl Serialize) -> Bytes {
+    postcard::to_allocvec(message).unwrap_or_default().into()
+}

@@ -1,0 +1,62 @@
+//! The large outputs of a batch are stored on the control nodes or in a data set, and are deleted with the batch.
+
+use phalanx::prelude::*;
+use phalanx::{
+    BatchErrorKind, Copies, DataPolicy, DataServer, ReplicaStoreConfig, SetName, StateMode, SystemWallClock,
+    WallClock,
+};
+use tests::{CLUSTER_NAME, Cluster, soon, until};
+
+use crate::state::fixture::Fixture;
+
+job_class! { struct Noise = "noise", version 1 { task: usize => Vec<u8>, error: String } }
+
+const SIZES: [usize; 3] = [300_000, 20_000, 600_000];
+
+fn noise(size: usize) -> Vec<u8> {
+    (0..size).map(|at| ((at + size) % 251) as u8).collect()
+}
+
+async fn add_worker(cluster: &mut Cluster, directory: &std::path::Path) {
+    let config = ReplicaStoreConfig { cluster: CLUSTER_NAME.to_owned(), bytes_max: 1 << 30 };
+    let data = DataServer::open(directory.join("data"), config, || SystemWallClock.unix_ms()).unwrap();
+    let builder = cluster.worker_builder("worker").job::<Noise>(task_fn(async |size: usize| Ok(noise(size))));
+    cluster.adopt_worker(builder.job::<Copies>(data).start().await.unwrap());
+    cluster.settled().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn returning_control_node_receives_the_chunks_and_removal_frees_every_disk() {
+    let (mut fixture, directory) = (Fixture::start(&["a", "b", "c"]).await, tempfile::tempdir().unwrap());
+    fixture.replicated(StateMode::Quorum, 3).await;
+    fixture.crash("c");
+    add_worker(&mut fixture.cluster, directory.path()).await;
+    let batch = fixture.control("a").batch::<Noise>(SIZES).submit().await.unwrap();
+    assert!(soon("the batch ends", batch.outputs()).await.unwrap() == SIZES.map(noise));
+
+    fixture.add(&["c"]).await;
+    let files = ["a", "b", "c"].map(|name| fixture.path(&format!("{name}.chunks/{}", batch.id())));
+    until("every node has the chunks", async || files.iter().all(|file| file.exists())).await;
+    batch.remove().await.unwrap();
+    until("the chunks are deleted", async || !files[0].exists() && !files[1].exists()).await;
+    fixture.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_set_holds_the_chunks_until_the_batch_is_removed() {
+    let (mut cluster, directory) = (Cluster::start(&["control"], &[]).await, tempfile::tempdir().unwrap());
+    add_worker(&mut cluster, directory.path()).await;
+    let (control, name) = (cluster.control("control").clone(), SetName::new("results").unwrap());
+    let submit = || control.batch::<Noise>(SIZES).data_set("results").submit();
+    assert_eq!(submit().await.err().map(|error| error.kind()), Some(BatchErrorKind::Invalid));
+
+    control.data_sets().create(&name, DataPolicy::new(1)).await.unwrap();
+    let batch = submit().await.unwrap();
+    assert!(soon("the batch ends", batch.outputs()).await.unwrap() == SIZES.map(noise));
+    let set = control.data_sets().set(&name);
+    let has_objects = async || set.list("batches/").await.unwrap().next().await.is_some();
+    assert!(has_objects().await);
+    batch.remove().await.unwrap();
+    until("the objects are deleted", async || !has_objects().await).await;
+    cluster.shutdown().await;
+}
