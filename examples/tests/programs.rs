@@ -61,6 +61,11 @@ fn subscribers_receive_live_and_retained_messages() {
 }
 
 #[test]
+fn batch_outlives_the_node_that_submitted_it() {
+    assert_eq!(stdout_of(env!("CARGO_BIN_EXE_batch")), "9592 primes below 100000\n");
+}
+
+#[test]
 fn leadership_passes_to_another_node_with_a_greater_token() {
     let stdout = stdout_of(env!("CARGO_BIN_EXE_leader_election"));
     let terms = stdout.lines().filter_map(|line| line.split_once(" leads with token "));

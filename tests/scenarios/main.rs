@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+mod batch_files;
+mod batches;
 mod broadcast;
 mod calls;
 mod capacity;
@@ -34,6 +36,7 @@ mod protocol_violations;
 mod quorum_reads;
 mod ready;
 mod refusals;
+mod resources;
 mod restarts;
 mod run_and_map;
 mod scheduling;

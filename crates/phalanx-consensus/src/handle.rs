@@ -228,6 +228,12 @@ impl Consensus {
         StateStatus { revision, bytes, conflicts, ..self.shared.status.borrow().clone() }
     }
 
+    /// Returns the ID of the group to which the local replica belongs. A takeover, a recovery or a merge changes it.
+    #[must_use]
+    pub fn group(&self) -> Option<u64> {
+        self.shared.storage.header().borrow().group.as_ref().map(|group| group.id)
+    }
+
     /// Returns a receiver that is notified when the mode, the leader, the members or a disk's health change.
     #[must_use]
     pub fn status_changes(&self) -> watch::Receiver<StateStatus> {

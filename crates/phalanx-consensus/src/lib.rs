@@ -16,6 +16,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod view;
 
 pub use error::{RecoverError, StateError};
 pub use lock::Lock;
@@ -34,4 +35,5 @@ pub mod internal {
     pub use crate::network::{ControlNodes, MESSAGE_BYTES_MAX, Network};
     pub use crate::storage::mirror::{CORE, CORE_CLAIMS, Mirror};
     pub use crate::storage::{CONFLICTS, Disk};
+    pub use crate::view::{KeyChanges, View};
 }

@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 #![doc = include_str!("exports.md")]
 
+mod batches;
 mod builder;
 mod control;
 mod data;
@@ -41,8 +42,12 @@ pub use workforce::{SubmitError, Workforce};
 
 #[doc(inline)]
 pub use phalanx_base::{
-    Address, AddressList, Boot, Entropy, Fence, Generation, Labels, NodeId, NodeStatus, Role, TraceParent,
-    TraceParentError, Usage,
+    Address, AddressList, Boot, Entropy, Fence, Generation, Labels, NodeId, NodeStatus, Resources,
+    ResourcesError, Role, TraceParent, TraceParentError, Usage,
+};
+#[doc(inline)]
+pub use phalanx_batch::{
+    Batch, BatchBuilder, BatchError, BatchErrorKind, BatchProgress, BatchResults, BatchState, Batches, ItemError,
 };
 #[doc(inline)]
 pub use phalanx_broker::{
@@ -80,7 +85,7 @@ pub use phalanx_jobs::{
     BlockReason, Blocked, CallError, CallOptions, Cap, CommandReply, Drain, DrainOptions, DrainProgress,
     EmitError, EndSummary, EndedTask, EventContext, EventHandler, Fetch, Forgotten, JobClass, JobHandler,
     Kept, NoObserver, NodeInfo, NodeSummary, Nodes, Nothing, Observation, Observer, OperationError,
-    OutgoingTransfer, PayloadError, ProgramExit, Reason, RegisterError, RequestContext, Signal, Spawn,
+    OutgoingTransfer, PayloadError, ProgramExit, Reason, RegisterError, RequestContext, ResourceUsage, Signal, Spawn,
     StopProgress, StoppingTask, TaskContext, TaskDetails, TaskEnding, TaskError, TaskHandle, TaskInfo,
     TaskNote, TaskState, Tasks, Tracer, Transfer, TransferError, WorkerHandle, WorkerInfo, check_payload,
     current_trace,

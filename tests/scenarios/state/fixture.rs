@@ -9,15 +9,15 @@ use bytes::Bytes;
 use phalanx::{Control, ControlBuilder, Environment, FileStore, StartError, StateMode, Store, Transaction};
 use tests::{Cluster, OWN_ADDRESS, first, soon, until};
 
-pub(super) struct Fixture {
-    pub(super) cluster: Cluster,
+pub(crate) struct Fixture {
+    pub(crate) cluster: Cluster,
     addresses: BTreeMap<String, SocketAddr>,
     directory: tempfile::TempDir,
 }
 
 impl Fixture {
     /// Starts control nodes with a `FileStore` each, and waits until they see each other.
-    pub(super) async fn start(names: &[&str]) -> Self {
+    pub(crate) async fn start(names: &[&str]) -> Self {
         let mut fixture = Self {
             cluster: Cluster::start(&[], &[]).await,
             addresses: BTreeMap::new(),
@@ -28,7 +28,7 @@ impl Fixture {
     }
 
     /// Starts or restarts control nodes with a `FileStore` each, and waits until all nodes see each other.
-    pub(super) async fn add(&mut self, names: &[&str]) {
+    pub(crate) async fn add(&mut self, names: &[&str]) {
         for name in names {
             let control = self.launch(name, self.file_store(name).await, |builder| builder).await;
             self.cluster.adopt_control(control);
@@ -37,7 +37,7 @@ impl Fixture {
     }
 
     /// Starts a control node that discovers the cluster's nodes, without adding it to the fixture.
-    pub(super) async fn launch(
+    pub(crate) async fn launch(
         &mut self,
         name: &str,
         store: Arc<dyn Store>,
@@ -59,27 +59,27 @@ impl Fixture {
     }
 
     /// Opens a node's store, once its previous run has released the file.
-    pub(super) async fn file_store(&self, name: &str) -> Arc<dyn Store> {
+    pub(crate) async fn file_store(&self, name: &str) -> Arc<dyn Store> {
         Arc::new(first("the store is unlocked", async || FileStore::open(self.path(name)).ok()).await)
     }
 
-    pub(super) fn path(&self, file: &str) -> PathBuf {
+    pub(crate) fn path(&self, file: &str) -> PathBuf {
         self.directory.path().join(file)
     }
 
-    pub(super) fn control(&self, name: &str) -> &Control {
+    pub(crate) fn control(&self, name: &str) -> &Control {
         self.cluster.control(name)
     }
 
-    pub(super) fn crash(&mut self, name: &str) {
+    pub(crate) fn crash(&mut self, name: &str) {
         drop(self.cluster.take_control(name));
     }
 
-    pub(super) async fn stop(&mut self, name: &str) {
+    pub(crate) async fn stop(&mut self, name: &str) {
         soon("the node stops", self.cluster.take_control(name).shutdown()).await;
     }
 
-    pub(super) async fn all_are_alive(&self) {
+    pub(crate) async fn all_are_alive(&self) {
         until("the control nodes see each other", async || {
             self.cluster.controls().all(|control| {
                 let view = control.cluster().borrow().clone();
@@ -94,7 +94,7 @@ impl Fixture {
     }
 
     /// Waits until all running nodes are in sync with one leader, and `voters` of them vote. Returns the leader.
-    pub(super) async fn replicated(&self, mode: StateMode, voters: usize) -> String {
+    pub(crate) async fn replicated(&self, mode: StateMode, voters: usize) -> String {
         until("the state is replicated to every node", async || {
             let mut leaders = Vec::new();
             for control in self.cluster.controls() {
@@ -116,7 +116,7 @@ impl Fixture {
     }
 
     /// Asserts that each node's first successful read of `key` returns `value`.
-    pub(super) async fn assert_everywhere(&self, key: &str, value: &str) {
+    pub(crate) async fn assert_everywhere(&self, key: &str, value: &str) {
         for control in self.cluster.controls() {
             let found = get(control, key).await;
             assert_eq!(found.as_deref(), Some(value.as_bytes()), "{key} on {}", control.id());
@@ -125,7 +125,7 @@ impl Fixture {
 }
 
 /// Writes a key, and retries while there is no leader.
-pub(super) async fn put(control: &Control, key: &str, value: impl Into<Bytes>) {
+pub(crate) async fn put(control: &Control, key: &str, value: impl Into<Bytes>) {
     let transaction = Transaction::new().put(key, value);
     until("the write is committed", async || {
         control.state().commit(transaction.clone()).await.map_err(|error| error.to_string())
@@ -134,7 +134,7 @@ pub(super) async fn put(control: &Control, key: &str, value: impl Into<Bytes>) {
 }
 
 /// Reads a key, and retries while there is no leader.
-pub(super) async fn get(control: &Control, key: &str) -> Option<Bytes> {
+pub(crate) async fn get(control: &Control, key: &str) -> Option<Bytes> {
     let read = async || control.state().get(key).await.map_err(|error| error.to_string());
     until("the read succeeds", read).await.map(|entry| entry.value)
 }

@@ -1,6 +1,6 @@
 //! The cluster state keeps every acknowledged write while control nodes join, stop, crash and meet.
 
-mod fixture;
+pub(crate) mod fixture;
 mod jobs;
 mod links;
 mod stores;

@@ -34,7 +34,7 @@ pub(crate) const CLAIMS: &str = "claim/";
 pub const CONFLICTS: &str = "conflict/";
 
 pub(super) const HEADER: &[u8] = b"h";
-pub(super) const KEY: u8 = b'k';
+pub(crate) const KEY: u8 = b'k';
 pub(super) const TOMBSTONE: u8 = b't';
 pub(super) const SESSION: u8 = b's';
 pub(super) const STAGED: u8 = b'i';
@@ -48,7 +48,7 @@ const TOMBSTONES_MAX: u64 = 100_000;
 const CHANGED_KEYS_MAX: usize = 1_024;
 
 /// A table with the rows of the state.
-pub(super) trait Rows: ReadableTable<&'static [u8], &'static [u8]> {}
+pub(crate) trait Rows: ReadableTable<&'static [u8], &'static [u8]> {}
 
 impl<T: ReadableTable<&'static [u8], &'static [u8]>> Rows for T {}
 
@@ -103,7 +103,7 @@ impl Changes {
     }
 }
 
-pub(super) fn row_key(kind: u8, key: impl AsRef<[u8]>) -> Vec<u8> {
+pub(crate) fn row_key(kind: u8, key: impl AsRef<[u8]>) -> Vec<u8> {
     [&[kind], key.as_ref()].concat()
 }
 
@@ -112,16 +112,16 @@ pub(super) fn root_of(key: &str) -> &str {
     key.split_once('\0').map_or(key, |(root, _)| root)
 }
 
-pub(super) fn text(key: &[u8]) -> Result<&str> {
+pub(crate) fn text(key: &[u8]) -> Result<&str> {
     std::str::from_utf8(key).map_err(|_| StorageError::Damaged("a key is not UTF-8".to_owned()))
 }
 
-pub(super) fn header(rows: &impl Rows) -> Result<Header> {
+pub(crate) fn header(rows: &impl Rows) -> Result<Header> {
     rows.get(HEADER)?.map_or_else(|| Ok(Header::default()), |header| decode(header.value()))
 }
 
 /// Returns the version and the value of a key.
-pub(super) fn get(rows: &impl Rows, key: &str) -> Result<Option<(Version, Bytes)>> {
+pub(crate) fn get(rows: &impl Rows, key: &str) -> Result<Option<(Version, Bytes)>> {
     rows.get(row_key(KEY, key).as_slice())?.map(|row| decode(row.value())).transpose()
 }
 
@@ -131,7 +131,7 @@ pub(super) fn version(rows: &impl Rows, kind: u8, key: &str) -> Result<Option<Ve
 }
 
 /// Passes the rows that start with `prefix` to `visit` in order, from `start` until `visit` returns false.
-pub(super) fn scan_from(
+pub(crate) fn scan_from(
     rows: &impl Rows,
     prefix: &[u8],
     start: Bound<&[u8]>,

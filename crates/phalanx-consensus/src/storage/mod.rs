@@ -34,7 +34,7 @@ const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 /// The values that belong to this node alone, such as its Raft ID and its vote.
 const LOCAL: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("local");
 /// The replicated state. A snapshot is a copy of this table.
-const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
+pub(crate) const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 /// The rows of a snapshot that is being received.
 const INCOMING: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("incoming");
 
@@ -205,18 +205,18 @@ impl Storage {
     }
 
     fn publish(&self, header: Header, changes: Changes) -> Result<()> {
-        // The mirror comes first, because a write returns as soon as the header shows it.
+        // The header comes last, because a write returns as soon as the header shows it.
         if let Some(mirror) = &self.shared.mirror
             && header.group.is_some()
             && mirror::is_affected(&changes)
         {
             self.read(|reader| mirror::update(mirror.as_ref(), reader, &changes))?;
         }
-        self.shared.header.send_replace(Arc::new(header));
         if !changes.is_empty() {
             // There may be no watcher.
             let _ = self.shared.changes.send(Arc::new(changes));
         }
+        self.shared.header.send_replace(Arc::new(header));
         Ok(())
     }
 

@@ -25,6 +25,7 @@ pub(crate) fn start_on_control(cx: &mut ControlContext, log: EventLog) {
     phalanx_broker::internal::start(cx);
     cx.add(ReplicaMetrics);
     let data = DataSets::start(cx);
+    phalanx_batch::internal::start_on_control(cx, data.cluster());
     Jobs::start(cx, log, data);
 }
 
@@ -33,4 +34,5 @@ pub(crate) fn start_on_worker(cx: &mut NodeContext, log: EventLog, topics: Remot
     cx.add(log);
     cx.add(topics);
     cx.add(ReplicaMetrics);
+    phalanx_batch::internal::start_on_worker(cx);
 }

@@ -1,0 +1,159 @@
+//! The requests about batches that every control node serves.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx_jobs::items::{BatchId, ChunkHash, Item};
+use serde::{Deserialize, Serialize};
+
+use crate::error::BatchError;
+use crate::model::{ItemResult, Items, Spec, Status};
+
+/// The longest time for which a request waits for a batch.
+pub const WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// A control node's batch service, in this process or over a connection.
+pub trait Backend: Send + Sync {
+    /// Sends a request once.
+    fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, BatchError>>;
+}
+
+/// The operator on whose behalf a request is served.
+pub trait Principal: Send + Sync {
+    /// Returns the name that identifies the owner of a batch.
+    fn name(&self) -> &str;
+    /// Returns whether the operator may change the batches of others.
+    fn is_admin(&self) -> bool;
+    /// Checks the permission to run a job class.
+    ///
+    /// # Errors
+    /// Returns the message for the operator.
+    fn may_run(&self, class: &str) -> Result<(), String>;
+}
+
+/// A request. Repeating one has no further effect. It and its response have at most 480 KiB.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Validates a spec and checks that a worker could run it, without creating a batch. Returns `Warnings`.
+    Check(Box<Spec>),
+    /// Creates a batch after the same checks. Returns `Warnings`.
+    Create {
+        /// The batch's ID.
+        id: BatchId,
+        /// The batch's settings.
+        spec: Box<Spec>,
+        /// The first items.
+        items: Items,
+        /// A change that takes effect in the same transaction. Without one, the batch is `Submitting`.
+        start: Option<Start>,
+    },
+    /// Appends items to a batch that is `Submitting` or open. Returns `Added`.
+    Add {
+        /// The batch.
+        id: BatchId,
+        /// The idempotency key of these items.
+        key: u128,
+        /// The items.
+        items: Items,
+    },
+    /// Changes a batch. Returns `Done`.
+    Change(BatchId, Change),
+    /// Stores a chunk of a batch that is `Submitting` or open. Returns `Done`.
+    PutChunk(BatchId, Bytes),
+    /// Returns a `Chunk`.
+    GetChunk(BatchId, ChunkHash),
+    /// Returns a `List` of the batches whose names follow this one, sorted by name. An empty list is the end.
+    List(String),
+    /// Returns the `Status` of the batch with this name, or with this ID in hexadecimal.
+    Find(String),
+    /// Returns the `Status` of a batch as soon as it is finished, or after `wait`.
+    Status {
+        /// The batch.
+        id: BatchId,
+        /// The longest wait, of at most 20 seconds.
+        wait: Duration,
+    },
+    /// Returns `Results` in the order in which they were recorded.
+    Results {
+        /// The batch.
+        id: BatchId,
+        /// The first page, counted from 0.
+        cursor: u64,
+        /// The attempts to return.
+        filter: Filter,
+        /// How long to wait for a result, up to 20 seconds.
+        wait: Duration,
+    },
+    /// Returns the `Items` at these indexes, or as many of the first ones as fit.
+    Items(BatchId, Vec<u64>),
+}
+
+/// The end of a batch's submission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Start {
+    /// Whether the batch is a queue, which accepts items until it is closed.
+    pub is_open: bool,
+}
+
+/// A change of a batch's state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// Accepts the batch, and starts its items.
+    Start(Start),
+    /// Refuses further items, so that a queue can finish.
+    Close,
+    /// Starts no further items.
+    Pause,
+    /// Ends a pause.
+    Resume,
+    /// Stops the running items, and starts no further ones.
+    Cancel,
+    /// Reopens the failures of this round, and continues a batch that was cancelled or aborted.
+    Retry(u32),
+    /// Deletes a batch that is finished or `Submitting`.
+    Remove,
+}
+
+/// A selection of recorded attempts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Filter {
+    /// The result of each item, without superseded failures.
+    Final,
+    /// Like `Final`, but only failures.
+    Failed,
+    /// Every attempt of the item at this index.
+    Item(u64),
+    /// Every attempt, without its output, log and files.
+    Timings,
+}
+
+/// The response to a [`Request`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Response {
+    /// The request has taken effect.
+    Done,
+    /// The batch is acceptable, with these caveats.
+    Warnings(Vec<String>),
+    /// The index of the first added item.
+    Added(u64),
+    /// A chunk.
+    Chunk(Bytes),
+    /// Some batches.
+    List(Vec<Status>),
+    /// One batch.
+    Status(Box<Status>),
+    /// Some results.
+    Results {
+        /// The selected attempts, which may be none although more follow.
+        results: Vec<ItemResult>,
+        /// The cursor of the next request.
+        cursor: u64,
+        /// Whether the cursor has reached the last recorded page.
+        is_caught_up: bool,
+        /// Whether it has, and the batch is finished.
+        is_end: bool,
+    },
+    /// Some items.
+    Items(Vec<Item>),
+}

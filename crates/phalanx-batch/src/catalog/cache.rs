@@ -1,0 +1,190 @@
+//! The in-memory copy of the batches' headers and progress, and the task that keeps it in step with the replica.
+//!
+//! The task reads only the batches whose keys have changed, and never their items or results.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use phalanx_consensus::StateError;
+use phalanx_consensus::internal::{Consensus, KeyChanges, View};
+use phalanx_jobs::items::BatchId;
+use phalanx_node::internal::{ControlContext, RecordsStatus};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::Entry;
+use super::layout::{BATCHES, Stored, batch_of};
+use crate::error::BatchError;
+
+/// The capacity of the queue of callers that wait for an update.
+const WAITERS_MAX: usize = 1_024;
+
+type Waiter = oneshot::Sender<Result<(), StateError>>;
+
+/// Batches by ID. `None` stands for one that does not exist, and an error for one that cannot be decoded.
+type Loaded = BTreeMap<BatchId, Option<Result<Stored, BatchError>>>;
+
+/// The batches in the local replica.
+#[derive(Default)]
+pub(super) struct Contents {
+    pub(super) batches: BTreeMap<BatchId, Arc<Stored>>,
+    pub(super) unreadable: BTreeMap<BatchId, BatchError>,
+    /// The space that the batches take in the cluster state.
+    pub(super) bytes: u64,
+    /// Whether a batch that is missing here has been removed, or was created after the node last caught up.
+    pub(super) is_known: bool,
+}
+
+pub(super) struct Cache {
+    pub(super) contents: watch::Receiver<Contents>,
+    pub(super) entries: watch::Receiver<BTreeMap<BatchId, Entry>>,
+    waiters: mpsc::Sender<Waiter>,
+}
+
+impl Cache {
+    pub(super) fn start(cx: &ControlContext) -> Self {
+        let (waiters, queue) = mpsc::channel(WAITERS_MAX);
+        let follower = Follower {
+            state: cx.control.state.clone(),
+            changes: cx.control.state.key_changes(),
+            contents: watch::Sender::default(),
+            entries: watch::Sender::default(),
+            needs_all: true,
+            has_caught_up: false,
+        };
+        let (contents, entries) = (follower.contents.subscribe(), follower.entries.subscribe());
+        cx.spawn(follower.run(queue, cx.control.records.status()));
+        Self { contents, entries, waiters }
+    }
+
+    /// Waits until the copy has everything that the local replica had before this call.
+    pub(super) async fn update(&self) -> Result<(), StateError> {
+        let (waiter, mut updated) = oneshot::channel();
+        self.waiters.send(waiter).await.map_err(|_| StateError::Stopped)?;
+        tokio::select! {
+            biased;
+            updated = &mut updated => updated.unwrap_or(Err(StateError::Stopped)),
+            () = self.waiters.closed() => Err(StateError::Stopped),
+        }
+    }
+}
+
+struct Follower {
+    state: Consensus,
+    changes: KeyChanges,
+    contents: watch::Sender<Contents>,
+    entries: watch::Sender<BTreeMap<BatchId, Entry>>,
+    /// Whether any batch may have changed.
+    needs_all: bool,
+    has_caught_up: bool,
+}
+
+impl Follower {
+    async fn run(mut self, mut queue: mpsc::Receiver<Waiter>, mut status: watch::Receiver<RecordsStatus>) {
+        let mut waiters: Vec<Waiter> = Vec::new();
+        loop {
+            let RecordsStatus { is_on_raft, has_quorum, .. } = *status.borrow_and_update();
+            self.has_caught_up |= is_on_raft && has_quorum;
+            let updated = self.update().await;
+            self.needs_all |= updated.is_err();
+            for waiter in waiters.drain(..) {
+                let _ = waiter.send(updated.clone());
+            }
+            tokio::select! {
+                biased;
+                count = queue.recv_many(&mut waiters, WAITERS_MAX) => if count == 0 {
+                    return;
+                },
+                () = self.changes.changed() => {}
+                Ok(()) = status.changed(), if !self.has_caught_up => {}
+            }
+        }
+    }
+
+    async fn update(&mut self) -> Result<(), StateError> {
+        // The value is whether the root has changed.
+        let mut changed = BTreeMap::<BatchId, bool>::new();
+        self.needs_all |= !self.changes.drain(|key| {
+            if let Some((id, is_root)) = batch_of(key) {
+                *changed.entry(id).or_default() |= is_root;
+            }
+        });
+        let needs_all = self.needs_all;
+        let wanted: Vec<(BatchId, Option<Arc<Stored>>)> = {
+            let Contents { batches, unreadable, .. } = &*self.contents.borrow();
+            if needs_all {
+                changed = batches.keys().chain(unreadable.keys()).map(|id| (*id, true)).collect();
+            }
+            changed
+                .into_iter()
+                .map(|(id, is_root)| (id, batches.get(&id).filter(|_| !is_root).cloned()))
+                .collect()
+        };
+        let loaded = match needs_all || !wanted.is_empty() {
+            true => self.state.local_view(move |view| load(view, wanted, needs_all)).await?,
+            false => Some(Loaded::new()),
+        };
+        // A node that has discarded its replica keeps the copy, so that its batches do not look removed.
+        self.needs_all = loaded.is_none();
+        self.publish(loaded.unwrap_or_default());
+        Ok(())
+    }
+
+    fn publish(&self, loaded: Loaded) {
+        let (mut changed, mut is_changed) = (Vec::new(), !loaded.is_empty());
+        // A reader that finds `is_known` must also find the entries, so those are locked first.
+        self.entries.send_if_modified(|entries| {
+            self.contents.send_if_modified(|contents| {
+                for (id, batch) in loaded {
+                    changed.push((id, contents.replace(id, batch)));
+                }
+                let is_known = self.has_caught_up
+                    && contents.unreadable.is_empty()
+                    && (!self.needs_all || contents.batches.is_empty());
+                is_changed |= std::mem::replace(&mut contents.is_known, is_known) != is_known;
+                is_changed
+            });
+            for (id, entry) in changed {
+                match entry {
+                    Some(entry) => entries.insert(id, entry),
+                    None => entries.remove(&id),
+                };
+            }
+            is_changed
+        });
+    }
+}
+
+impl Contents {
+    fn replace(&mut self, id: BatchId, batch: Option<Result<Stored, BatchError>>) -> Option<Entry> {
+        self.bytes -= self.batches.remove(&id).map_or(0, |old| old.bytes());
+        let was_unreadable = self.unreadable.remove(&id).is_some();
+        match batch? {
+            Ok(stored) => {
+                self.bytes += stored.bytes();
+                Some(self.batches.entry(id).or_insert(Arc::new(stored)).entry.clone())
+            }
+            Err(error) => {
+                if !was_unreadable {
+                    tracing::warn!(batch = %id, %error, "cannot read a batch, so this node does not serve it");
+                }
+                self.unreadable.insert(id, error);
+                None
+            }
+        }
+    }
+}
+
+/// Reads the wanted batches, and all others too if `needs_all`.
+fn load(
+    view: &View,
+    wanted: Vec<(BatchId, Option<Arc<Stored>>)>,
+    needs_all: bool,
+) -> Result<Loaded, StateError> {
+    let (mut wanted, mut start) = (BTreeMap::from_iter(wanted), String::new());
+    while needs_all && let Some(found) = view.seek(BATCHES, &start)? {
+        wanted.extend(batch_of(&found.key).map(|(id, _)| (id, None)));
+        // The keys of a batch continue its root with a zero byte, so this skips them.
+        start = format!("{}\x01", found.key.split('\0').next().unwrap_or_default());
+    }
+    wanted.into_iter().map(|(id, known)| Ok((id, Stored::read(view, id, known.as_deref())?))).collect()
+}

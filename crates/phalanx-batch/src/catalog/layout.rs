@@ -1,0 +1,214 @@
+//! The keys and values of batches in the cluster state.
+//!
+//! | key | value |
+//! |---|---|
+//! | `batch/ID` | the [`Root`] |
+//! | `batch/ID\0s` | the [`Settings`], which operators change |
+//! | `batch/ID\0p` | the [`Recorded`] progress, which the scheduler changes |
+//! | `batch/ID\0i INDEX` | an [`ItemPage`], under the index of its last item |
+//! | `batch/ID\0a KEY` | the index of the first item that was added with this idempotency key |
+//! | `batch/ID\0r NUMBER` | a [`ResultPage`] |
+//! | `batch/ID\0c` | the scheduler's checkpoint, and the first page that it does not cover |
+//! | `claim/batch/ID` | the name of the scheduler's node. The revision is its epoch |
+//! | `batch-name/NAME` | the ID of the batch that last took the name |
+//!
+//! A batch is one object, so a merge moves it whole. Its root never changes, so a restore, which replaces only the root
+//! of an existing batch, leaves it consistent. The name index only orders concurrent submissions: lists come from the
+//! roots, because a merge or restore can leave an index entry without a batch, or two batches with one name.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use phalanx_base::NodeId;
+use phalanx_consensus::internal::View;
+use phalanx_consensus::{StateEntry, StateError};
+use phalanx_jobs::items::{BatchId, Content};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{Entry, Header, Phase, Progress};
+use crate::error::{BatchError, BatchErrorKind};
+use crate::model::Spec;
+
+/// The first byte of every value and page.
+const FORMAT: u8 = 1;
+
+pub(super) const BATCHES: &str = "batch/";
+pub(super) const SETTINGS: char = 's';
+pub(super) const PROGRESS: char = 'p';
+pub(super) const ITEMS: char = 'i';
+pub(super) const ADDED: char = 'a';
+pub(super) const RESULTS: char = 'r';
+pub(super) const CHECKPOINT: char = 'c';
+
+/// The most bytes that a key and the envelope of its page count for toward the quota.
+pub(super) const KEY_BYTES: u64 = 96;
+
+pub(super) fn root_key(id: BatchId) -> String {
+    format!("{BATCHES}{id}")
+}
+
+pub(super) fn child_key(id: BatchId, kind: char) -> String {
+    format!("{BATCHES}{id}\0{kind}")
+}
+
+pub(super) fn numbered_key(id: BatchId, kind: char, number: u64) -> String {
+    format!("{BATCHES}{id}\0{kind}{number:016x}")
+}
+
+pub(super) fn claim_key(id: BatchId) -> String {
+    format!("claim/{BATCHES}{id}")
+}
+
+pub(super) fn name_key(name: &str) -> String {
+    format!("batch-name/{name}")
+}
+
+/// Returns the batch to which a key or claim belongs, and whether the key is its root.
+pub(super) fn batch_of(key: &str) -> Option<(BatchId, bool)> {
+    let claimed = key.strip_prefix("claim/");
+    let (id, rest) = claimed.unwrap_or(key).strip_prefix(BATCHES)?.split_at_checked(16)?;
+    Some((BatchId(u64::from_str_radix(id, 16).ok()?), claimed.is_none() && rest.is_empty()))
+}
+
+pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Bytes {
+    postcard::to_extend(value, vec![FORMAT]).expect("numbers, strings and bytes always encode").into()
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BatchError> {
+    match bytes.split_first() {
+        Some((&FORMAT, rest)) => postcard::from_bytes(rest).map_err(|_| damaged()),
+        Some((format, _)) if *format > FORMAT => Err(BatchError::new(
+            BatchErrorKind::Storage,
+            format!("the batch is stored in format {format}, which a later version wrote; upgrade this node"),
+        )),
+        _ => Err(damaged()),
+    }
+}
+
+pub(super) fn damaged() -> BatchError {
+    BatchError::new(BatchErrorKind::Storage, "a stored record of the batch is missing or damaged")
+}
+
+/// The part of a batch that never changes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Root {
+    pub(super) spec: Spec,
+    pub(super) owner: String,
+    pub(super) key: [u8; 32],
+    pub(super) created_ms: u64,
+}
+
+/// The part of a batch that operators change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Settings {
+    pub(super) phase: Phase,
+    pub(super) is_open: bool,
+    pub(super) items: u64,
+    pub(super) round: u32,
+    pub(super) changed_ms: u64,
+    /// The space that the root and the items take in the cluster state.
+    pub(super) bytes: u64,
+}
+
+/// The part of a batch that its scheduler changes.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Recorded {
+    pub(super) progress: Progress,
+    /// The space that the results take in the cluster state.
+    pub(super) bytes: u64,
+    /// The space that the checkpoint takes there.
+    pub(super) checkpoint_bytes: u64,
+}
+
+/// Consecutive items.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ItemPage {
+    pub(super) first: u64,
+    pub(super) items: Content,
+}
+
+/// Recorded attempts, with a summary by which a reader can skip them.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ResultPage {
+    /// The least and the greatest index.
+    pub(super) indexes: (u64, u64),
+    pub(super) has_failures: bool,
+    pub(super) results: Content,
+}
+
+/// A batch in the local replica, with the revisions on which changes are conditional.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    pub(crate) entry: Entry,
+    pub(super) root: Arc<Root>,
+    pub(super) settings: Settings,
+    pub(super) settings_revision: u64,
+    pub(super) recorded: Recorded,
+    pub(super) progress_revision: u64,
+}
+
+impl Stored {
+    /// Reads a batch. `known` is an earlier version with the same root. The inner error concerns only this batch.
+    pub(super) fn read(
+        view: &View,
+        id: BatchId,
+        known: Option<&Self>,
+    ) -> Result<Option<Result<Self, BatchError>>, StateError> {
+        let root = match known {
+            Some(known) => Ok(known.root.clone()),
+            None => match view.entry(&root_key(id))? {
+                Some(root) => decode(&root.value).map(Arc::new),
+                None => return Ok(None),
+            },
+        };
+        let [settings, progress] = [SETTINGS, PROGRESS].map(|kind| view.entry(&child_key(id, kind)));
+        let entries = [settings?, progress?, view.entry(&claim_key(id))?];
+        // A removal after the changes that were reported has deleted the root too.
+        if known.is_some() && entries[0].is_none() {
+            return Self::read(view, id, None);
+        }
+        Ok(Some(root.and_then(|root| Self::decode(root, entries, known))))
+    }
+
+    fn decode(
+        root: Arc<Root>,
+        entries: [Option<StateEntry>; 3],
+        known: Option<&Self>,
+    ) -> Result<Self, BatchError> {
+        let [Some(settings), Some(progress), claim] = entries else { return Err(damaged()) };
+        let (settings_revision, progress_revision) = (settings.revision, progress.revision);
+        let (settings, recorded): (Settings, Recorded) = (decode(&settings.value)?, decode(&progress.value)?);
+        let claim = claim.map(|claim| decode::<NodeId>(&claim.value).map(|node| (claim.revision, node)));
+        let header = match known {
+            Some(known) if known.settings == settings => known.entry.header.clone(),
+            _ => {
+                let Settings { phase, is_open, items, round, .. } = settings;
+                let (spec, owner, Root { key, created_ms, .. }) =
+                    (root.spec.clone(), root.owner.clone(), &*root);
+                Arc::new(Header {
+                    spec,
+                    owner,
+                    key: *key,
+                    created_ms: *created_ms,
+                    phase,
+                    is_open,
+                    items,
+                    round,
+                })
+            }
+        };
+        let entry = Entry { header, progress: recorded.progress.clone(), claim: claim.transpose()? };
+        Ok(Self { entry, root, settings, settings_revision, recorded, progress_revision })
+    }
+
+    /// Returns the space that the batch takes in the cluster state.
+    pub(super) fn bytes(&self) -> u64 {
+        self.settings.bytes + self.recorded.bytes + self.recorded.checkpoint_bytes
+    }
+
+    /// Returns the time of the last change or result, in Unix milliseconds.
+    pub(crate) fn changed_ms(&self) -> u64 {
+        self.settings.changed_ms.max(self.entry.progress.updated_ms)
+    }
+}

@@ -1,0 +1,228 @@
+//! The pages of items and results. They are stored in the cluster state while there is space, and then as chunks.
+
+use bytes::Bytes;
+use phalanx_consensus::Transaction;
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content};
+
+use super::layout::{
+    CHECKPOINT, ITEMS, ItemPage, KEY_BYTES, PROGRESS, RESULTS, Recorded, ResultPage, Stored, child_key,
+    damaged, decode, encode, numbered_key,
+};
+use super::{Catalog, Commit, Progress};
+use crate::backend::Filter;
+use crate::error::BatchError;
+use crate::model::{ItemResult, Items, PAGE_BYTES_MAX, encoded_len};
+
+/// The space in the cluster state above which a batch's pages are stored as chunks.
+const BATCH_BYTES_MAX: u64 = 16 << 20;
+
+/// The space for pages and a checkpoint in one transaction, which has at most 1 MiB.
+const TRANSACTION_BYTES_MAX: u64 = 896 << 10;
+
+/// The size up to which a page takes about as much space as the reference to a chunk.
+const TINY_BYTES_MAX: usize = 128;
+
+/// The limits on the number of pages of results that one request visits, and on their size.
+const SCAN_MAX: (u64, u64) = (2_048, 4 << 20);
+
+impl Catalog {
+    /// Returns the space that batches may still take in the cluster state. They leave half of the quota to the rest.
+    pub(super) fn free_bytes(&self) -> u64 {
+        let (used, status) = (self.0.cache.contents.borrow().bytes, self.0.state.local_status());
+        (status.quota / 2).saturating_sub(used).min(status.quota.saturating_sub(status.bytes))
+    }
+
+    /// Returns the space in the cluster state for further pages of a batch.
+    pub(super) fn page_space(&self, stored: &Stored) -> u64 {
+        BATCH_BYTES_MAX.saturating_sub(stored.bytes()).min(self.free_bytes()).min(TRANSACTION_BYTES_MAX)
+    }
+
+    /// Returns `bytes` inline if they fit into `space`, which shrinks. Otherwise stores them durably as chunks.
+    pub(super) async fn place(
+        &self,
+        id: BatchId,
+        stored: &Stored,
+        bytes: Bytes,
+        space: &mut u64,
+    ) -> Result<Content, BatchError> {
+        let len = bytes.len() as u64;
+        if len + KEY_BYTES <= *space || bytes.len() <= TINY_BYTES_MAX {
+            *space = space.saturating_sub(len + KEY_BYTES);
+            return Ok(Content::Inline(bytes));
+        }
+        let (files, set) = (&self.0.files, stored.root.spec.data_set.as_deref());
+        if bytes.len() > CHUNK_BYTES {
+            return Content::write(&*files.store(id, set), &bytes).await.map_err(BatchError::unavailable);
+        }
+        let hash = blake3::hash(&bytes).into();
+        files.put(id, set, bytes).await.map(|()| Content::Stored { len, hash })
+    }
+
+    pub(super) async fn fetch(&self, id: BatchId, content: Content) -> Result<Bytes, BatchError> {
+        let (len, hash) = match content {
+            Content::Inline(bytes) => return Ok(bytes),
+            Content::Stored { len, hash } => (len, hash),
+        };
+        let stored = self.get(id)?;
+        let (files, set) = (&self.0.files, stored.root.spec.data_set.as_deref());
+        if len > CHUNK_BYTES as u64 {
+            return content.read(&*files.store(id, set)).await.map_err(BatchError::unavailable);
+        }
+        // Unlike a `ChunkStore`, this reports a lost chunk as an error that is not worth retrying.
+        let chunk = files.get(id, set, hash).await?;
+        (blake3::hash(&chunk) == hash).then_some(chunk).ok_or_else(damaged)
+    }
+
+    /// Adds a commit's pages, checkpoint and progress to a transaction. Also returns the new number of pages.
+    pub(super) async fn write_results(
+        &self,
+        id: BatchId,
+        stored: &Stored,
+        commit: &Commit,
+        mut transaction: Transaction,
+    ) -> Result<(Transaction, u64), BatchError> {
+        let Recorded { progress: Progress { mut pages, .. }, mut bytes, mut checkpoint_bytes } =
+            stored.recorded;
+        let mut space = self.page_space(stored);
+        for results in paginate(&commit.results) {
+            let indexes = results.iter().map(|result| result.index);
+            let indexes = (indexes.clone().min().unwrap_or(0), indexes.max().unwrap_or(0));
+            let has_failures = results.iter().any(|result| result.end.failure.is_some());
+            let results = self.place(id, stored, encode(results), &mut space).await?;
+            let page = encode(&ResultPage { indexes, has_failures, results });
+            bytes += page.len() as u64 + KEY_BYTES;
+            transaction = transaction.put(numbered_key(id, RESULTS, pages), page);
+            pages += 1;
+        }
+        if let Some(checkpoint) = commit.checkpoint.clone() {
+            let checkpoint = encode(&(self.place(id, stored, checkpoint, &mut space).await?, pages));
+            checkpoint_bytes = checkpoint.len() as u64 + KEY_BYTES;
+            transaction = transaction.put(child_key(id, CHECKPOINT), checkpoint);
+        }
+        let updated_ms = match commit.results.is_empty() {
+            true => stored.entry.progress.updated_ms,
+            false => self.0.clock.unix_ms(),
+        };
+        let progress = Progress { pages, updated_ms, ..commit.progress.clone() };
+        let recorded = encode(&Recorded { progress, bytes, checkpoint_bytes });
+        Ok((transaction.put(child_key(id, PROGRESS), recorded), pages))
+    }
+
+    /// Returns the stored run of items that contains `index`, and the index of its first item.
+    pub(crate) async fn items(&self, id: BatchId, index: u64) -> Result<(u64, Items), BatchError> {
+        let found = self.view(move |view| view.seek(&child_key(id, ITEMS), &numbered_key(id, ITEMS, index)));
+        let Some(found) = found.await? else { return Err(self.missing(id).await) };
+        let ItemPage { first, items } = decode(&found.value)?;
+        let items: Items = decode(&self.fetch(id, items).await?)?;
+        match index.checked_sub(first) {
+            Some(offset) if offset < items.count() => Ok((first, items)),
+            _ => Err(damaged()),
+        }
+    }
+
+    /// Returns one page of results.
+    pub(crate) async fn results(&self, id: BatchId, page: u64) -> Result<Vec<ItemResult>, BatchError> {
+        match self.value::<ResultPage>(numbered_key(id, RESULTS, page)).await? {
+            Some(page) => decode(&self.fetch(id, page.results).await?),
+            None => Err(self.missing(id).await),
+        }
+    }
+
+    /// Returns the selected attempts of the pages from `cursor` on, as many as fit a response, and the next cursor.
+    pub(crate) async fn scan(
+        &self,
+        id: BatchId,
+        stored: &Stored,
+        mut cursor: u64,
+        filter: Filter,
+    ) -> Result<(Vec<ItemResult>, u64), BatchError> {
+        let end = stored.entry.progress.pages.min(cursor.saturating_add(SCAN_MAX.0));
+        let (mut selected, mut selected_bytes, mut scanned_bytes) = (Vec::new(), 0, 0);
+        while cursor < end {
+            let pages = self.read_pages(id, cursor, end).await?;
+            for page in pages {
+                let page: ResultPage = decode(&page)?;
+                scanned_bytes += page.results.size();
+                let may_match = match filter {
+                    Filter::Failed => page.has_failures,
+                    Filter::Item(index) => (page.indexes.0..=page.indexes.1).contains(&index),
+                    Filter::Final | Filter::Timings => true,
+                };
+                if may_match {
+                    let results: Vec<ItemResult> = decode(&self.fetch(id, page.results).await?)?;
+                    let round = stored.settings.round;
+                    let results: Vec<_> =
+                        results.into_iter().filter_map(|it| filter.apply(it, round)).collect();
+                    selected_bytes += encoded_len(&results);
+                    if selected_bytes > PAGE_BYTES_MAX && !selected.is_empty() {
+                        return Ok((selected, cursor));
+                    }
+                    selected.extend(results);
+                }
+                cursor += 1;
+                if scanned_bytes > SCAN_MAX.1 {
+                    return Ok((selected, cursor));
+                }
+            }
+        }
+        Ok((selected, cursor))
+    }
+
+    /// Returns the first of these pages, and further ones while they are small.
+    async fn read_pages(&self, id: BatchId, first: u64, end: u64) -> Result<Vec<Bytes>, BatchError> {
+        let pages = self.view(move |view| {
+            let (mut pages, mut bytes) = (Vec::new(), 0);
+            for number in first..end {
+                let Some(page) = view.entry(&numbered_key(id, RESULTS, number))? else { break };
+                bytes += page.value.len();
+                pages.push(page.value);
+                if bytes >= PAGE_BYTES_MAX {
+                    break;
+                }
+            }
+            Ok(pages)
+        });
+        let pages = pages.await?;
+        if pages.is_empty() { Err(self.missing(id).await) } else { Ok(pages) }
+    }
+
+    /// Returns the reason why a page is not in the local replica.
+    async fn missing(&self, id: BatchId) -> BatchError {
+        let found = self.catch_up().await.and_then(|()| self.get(id));
+        found.err().unwrap_or_else(|| BatchError::unavailable("this node lacks a page of the batch; retry"))
+    }
+}
+
+/// Splits results into pages of at most [`PAGE_BYTES_MAX`].
+fn paginate(mut results: &[ItemResult]) -> Vec<&[ItemResult]> {
+    let mut pages = Vec::new();
+    while !results.is_empty() {
+        let mut bytes = 0;
+        let fits = |result: &&ItemResult| {
+            bytes += encoded_len(result);
+            bytes <= PAGE_BYTES_MAX
+        };
+        let (page, rest) = results.split_at(results.iter().take_while(fits).count().max(1));
+        pages.push(page);
+        results = rest;
+    }
+    pages
+}
+
+impl Filter {
+    /// Returns what the filter selects of an attempt, while the batch is in `round`.
+    fn apply(self, mut result: ItemResult, round: u32) -> Option<ItemResult> {
+        let has_failed = result.end.failure.is_some();
+        let is_selected = match self {
+            Self::Final => result.is_final && (!has_failed || result.round >= round),
+            Self::Failed => result.is_final && has_failed && result.round >= round,
+            Self::Item(index) => result.index == index,
+            Self::Timings => {
+                result.end.failure = std::mem::take(&mut result.end).failure;
+                result.end.failure.iter_mut().for_each(|failure| failure.message.clear());
+                true
+            }
+        };
+        is_selected.then_some(result)
+    }
+}

@@ -1,0 +1,160 @@
+//! Tests of the catalog on a real control node that has no scheduler.
+
+use std::future::ready;
+
+use futures_util::future::BoxFuture;
+use phalanx_base::Role;
+use phalanx_consensus::internal::RestoreRules;
+use phalanx_data::{KnownSet, SetName};
+use phalanx_jobs::WorkerHandle;
+use phalanx_jobs::items::ItemEnd;
+use phalanx_jobs::wire::ClassId;
+use phalanx_node::internal::{ControlOptions, Running, Setup};
+use phalanx_transport::Secret;
+use test_kit::until;
+
+use super::*;
+use crate::backend::{Change, Filter, Start};
+use crate::model::Items;
+
+const ID: BatchId = BatchId(1);
+
+struct NoData;
+
+impl phalanx_data::Cluster for NoData {
+    fn worker(&self, _: &NodeId) -> WorkerHandle {
+        unreachable!("no batch has a data set")
+    }
+
+    fn set<'a>(&'a self, _: &'a SetName) -> BoxFuture<'a, Result<Option<Arc<KnownSet>>, String>> {
+        Box::pin(ready(Ok(None)))
+    }
+
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
+    fn lot(&self) -> u64 {
+        0
+    }
+
+    fn spawn(&self, _: BoxFuture<'static, ()>) {}
+}
+
+fn range(count: u64) -> Items {
+    Items::Range { first: 0, step: 1, count, width: 0 }
+}
+
+async fn create(catalog: &Catalog, id: BatchId, name: &str, start: Option<Start>) -> Result<(), BatchError> {
+    let spec = Spec::new(name.to_owned(), ClassId { name: "class".into(), version: 1 });
+    catalog.create(id, &spec, "ada", &range(10), start).await
+}
+
+/// Starts a node with one open batch.
+async fn start() -> (Arc<Running>, Catalog) {
+    let setup = Setup::new("test".to_owned(), Secret::random().into(), "127.0.0.1:0");
+    let node = setup.prepare(Role::Control).await.unwrap();
+    let mut cx = ControlContext::new(node, ControlOptions::default(), Arc::new(|_, _, _| {})).unwrap();
+    let files = Files::start(&mut cx, Arc::new(NoData));
+    let (catalog, node) = (Catalog::start(&cx, files), cx.run().await);
+    let open = Some(Start { is_open: true });
+    until("the batch is created", async || create(&catalog, ID, "b", open).await.is_ok()).await;
+    (node, catalog)
+}
+
+/// Returns the commit of successes with outputs of `bytes`, after `pages` pages.
+fn commit(pages: u64, indexes: std::ops::Range<u64>, bytes: usize) -> Commit {
+    let result = |index| ItemResult {
+        index,
+        attempt: 1,
+        round: 0,
+        is_final: true,
+        worker: NodeId::new("worker").unwrap(),
+        started_ms: 0,
+        duration_us: 0,
+        end: ItemEnd { output: Content::Inline(vec![0; bytes].into()), ..ItemEnd::default() },
+    };
+    let totals = Totals { succeeded: indexes.end, ..Totals::default() };
+    let progress = Progress { pages, totals, ..Progress::default() };
+    Commit { progress, results: indexes.map(result).collect(), checkpoint: None }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_applies_once_and_only_under_the_latest_claim() {
+    let (_node, catalog) = start().await;
+    let old = catalog.claim(ID).await.unwrap().epoch;
+    let checkpoint = Bytes::from(vec![1; 600_000]);
+    let first = Commit { checkpoint: Some(checkpoint.clone()), ..commit(0, 0..7, 100_000) };
+    for _ in 0..2 {
+        assert_eq!(catalog.record(ID, old, &first).await.unwrap(), 4);
+    }
+    let claim = catalog.claim(ID).await.unwrap();
+    assert!(claim.epoch > old && claim.checkpoint == Some((checkpoint, 4)));
+    assert!(matches!(catalog.record(ID, old, &commit(4, 7..8, 0)).await, Err(CommitError::Deposed)));
+
+    let (stored, mut cursor, mut indexes) = (catalog.get(ID).unwrap(), 0, Vec::new());
+    while cursor < 4 {
+        let (results, next) = catalog.scan(ID, &stored, cursor, Filter::Final).await.unwrap();
+        indexes.extend(results.iter().map(|result| result.index));
+        cursor = next;
+    }
+    assert!(indexes.into_iter().eq(0..7));
+    for change in [Change::Cancel, Change::Remove] {
+        catalog.change(ID, change).await.unwrap();
+    }
+    assert!(matches!(catalog.record(ID, claim.epoch, &commit(4, 7..8, 0)).await, Err(CommitError::Deposed)));
+    assert_eq!(catalog.claim(ID).await.err().unwrap().kind(), BatchErrorKind::NotFound);
+    assert_eq!((catalog.0.state.local_status().bytes, catalog.0.cache.contents.borrow().bytes), (0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_leaves_live_batches_alone_and_returns_removed_ones() {
+    let (_node, catalog) = start().await;
+    let (state, removed, successor) = (&catalog.0.state, BatchId(2), BatchId(3));
+    create(&catalog, removed, "twin", None).await.unwrap();
+    let (snapshot, _) = state.read_snapshot(state.start_save("test").await.unwrap()).await.unwrap();
+    assert_eq!(catalog.add(ID, 1, &range(5)).await, Ok(10));
+    create(&catalog, successor, "twin", Some(Start { is_open: false })).await.unwrap();
+    let epoch = catalog.claim(ID).await.unwrap().epoch;
+
+    let cursor = state.stage_snapshot(state.start_restore(None).unwrap(), &snapshot).await.unwrap();
+    let rules = RestoreRules { kept: vec!["batch-name/".to_owned()], live: vec!["batch/".to_owned()] };
+    state.finish_restore(cursor, rules).await.unwrap();
+    assert!(matches!(catalog.record(ID, epoch, &commit(0, 0..1, 0)).await, Err(CommitError::Deposed)));
+    assert_eq!(catalog.get(ID).unwrap().entry.header.items, 15);
+    for (index, first, count) in [(0, 0, 10), (9, 0, 10), (10, 10, 5), (14, 10, 5)] {
+        assert_eq!(catalog.items(ID, index).await, Ok((first, range(count))));
+    }
+    assert_eq!(catalog.select(|entry| entry.header.spec.name == "twin").len(), 2);
+    catalog.change(removed, Change::Remove).await.unwrap();
+    assert_eq!(create(&catalog, removed, "twin", None).await.unwrap_err().kind(), BatchErrorKind::Conflict);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_of_a_later_format_does_not_look_removed() {
+    let (_node, catalog) = start().await;
+    until("the node has caught up", async || catalog.is_known()).await;
+    catalog.0.state.commit(Transaction::new().put(child_key(ID, PROGRESS), vec![2, 0])).await.unwrap();
+    catalog.catch_up().await.unwrap();
+    assert!(!catalog.is_known());
+    assert!(catalog.get(ID).unwrap_err().to_string().contains("upgrade this node"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_expire_after_whole_hours_without_a_change() {
+    let (_node, catalog) = start().await;
+    let (abandoned, cancelled) = (BatchId(2), BatchId(3));
+    create(&catalog, abandoned, "abandoned", None).await.unwrap();
+    create(&catalog, cancelled, "cancelled", Some(Start { is_open: false })).await.unwrap();
+    catalog.change(cancelled, Change::Cancel).await.unwrap();
+    for hour in 0..=7 * 24 {
+        if hour == 10 {
+            catalog.add(abandoned, 1, &range(1)).await.unwrap();
+        }
+        // Two nodes that wait through the same hour count it once.
+        catalog.count_hour(catalog.count_hour(ready(()))).await.unwrap();
+        catalog.catch_up().await.unwrap();
+        let exist = [ID, abandoned, cancelled].map(|id| catalog.get(id).is_ok());
+        assert_eq!(exist, [true, hour < 34, hour < 7 * 24], "hour {hour}");
+    }
+}

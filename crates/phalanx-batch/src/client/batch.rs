@@ -1,0 +1,241 @@
+//! The handle to one batch.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Debug};
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use phalanx_jobs::JobClass;
+use phalanx_jobs::items::BatchId;
+
+use super::builder::Pages;
+use super::{BatchResults, Batches, OUTAGE_TIMEOUT, RETRY_TIMEOUT, unexpected};
+use crate::backend::{Change, Request, Response, WAIT_MAX};
+use crate::error::{BatchError, BatchErrorKind};
+use crate::model::{BatchState, Status};
+
+/// A handle to a batch whose items are tasks of class `C`. Cheap to clone. Dropping it does not affect the batch.
+///
+/// Only the submitter or an admin may change a batch. The cluster deletes it seven days after it has finished.
+///
+/// # Errors
+///
+/// Every method fails with [`BatchErrorKind::NotFound`] once the batch is removed, and with
+/// [`BatchErrorKind::Conflict`] if its state does not allow the change.
+///
+/// # Examples
+///
+/// ```
+/// # use phalanx_batch::{BatchError, Batches};
+/// # use phalanx_jobs::job_class;
+/// job_class! { struct Mail = "mail", version 1 { task: String => () } }
+///
+/// # async fn example(batches: Batches) -> Result<(), BatchError> {
+/// let queue = batches.batch::<Mail>([]).name("outbox").queue().submit().await?;
+/// queue.add_once("order-17", ["ada@example.com".to_owned()]).await?;
+/// queue.close().await?;
+/// println!("{:?}", queue.wait().await?);
+/// # Ok(()) }
+/// ```
+pub struct Batch<C> {
+    batches: Batches,
+    id: BatchId,
+    name: String,
+    class: PhantomData<fn() -> C>,
+}
+
+/// The state of a [`Batch`], and the counts of its items.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BatchProgress {
+    /// The batch's state.
+    pub state: BatchState,
+    /// The number of items.
+    pub items: u64,
+    /// The number of items that have succeeded.
+    pub succeeded: u64,
+    /// The number of items that have failed, and have no retries left.
+    pub failed: u64,
+    /// The number of running items, or `None` if the batch's scheduler did not respond.
+    pub running: Option<u64>,
+    /// Whether the control node has no quorum, so that the other fields may be out of date.
+    pub is_stale: bool,
+}
+
+impl<C: JobClass> Batch<C> {
+    pub(super) fn new(batches: Batches, id: BatchId, name: String) -> Self {
+        Self { batches, id, name, class: PhantomData }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn id(&self) -> BatchId {
+        self.id
+    }
+
+    /// Returns the name by which [`Batches::attach`] and `phalanx batch` find the batch.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the current state and counts.
+    pub async fn progress(&self) -> Result<BatchProgress, BatchError> {
+        let Status { state, items, totals, activity, is_stale, .. } =
+            *self.status(Duration::ZERO, RETRY_TIMEOUT).await?;
+        let running = activity.map(|activity| activity.running.into_values().map(u64::from).sum());
+        let running = running.or(state.is_finished().then_some(0));
+        Ok(BatchProgress {
+            state,
+            items,
+            succeeded: totals.succeeded,
+            failed: totals.failed,
+            running,
+            is_stale,
+        })
+    }
+
+    /// Waits until the batch has succeeded, failed or been cancelled, and returns that state.
+    pub async fn wait(&self) -> Result<BatchState, BatchError> {
+        Ok(self.final_status().await?.state)
+    }
+
+    async fn final_status(&self) -> Result<Box<Status>, BatchError> {
+        loop {
+            let status = self.status(WAIT_MAX, OUTAGE_TIMEOUT).await?;
+            if status.state.is_certainly_finished(!status.is_stale) {
+                return Ok(status);
+            }
+        }
+    }
+
+    /// Returns all results from the first one on, in the order in which they are recorded. The stream ends when the
+    /// batch is finished. It yields a failed item again only if the batch is [retried](Self::retry) meanwhile.
+    pub fn results(&self) -> BatchResults<C> {
+        BatchResults::new(self.batches.clone(), self.id)
+    }
+
+    /// Waits until the batch is finished, and returns all outputs in the order of the items.
+    ///
+    /// # Errors
+    /// Returns [`BatchErrorKind::Failed`] if an item has failed or the batch was cancelled.
+    /// [`results`](Self::results) has the remaining outputs, and the typed errors.
+    pub async fn outputs(&self) -> Result<Vec<C::Output>, BatchError>
+    where
+        C::Error: Debug,
+    {
+        let (mut stream, mut results) = (self.results(), BTreeMap::new());
+        while let Some(result) = stream.next().await {
+            let (index, result) = result?;
+            results.insert(index, result);
+        }
+        let Status { items, is_open, .. } = *self.final_status().await?;
+        let (name, count) = (&self.name, results.len() as u64);
+        let failed = results.values().filter(|result| result.is_err()).count();
+        let outputs = results.into_iter().map(|(index, result)| {
+            result
+                .map_err(|error| format!("{failed} of {items} items failed, first at index {index}: {error}"))
+        });
+        let problem = match outputs.collect() {
+            Ok(outputs) if count == items && !is_open => return Ok(outputs),
+            Ok(_) => format!("cancelled after {count} of {items} items"),
+            Err(problem) => problem,
+        };
+        Err(BatchError::new(BatchErrorKind::Failed, format!("batch {name}: {problem}")))
+    }
+
+    /// Appends items to a [queue](crate::BatchBuilder::queue), and returns once they are durable.
+    ///
+    /// Items are sent in pages of up to 240 KiB, so some may have been added if this fails. A call of
+    /// [`add_once`](Self::add_once) is safe to repeat.
+    pub async fn add<'a>(
+        &self,
+        items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
+    ) -> Result<(), BatchError> {
+        self.add_pages(&self.random_key(), Pages::new(Box::new(items.into_iter()))).await
+    }
+
+    /// Like [`add`](Self::add), with an idempotency key. Calls with the same key must pass the same items, which are
+    /// added once, whichever processes make the calls.
+    pub async fn add_once<'a>(
+        &self,
+        key: &str,
+        items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
+    ) -> Result<(), BatchError> {
+        self.add_pages(key.as_bytes(), Pages::new(Box::new(items.into_iter()))).await
+    }
+
+    pub(super) fn random_key(&self) -> [u8; 16] {
+        self.batches.entropy.bits128().to_le_bytes()
+    }
+
+    pub(super) async fn add_pages(&self, key: &[u8], mut pages: Pages<'_, C>) -> Result<(), BatchError> {
+        let mut keys = blake3::Hasher::new().update(key).finalize_xof();
+        loop {
+            let ((items, is_last), mut key) = (pages.next()?, [0; 16]);
+            keys.fill(&mut key);
+            self.batches.call(Request::Add { id: self.id, key: u128::from_le_bytes(key), items }).await?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Closes a queue, which then finishes once every item has a result.
+    pub async fn close(&self) -> Result<(), BatchError> {
+        self.change(Change::Close).await
+    }
+
+    /// Starts no further items until the batch is [resumed](Self::resume). Running items finish.
+    pub async fn pause(&self) -> Result<(), BatchError> {
+        self.change(Change::Pause).await
+    }
+
+    /// Ends a [pause](Self::pause).
+    pub async fn resume(&self) -> Result<(), BatchError> {
+        self.change(Change::Resume).await
+    }
+
+    /// Stops the running items, and starts no further ones. Recorded results stay.
+    pub async fn cancel(&self) -> Result<(), BatchError> {
+        self.change(Change::Cancel).await
+    }
+
+    /// Runs the failed items again, and continues a batch that was cancelled or reached its limit on failures.
+    pub async fn retry(&self) -> Result<(), BatchError> {
+        // An outdated round would make the request look like a repetition, which has no effect.
+        let status = self.status(Duration::ZERO, RETRY_TIMEOUT).await?;
+        if status.is_stale {
+            return Err(BatchError::no_quorum());
+        }
+        self.change(Change::Retry(status.round)).await
+    }
+
+    /// Deletes a finished batch with its results, and frees its name.
+    pub async fn remove(&self) -> Result<(), BatchError> {
+        self.change(Change::Remove).await
+    }
+
+    async fn change(&self, change: Change) -> Result<(), BatchError> {
+        self.batches.call(Request::Change(self.id, change)).await.map(drop)
+    }
+
+    async fn status(&self, wait: Duration, limit: Duration) -> Result<Box<Status>, BatchError> {
+        match self.batches.repeat(Request::Status { id: self.id, wait }, limit).await? {
+            Response::Status(status) => Ok(status),
+            _ => Err(unexpected()),
+        }
+    }
+}
+
+impl<C: JobClass> Clone for Batch<C> {
+    fn clone(&self) -> Self {
+        Self::new(self.batches.clone(), self.id, self.name.clone())
+    }
+}
+
+impl<C> Debug for Batch<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Batch").field("name", &self.name).finish_non_exhaustive()
+    }
+}

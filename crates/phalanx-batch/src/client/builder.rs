@@ -1,0 +1,205 @@
+//! The builder that submits a batch, and the division of its tasks into pages.
+
+use std::fmt::{Debug, Display};
+use std::future::IntoFuture;
+use std::iter::Fuse;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use phalanx_base::Resources;
+use phalanx_jobs::items::{BatchId, Item};
+use phalanx_jobs::wire::ClassId;
+use phalanx_jobs::{EncodedTask, JobClass};
+
+use super::{Batch, Batches};
+use crate::backend::{Change, Request, Start};
+use crate::error::BatchError;
+use crate::model::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec, encoded_len, is_name_character};
+
+/// The number of items in a full page. Tiny items take far more memory when decoded than when encoded.
+const PAGE_ITEMS_MAX: usize = 8_192;
+
+/// The most bytes that the encoding of a page has in addition to its items.
+const PAGE_OVERHEAD: usize = 8;
+
+type Tasks<'a, C> = Box<dyn Iterator<Item = <C as JobClass>::Task> + Send + 'a>;
+
+/// Encodes tasks lazily.
+pub(super) struct Pages<'a, C: JobClass> {
+    tasks: Fuse<Tasks<'a, C>>,
+    taken: u64,
+    /// The item that did not fit into the last page.
+    next: Option<Item>,
+}
+
+impl<'a, C: JobClass> Pages<'a, C> {
+    pub(super) fn new(tasks: Tasks<'a, C>) -> Self {
+        Self { tasks: tasks.fuse(), taken: 0, next: None }
+    }
+
+    /// Returns the next page, and whether it is the last one.
+    pub(super) fn next(&mut self) -> Result<(Items, bool), BatchError> {
+        let (mut items, mut bytes) = (Vec::new(), PAGE_OVERHEAD);
+        while let Some(item) = self.next_item()? {
+            bytes += encoded_len(&item);
+            if bytes > PAGE_BYTES_MAX || items.len() == PAGE_ITEMS_MAX {
+                self.next = Some(item);
+                break;
+            }
+            items.push(item);
+        }
+        Ok((Items::List(items), self.next.is_none()))
+    }
+
+    fn next_item(&mut self) -> Result<Option<Item>, BatchError> {
+        if self.next.is_some() {
+            return Ok(self.next.take());
+        }
+        let Some(task) = self.tasks.next() else { return Ok(None) };
+        let index = self.taken;
+        self.taken += 1;
+        let task = EncodedTask::<C>::new(&task)
+            .map_err(|error| BatchError::invalid(format!("the item at index {index} is invalid: {error}")))?;
+        let item = Item { values: vec![task.into_body()], file: None };
+        match encoded_len(&item) {
+            ..=ITEM_BYTES_MAX => Ok(Some(item)),
+            bytes => Err(BatchError::invalid(format!(
+                "the item at index {index} has {bytes} bytes, and the limit is {ITEM_BYTES_MAX}; \
+                 store large inputs in a data set, and pass their names"
+            ))),
+        }
+    }
+}
+
+/// A builder for a batch, created by [`Batches::batch`].
+///
+/// [`submit`](Self::submit) returns once the cluster has stored the batch. Awaiting the builder also waits for
+/// [all outputs](Batch::outputs). Dropping that future does not cancel the batch.
+///
+/// # Examples
+///
+/// ```
+/// # use phalanx_base::Resources;
+/// # use phalanx_batch::{BatchError, Batches};
+/// # use phalanx_jobs::job_class;
+/// job_class! { struct Square = "square", version 1 { task: u64 => u64 } }
+///
+/// # async fn example(batches: Batches) -> Result<(), BatchError> {
+/// let squares = batches.batch::<Square>(1..=4).needs(Resources::new().cores(0.5)).await?;
+/// assert_eq!(squares, [1, 4, 9, 16]);
+/// # Ok(()) }
+/// ```
+#[must_use = "nothing is submitted until this is awaited"]
+pub struct BatchBuilder<'a, C: JobClass> {
+    batches: Batches,
+    id: BatchId,
+    spec: Box<Spec>,
+    pages: Pages<'a, C>,
+    start: Start,
+}
+
+impl<'a, C: JobClass> BatchBuilder<'a, C> {
+    pub(super) fn new(batches: Batches, tasks: Tasks<'a, C>) -> Self {
+        let id = BatchId(batches.entropy.bits64());
+        let name = format!("{}-{id}", C::NAME.replace(|character| !is_name_character(character), "_"));
+        let spec = Box::new(Spec::new(name, ClassId { name: C::NAME.into(), version: C::VERSION }));
+        Self { batches, id, spec, pages: Pages::new(tasks), start: Start { is_open: false } }
+    }
+
+    /// Sets the name, which must be unique in the cluster: up to 128 ASCII letters, digits, `.`, `_` and `-`. The
+    /// default is the class name with a random suffix.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.spec.name = name.into();
+        self
+    }
+
+    /// Sets the resources that a worker reserves for each item. An item needs one core unless `needs` sets the cores.
+    pub fn needs(mut self, needs: Resources) -> Self {
+        self.spec.needs = if needs.get("cores").is_some() { needs } else { needs.cores(1.0) };
+        self
+    }
+
+    /// Sets how often a failed item runs again. The default is 0. The loss of a worker uses no retry.
+    pub fn retries(mut self, count: u32) -> Self {
+        self.spec.retries = count;
+        self
+    }
+
+    /// Sets the time limit of each attempt. By default there is none.
+    pub fn timeout(mut self, time: Duration) -> Self {
+        self.spec.timeout = Some(time);
+        self
+    }
+
+    /// Limits the number of items that run at a time in the whole cluster.
+    pub fn max_running(mut self, count: u32) -> Self {
+        self.spec.max_running = Some(count);
+        self
+    }
+
+    /// Ends the batch once this many items have failed. By default every item runs.
+    pub fn max_failures(mut self, count: u64) -> Self {
+        self.spec.max_failures = Some(count);
+        self
+    }
+
+    /// Sets the priority, which is 0 by default. A higher one gets free resources first, but preempts nothing.
+    pub fn priority(mut self, priority: i32) -> Self {
+        self.spec.priority = priority;
+        self
+    }
+
+    /// Runs items only on the workers whose labels match a selector, such as `gpu && zone=a`.
+    pub fn only_on(mut self, selector: impl Display) -> Self {
+        self.spec.selector = selector.to_string();
+        self
+    }
+
+    /// Sets how long a worker may be unreachable before its items run elsewhere. The default is 30 seconds.
+    pub fn lost_after(mut self, time: Duration) -> Self {
+        self.spec.lost_after = time;
+        self
+    }
+
+    /// Stores large outputs in this data set, instead of on the control nodes.
+    pub fn data_set(mut self, name: impl Into<String>) -> Self {
+        self.spec.data_set = Some(name.into());
+        self
+    }
+
+    /// Makes the batch a queue, which [accepts items](Batch::add) until it is [closed](Batch::close).
+    pub fn queue(mut self) -> Self {
+        self.start.is_open = true;
+        self
+    }
+
+    /// Stores the batch in the cluster, and starts it. No item runs before all of them are stored.
+    ///
+    /// # Errors
+    /// Returns [`BatchError`] if the batch was refused. After [`Unavailable`](crate::BatchErrorKind::Unavailable)
+    /// it may have started, and [`Batches::attach`] then finds it.
+    pub async fn submit(self) -> Result<Batch<C>, BatchError> {
+        let Self { batches, id, spec, mut pages, start } = self;
+        let batch = Batch::new(batches.clone(), id, spec.name.clone());
+        let (items, is_last) = pages.next()?;
+        batches.call(Request::Create { id, spec, items, start: is_last.then_some(start) }).await?;
+        if !is_last {
+            if let Err(error) = batch.add_pages(&batch.random_key(), pages).await {
+                // If this fails too, the incomplete batch expires.
+                let _ = batches.backend.call(Request::Change(id, Change::Remove)).await;
+                return Err(error);
+            }
+            batches.call(Request::Change(id, Change::Start(start))).await?;
+        }
+        Ok(batch)
+    }
+}
+
+impl<'a, C: JobClass<Error: Debug>> IntoFuture for BatchBuilder<'a, C> {
+    type Output = Result<Vec<C::Output>, BatchError>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move { self.submit().await?.outputs().await })
+    }
+}

@@ -1,0 +1,178 @@
+//! The typed client of a [`Backend`], which repeats requests while the cluster is unavailable.
+
+mod batch;
+mod builder;
+mod results;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx_base::{Entropy, Spawn};
+use phalanx_jobs::JobClass;
+use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use crate::backend::{Backend, Request, Response};
+use crate::error::{BatchError, BatchErrorKind};
+pub use batch::{Batch, BatchProgress};
+pub use builder::BatchBuilder;
+pub use results::{BatchResults, ItemError};
+
+/// How long a request is repeated. It outlasts a failover.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a wait for results survives an outage. It outlasts a restart of the whole cluster.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The first and the longest backoff.
+const BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+
+/// A handle to the batches of a cluster. Cheap to clone. Its futures run on any executor.
+///
+/// A batch is a list of tasks, called *items*, that the cluster stores and runs whether or not its submitter stays
+/// alive. An item may run more than once, and exactly one result is recorded for it.
+///
+/// While no control node or no quorum is reachable, a call retries for 30 seconds and a wait for five minutes. It then
+/// fails with [`BatchErrorKind::Unavailable`], which does not affect the batch.
+///
+/// # Examples
+///
+/// ```
+/// # use phalanx_batch::{BatchError, Batches};
+/// # use phalanx_jobs::job_class;
+/// job_class! { struct Square = "square", version 1 { task: u64 => u64 } }
+///
+/// # async fn example(batches: Batches) -> Result<(), BatchError> {
+/// batches.batch::<Square>(0..1_000_000).name("squares").retries(2).submit().await?;
+///
+/// // Later, and in any process:
+/// let mut results = batches.attach::<Square>("squares").await?.results();
+/// while let Some(result) = results.next().await {
+///     let (index, output) = result?;
+///     println!("item {index}: {output:?}");
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct Batches {
+    backend: Arc<dyn Backend>,
+    entropy: Arc<dyn Entropy>,
+    spawn: Arc<dyn Spawn>,
+}
+
+impl Batches {
+    #[doc(hidden)]
+    pub fn new(backend: Arc<dyn Backend>, entropy: Arc<dyn Entropy>, spawn: Arc<dyn Spawn>) -> Self {
+        Self { backend, entropy, spawn }
+    }
+
+    /// Returns a builder for a batch that runs each of `items` as a task of class `C`.
+    ///
+    /// The items are taken from the iterator and sent a page at a time. Each may have 128 KiB when serialized.
+    pub fn batch<'a, C: JobClass>(
+        &self,
+        items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
+    ) -> BatchBuilder<'a, C> {
+        BatchBuilder::new(self.clone(), Box::new(items.into_iter()))
+    }
+
+    /// Returns the batch with this name, which any process may have submitted.
+    ///
+    /// # Errors
+    /// Returns [`BatchErrorKind::NotFound`] if there is no such batch, and [`BatchErrorKind::Invalid`] if it has
+    /// another class or class version than `C`.
+    pub async fn attach<C: JobClass>(&self, name: &str) -> Result<Batch<C>, BatchError> {
+        let Response::Status(status) = self.call(Request::Find(name.to_owned())).await? else {
+            return Err(unexpected());
+        };
+        let class = &status.spec.class;
+        if class.name != C::NAME || class.version != C::VERSION {
+            return Err(BatchError::invalid(format!(
+                "batch {name} has the class {} version {}, not {} version {}",
+                class.name,
+                class.version,
+                C::NAME,
+                C::VERSION
+            )));
+        }
+        Ok(Batch::new(self.clone(), status.id, status.spec.name))
+    }
+
+    /// Sends a request, and repeats it for 30 seconds while the cluster is unavailable.
+    #[doc(hidden)]
+    pub async fn call(&self, request: Request) -> Result<Response, BatchError> {
+        self.repeat(request, RETRY_TIMEOUT).await
+    }
+
+    /// Returns the chunks of a batch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn chunks(&self, id: BatchId) -> Arc<dyn ChunkStore> {
+        Arc::new(Chunks { batches: self.clone(), id })
+    }
+
+    async fn repeat(&self, request: Request, limit: Duration) -> Result<Response, BatchError> {
+        let (mut deadline, mut backoff) = (None, BACKOFF[0]);
+        loop {
+            let error = match self.backend.call(request.clone()).await {
+                Err(error) if error.kind() == BatchErrorKind::Unavailable => error,
+                response => return response,
+            };
+            let now = Instant::now();
+            if now >= *deadline.get_or_insert(now + limit) || !self.sleep(backoff).await {
+                return Err(error);
+            }
+            backoff = BACKOFF[1].min(2 * backoff);
+        }
+    }
+
+    /// Sleeps on the spawner's executor. Returns false if that has stopped.
+    async fn sleep(&self, time: Duration) -> bool {
+        let (elapsed, timer) = oneshot::channel();
+        self.spawn.spawn(Box::pin(async move {
+            sleep(time).await;
+            let _ = elapsed.send(());
+        }));
+        timer.await.is_ok()
+    }
+}
+
+impl fmt::Debug for Batches {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Batches").finish_non_exhaustive()
+    }
+}
+
+fn unexpected() -> BatchError {
+    BatchError::invalid("the control node sent an unexpected response; use the same version on both sides")
+}
+
+struct Chunks {
+    batches: Batches,
+    id: BatchId,
+}
+
+impl Chunks {
+    async fn call(&self, request: Request) -> Result<Response, ContentError> {
+        self.batches.call(request).await.map_err(|error| ContentError(error.to_string()))
+    }
+}
+
+impl ChunkStore for Chunks {
+    fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        Box::pin(async move { self.call(Request::PutChunk(self.id, chunk)).await.map(drop) })
+    }
+
+    fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+        Box::pin(async move {
+            match self.call(Request::GetChunk(self.id, hash)).await? {
+                Response::Chunk(chunk) => Ok(chunk),
+                _ => Err(ContentError(unexpected().to_string())),
+            }
+        })
+    }
+}

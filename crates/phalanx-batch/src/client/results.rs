@@ -1,0 +1,117 @@
+//! The stream of a batch's decoded results.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
+use phalanx_base::NodeId;
+use phalanx_jobs::JobClass;
+use phalanx_jobs::items::{BatchId, Cause, ChunkStore, ItemFailure};
+use phalanx_jobs::wire::PAYLOAD_BYTES_MAX;
+
+use super::{Batches, OUTAGE_TIMEOUT, unexpected};
+use crate::backend::{Filter, Request, Response, WAIT_MAX};
+use crate::error::{BatchError, BatchErrorKind};
+use crate::model::ItemResult;
+
+/// The number of large outputs that are downloaded at a time.
+const DOWNLOADS: usize = 8;
+
+/// The reason why an item of a [`Batch`](crate::Batch) has no output.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ItemError<E> {
+    /// The last attempt failed with its job class's error.
+    #[error("the item failed on {worker}: {error:?}")]
+    Failed {
+        /// The worker that ran the attempt.
+        worker: NodeId,
+        /// The error that the task returned.
+        error: E,
+    },
+    /// The last attempt ended in another way, for example by a panic, a timeout or the repeated loss of its worker.
+    #[error("the item ended on {worker} without an output: {reason}")]
+    Ended {
+        /// The worker that ran the attempt.
+        worker: NodeId,
+        /// How the attempt ended.
+        reason: String,
+    },
+}
+
+type Arrival<C> =
+    Result<(u64, Result<<C as JobClass>::Output, ItemError<<C as JobClass>::Error>>), BatchError>;
+
+/// A `Stream` of the results of a [`Batch`](crate::Batch), each with its item's zero-based index. It ends after the
+/// last result, or after a [`BatchError`]. Dropping it does not affect the batch.
+#[must_use = "nothing is read until a result is awaited"]
+pub struct BatchResults<C: JobClass>(Option<BoxStream<'static, Arrival<C>>>);
+
+impl<C: JobClass> BatchResults<C> {
+    pub(super) fn new(batches: Batches, id: BatchId) -> Self {
+        let store = batches.chunks(id);
+        let pages = stream::try_unfold(Some(0), move |cursor| page(batches.clone(), id, cursor));
+        let results = pages.map_ok(|page| stream::iter(page).map(Ok::<_, BatchError>)).try_flatten();
+        Self(Some(results.map(move |result| decode::<C>(store.clone(), result)).buffered(DOWNLOADS).boxed()))
+    }
+
+    /// Waits for the next result. Returns `None` after the last one. Cancellation safe.
+    pub async fn next(&mut self) -> Option<Arrival<C>> {
+        StreamExt::next(self).await
+    }
+}
+
+impl<C: JobClass> Stream for BatchResults<C> {
+    type Item = Arrival<C>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Some(results) = &mut self.0 else { return Poll::Ready(None) };
+        let next = ready!(results.poll_next_unpin(cx));
+        if !matches!(next, Some(Ok(_))) {
+            self.0 = None;
+        }
+        Poll::Ready(next)
+    }
+}
+
+/// Returns the results at `cursor`, and the next cursor unless they are the last ones.
+async fn page(
+    batches: Batches,
+    id: BatchId,
+    cursor: Option<u64>,
+) -> Result<Option<(Vec<ItemResult>, Option<u64>)>, BatchError> {
+    let Some(cursor) = cursor else { return Ok(None) };
+    let request = Request::Results { id, cursor, filter: Filter::Final, wait: WAIT_MAX };
+    match batches.repeat(request, OUTAGE_TIMEOUT).await? {
+        Response::Results { results, cursor, is_end, .. } => Ok(Some((results, (!is_end).then_some(cursor)))),
+        _ => Err(unexpected()),
+    }
+}
+
+async fn decode<C: JobClass>(
+    store: Arc<dyn ChunkStore>,
+    result: Result<ItemResult, BatchError>,
+) -> Arrival<C> {
+    let ItemResult { index, worker, end, .. } = result?;
+    let ended = |reason| Ok((index, Err(ItemError::Ended { worker: worker.clone(), reason })));
+    if let Some(ItemFailure { cause, message }) = end.failure.as_ref().filter(|it| it.cause != Cause::Error) {
+        return ended(format!("{cause}: {message}"));
+    }
+    if end.output.size() > PAYLOAD_BYTES_MAX as u64 {
+        return ended(format!("its output exceeds {PAYLOAD_BYTES_MAX} bytes"));
+    }
+    let bytes = end.output.read(store.as_ref()).await.map_err(|error| {
+        BatchError::new(BatchErrorKind::Storage, format!("cannot read the output at index {index}: {error}"))
+    })?;
+    let decoded = match end.failure {
+        None => postcard::from_bytes(&bytes).map(Ok),
+        Some(_) => {
+            postcard::from_bytes(&bytes).map(|error| Err(ItemError::Failed { worker: worker.clone(), error }))
+        }
+    };
+    match decoded {
+        Ok(result) => Ok((index, result)),
+        Err(error) => ended(format!("its result does not match the types of class {}: {error}", C::NAME)),
+    }
+}

@@ -1,0 +1,246 @@
+//! The description, progress and results of a batch.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx_base::{NodeId, Resources};
+use phalanx_jobs::items::{BatchId, Cause, Item, ItemEnd};
+use phalanx_jobs::wire::ClassId;
+use serde::{Deserialize, Serialize};
+
+/// The size limit of an encoded [`Item`].
+pub const ITEM_BYTES_MAX: usize = 128 << 10;
+
+/// The size limit of an encoded [`Items`], and of an encoded [`Spec`].
+pub const PAGE_BYTES_MAX: usize = 240 << 10;
+
+/// Returns the size of a value's encoding.
+pub(crate) fn encoded_len<T: Serialize + ?Sized>(value: &T) -> usize {
+    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(usize::MAX)
+}
+
+pub(crate) fn is_name_character(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
+}
+
+/// What a batch runs, where, and how failures are handled. It never changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Spec {
+    /// The name, which is unique in the cluster.
+    pub name: String,
+    /// The job class that runs the items.
+    pub class: ClassId,
+    /// The launcher's template.
+    pub template: Bytes,
+    /// The names of the items' values, if their source has any.
+    pub columns: Vec<String>,
+    /// The resources of each item.
+    pub needs: Resources,
+    /// The selector of the workers, or an empty string for all.
+    pub selector: String,
+    /// How often a failed item runs again.
+    pub retries: u32,
+    /// The time limit of each attempt.
+    pub timeout: Option<Duration>,
+    /// The limit on running items in the whole cluster.
+    pub max_running: Option<u32>,
+    /// The number of failed items at which the batch is aborted.
+    pub max_failures: Option<u64>,
+    /// A batch with a higher priority gets free resources first.
+    pub priority: i32,
+    /// How long a worker may be unreachable before its items run elsewhere.
+    pub lost_after: Duration,
+    /// The data set that stores the batch's files, or `None` for the control nodes' own storage.
+    pub data_set: Option<String>,
+}
+
+impl Spec {
+    /// Returns the default settings.
+    #[must_use]
+    pub fn new(name: String, class: ClassId) -> Self {
+        Self {
+            name,
+            class,
+            template: Bytes::new(),
+            columns: Vec::new(),
+            needs: Resources::new().cores(1.0),
+            selector: String::new(),
+            retries: 0,
+            timeout: None,
+            max_running: None,
+            max_failures: None,
+            priority: 0,
+            lost_after: Duration::from_secs(30),
+            data_set: None,
+        }
+    }
+}
+
+/// Consecutive items of a batch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Items {
+    /// Items whose only value is a number in decimal.
+    Range {
+        /// The first number.
+        first: i64,
+        /// The difference between two numbers.
+        step: i64,
+        /// The number of items.
+        count: u64,
+        /// The width to which the numbers are padded with zeros.
+        width: u8,
+    },
+    /// Any other items.
+    List(Vec<Item>),
+}
+
+impl Items {
+    /// Returns the number of items.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        match self {
+            Self::Range { count, .. } => *count,
+            Self::List(items) => items.len() as u64,
+        }
+    }
+
+    /// Returns the item at `offset`.
+    #[must_use]
+    pub fn get(&self, offset: u64) -> Option<Item> {
+        match *self {
+            Self::Range { first, step, count, width } => (offset < count).then(|| {
+                let (number, width) =
+                    (i128::from(first) + i128::from(step) * i128::from(offset), width.into());
+                Item { values: vec![format!("{number:0width$}").into()], file: None }
+            }),
+            Self::List(ref items) => items.get(usize::try_from(offset).ok()?).cloned(),
+        }
+    }
+}
+
+/// The recorded outcome of an attempt.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ItemResult {
+    /// The item's position in the batch, counted from 0.
+    pub index: u64,
+    /// The number of the attempt, counted from 1.
+    pub attempt: u32,
+    /// The number of times that the batch's failures had been reopened. A later round supersedes a failure.
+    pub round: u32,
+    /// Whether this is the item's result. Otherwise the attempt failed, and the item is retried.
+    pub is_final: bool,
+    /// The worker that ran the attempt.
+    pub worker: NodeId,
+    /// When the attempt started, in Unix milliseconds by the scheduler's clock.
+    pub started_ms: u64,
+    /// How long the attempt ran, in microseconds.
+    pub duration_us: u64,
+    /// The outcome.
+    pub end: ItemEnd,
+}
+
+/// The recorded totals of a batch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Totals {
+    /// The number of items that have succeeded.
+    pub succeeded: u64,
+    /// The number of items that have failed in the current round.
+    pub failed: u64,
+    /// The number of attempts that failed or were lost, and were followed by another.
+    pub retried: u64,
+    /// The run time of all recorded attempts, in microseconds.
+    pub busy_us: u64,
+    /// The failed items by cause, for a bounded number of causes.
+    pub failures: Vec<FailureGroup>,
+}
+
+/// The items that have failed for one cause.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureGroup {
+    /// The cause.
+    pub cause: Cause,
+    /// The number of items.
+    pub count: u64,
+    /// The indexes of the first few items.
+    pub examples: Vec<u64>,
+    /// The message of the first item.
+    pub message: String,
+}
+
+/// The scheduler's current view of a batch. It is not recorded.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Activity {
+    /// The control node that schedules the batch.
+    pub scheduler: NodeId,
+    /// The number of running items on each worker that has any.
+    pub running: BTreeMap<NodeId, u32>,
+    /// The reasons why items wait, as sentences.
+    pub waiting: Vec<String>,
+    /// The recent rate of results.
+    pub items_per_second: f64,
+    /// The number of items that wait only for resources.
+    pub unplaced: u64,
+}
+
+/// The state of a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum BatchState {
+    /// The submitter is still uploading. Nothing runs yet.
+    Submitting,
+    /// Items are running or waiting, or the batch is open for more.
+    Running,
+    /// No further items start until the batch is resumed.
+    Paused,
+    /// Every item has succeeded.
+    Succeeded,
+    /// Every item has a result and some have failed, or the limit on failures was reached.
+    Failed,
+    /// The batch was cancelled.
+    Cancelled,
+}
+
+impl BatchState {
+    /// Returns whether no further results arrive unless the batch is retried.
+    #[must_use]
+    pub fn is_finished(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Failed | Self::Cancelled)
+    }
+
+    /// Like `is_finished`, but allows for a retry that a stale replica lacks. A success is never retried.
+    pub(crate) fn is_certainly_finished(self, is_fresh: bool) -> bool {
+        self == Self::Succeeded || (is_fresh && self.is_finished())
+    }
+}
+
+/// A batch and its progress.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Status {
+    /// The batch's ID.
+    pub id: BatchId,
+    /// The batch's settings. In a list, the template is empty.
+    pub spec: Spec,
+    /// The submitter.
+    pub owner: String,
+    /// The batch's state.
+    pub state: BatchState,
+    /// Whether items can still be added.
+    pub is_open: bool,
+    /// The number of items.
+    pub items: u64,
+    /// The number of times that the failures were reopened.
+    pub round: u32,
+    /// The recorded totals.
+    pub totals: Totals,
+    /// The number of recorded pages of results, which is the cursor after the last result.
+    pub pages: u64,
+    /// When the batch was submitted, in Unix milliseconds.
+    pub created_ms: u64,
+    /// When the batch finished, in Unix milliseconds.
+    pub finished_ms: Option<u64>,
+    /// The scheduler's view, or `None` if the batch is finished or its scheduler did not respond.
+    pub activity: Option<Activity>,
+    /// Whether the node has no quorum, so that this status may be out of date.
+    pub is_stale: bool,
+}

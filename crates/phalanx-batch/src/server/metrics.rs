@@ -1,0 +1,67 @@
+//! The metrics of batches. Each batch is reported by the control node that owns its name, so it counts once.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::BoxFuture;
+use phalanx_node::internal::{Definition, Families, Service, metric_definitions};
+
+use super::BatchService;
+use crate::model::BatchState;
+
+/// The number of unfinished batches with their own series. The rest are summed under the name `other`.
+const NAMES_MAX: usize = 100;
+
+const STATES: [(BatchState, &str); 6] = [
+    (BatchState::Submitting, "submitting"),
+    (BatchState::Running, "running"),
+    (BatchState::Paused, "paused"),
+    (BatchState::Succeeded, "succeeded"),
+    (BatchState::Failed, "failed"),
+    (BatchState::Cancelled, "cancelled"),
+];
+
+metric_definitions! {
+    BATCHES "phalanx_batches" Gauge Control ["state"] "Batches that are assigned to this control node, by state."
+    ITEMS "phalanx_batch_items" Gauge Control ["name" "state"]
+        "Items of each unfinished batch that is assigned to this control node: `succeeded`, `failed` or `unfinished`."
+    RUNNING "phalanx_batch_items_running" Gauge Control [] "Running items of the batches that this control node schedules."
+    RESULTS "phalanx_batch_results_total" Counter Control ["result"]
+        "Results of batch items that this control node has recorded: `succeeded` or `failed`."
+}
+
+impl Service for BatchService {
+    fn metrics(&self) -> &'static [Definition] {
+        DEFINITIONS
+    }
+
+    fn collect<'a>(&'a self, families: &'a mut Families) -> BoxFuture<'a, ()> {
+        let mut batches = self.0.parts.catalog.select(|_| true);
+        batches.retain(|(_, stored)| self.0.owned.is_assigned(&stored.entry.header.spec.name));
+        let entries = || batches.iter().map(|(_, stored)| &stored.entry);
+        for (state, label) in STATES {
+            families.count(
+                BATCHES,
+                &[label],
+                entries().filter(|entry| entry.state() == state).count() as u64,
+            );
+        }
+        let mut items = BTreeMap::<[&str; 2], u64>::new();
+        for (number, entry) in entries().filter(|entry| !entry.state().is_finished()).enumerate() {
+            let name = if number < NAMES_MAX { entry.header.spec.name.as_str() } else { "other" };
+            *items.entry([name, "succeeded"]).or_default() += entry.progress.totals.succeeded;
+            *items.entry([name, "failed"]).or_default() += entry.failed();
+            *items.entry([name, "unfinished"]).or_default() += entry.unfinished();
+        }
+        for (labels, count) in items {
+            families.count(ITEMS, &labels, count);
+        }
+        for (result, count) in ["succeeded", "failed"].into_iter().zip(self.0.parts.catalog.result_counts()) {
+            families.count(RESULTS, &[result], count);
+        }
+        Box::pin(async move {
+            let activities = self.0.parts.schedulers.local_activity().await;
+            let running = activities.into_iter().flat_map(|(_, activity)| activity.running.into_values());
+            families.count(RUNNING, &[], running.map(u64::from).sum());
+        })
+    }
+}

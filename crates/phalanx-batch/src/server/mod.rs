@@ -1,0 +1,129 @@
+//! Starts the batch service on a node, and serves the requests of clients on a control node.
+
+mod metrics;
+mod queries;
+mod session;
+mod validation;
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt};
+use phalanx_base::{Entropy, Spawn};
+use phalanx_node::internal::{ControlContext, NodeContext, Owned, hashed_key};
+use tokio::sync::oneshot;
+
+use crate::backend::{Backend, Principal, Request, Response};
+use crate::catalog::Catalog;
+use crate::client::Batches;
+use crate::engine::{Schedulers, start_runner};
+use crate::error::BatchError;
+use crate::files::{Courier, Files};
+use crate::model::{BatchState, Spec};
+use session::{Parts, Session};
+
+/// The number of schedulers that are asked for their activity at a time.
+const QUERIES: usize = 64;
+
+/// Starts the runner of a worker.
+pub fn start_on_worker(cx: &mut NodeContext) {
+    let courier = Courier::start(cx);
+    start_runner(cx, courier);
+}
+
+/// Starts the [`BatchService`] of a control node, and the runner of its own worker.
+pub fn start_on_control(cx: &mut ControlContext, data: Arc<dyn phalanx_data::Cluster>) {
+    start_on_worker(&mut cx.node);
+    let files = Files::start(cx, data);
+    let catalog = Catalog::start(cx, files.clone());
+    files.maintain(cx, catalog.clone());
+    let schedulers = Schedulers::start(cx, catalog.clone(), files.clone());
+    let service = BatchService(Arc::new(Inner {
+        parts: Parts { catalog, files, schedulers },
+        owned: cx.owned(|name: &String| hashed_key(name)),
+        entropy: cx.node.environment.entropy.clone(),
+        spawn: cx.node.spawn.clone(),
+    }));
+    cx.add(service);
+}
+
+/// The batch service of a control node. Cheap to clone.
+#[derive(Clone)]
+pub struct BatchService(Arc<Inner>);
+
+struct Inner {
+    parts: Parts,
+    owned: Owned<String>,
+    entropy: Arc<dyn Entropy>,
+    spawn: Arc<dyn Spawn>,
+}
+
+impl BatchService {
+    /// Returns a client for the application that embeds the node, which has every permission.
+    #[must_use]
+    pub fn batches(&self) -> Batches {
+        Batches::new(self.backend(Arc::new(Application)), self.0.entropy.clone(), self.0.spawn.clone())
+    }
+
+    /// Returns a backend that serves requests on behalf of `principal`.
+    pub fn backend(&self, principal: Arc<dyn Principal>) -> Arc<dyn Backend> {
+        let session = Arc::new(Session { parts: self.0.parts.clone(), principal });
+        Arc::new(LocalBackend { session, spawn: self.0.spawn.clone() })
+    }
+
+    /// Returns the number of items that wait for resources, for each batch of the cluster that has any. Leaves out
+    /// batches whose scheduler does not respond, because their items may be running.
+    pub async fn demand(&self) -> Vec<(Spec, u64)> {
+        let Parts { catalog, schedulers, .. } = &self.0.parts;
+        let batches = catalog.select(|entry| entry.state() == BatchState::Running && entry.unfinished() > 0);
+        let mut queries = Vec::new();
+        for (id, stored) in batches {
+            queries.push(async move {
+                let running: u64 = schedulers.activity(id).await?.running.into_values().map(u64::from).sum();
+                let (spec, unfinished) = (&stored.entry.header.spec, stored.entry.unfinished());
+                let wanted = unfinished.min(spec.max_running.map_or(u64::MAX, u64::from));
+                (wanted > running).then(|| (spec.clone(), wanted - running))
+            });
+        }
+        stream::iter(queries).buffered(QUERIES).collect::<Vec<_>>().await.into_iter().flatten().collect()
+    }
+}
+
+struct Application;
+
+impl Principal for Application {
+    /// Returns a name that no operator can have.
+    fn name(&self) -> &str {
+        "(application)"
+    }
+
+    fn is_admin(&self) -> bool {
+        true
+    }
+
+    fn may_run(&self, _class: &str) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+struct LocalBackend {
+    session: Arc<Session>,
+    spawn: Arc<dyn Spawn>,
+}
+
+impl Backend for LocalBackend {
+    /// Serves the request on the node's executor, which has timers, and never stalls while the request holds a lock.
+    fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, BatchError>> {
+        Box::pin(async move {
+            let (session, (mut reply, response)) = (self.session.clone(), oneshot::channel());
+            self.spawn.spawn(Box::pin(async move {
+                tokio::select! {
+                    biased;
+                    () = reply.closed() => {}
+                    response = session.serve(request) => drop(reply.send(response)),
+                }
+            }));
+            response.await.unwrap_or_else(|_| Err(BatchError::unavailable("the control node has stopped")))
+        })
+    }
+}

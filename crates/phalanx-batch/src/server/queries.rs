@@ -1,0 +1,200 @@
+//! Serves the requests that read the status, items and results of batches.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use phalanx_jobs::items::BatchId;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::session::Session;
+use crate::backend::{Filter, Response, WAIT_MAX};
+use crate::catalog::{Entry, Stored};
+use crate::error::{BatchError, BatchErrorKind};
+use crate::model::{BatchState, Items, PAGE_BYTES_MAX, Status, encoded_len};
+
+/// The number of batches in one page of a list.
+const LIST_MAX: usize = 128;
+
+/// The number of pages of items that one request reads.
+const ITEM_PAGES_MAX: usize = 32;
+
+/// How often a waiting request checks whether the quorum has returned.
+const QUORUM_POLL: Duration = Duration::from_millis(250);
+
+impl Session {
+    /// Returns a batch once it `is_ready`, or after `wait`. The flags say whether the node has caught up.
+    async fn observe(
+        &self,
+        id: BatchId,
+        wait: Duration,
+        is_ready: impl Fn(&Entry, bool) -> bool,
+    ) -> Result<(Arc<Stored>, bool), BatchError> {
+        let (catalog, deadline) = (&self.parts.catalog, Instant::now() + wait.min(WAIT_MAX));
+        loop {
+            let is_fresh = catalog.refresh().await?;
+            let stored =
+                catalog.get(id).map_err(|error| if is_fresh { error } else { BatchError::no_quorum() })?;
+            if is_ready(&stored.entry, is_fresh) || Instant::now() >= deadline {
+                return Ok((stored, is_fresh));
+            }
+            if !is_fresh {
+                sleep_until(deadline.min(Instant::now() + QUORUM_POLL)).await;
+                continue;
+            }
+            let mut entries = catalog.entries();
+            let ready =
+                entries.wait_for(|entries| entries.get(&id).is_none_or(|entry| is_ready(entry, true)));
+            // The replica was current when the request began, so any later version of it is a valid answer.
+            if let Ok(is_running) = timeout_at(deadline, async { ready.await.is_ok() }).await {
+                return if is_running { Ok((catalog.get(id)?, true)) } else { Err(BatchError::no_quorum()) };
+            }
+        }
+    }
+
+    /// Returns a batch's status, without the contents that the principal may not read.
+    async fn status(&self, id: BatchId, stored: &Stored, is_fresh: bool) -> Status {
+        let (Entry { header, progress, .. }, state) = (&stored.entry, stored.entry.state());
+        let (mut spec, mut totals) = (header.spec.clone(), progress.totals.clone());
+        if progress.round != header.round {
+            (totals.failed, totals.failures) = (0, Vec::new());
+        }
+        if self.may_run(&spec).is_err() {
+            spec.template = Bytes::new();
+            totals.failures.iter_mut().for_each(|group| group.message.clear());
+        }
+        let activity = match state {
+            BatchState::Running | BatchState::Paused => self.parts.schedulers.activity(id).await,
+            _ => None,
+        };
+        Status {
+            id,
+            spec,
+            owner: header.owner.clone(),
+            state,
+            is_open: header.is_open,
+            items: header.items,
+            round: header.round,
+            totals,
+            pages: progress.pages,
+            created_ms: header.created_ms,
+            finished_ms: state.is_finished().then(|| stored.changed_ms()),
+            activity,
+            is_stale: !is_fresh,
+        }
+    }
+
+    pub(super) async fn wait(&self, id: BatchId, wait: Duration) -> Result<Response, BatchError> {
+        let is_ready = |entry: &Entry, is_fresh| entry.state().is_certainly_finished(is_fresh);
+        let (stored, is_fresh) = self.observe(id, wait, is_ready).await?;
+        Ok(Response::Status(Box::new(self.status(id, &stored, is_fresh).await)))
+    }
+
+    pub(super) async fn find(&self, name: &str) -> Result<Response, BatchError> {
+        let catalog = &self.parts.catalog;
+        let is_fresh = catalog.refresh().await?;
+        // An ID comes first, so that no name can hide a batch.
+        let id = u64::from_str_radix(name, 16).ok().map(BatchId).filter(|id| id.to_string() == name);
+        let found = match id.map(|id| catalog.get(id).map(|stored| (id, stored))) {
+            Some(Err(error)) if error.kind() != BatchErrorKind::NotFound => return Err(error),
+            Some(Ok(found)) => vec![found],
+            _ => catalog.select(|entry| entry.header.spec.name == name),
+        };
+        match found.as_slice() {
+            [(id, stored)] => Ok(Response::Status(Box::new(self.status(*id, stored, is_fresh).await))),
+            [] if !is_fresh => Err(BatchError::no_quorum()),
+            [] => Err(BatchError::new(
+                BatchErrorKind::NotFound,
+                format!("there is no batch named {name:.128}; `phalanx batch ls` lists the batches"),
+            )),
+            several => Err(BatchError::conflict(format!(
+                "a merge or restore of the cluster state has left several batches named {name}; use an ID: {}",
+                several.iter().map(|(id, _)| id.to_string()).collect::<Vec<_>>().join(", ")
+            ))),
+        }
+    }
+
+    pub(super) async fn list(&self, after: &str) -> Result<Response, BatchError> {
+        let catalog = &self.parts.catalog;
+        let is_fresh = catalog.refresh().await?;
+        if !is_fresh && catalog.entries().borrow().is_empty() {
+            return Err(BatchError::no_quorum());
+        }
+        let batches = catalog.select(|entry| entry.header.spec.name.as_str() > after);
+        // The cursor is a name, so batches with the same name stay on one page.
+        let names = batches.chunk_by(|a, b| a.1.entry.header.spec.name == b.1.entry.header.spec.name);
+        let mut queries = Vec::new();
+        for (id, stored) in names.take(LIST_MAX).flatten() {
+            queries.push(self.status(*id, stored, is_fresh));
+        }
+        let (mut page, mut bytes) = (Vec::<Status>::new(), 0);
+        for mut status in join_all(queries).await {
+            status.spec.template = Bytes::new();
+            bytes += encoded_len(&status);
+            if bytes > PAGE_BYTES_MAX && page.last().is_some_and(|last| last.spec.name != status.spec.name) {
+                break;
+            }
+            page.push(status);
+        }
+        Ok(Response::List(page))
+    }
+
+    pub(super) async fn results(
+        &self,
+        id: BatchId,
+        cursor: u64,
+        filter: Filter,
+        wait: Duration,
+    ) -> Result<Response, BatchError> {
+        if filter != Filter::Timings {
+            self.may_run(&self.batch(id, |_| true).await?.entry.header.spec)?;
+        }
+        let is_ready = |entry: &Entry, is_fresh| {
+            entry.progress.pages > cursor || entry.state().is_certainly_finished(is_fresh)
+        };
+        let (stored, is_fresh) = self.observe(id, wait, is_ready).await?;
+        let pages = stored.entry.progress.pages;
+        if is_fresh && cursor > pages {
+            return Err(BatchError::conflict(
+                "the batch has fewer results than were read before, because the cluster state was restored, \
+                 recovered or merged; read its results from the start",
+            ));
+        }
+        let (results, cursor) = self.parts.catalog.scan(id, &stored, cursor, filter).await?;
+        // A retry that this replica lacks may have superseded a failure.
+        let is_doubtful = !is_fresh && matches!(filter, Filter::Final | Filter::Failed);
+        if is_doubtful && results.iter().any(|result| result.end.failure.is_some()) {
+            return Err(BatchError::no_quorum());
+        }
+        let is_caught_up = cursor >= pages;
+        let is_end = is_caught_up && stored.entry.state().is_certainly_finished(is_fresh);
+        Ok(Response::Results { results, cursor, is_caught_up, is_end })
+    }
+
+    pub(super) async fn items(&self, id: BatchId, indexes: &[u64]) -> Result<Response, BatchError> {
+        let has_all = |stored: &Stored| indexes.iter().all(|index| *index < stored.entry.header.items);
+        let stored = self.batch(id, has_all).await?;
+        let header = &stored.entry.header;
+        self.may_run(&header.spec)?;
+        if !has_all(&stored) {
+            return Err(BatchError::invalid(format!(
+                "batch {} has only {} items",
+                header.spec.name, header.items
+            )));
+        }
+        let (mut items, mut bytes, mut pages) = (Vec::new(), 0, Vec::<(u64, Items)>::new());
+        for index in indexes {
+            let find = |(first, page): &(u64, Items)| page.get(index.checked_sub(*first)?);
+            let mut item = pages.iter().find_map(find);
+            if item.is_none() && pages.len() < ITEM_PAGES_MAX {
+                pages.push(self.parts.catalog.items(id, *index).await?);
+                item = pages.last().and_then(find);
+            }
+            bytes += item.as_ref().map_or(0, encoded_len);
+            let Some(item) = item.filter(|_| bytes <= PAGE_BYTES_MAX) else { break };
+            items.push(item);
+        }
+        Ok(Response::Items(items))
+    }
+}

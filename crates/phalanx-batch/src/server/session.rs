@@ -1,0 +1,158 @@
+//! Authorizes the requests of one principal, and serves those that change a batch or move chunks.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use phalanx_data::Copies;
+use phalanx_jobs::JobClass;
+use phalanx_jobs::items::BatchId;
+
+use super::validation::{check_items, check_spec};
+use crate::backend::{Change, Principal, Request, Response, Start};
+use crate::catalog::{Catalog, Stored};
+use crate::engine::Schedulers;
+use crate::error::{BatchError, BatchErrorKind};
+use crate::files::Files;
+use crate::model::{Items, Spec};
+
+/// The components of a control node that serve requests.
+#[derive(Clone)]
+pub(super) struct Parts {
+    pub(super) catalog: Catalog,
+    pub(super) files: Files,
+    pub(super) schedulers: Schedulers,
+}
+
+pub(super) struct Session {
+    pub(super) parts: Parts,
+    pub(super) principal: Arc<dyn Principal>,
+}
+
+impl Session {
+    pub(super) async fn serve(&self, request: Request) -> Result<Response, BatchError> {
+        let catalog = &self.parts.catalog;
+        match request {
+            Request::Check(spec) => {
+                self.admit(&spec).await?;
+                self.check(&spec).await.map(Response::Warnings)
+            }
+            Request::Create { id, spec, items, start } => {
+                Box::pin(self.create(id, &spec, &items, start)).await
+            }
+            Request::Add { id, key, items } => {
+                check_items(&items)?;
+                self.may_submit(&self.own_batch(id).await?.entry.header.spec)?;
+                catalog.add(id, key, &items).await.map(Response::Added)
+            }
+            Request::Change(id, change) => {
+                match self.own_batch(id).await {
+                    Err(error) if change == Change::Remove && error.kind() == BatchErrorKind::NotFound => {}
+                    found => catalog.change(id, found.map(|_| change)?).await?,
+                }
+                Ok(Response::Done)
+            }
+            Request::PutChunk(id, chunk) => self.put_chunk(id, chunk).await,
+            Request::GetChunk(id, hash) => {
+                let stored = self.batch(id, |_| true).await?;
+                let spec = &stored.entry.header.spec;
+                self.may_run(spec)?;
+                self.parts.files.get(id, spec.data_set.as_deref(), hash).await.map(Response::Chunk)
+            }
+            Request::List(after) => self.list(&after).await,
+            Request::Find(name) => self.find(&name).await,
+            Request::Status { id, wait } => self.wait(id, wait).await,
+            Request::Results { id, cursor, filter, wait } => self.results(id, cursor, filter, wait).await,
+            Request::Items(id, indexes) => self.items(id, &indexes).await,
+        }
+    }
+
+    /// Checks the permission to read a batch's contents.
+    pub(super) fn may_run(&self, spec: &Spec) -> Result<(), BatchError> {
+        self.principal.may_run(&spec.class.name).map_err(denied)
+    }
+
+    fn may_submit(&self, spec: &Spec) -> Result<(), BatchError> {
+        self.may_run(spec)?;
+        spec.data_set.as_ref().map_or(Ok(()), |_| self.principal.may_run(Copies::NAME).map_err(denied))
+    }
+
+    fn may_change(&self, stored: &Stored) -> Result<(), BatchError> {
+        let header = &stored.entry.header;
+        if header.owner != self.principal.name() && !self.principal.is_admin() {
+            let (name, owner) = (&header.spec.name, &header.owner);
+            return Err(denied(format!("only its owner {owner} or an admin may change batch {name}")));
+        }
+        self.may_run(&header.spec)
+    }
+
+    /// Returns the current version of a batch that the principal may change.
+    async fn own_batch(&self, id: BatchId) -> Result<Arc<Stored>, BatchError> {
+        let stored = self.batch(id, |_| false).await?;
+        self.may_change(&stored).map(|()| stored)
+    }
+
+    /// Returns a batch. Catches up first, unless the local copy has it in a version that `suffices`.
+    pub(super) async fn batch(
+        &self,
+        id: BatchId,
+        suffices: impl Fn(&Stored) -> bool,
+    ) -> Result<Arc<Stored>, BatchError> {
+        let catalog = &self.parts.catalog;
+        if let Some(stored) = catalog.get(id).ok().filter(|stored| suffices(stored)) {
+            return Ok(stored);
+        }
+        catalog.catch_up().await?;
+        catalog.get(id)
+    }
+
+    /// Validates and authorizes a spec, and catches up.
+    async fn admit(&self, spec: &Spec) -> Result<(), BatchError> {
+        check_spec(spec)?;
+        self.may_submit(spec)?;
+        self.parts.catalog.check_supported().await
+    }
+
+    /// Checks that the cluster can run a new batch, and returns the warnings.
+    async fn check(&self, spec: &Spec) -> Result<Vec<String>, BatchError> {
+        self.parts.catalog.check_name(&spec.name, self.principal.name())?;
+        let mut warnings = self.parts.files.check(spec.data_set.as_deref()).await?;
+        warnings.extend(self.parts.schedulers.check(spec).await?);
+        Ok(warnings)
+    }
+
+    async fn create(
+        &self,
+        id: BatchId,
+        spec: &Spec,
+        items: &Items,
+        start: Option<Start>,
+    ) -> Result<Response, BatchError> {
+        let (catalog, owner) = (&self.parts.catalog, self.principal.name());
+        check_items(items)?;
+        self.admit(spec).await?;
+        let checked = match catalog.exists(id, spec, owner)? {
+            true => Ok(Vec::new()),
+            false => self.check(spec).await,
+        };
+        // An earlier try of this request may have been committed meanwhile, and must not be reported as refused.
+        if catalog.exists(id, spec, owner)? {
+            return Ok(Response::Warnings(checked.unwrap_or_default()));
+        }
+        let warnings = checked?;
+        catalog.create(id, spec, owner, items, start).await?;
+        Ok(Response::Warnings(warnings))
+    }
+
+    async fn put_chunk(&self, id: BatchId, chunk: Bytes) -> Result<Response, BatchError> {
+        let stored = self.batch(id, |stored| stored.entry.check_accepts_items().is_ok()).await?;
+        self.may_change(&stored)?;
+        self.may_submit(&stored.entry.header.spec)?;
+        stored.entry.check_accepts_items()?;
+        self.parts.files.put(id, stored.entry.header.spec.data_set.as_deref(), chunk).await?;
+        Ok(Response::Done)
+    }
+}
+
+fn denied(message: String) -> BatchError {
+    BatchError::new(BatchErrorKind::Denied, message)
+}

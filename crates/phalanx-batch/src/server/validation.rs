@@ -1,0 +1,59 @@
+//! The limits on the specs and items that clients send.
+
+use std::time::Duration;
+
+use phalanx_data::SetName;
+use phalanx_jobs::CLASS_NAME_BYTES_MAX;
+use phalanx_placement::Selector;
+
+use crate::error::BatchError;
+use crate::model::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec, encoded_len, is_name_character};
+
+const NAME_BYTES_MAX: usize = 128;
+const COLUMNS_BYTES_MAX: usize = 16 << 10;
+const RETRIES_MAX: u32 = 1_000;
+const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+fn require(holds: bool, problem: impl std::fmt::Display) -> Result<(), BatchError> {
+    if holds { Ok(()) } else { Err(BatchError::invalid(problem)) }
+}
+
+fn check_size(what: &str, bytes: usize, max: usize) -> Result<(), BatchError> {
+    require(bytes <= max, format_args!("the size of {what} is {bytes} bytes, and the limit is {max}"))
+}
+
+pub(super) fn check_spec(spec: &Spec) -> Result<(), BatchError> {
+    let Spec { name, class, .. } = spec;
+    check_size("the batch's name", name.len(), NAME_BYTES_MAX)?;
+    require(
+        name.chars().all(is_name_character) && name.chars().any(|character| character != '.'),
+        format_args!("{name:?} is not a valid batch name; use ASCII letters, digits, '.', '_' and '-'"),
+    )?;
+    check_size("the class name", class.name.len(), CLASS_NAME_BYTES_MAX)?;
+    require(
+        !class.name.is_empty() && !class.name.starts_with("phalanx."),
+        format_args!("{:?} is not a class that can run items", class.name),
+    )?;
+    check_size("the batch's command and list of uploads", encoded_len(spec), PAGE_BYTES_MAX)?;
+    check_size("the column names", encoded_len(&spec.columns), COLUMNS_BYTES_MAX)?;
+    spec.needs.check().map_err(BatchError::invalid)?;
+    require(spec.retries <= RETRIES_MAX, format_args!("an item may have at most {RETRIES_MAX} retries"))?;
+    require(spec.max_running != Some(0), "max-running must be at least 1")?;
+    require(spec.max_failures != Some(0), "max-failures must be at least 1")?;
+    for (what, time) in [("the timeout", spec.timeout), ("lost-after", Some(spec.lost_after))] {
+        let is_valid = time.is_none_or(|time| !time.is_zero() && time <= TIME_MAX);
+        require(is_valid, format_args!("{what} must be more than zero, and at most 365 days"))?;
+    }
+    let invalid =
+        |what, error: &dyn std::fmt::Display| BatchError::invalid(format!("invalid {what}: {error}"));
+    spec.selector.parse::<Selector>().map_err(|error| invalid("selector", &error))?;
+    spec.data_set.as_deref().map(SetName::new).transpose().map_err(|error| invalid("data set", &error))?;
+    Ok(())
+}
+
+pub(super) fn check_items(items: &Items) -> Result<(), BatchError> {
+    if let Items::List(items) = items {
+        items.iter().try_for_each(|item| check_size("an item", encoded_len(item), ITEM_BYTES_MAX))?;
+    }
+    check_size("the items of one request", encoded_len(items), PAGE_BYTES_MAX)
+}

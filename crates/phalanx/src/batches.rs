@@ -1,0 +1,50 @@
+//! The methods of [`Control`] that reach the batch service.
+
+use std::sync::Arc;
+
+use phalanx_batch::internal::{Backend, BatchService, Principal, Spec};
+use phalanx_batch::{BatchBuilder, Batches};
+use phalanx_jobs::JobClass;
+
+use crate::control::Control;
+
+impl Control {
+    /// Runs each of `items` as a task of class `C`, as a batch that the cluster stores.
+    ///
+    /// Unlike [`map`](Self::map), a batch outlives this node, and waits for free resources on the workers. An item may
+    /// run more than once, and exactly one result is recorded for it.
+    ///
+    /// ```
+    /// phalanx::job_class! { struct Square = "square", version 1 { task: u64 => u64 } }
+    ///
+    /// # async fn example(control: phalanx::Control) -> Result<(), phalanx::BatchError> {
+    /// assert_eq!(control.batch::<Square>(1..=4).await?, [1, 4, 9, 16]);
+    ///
+    /// // Or submit now, and collect the outputs later through any control node.
+    /// control.batch::<Square>(0..1_000_000).name("squares").retries(2).submit().await?;
+    /// let squares = control.batches().attach::<Square>("squares").await?.outputs().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn batch<'a, C: JobClass>(
+        &self,
+        items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
+    ) -> BatchBuilder<'a, C> {
+        self.batches().batch(items)
+    }
+
+    /// Returns a handle to the cluster's batches, with an admin's permissions. It works while this node runs.
+    #[must_use]
+    pub fn batches(&self) -> Batches {
+        self.node.service::<BatchService>().batches()
+    }
+
+    #[doc(hidden)]
+    pub fn batch_backend(&self, principal: Arc<dyn Principal>) -> Arc<dyn Backend> {
+        self.node.service::<BatchService>().backend(principal)
+    }
+
+    #[doc(hidden)]
+    pub async fn batch_demand(&self) -> Vec<(Spec, u64)> {
+        self.node.service::<BatchService>().demand().await
+    }
+}
