@@ -18,6 +18,7 @@ mod fixture;
 mod health;
 mod images;
 mod inside;
+mod items;
 mod limits;
 mod orphans;
 mod output;

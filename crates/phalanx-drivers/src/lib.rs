@@ -19,6 +19,8 @@ pub mod files;
 pub mod functions;
 #[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
 pub mod health;
+#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+mod items;
 #[cfg(feature = "kv")]
 pub mod kv;
 #[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]

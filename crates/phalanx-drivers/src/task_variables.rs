@@ -6,7 +6,8 @@ use phalanx_base::TraceParent;
 use phalanx_jobs::{JobClass, TaskContext};
 
 /// Adds environment variables for the task's trace context, job name, instance name, attempt number and
-/// fencing token, if the task has them. A value that the caller has set takes precedence.
+/// fencing token, if the task has them. A value that the caller has set takes precedence, except over
+/// the variables that name the task's reserved devices.
 pub(crate) fn add<C: JobClass>(cx: &TaskContext<C>, environment: &mut BTreeMap<String, String>) {
     let mut set = |name: &str, value: String| _ = environment.entry(name.to_owned()).or_insert(value);
     if let Some(trace) = cx.trace() {
@@ -21,4 +22,5 @@ pub(crate) fn add<C: JobClass>(cx: &TaskContext<C>, environment: &mut BTreeMap<S
     if let Some(token) = cx.fencing_token() {
         set("PHALANX_FENCING_TOKEN", token.to_string());
     }
+    environment.extend(cx.device_variables().iter().cloned());
 }

@@ -23,6 +23,7 @@ use crate::class::{CLASS_NAME_BYTES_MAX, JOB_CLASSES_MAX, JobClass};
 use crate::codec;
 use crate::context::{FromUser, Refusal, RequestContext, TaskContext, TaskShared, ToTask};
 use crate::handler::{EventContext, EventHandler, JobHandler, Kept};
+use crate::items::Launcher;
 use crate::outcome::{Outcome, Reason, TaskEnd, panic_text};
 use crate::pinned_input::Shelf;
 use crate::spans::EventScopes;
@@ -177,6 +178,7 @@ pub(crate) trait AnyJob: Send + Sync {
     /// handler panics.
     fn kept(&self) -> BoxFuture<'static, Vec<AnyKept>>;
     fn shelf(&self) -> Option<Arc<dyn Shelf>>;
+    fn launcher(&self) -> Option<Arc<dyn Launcher>>;
 }
 
 struct Job<C, H> {
@@ -290,6 +292,10 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
 
     fn shelf(&self) -> Option<Arc<dyn Shelf>> {
         self.handler.shelf()
+    }
+
+    fn launcher(&self) -> Option<Arc<dyn Launcher>> {
+        self.handler.launcher()
     }
 
     fn kept(&self) -> BoxFuture<'static, Vec<AnyKept>> {

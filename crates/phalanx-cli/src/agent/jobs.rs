@@ -164,6 +164,7 @@ fn process_policy(allowed: &crate::config::ProcessSettings) -> Result<drivers::p
     let mut policy = Policy::new(&allowed.logs, Supervisor::ThisProgram)
         .limits(limits)
         .programs_max(allowed.programs_max)
+        .item_bytes_max(allowed.item_bytes_max)
         .log_bytes_max(allowed.log_bytes_max, allowed.logs_bytes_max);
     for program in &allowed.programs {
         policy = policy.allow_program(program);
@@ -173,6 +174,9 @@ fn process_policy(allowed: &crate::config::ProcessSettings) -> Result<drivers::p
     }
     if allowed.keeps {
         policy = policy.allow_keeping();
+    }
+    if allowed.runs_uploads {
+        policy = policy.allow_running_uploads();
     }
     if allowed.no_new_privileges {
         policy = policy.no_new_privileges();

@@ -1,13 +1,16 @@
 //! The worker-side handler, which checks calls against the policy and sends them to the daemon.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bollard::Docker as Api;
+use bollard::models::ContainerCreateResponse;
 use bollard::query_parameters::{CreateContainerOptionsBuilder, StartContainerOptions};
 use phalanx_base::{Entropy, NodeId};
+use phalanx_jobs::items::Launcher;
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{JobHandler, ProgramExit, RequestContext, Signal, TaskContext};
 use tokio::runtime::Handle;
@@ -20,11 +23,12 @@ use super::control::{ContainerControl, Output, attach};
 use super::daemon::{connect, inspect, is_limit_discarded, is_not_found, log_driver, to_docker_error};
 use super::error::{DockerError, shortened};
 use super::health_check::{HealthChecker, fail, with_health_check};
+use super::items::ContainerLauncher;
 use super::monitor::{Ended, Monitor};
 use super::orphans::ContainerOwner;
 use super::policy::{Permit, Policy, PolicyError};
 use super::run::Run;
-use super::tasks::{Registered, Tasks};
+use super::tasks::Tasks;
 use super::{archive, create, exec, images, orphans};
 use crate::explain::explained;
 use crate::options::RunOptions;
@@ -32,7 +36,7 @@ use crate::output::OUT_OF_MEMORY;
 use crate::task_variables;
 
 /// The daemon's default stop signal, used if the image specifies none.
-const STOP_SIGNAL: &str = "SIGTERM";
+pub(super) const STOP_SIGNAL: &str = "SIGTERM";
 
 /// How long a starting worker waits for the daemon. A daemon that hangs or is still starting must not keep
 /// the worker from joining its cluster.
@@ -43,20 +47,21 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Containers {
     shared: Arc<Shared>,
     free: Semaphore,
+    launcher: Arc<ContainerLauncher>,
 }
 
 #[derive(Debug)]
-struct Shared {
-    policy: Policy,
-    owner: ContainerOwner,
+pub(super) struct Shared {
+    pub(super) policy: Policy,
+    pub(super) owner: ContainerOwner,
     /// The daemon client, set once the daemon has responded and orphans have been handled.
     api: OnceCell<Api>,
     /// The log driver used for size-limited container logs.
     log_driver: OnceCell<&'static str>,
-    tasks: Arc<Tasks>,
+    pub(super) tasks: Arc<Tasks>,
     next_number: AtomicU64,
     /// The runtime that removes the containers of dropped tasks.
-    runtime: Handle,
+    pub(super) runtime: Handle,
 }
 
 impl Containers {
@@ -108,7 +113,7 @@ impl Containers {
                 "the Docker daemon is slow to respond; starting the worker without waiting for it"
             );
         }
-        Ok(Self { shared, free })
+        Ok(Self { launcher: Arc::new(ContainerLauncher::new(shared.clone())), shared, free })
     }
 }
 
@@ -129,6 +134,10 @@ impl JobHandler<Docker> for Containers {
 
     fn tasks_max(&self) -> Option<usize> {
         Some(self.shared.policy.containers_max as usize)
+    }
+
+    fn launcher(&self) -> Option<Arc<dyn Launcher>> {
+        Some(self.launcher.clone())
     }
 
     async fn request(&self, _: RequestContext, request: Ask) -> Result<Answer, DockerError> {
@@ -177,7 +186,7 @@ impl Containers {
 }
 
 /// Fails if the daemon's warnings show that a requested limit would not be enforced.
-fn check_limits(warnings: &[String]) -> Result<(), DockerError> {
+pub(super) fn check_limits(warnings: &[String]) -> Result<(), DockerError> {
     for warning in warnings {
         if is_limit_discarded(warning) {
             return Err(DockerError::Invalid(format!(
@@ -219,7 +228,7 @@ async fn until_stopped<T>(
 impl Shared {
     /// Returns the daemon client. The first successful call connects and handles orphans, before any
     /// container is created.
-    async fn api(&self) -> Result<&Api, DockerError> {
+    pub(super) async fn api(&self) -> Result<&Api, DockerError> {
         let begin = async || {
             let api = connect(&self.policy.socket).await?;
             orphans::reconcile(&api, &self.owner, self.policy.on_orphans).await?;
@@ -232,9 +241,9 @@ impl Shared {
         self.tasks.container(task).ok_or(DockerError::NotRunning)
     }
 
-    fn register(&self, task: &TaskId, is_attached: bool) -> Registered {
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        self.tasks.register(task, format!("phalanx-{}-{number}", self.owner.boot), is_attached)
+    /// Returns a name for a new container.
+    pub(super) fn container_name(&self) -> String {
+        format!("phalanx-{}-{}", self.owner.boot, self.next_number.fetch_add(1, Ordering::Relaxed))
     }
 
     async fn run(self: &Arc<Self>, cx: &TaskContext<Docker>, mut run: Run) -> Result<Finished, DockerError> {
@@ -245,7 +254,7 @@ impl Shared {
         let checked = cx.blocking(move || shared.policy.check(&run).map(|permit| (run, permit))).await;
         let (run, permit) = checked.map_err(|error| DockerError::Invalid(error.to_string()))??;
         let address = run.probe_address(permit.address);
-        let registered = self.register(cx.id(), is_attached);
+        let registered = self.tasks.register(cx.id(), self.container_name(), is_attached);
         let api = self.api().await?;
         let removal = RemovalGuard::new(api, &registered.container, keeps, &self.runtime);
         let start = Box::pin(self.start(cx, api, &registered.container, run, permit));
@@ -298,16 +307,9 @@ impl Shared {
         if run.keep {
             self.check_kept(api).await?;
         }
-        images::ensure(cx, api, &self.policy, &permit.image, run.pull).await?;
+        images::ensure(Some(cx), api, &self.policy, &permit.image, run.pull).await?;
         let labels = self.owner.labels(&cx.id().to_string(), run.keep);
-        let log_driver = self.log_driver.get_or_try_init(|| log_driver(api)).await?;
-        let log = create::log_config(log_driver, self.policy.log_bytes_max);
-        let body = create::body(run, &permit, labels, log);
-        let options = CreateContainerOptionsBuilder::new().name(container).build();
-        let created = api.create_container(Some(options), body).await;
-        let created = created.map_err(|error| {
-            if is_not_found(&error) { not_found(&permit, error) } else { to_docker_error(error) }
-        })?;
+        let created = self.create(api, container, run, &permit, labels).await?;
         check_limits(&created.warnings)?;
         let id = created.id;
         let output = attach(api, container).await.map_err(to_docker_error)?;
@@ -320,6 +322,26 @@ impl Shared {
             stop_signal.filter(|signal| !signal.is_empty()).unwrap_or_else(|| STOP_SIGNAL.to_owned());
         let control = ContainerControl { api: api.clone(), container: container.to_owned(), stop_signal };
         Ok((id, control, output))
+    }
+
+    pub(super) async fn create(
+        &self,
+        api: &Api,
+        container: &str,
+        run: Run,
+        permit: &Permit,
+        labels: BTreeMap<String, String>,
+    ) -> Result<ContainerCreateResponse, DockerError> {
+        let log_driver = self.log_driver.get_or_try_init(|| log_driver(api)).await?;
+        let log = create::log_config(log_driver, self.policy.log_bytes_max);
+        let body = create::body(run, permit, labels, log);
+        let options = CreateContainerOptionsBuilder::new().name(container).build();
+        let created = api.create_container(Some(options), body).await;
+        created.map_err(
+            |error| {
+                if is_not_found(&error) { not_found(permit, error) } else { to_docker_error(error) }
+            },
+        )
     }
 
     async fn check_kept(&self, api: &Api) -> Result<(), DockerError> {
@@ -335,7 +357,7 @@ impl Shared {
         let image = self.policy.image(image)?;
         self.policy.pull()?;
         let api = self.api().await?;
-        images::pull(cx, api, &image).await?;
+        images::pull(Some(cx), api, &image).await?;
         let id = images::id(api, &image).await?;
         id.ok_or_else(|| DockerError::ImageNotFound(image.to_string()))
     }

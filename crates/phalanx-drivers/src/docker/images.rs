@@ -22,7 +22,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Pulls an image if the pull mode requires it.
 pub(super) async fn ensure(
-    cx: &TaskContext<Docker>,
+    cx: Option<&TaskContext<Docker>>,
     api: &Api,
     policy: &Policy,
     image: &Reference,
@@ -66,8 +66,12 @@ fn infos(image: &ImageSummary, policy: &Policy) -> Vec<ImageInfo> {
     allowed.collect()
 }
 
-/// Pulls an image and emits progress events.
-pub(super) async fn pull(cx: &TaskContext<Docker>, api: &Api, image: &Reference) -> Result<(), DockerError> {
+/// Pulls an image and emits progress events if a task pulls it.
+pub(super) async fn pull(
+    cx: Option<&TaskContext<Docker>>,
+    api: &Api,
+    image: &Reference,
+) -> Result<(), DockerError> {
     let version = match &image.version {
         Version::Tag(version) | Version::Digest(version) => version,
     };
@@ -80,7 +84,7 @@ pub(super) async fn pull(cx: &TaskContext<Docker>, api: &Api, image: &Reference)
         tokio::select! {
             biased;
             _ = ticks.tick(), if newest.is_some() => {
-                if let Some(progress) = newest.take() {
+                if let (Some(progress), Some(cx)) = (newest.take(), cx) {
                     cx.emit(Said::Pulling(progress)).await.map_err(|_| DockerError::ShuttingDown)?;
                 }
             }

@@ -25,6 +25,7 @@ mod glob;
 mod handler;
 mod health_check;
 mod images;
+mod items;
 mod limits;
 mod monitor;
 mod orphans;

@@ -24,6 +24,8 @@ struct Task {
 #[derive(Debug, Default)]
 struct State {
     running: BTreeMap<TaskId, Task>,
+    /// The container names of running batch items.
+    items: BTreeSet<String>,
     /// The backlogs of finished tasks, each with its size in bytes when the task ended.
     ended: VecDeque<(TaskId, Arc<Backlog>, usize)>,
     ended_bytes: usize,
@@ -46,6 +48,18 @@ impl Drop for Registered {
         // Wake any waiting reader, however the task ended.
         self.backlog.close(OutputState::Over);
         self.tasks.lock().end(&self.task);
+    }
+}
+
+/// A guard that keeps a batch item's container from being listed as an orphan.
+pub(super) struct RegisteredItem {
+    tasks: Arc<Tasks>,
+    pub(super) container: String,
+}
+
+impl Drop for RegisteredItem {
+    fn drop(&mut self) {
+        self.tasks.lock().items.remove(&self.container);
     }
 }
 
@@ -82,14 +96,20 @@ impl Tasks {
         Registered { tasks: self.clone(), task: task.clone(), container, backlog }
     }
 
+    pub(super) fn register_item(self: &Arc<Self>, container: String) -> RegisteredItem {
+        self.lock().items.insert(container.clone());
+        RegisteredItem { tasks: self.clone(), container }
+    }
+
     /// Returns the container name of a running task.
     pub(super) fn container(&self, task: &TaskId) -> Option<String> {
         self.lock().running.get(task).map(|task| task.container.clone())
     }
 
-    /// Returns the container names of all running tasks.
+    /// Returns the container names of all running tasks and batch items.
     pub(super) fn containers(&self) -> BTreeSet<String> {
-        self.lock().running.values().map(|task| task.container.clone()).collect()
+        let state = self.lock();
+        state.running.values().map(|task| &task.container).chain(&state.items).cloned().collect()
     }
 
     /// Returns the output backlog of a running or recently finished task.

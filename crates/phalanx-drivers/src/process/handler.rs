@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use phalanx_jobs::items::Launcher;
 use phalanx_jobs::wire::{Instance, OnDisconnect, TaskId};
 use phalanx_jobs::{BlockingPanicked, JobHandler, Kept, RequestContext, TaskContext};
 use tokio::sync::Semaphore;
@@ -20,6 +21,7 @@ use super::emitter::EventEmitter;
 use super::exit::{address_space_hint, end_reason};
 use super::flow::serve;
 use super::health_check::{Health, HealthChecker};
+use super::items::ProcessLauncher;
 use super::live::{LiveTask, Tasks};
 use super::log::{Limit, read_page};
 use super::monitor::{Monitor, ServeFuture};
@@ -48,6 +50,7 @@ const DATA_VARIABLE: &str = "PHALANX_DATA";
 pub struct Programs {
     shared: Arc<Shared>,
     free: Semaphore,
+    launcher: Arc<ProcessLauncher>,
 }
 
 #[derive(Debug)]
@@ -92,10 +95,8 @@ impl Programs {
             tracing::warn!(%error, "cannot modify the worker's own cgroup: set Delegate=yes in its systemd unit");
         }
         let free = Semaphore::new(policy.programs_max as usize);
-        Ok(Self {
-            shared: Arc::new(Shared { policy, tasks: Mutex::default(), has_warned: AtomicBool::default() }),
-            free,
-        })
+        let shared = Arc::new(Shared { policy, tasks: Mutex::default(), has_warned: AtomicBool::default() });
+        Ok(Self { launcher: Arc::new(ProcessLauncher::new(shared.policy.clone())), shared, free })
     }
 
     async fn run(&self, cx: &Arc<TaskContext<Process>>, mut run: Run) -> Result<Finished, ProcessError> {
@@ -174,6 +175,10 @@ impl JobHandler<Process> for Programs {
 
     fn tasks_max(&self) -> Option<usize> {
         Some(self.shared.policy.programs_max as usize)
+    }
+
+    fn launcher(&self) -> Option<Arc<dyn Launcher>> {
+        Some(self.launcher.clone())
     }
 
     async fn kept(&self) -> Vec<Kept<Process>> {
@@ -389,15 +394,7 @@ impl Shared {
     /// enforced.
     pub(super) fn plan_limits(&self, permit: &Permit, groups: &Cgroups) -> (Resources, InForce) {
         let limits = permit.limits;
-        let uid = self.policy.user.map_or(rustix::process::getuid().as_raw(), |(user, _)| user);
-        // The kernel does not apply the process limit to root.
-        let counts = uid != 0;
-        let resources = Resources {
-            memory_bytes: limits.memory_bytes.filter(|_| !groups.limits_memory),
-            processes: limits.processes.filter(|_| !groups.limits_processes && counts),
-            cpu_seconds: limits.cpu_seconds,
-            open_files: limits.open_files,
-        };
+        let resources = self.policy.rlimits(limits, groups);
         let means = |in_group: bool, in_resources: bool| match (in_group, in_resources) {
             (true, _) => Means::Cgroup,
             (false, true) => Means::Rlimit,

@@ -7,6 +7,7 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 
 use rustix::process::{
@@ -19,7 +20,7 @@ use super::{inheritance, orphans, task_dir, terminal};
 use crate::private;
 
 /// The exit code of a failed launch. The reason is written to the task's directory.
-const FAILED: i32 = 127;
+pub(super) const FAILED: i32 = 127;
 
 /// Runs the launcher and execs the program. Returns an exit code only on failure.
 pub(super) fn run() -> i32 {
@@ -57,10 +58,7 @@ fn prepare(launch: &Launch, groups: &[u32], supervisor: Option<Pid>) -> io::Resu
     if launch.has_terminal {
         terminal::take(launch.user).map_err(|error| with_context("cannot set up the terminal", &error))?;
     }
-    for join in &launch.cgroup_joins {
-        // Writing 0 moves the writing process.
-        fs::write(join, "0").map_err(|error| with_context("cannot join the cgroup", &error))?;
-    }
+    join_cgroups(&launch.cgroup_joins)?;
     let directory = launch.working_directory.display().to_string();
     std::env::set_current_dir(&launch.working_directory).map_err(|error| with_context(&directory, &error))?;
     // The worker checked the path earlier. Check the actual directory too, in case it changed.
@@ -78,19 +76,29 @@ fn prepare(launch: &Launch, groups: &[u32], supervisor: Option<Pid>) -> io::Resu
 
 /// Switches to another user. The kernel then clears the parent-death signal, so it is set again.
 fn become_user(user: u32, group: u32, groups: &[u32], supervisor: Option<Pid>) -> io::Result<()> {
-    // This process has one thread, so per-thread credentials apply to the whole process.
-    set_thread_groups(&groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
-    set_thread_gid(Gid::from_raw(group))?;
-    set_thread_uid(Uid::from_raw(user))?;
+    switch_user(user, group, groups)?;
     set_parent_process_death_signal(Some(Signal::KILL))?;
     if getppid() == supervisor { Ok(()) } else { Err(io::Error::other("the supervisor has exited")) }
 }
 
-fn with_context(context: &str, error: &io::Error) -> io::Error {
+/// Sets the credentials of the calling thread, which must be the only one of its process.
+pub(super) fn switch_user(user: u32, group: u32, groups: &[u32]) -> io::Result<()> {
+    set_thread_groups(&groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
+    set_thread_gid(Gid::from_raw(group))?;
+    Ok(set_thread_uid(Uid::from_raw(user))?)
+}
+
+pub(super) fn join_cgroups(procs_files: &[PathBuf]) -> io::Result<()> {
+    // Writing 0 moves the writing process.
+    let joined = procs_files.iter().try_for_each(|file| fs::write(file, "0"));
+    joined.map_err(|error| with_context("cannot join the cgroup", &error))
+}
+
+pub(super) fn with_context(context: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{context}: {error}"))
 }
 
-fn limit(resources: &Resources) -> io::Result<()> {
+pub(super) fn limit(resources: &Resources) -> io::Result<()> {
     let pairs = [
         (Resource::As, resources.memory_bytes),
         (Resource::Nproc, resources.processes),

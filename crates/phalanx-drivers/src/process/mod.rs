@@ -18,12 +18,14 @@ mod class;
 mod client;
 mod deadlines;
 mod emitter;
+mod entry;
 mod environment;
 mod exit;
 mod flow;
 mod handler;
 mod health_check;
 mod inheritance;
+mod items;
 mod launch;
 mod limits;
 mod live;
@@ -50,8 +52,9 @@ pub use class::{
     ProcessError, Run, STDIN_WRITES_MAX, Said, Stream, Tell, TerminalSize, WRITE_BYTES_MAX, WhenAgentEnds,
 };
 pub use client::{Program, ProgramError, follow, run, why_missing};
+pub use entry::supervise_if_asked;
 pub use environment::CODE as CODE_VARIABLES;
 pub use flow::{Output, OutputError};
 pub use handler::Programs;
 pub use policy::{Policy, PolicyError};
-pub use supervisor::{Supervisor, supervise_if_asked};
+pub use supervisor::Supervisor;

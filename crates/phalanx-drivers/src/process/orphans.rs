@@ -18,7 +18,7 @@ const SCANS_MAX: usize = 100;
 
 /// Returns the number that marks the processes of the task with this directory. It is an FNV-1a hash of the
 /// path, because later worker versions must compute the same number.
-fn mark_of(directory: &Path) -> u64 {
+pub(super) fn mark_of(directory: &Path) -> u64 {
     let bytes = directory.as_os_str().as_bytes().iter();
     let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)

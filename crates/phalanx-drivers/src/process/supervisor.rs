@@ -20,7 +20,7 @@ use super::deadlines::in_boot_time;
 use super::policy::{Policy, PolicyError};
 use super::protocol::{Deadlines, Report, Request, StartSpec, SupervisorStatus, encode, take};
 use super::record::Record;
-use super::{launch, supervision, task_dir};
+use super::task_dir;
 use crate::timeout::milliseconds;
 
 /// The path of the current process's executable, valid even if the file was replaced or removed.
@@ -28,45 +28,29 @@ pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// The first command-line argument of a process that is to run as a supervisor. The launcher gets `LAUNCH`
 /// instead.
-const SUPERVISE: &str = "--phalanx-supervise";
+pub(super) const SUPERVISE: &str = "--phalanx-supervise";
 pub(super) const LAUNCH: &str = "--phalanx-launch";
+
+/// The first command-line argument of the supervisor of batch items, and of the process that sets an item's
+/// rlimits.
+pub(super) const SUPERVISE_ITEMS: &str = "--phalanx-supervise-items";
+pub(super) const LIMIT: &str = "--phalanx-limit";
 
 /// The optional second command-line argument of a supervisor. It prevents the supervisor and its program from
 /// gaining privileges.
-const NO_NEW_PRIVILEGES: &str = "--no-new-privileges";
+pub(super) const NO_NEW_PRIVILEGES: &str = "--no-new-privileges";
 
-/// Whether this process has called [`supervise_if_asked`].
-static SUPERVISES: AtomicBool = AtomicBool::new(false);
-
-/// Enables the calling program to act as a supervisor. Call this first in `main`, before starting a runtime
-/// or any thread.
-///
-/// For each program that it runs, a worker starts another instance of its own executable with a special
-/// argument. In such an instance, this function runs the supervisor and never returns. Otherwise it returns
-/// immediately.
-pub fn supervise_if_asked() {
-    let code = match std::env::args_os().nth(1) {
-        Some(argument) if argument == SUPERVISE => {
-            let no_new_privileges =
-                std::env::args_os().nth(2).is_some_and(|second| second == NO_NEW_PRIVILEGES);
-            supervision::run(no_new_privileges)
-        }
-        Some(argument) if argument == LAUNCH => launch::run(),
-        _ => {
-            SUPERVISES.store(true, Ordering::Relaxed);
-            return;
-        }
-    };
-    std::process::exit(code);
-}
+/// Whether this process has called [`supervise_if_asked`](super::supervise_if_asked).
+pub(super) static SUPERVISES: AtomicBool = AtomicBool::new(false);
 
 /// The executable that supervises programs on behalf of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Supervisor {
-    /// The worker's own executable, which must call [`supervise_if_asked`] first in `main`.
+    /// The worker's own executable, which must call [`supervise_if_asked`](super::supervise_if_asked) first
+    /// in `main`.
     ThisProgram,
-    /// The absolute path of another executable that calls [`supervise_if_asked`], such as this crate's
-    /// `phalanx-supervise`.
+    /// The absolute path of another executable that calls [`supervise_if_asked`](super::supervise_if_asked),
+    /// such as this crate's `phalanx-supervise`.
     Program(PathBuf),
 }
 
@@ -80,7 +64,7 @@ impl Supervisor {
         }
     }
 
-    fn program(&self) -> &Path {
+    pub(super) fn program(&self) -> &Path {
         match self {
             Self::ThisProgram => Path::new(OWN_PROGRAM),
             Self::Program(path) => path,

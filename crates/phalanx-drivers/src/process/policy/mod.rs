@@ -4,17 +4,20 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::cgroup::Cgroups;
 use super::class::{
     ARGUMENT_BYTES_MAX, ARGUMENTS_BYTES_MAX, ARGUMENTS_MAX, Limits, ProcessError, Run, WhenAgentEnds,
 };
 use super::environment::injects_code;
 use super::log::LOG_BYTES_MIN;
 use super::parent::ParentCgroup;
+use super::protocol::Resources;
 use super::supervisor::Supervisor;
+use crate::items::ITEM_BYTES_MAX;
 use crate::private;
 
 /// The directories searched for programs that are allowed by bare name.
-const SEARCH: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/bin", "/usr/sbin"];
+pub(super) const SEARCH: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/bin", "/usr/sbin"];
 
 /// The mount point of the cgroup file system.
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
@@ -50,6 +53,8 @@ pub struct Policy {
     pub(super) event_bytes_per_second_max: u64,
     pub(super) output_bytes_per_second_max: u64,
     pub(super) keeps: bool,
+    runs_uploads: bool,
+    pub(super) item_bytes_max: u64,
     pub(super) user: Option<(u32, u32)>,
     pub(super) user_groups: Vec<u32>,
     pub(super) no_new_privileges: bool,
@@ -136,6 +141,8 @@ impl Policy {
             event_bytes_per_second_max: EVENT_BYTES_PER_SECOND,
             output_bytes_per_second_max: OUTPUT_BYTES_PER_SECOND,
             keeps: false,
+            runs_uploads: false,
+            item_bytes_max: ITEM_BYTES_MAX,
             user: None,
             user_groups: Vec::new(),
             no_new_privileges: false,
@@ -212,6 +219,20 @@ impl Policy {
     #[must_use]
     pub fn allow_keeping(mut self) -> Self {
         self.keeps = true;
+        self
+    }
+
+    /// Allows a batch to execute a file that it has uploaded, and thus any program. Denied by default.
+    #[must_use]
+    pub fn allow_running_uploads(mut self) -> Self {
+        self.runs_uploads = true;
+        self
+    }
+
+    /// Sets how many bytes the directory and the output of one batch item may use. Default: 64 GiB.
+    #[must_use]
+    pub fn item_bytes_max(mut self, bytes: u64) -> Self {
+        self.item_bytes_max = bytes;
         self
     }
 
@@ -302,18 +323,44 @@ impl Policy {
         parent.map(Some).ok_or_else(|| PolicyError::Cgroup(path.clone()))
     }
 
+    /// Returns the rlimits for those of `limits` that the cgroups do not enforce.
+    pub(super) fn rlimits(&self, limits: Limits, groups: &Cgroups) -> Resources {
+        let uid = self.user.map_or(rustix::process::getuid().as_raw(), |(user, _)| user);
+        // The kernel does not apply the process limit to root.
+        let counts = uid != 0;
+        Resources {
+            memory_bytes: limits.memory_bytes.filter(|_| !groups.limits_memory),
+            processes: limits.processes.filter(|_| !groups.limits_processes && counts),
+            cpu_seconds: limits.cpu_seconds,
+            open_files: limits.open_files,
+        }
+    }
+
     pub(super) fn roots(&self) -> &[PathBuf] {
         &self.roots
     }
 
     /// Checks a run against the policy. Blocks on file system access.
     pub(super) fn check(&self, run: &Run) -> Result<Permit, ProcessError> {
+        self.check_program(run, None)
+    }
+
+    /// Checks a run whose program is the uploaded file `upload`, if any.
+    pub(super) fn check_program(&self, run: &Run, upload: Option<PathBuf>) -> Result<Permit, ProcessError> {
         check_strings(run)?;
         if run.when_agent_ends == WhenAgentEnds::Keep && !self.keeps {
             return Err(ProcessError::KeepNotAllowed);
         }
-        let not_allowed = || ProcessError::ProgramNotAllowed(run.program.clone());
-        let named = self.programs.get(&run.program).ok_or_else(not_allowed)?;
+        let named = &run.program;
+        if upload.is_some() && !self.runs_uploads {
+            return Err(ProcessError::Invalid(format!(
+                "the worker's policy does not allow executing the upload {named:?}: pass it to an allowed \
+                 program, or allow it (`run-uploads` in the agent's configuration)"
+            )));
+        }
+        if upload.is_none() && !self.programs.contains(named) {
+            return Err(ProcessError::ProgramNotAllowed(named.clone()));
+        }
         let is_refused = |name: &&String| injects_code(name) && !self.environment.contains(*name);
         if let Some(name) = run.environment.keys().find(is_refused) {
             return Err(ProcessError::Invalid(format!(
@@ -321,7 +368,7 @@ impl Policy {
                  it in the worker's policy (`environment-allowed` in the agent's configuration)"
             )));
         }
-        let program = find(named).ok_or_else(|| {
+        let program = upload.or_else(|| find(named)).ok_or_else(|| {
             ProcessError::CannotStart(format!("{named:?} was not found on the worker's machine"))
         })?;
         let directory_not_allowed = || ProcessError::FolderNotAllowed(run.folder.clone().unwrap_or_default());

@@ -1,0 +1,151 @@
+//! Copies an item's files through the Docker API, so that its container needs no access to the host.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use bollard::Docker as Api;
+use bollard::query_parameters::{DownloadFromContainerOptionsBuilder, UploadToContainerOptionsBuilder};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use phalanx_jobs::items::{ChunkStore, ItemFailure, ItemRun, NamedFile};
+
+use super::tar;
+use crate::docker::daemon::{is_not_found, to_docker_error};
+use crate::items::{FileQuota, Invocation, Spool, Template, disk_failure};
+
+/// The attempt's directory in the container.
+pub(super) const DIRECTORY: &str = "/phalanx";
+
+/// How long the daemon may take to copy an item's files.
+const COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3_600);
+
+enum Part {
+    Bytes(Bytes),
+    Spooled(Arc<Spool>, Range<u64>),
+}
+
+/// An archive of an attempt's directory. Everything in it is writable for all, because the image chooses the
+/// user.
+#[derive(Default)]
+pub(super) struct Archive {
+    parts: VecDeque<Part>,
+    directories: BTreeSet<Vec<u8>>,
+}
+
+impl Archive {
+    /// Fetches the uploads and the input file into `spools`.
+    pub(super) async fn fetch(
+        template: &Template,
+        invocation: &Invocation,
+        run: &ItemRun,
+        spools: &Path,
+    ) -> Result<Self, ItemFailure> {
+        let mut archive = Self::default();
+        for path in [&b"in"[..], b"out"].into_iter().chain(invocation.directories.iter().map(Vec::as_slice)) {
+            archive.add_parents(&[path, b"/"].concat());
+        }
+        let (spool, ranges) = template.uploads(&*run.store, spools).await?;
+        for (upload, range) in template.command.uploads.iter().zip(ranges) {
+            archive.add(
+                &upload.path,
+                if upload.is_executable { 0o777 } else { 0o666 },
+                spool.clone(),
+                range.clone(),
+            );
+        }
+        if let (Some(path), Some(content)) = (&invocation.input, &run.item.file) {
+            let mut spool = Spool::default();
+            let range = spool.fetch(content, &*run.store, spools).await?;
+            archive.add(path, 0o666, Arc::new(spool), range);
+        }
+        archive.parts.push_back(Part::Bytes(tar::END.into()));
+        Ok(archive)
+    }
+
+    /// Adds the directories above `path`, and returns its name in the archive.
+    fn add_parents(&mut self, path: &[u8]) -> Vec<u8> {
+        let path = [&DIRECTORY.as_bytes()[1..], b"/", path].concat();
+        for slash in (0..path.len()).filter(|at| path[*at] == b'/') {
+            if self.directories.insert(path[..slash].to_vec()) {
+                self.parts
+                    .push_back(Part::Bytes(tar::header(&path[..=slash], tar::DIRECTORY, 0o777, 0).into()));
+            }
+        }
+        path
+    }
+
+    fn add(&mut self, path: &[u8], mode: u32, spool: Arc<Spool>, range: Range<u64>) {
+        let (path, len) = (self.add_parents(path), range.end - range.start);
+        let header = Part::Bytes(tar::header(&path, tar::FILE, mode, len).into());
+        self.parts.extend([header, Part::Spooled(spool, range), Part::Bytes(tar::padding(len).into())]);
+    }
+
+    fn into_stream(self) -> impl Stream<Item = Result<Bytes, ItemFailure>> {
+        stream::try_unfold(self.parts, |mut parts| async move {
+            loop {
+                match parts.pop_front() {
+                    None => return Ok(None),
+                    Some(Part::Bytes(bytes)) if bytes.is_empty() => {}
+                    Some(Part::Bytes(bytes)) => return Ok(Some((bytes, parts))),
+                    Some(Part::Spooled(spool, mut range)) => {
+                        if let Some(piece) = spool.read(&mut range).await? {
+                            parts.push_front(Part::Spooled(spool, range));
+                            return Ok(Some((piece, parts)));
+                        }
+                    }
+                }
+            }
+        })
+    }
+
+    pub(super) async fn copy_into(self, api: &Api, container: &str) -> Result<(), ItemFailure> {
+        let body = bollard::body_try_stream(
+            self.into_stream().map_err(|failure| std::io::Error::other(failure.message)),
+        );
+        let options = UploadToContainerOptionsBuilder::new().path("/").build();
+        let copied =
+            api.clone().with_timeout(COPY_TIMEOUT).upload_to_container(container, Some(options), body).await;
+        copied.map_err(|error| disk_failure(to_docker_error(error)))
+    }
+}
+
+/// Stores the regular files below `out/` of a container that has exited.
+pub(super) async fn collect(
+    api: &Api,
+    container: &str,
+    store: &dyn ChunkStore,
+    spools: &Path,
+    bytes_max: u64,
+) -> Result<Vec<NamedFile>, ItemFailure> {
+    let options = DownloadFromContainerOptionsBuilder::new().path(&format!("{DIRECTORY}/out")).build();
+    // An item that has removed `out/` has no files, unless the container itself is gone.
+    let source = match api.download_from_container(container, Some(options)).boxed().into_future().await {
+        (Some(Err(error)), _)
+            if is_not_found(&error) && crate::docker::daemon::inspect(api, container).await.is_ok() =>
+        {
+            return Ok(Vec::new());
+        }
+        (first, rest) => {
+            stream::iter(first).chain(rest).map_err(|error| disk_failure(to_docker_error(error)))
+        }
+    };
+    let (mut reader, mut files) = (tar::Reader::new(source.boxed()), FileQuota::new(bytes_max));
+    let (mut spool, mut ranges) = (Spool::default(), BTreeMap::<Vec<u8>, Range<u64>>::new());
+    while let Some(entry) = reader.next().await? {
+        let range = match entry.kind {
+            tar::FILE => Some(spool.len()..spool.len().saturating_add(entry.len)),
+            tar::HARD_LINK => ranges.get(&entry.link).cloned(),
+            _ => None,
+        };
+        let (Some(range), Some(path)) = (range, entry.path.strip_prefix(b"out/")) else { continue };
+        files.add(path, entry.mode, range.end - range.start, range.clone())?;
+        while let Some(piece) = reader.read().await? {
+            spool.write(&piece, spools).await?;
+        }
+        ranges.insert(entry.path, range);
+    }
+    let spool = Arc::new(spool);
+    files.store(store, move |_, range| std::future::ready(Ok((spool.clone(), range)))).await
+}

@@ -1,0 +1,214 @@
+//! Runs each batch item in its own container.
+
+mod files;
+mod tar;
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bollard::container::LogOutput;
+use bollard::errors::Error;
+use bollard::query_parameters::StartContainerOptions;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use phalanx_jobs::items::{BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher};
+use tokio::time::{sleep, timeout};
+
+use self::files::{Archive, DIRECTORY};
+use super::cleanup::RemovalGuard;
+use super::control::{ContainerControl, Output, attach};
+use super::daemon::to_docker_error;
+use super::error::DockerError;
+use super::handler::{STOP_SIGNAL, Shared};
+use super::images;
+use super::policy::Permit;
+use super::run::Run;
+use crate::items::{Capture, GRACE, ITEM_BYTES_MAX, Invocation, Template, not_started};
+use crate::output::Stream;
+
+/// The smallest memory limit that the daemon accepts.
+const MEMORY_BYTES_MIN: u64 = 6 << 20;
+
+/// The [`Launcher`] of the Docker class.
+#[derive(Debug)]
+pub(super) struct ContainerLauncher {
+    shared: Arc<Shared>,
+    templates: Mutex<BTreeMap<BatchId, Arc<Template>>>,
+    /// The directory for uploads and output that do not fit in memory.
+    spools: Arc<Path>,
+}
+
+fn decode(template: &[u8]) -> Result<Template, String> {
+    let template = Template::decode(template, ITEM_BYTES_MAX)?;
+    match template.command.image.is_some() && template.command.pool.is_none() {
+        true => Ok(template),
+        false => Err("a batch of the class `docker` needs an image, and cannot use a pool".to_owned()),
+    }
+}
+
+fn interrupted(error: Error) -> ItemFailure {
+    ItemFailure::new(Cause::Aborted, &to_docker_error(error).to_string())
+}
+
+impl ContainerLauncher {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, templates: Mutex::default(), spools: std::env::temp_dir().into() }
+    }
+
+    fn templates(&self) -> MutexGuard<'_, BTreeMap<BatchId, Arc<Template>>> {
+        self.templates.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn template(&self, run: &ItemRun) -> Result<Arc<Template>, String> {
+        let mut templates = self.templates();
+        if let Some(template) = templates.get(&run.batch) {
+            return Ok(template.clone());
+        }
+        Ok(templates.entry(run.batch).or_insert(Arc::new(decode(&run.template)?)).clone())
+    }
+
+    /// Describes an invocation as a container task would, and checks it against the policy.
+    fn permit(&self, template: &Template, invocation: &Invocation) -> Result<(Run, Permit), DockerError> {
+        let text = |bytes: &Vec<u8>| {
+            let invalid =
+                |_| DockerError::Invalid("the Docker API accepts only arguments in UTF-8".to_owned());
+            String::from_utf8(bytes.clone()).map_err(invalid)
+        };
+        let command = &template.command;
+        let mut run = Run::new(command.image.as_deref().unwrap_or_default());
+        run.folder = Some(command.directory.as_deref().unwrap_or(DIRECTORY).to_owned());
+        if !invocation.words.is_empty() {
+            run.command = Some(invocation.words.iter().map(text).collect::<Result<_, _>>()?);
+        }
+        for (name, value) in &invocation.environment {
+            run.environment.insert(name.clone(), text(value)?);
+        }
+        self.shared.policy.check(&run).map(|permit| (run, permit))
+    }
+
+    async fn attempt(&self, item: &ItemRun) -> Result<ItemEnd, ItemFailure> {
+        let (shared, template) = (&self.shared, self.template(item).map_err(not_started)?);
+        let invocation = template.expand(item, DIRECTORY.as_bytes())?;
+        let (run, mut permit) = self.permit(&template, &invocation).map_err(not_started)?;
+        let requires_memory_limit = permit.limits.memory_bytes.is_some();
+        let need = item
+            .needs
+            .get("memory")
+            .filter(|bytes| *bytes > 0.0)
+            .map(|bytes| MEMORY_BYTES_MIN.max(bytes as u64));
+        permit.limits.memory_bytes = permit.limits.memory_bytes.into_iter().chain(need).min();
+        let api = shared.api().await.map_err(not_started)?;
+        images::ensure(None, api, &shared.policy, &permit.image, run.pull).await.map_err(not_started)?;
+        let archive = Archive::fetch(&template, &invocation, item, &self.spools).await?;
+
+        let registered = shared.tasks.register_item(shared.container_name());
+        let container = &registered.container;
+        let removal = RemovalGuard::new(api, container, false, &shared.runtime);
+        let labels = shared.owner.labels(&format!("batch {} item {}", item.batch, item.index + 1), false);
+        let mut created =
+            Box::pin(shared.create(api, container, run, &permit, labels)).await.map_err(not_started)?;
+        // A need is a limit only where the daemon can enforce one.
+        created.warnings.retain(|warning| requires_memory_limit || !warning.contains("memory limit"));
+        super::handler::check_limits(&created.warnings).map_err(not_started)?;
+        archive.copy_into(api, container).await?;
+        let failed = |error| not_started(to_docker_error(error));
+        let output = attach(api, container).await.map_err(failed)?;
+        api.start_container(container, None::<StartContainerOptions>).await.map_err(failed)?;
+
+        let control = ContainerControl {
+            api: api.clone(),
+            container: container.clone(),
+            stop_signal: STOP_SIGNAL.into(),
+        };
+        let mut capture = Capture::new(self.spools.clone(), invocation.stdout_file, ITEM_BYTES_MAX);
+        let files = match Box::pin(watch(&control, output, &mut capture, item.timeout)).await {
+            Ok(()) => {
+                Box::pin(files::collect(api, container, &*item.store, &self.spools, ITEM_BYTES_MAX)).await
+            }
+            Err(failure) => Err(failure),
+        };
+        removal.remove_exited().await;
+        capture.finish(files, &*item.store).await
+    }
+}
+
+/// Collects a container's output until it has exited or must be removed.
+async fn watch(
+    control: &ContainerControl,
+    output: Output,
+    capture: &mut Capture,
+    limit: Option<Duration>,
+) -> Result<(), ItemFailure> {
+    {
+        let mut ending = pin!(async { tokio::try_join!(read(output, capture), exited(control)) });
+        let expiry = async {
+            match limit {
+                Some(limit) => sleep(limit).await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = &mut ending => ended?,
+            () = expiry => {
+                let _ = control.kill(&control.stop_signal).await;
+                let _ = timeout(GRACE, ending).await;
+                return Err(ItemFailure::timeout(limit.unwrap_or_default()));
+            }
+        };
+    }
+    let state = control.state().await.map_err(interrupted)?;
+    match state.exit_code.filter(|_| state.running != Some(true)) {
+        Some(0) => Ok(()),
+        Some(_) if state.oom_killed == Some(true) => Err(capture.failure(Cause::OutOfMemory)),
+        Some(code) => Err(capture.failure(Cause::Exit(code as i32))),
+        None => {
+            Err(ItemFailure::new(Cause::Aborted, "the Docker daemon did not report the container's exit"))
+        }
+    }
+}
+
+async fn read(mut output: Output, capture: &mut Capture) -> Result<(), ItemFailure> {
+    while let Some(piece) = output.next().await {
+        match piece.map_err(interrupted)? {
+            LogOutput::StdErr { message } => capture.write(Stream::Stderr, &message).await?,
+            piece => capture.write(Stream::Stdout, &piece.into_bytes()).await?,
+        }
+    }
+    Ok(())
+}
+
+/// Waits for the container's exit. Fails if the daemon is lost, because output may then be missing.
+async fn exited(control: &ContainerControl) -> Result<(), ItemFailure> {
+    loop {
+        match control.exit().next().await {
+            Some(Err(Error::RequestTimeoutError)) => {}
+            Some(Ok(_) | Err(Error::DockerContainerWaitError { .. })) | None => return Ok(()),
+            Some(Err(error)) => return Err(interrupted(error)),
+        }
+    }
+}
+
+impl Launcher for ContainerLauncher {
+    fn check(&self, template: &Bytes) -> Result<(), String> {
+        let template = decode(template)?;
+        self.permit(&template, &template.sample()).map(drop).map_err(|error| error.to_string())
+    }
+
+    fn items_max(&self) -> Option<usize> {
+        Some(self.shared.policy.containers_max as usize)
+    }
+
+    fn run(self: Arc<Self>, run: ItemRun) -> BoxFuture<'static, ItemEnd> {
+        Box::pin(async move { Box::pin(self.attempt(&run)).await.unwrap_or_else(ItemEnd::from) })
+    }
+
+    fn release(&self, batch: BatchId) {
+        self.templates().remove(&batch);
+    }
+}

@@ -1,0 +1,177 @@
+//! Collects the output and the files of an attempt within their limits, and builds its result.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use phalanx_jobs::items::{Cause, ChunkStore, Content, INLINE_BYTES_MAX, ItemEnd, ItemFailure, NamedFile};
+
+use super::{Spool, last_line};
+use crate::output::Stream;
+
+/// The size limits of standard output, unless it goes to a file, and of standard error.
+const STDOUT_BYTES_MAX: u64 = 1 << 30;
+const STDERR_BYTES_MAX: u64 = 256 << 20;
+
+/// How much of each stream is kept after an item has exceeded a limit.
+const EXCERPT_BYTES: u64 = 64 << 10;
+
+/// How much of the end of standard error is searched for the last line.
+const TAIL_BYTES: usize = 2 << 10;
+
+/// The limits on the number of files, the sum of their paths and the sum of their inline contents. Together
+/// they keep a result below `END_BYTES_MAX`.
+const FILES_MAX: usize = 1_000;
+const PATHS_BYTES_MAX: usize = 64 << 10;
+const INLINE_FILES_MAX: usize = 8;
+
+/// The number of an item's files that are stored at once.
+const STORES_MAX: usize = 8;
+
+/// The standard output and standard error of an attempt. They are stored only after the attempt has ended, so
+/// that an unreachable scheduler never blocks the program.
+pub(crate) struct Capture {
+    directory: Arc<Path>,
+    stdout: Spool,
+    stderr: Spool,
+    stdout_file: Option<Bytes>,
+    tail: Vec<u8>,
+    bytes_max: u64,
+}
+
+impl Capture {
+    pub(crate) fn new(directory: Arc<Path>, stdout_file: Option<Bytes>, bytes_max: u64) -> Self {
+        Self {
+            directory,
+            stdout: Spool::default(),
+            stderr: Spool::default(),
+            stdout_file,
+            tail: Vec::new(),
+            bytes_max,
+        }
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.stdout.len() + self.stderr.len()
+    }
+
+    pub(crate) async fn write(&mut self, stream: Stream, bytes: &[u8]) -> Result<(), ItemFailure> {
+        let remaining = self.bytes_max.saturating_sub(self.len());
+        let (spool, name, limit) = match stream {
+            Stream::Stdout if self.stdout_file.is_some() => (&mut self.stdout, "output", u64::MAX),
+            Stream::Stdout => (&mut self.stdout, "output", STDOUT_BYTES_MAX),
+            Stream::Stderr => {
+                self.tail.extend_from_slice(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);
+                self.tail.drain(..self.tail.len().saturating_sub(TAIL_BYTES));
+                (&mut self.stderr, "error", STDERR_BYTES_MAX)
+            }
+        };
+        let limit = limit.min(spool.len() + remaining);
+        if spool.len() + bytes.len() as u64 > limit {
+            let message = format!("standard {name} exceeded {limit} bytes: write less, or write to a file");
+            return Err(ItemFailure::new(Cause::OutputLimit, &message));
+        }
+        spool.write(bytes, &self.directory).await
+    }
+
+    /// Returns a failure whose message is the last line of standard error.
+    pub(crate) fn failure(&self, cause: Cause) -> ItemFailure {
+        ItemFailure::new(cause, &last_line(&self.tail))
+    }
+
+    /// Stores the streams, and returns the result of an attempt that has failed or has produced these files.
+    pub(crate) async fn finish(
+        self,
+        outcome: Result<Vec<NamedFile>, ItemFailure>,
+        store: &dyn ChunkStore,
+    ) -> Result<ItemEnd, ItemFailure> {
+        let mut end = outcome.map_or_else(ItemEnd::from, |files| ItemEnd { files, ..ItemEnd::default() });
+        let is_excessive = end
+            .failure
+            .as_ref()
+            .is_some_and(|failure| matches!(failure.cause, Cause::OutputLimit | Cause::Storage));
+        let kept = if is_excessive { EXCERPT_BYTES } else { u64::MAX };
+        end.output = self.stdout.store(0..self.stdout.len().min(kept), store).await?;
+        end.log = self.stderr.store(self.stderr.len().saturating_sub(kept)..self.stderr.len(), store).await?;
+        if let Some(path) = self.stdout_file.filter(|_| end.failure.is_none()) {
+            end.files.retain(|file| file.path != path);
+            end.files.push(NamedFile {
+                path,
+                is_executable: false,
+                content: std::mem::take(&mut end.output),
+            });
+        }
+        Ok(end)
+    }
+}
+
+/// The list of an attempt's output files. `T` locates a file's bytes.
+pub(crate) struct FileQuota<T> {
+    files: Vec<(Bytes, bool, T)>,
+    paths_bytes: usize,
+    bytes: u64,
+    bytes_max: u64,
+}
+
+impl<T> FileQuota<T> {
+    pub(crate) fn new(bytes_max: u64) -> Self {
+        Self { files: Vec::new(), paths_bytes: 0, bytes: 0, bytes_max }
+    }
+
+    pub(crate) fn add(&mut self, path: &[u8], mode: u32, len: u64, location: T) -> Result<(), ItemFailure> {
+        self.paths_bytes += path.len();
+        self.bytes = self.bytes.saturating_add(len);
+        let excess = if self.files.len() == FILES_MAX {
+            format!("out/ has more than {FILES_MAX} files: pack them into an archive")
+        } else if self.paths_bytes > PATHS_BYTES_MAX {
+            format!(
+                "the paths in out/ total more than {PATHS_BYTES_MAX} bytes: pack the files into an archive"
+            )
+        } else if self.bytes > self.bytes_max {
+            format!("the files in out/ total more than {} bytes: split the item", self.bytes_max)
+        } else {
+            self.files.push((Bytes::copy_from_slice(path), mode & 0o100 != 0, location));
+            return Ok(());
+        };
+        Err(ItemFailure::new(Cause::OutputLimit, &excess))
+    }
+
+    /// Stores the files, ordered by path. `open` returns the bytes of each.
+    pub(crate) async fn store<F>(
+        mut self,
+        store: &dyn ChunkStore,
+        open: impl Fn(Bytes, T) -> F,
+    ) -> Result<Vec<NamedFile>, ItemFailure>
+    where
+        F: Future<Output = Result<(Arc<Spool>, Range<u64>), ItemFailure>>,
+    {
+        self.files.sort_by(|one, other| one.0.cmp(&other.0));
+        let (mut stores, mut inline_bytes) = (Vec::new(), 0);
+        for (path, is_executable, location) in self.files {
+            let opening = open(path.clone(), location);
+            stores.push(async move {
+                let (spool, range) = opening.await?;
+                Ok::<_, ItemFailure>(NamedFile {
+                    path,
+                    is_executable,
+                    content: spool.store(range, store).await?,
+                })
+            });
+        }
+        let mut files: Vec<NamedFile> = stream::iter(stores).buffered(STORES_MAX).try_collect().await?;
+        let mut puts = Vec::new();
+        for file in &mut files {
+            let Content::Inline(bytes) = &file.content else { continue };
+            inline_bytes += bytes.len();
+            // Bytes that are no longer than their hash would not shrink the result.
+            if inline_bytes > INLINE_FILES_MAX * INLINE_BYTES_MAX && bytes.len() > blake3::OUT_LEN {
+                puts.push(store.put(bytes.clone()));
+                file.content = Content::Stored { len: bytes.len() as u64, hash: blake3::hash(bytes).into() };
+            }
+        }
+        stream::iter(puts).buffer_unordered(STORES_MAX).try_collect::<()>().await?;
+        Ok(files)
+    }
+}

@@ -1,0 +1,99 @@
+//! A byte buffer that overflows into a file without a name, so that it vanishes even if the worker is killed.
+
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ContentWriter, ItemFailure};
+
+use super::{blocking, disk_failure, unused_name};
+
+/// Bytes in a file, followed by less than a chunk in memory.
+#[derive(Debug, Default)]
+pub(crate) struct Spool {
+    file: Option<Arc<File>>,
+    file_len: u64,
+    buffer: Vec<u8>,
+}
+
+impl Spool {
+    /// Wraps the first `file_len` bytes of an existing file.
+    #[cfg(all(feature = "process", target_os = "linux"))]
+    pub(crate) fn from_file(file: File, file_len: u64) -> Self {
+        Self { file: Some(Arc::new(file)), file_len, buffer: Vec::new() }
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.file_len + self.buffer.len() as u64
+    }
+
+    /// Appends bytes. The file is created in `directory`.
+    pub(crate) async fn write(&mut self, bytes: &[u8], directory: &Path) -> Result<(), ItemFailure> {
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() < CHUNK_BYTES {
+            return Ok(());
+        }
+        let file = match &self.file {
+            Some(file) => file.clone(),
+            None => self.file.insert(Arc::new(unnamed_file(directory).map_err(disk_failure)?)).clone(),
+        };
+        let (buffer, offset) = (std::mem::take(&mut self.buffer), self.file_len);
+        self.file_len +=
+            blocking(move || file.write_all_at(&buffer, offset).map(|()| buffer.len() as u64)).await?;
+        Ok(())
+    }
+
+    /// Appends `content`, and returns its range.
+    pub(crate) async fn fetch(
+        &mut self,
+        content: &Content,
+        store: &dyn ChunkStore,
+        directory: &Path,
+    ) -> Result<Range<u64>, ItemFailure> {
+        let (start, mut pieces) = (self.len(), content.stream(store));
+        while let Some(piece) = pieces.try_next().await? {
+            self.write(&piece, directory).await?;
+        }
+        Ok(start..self.len())
+    }
+
+    /// Returns the first piece of `range` and removes it from the range, or `None` if the range is empty.
+    pub(crate) async fn read(&self, range: &mut Range<u64>) -> Result<Option<Bytes>, ItemFailure> {
+        let Range { start, end } = *range;
+        let piece = match self.file.clone() {
+            _ if start >= end => return Ok(None),
+            Some(file) if start < self.file_len => {
+                let mut piece = vec![0; (end.min(self.file_len) - start).min(CHUNK_BYTES as u64) as usize];
+                blocking(move || file.read_exact_at(&mut piece, start).map(|()| piece)).await?
+            }
+            _ => self.buffer[(start - self.file_len) as usize..(end - self.file_len) as usize].to_vec(),
+        };
+        range.start += piece.len() as u64;
+        Ok(Some(piece.into()))
+    }
+
+    /// Copies `range` to `store`.
+    pub(crate) async fn store(
+        &self,
+        mut range: Range<u64>,
+        store: &dyn ChunkStore,
+    ) -> Result<Content, ItemFailure> {
+        let mut writer = ContentWriter::new(store);
+        while let Some(piece) = self.read(&mut range).await? {
+            writer.write(&piece).await?;
+        }
+        Ok(writer.finish().await?)
+    }
+}
+
+fn unnamed_file(directory: &Path) -> io::Result<File> {
+    let path = directory.join(unused_name(directory, "phalanx-spool"));
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    fs::remove_file(path)?;
+    Ok(file)
+}

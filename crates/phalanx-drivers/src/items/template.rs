@@ -1,0 +1,154 @@
+//! Validates a batch's command template, expands it for an item, and caches its uploads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use phalanx_jobs::items::{ChunkStore, Command, Item, ItemFailure, ItemRun, Piece, Word};
+use tokio::sync::OnceCell;
+
+use super::{Spool, not_started};
+
+/// The limits on the length of a path and of each of its components, as on Linux.
+const PATH_BYTES_MAX: usize = 4_095;
+const NAME_BYTES_MAX: usize = 255;
+
+/// A valid command template.
+#[derive(Debug)]
+pub(crate) struct Template {
+    pub(crate) command: Command,
+    bytes_max: u64,
+    uploads: OnceCell<(Arc<Spool>, Vec<Range<u64>>)>,
+}
+
+/// A template after substitution. Paths are valid, and relative to the attempt's directory.
+#[derive(Debug, Default)]
+pub(crate) struct Invocation {
+    pub(crate) words: Vec<Vec<u8>>,
+    pub(crate) environment: BTreeMap<String, Vec<u8>>,
+    /// The path of the input file.
+    pub(crate) input: Option<Vec<u8>>,
+    /// The directories below `out/` that the placeholders refer to.
+    pub(crate) directories: BTreeSet<Vec<u8>>,
+    /// The name of the collected file that holds the standard output.
+    pub(crate) stdout_file: Option<Bytes>,
+}
+
+impl Template {
+    /// Decodes a template. The uploads and the input file may each have `bytes_max` bytes.
+    pub(crate) fn decode(template: &[u8], bytes_max: u64) -> Result<Self, String> {
+        let command: Command = postcard::from_bytes(template).map_err(
+            |_| "cannot decode the batch's command: submit a command, with a client of this version",
+        )?;
+        let mut paths = BTreeSet::new();
+        for upload in &command.uploads {
+            let path = valid(&upload.path)?;
+            let is_reserved = matches!(path.split(|byte| *byte == b'/').next(), Some(b"in" | b"out"));
+            if is_reserved || !paths.insert(path) {
+                let path = path.escape_ascii();
+                return Err(format!(
+                    "the upload \"{path}\" collides with another upload, in/ or out/: rename it"
+                ));
+            }
+        }
+        if command.uploads.iter().fold(0, |sum, upload| upload.content.size().saturating_add(sum)) > bytes_max
+        {
+            return Err(format!("the uploads exceed the worker's limit of {bytes_max} bytes for an item"));
+        }
+        let template = Self { command, bytes_max, uploads: OnceCell::new() };
+        let has_placeholders = template.pieces().any(|piece| !matches!(piece, Piece::Text(_)));
+        if template.command.pool.is_some() && (has_placeholders || template.command.stdout_file.is_some()) {
+            return Err(
+                "a pooled process reads items from standard input: remove placeholders and output files"
+                    .into(),
+            );
+        }
+        Ok(template)
+    }
+
+    fn pieces(&self) -> impl Iterator<Item = &Piece> {
+        self.command.words.iter().chain(self.command.environment.values()).flat_map(|word| &word.0)
+    }
+
+    /// Returns the words and environment variables for an item without values, to check what all items share.
+    pub(crate) fn sample(&self) -> Invocation {
+        self.substitute(0, &Item::default(), b"")
+    }
+
+    fn substitute(&self, index: u64, item: &Item, directory: &[u8]) -> Invocation {
+        let expand = |word: &Word| word.expand(index, item, directory);
+        let environment = self.command.environment.iter().map(|(name, word)| (name.clone(), expand(word)));
+        let words = self.command.words.iter().map(expand).collect();
+        Invocation { words, environment: environment.collect(), ..Invocation::default() }
+    }
+
+    /// Expands the template for an attempt whose directory has the absolute path `directory`.
+    pub(crate) fn expand(&self, run: &ItemRun, directory: &[u8]) -> Result<Invocation, ItemFailure> {
+        let mut invocation = self.substitute(run.index, &run.item, directory);
+        let mut set = |name: &str, value: Vec<u8>| _ = invocation.environment.insert(name.to_owned(), value);
+        set("PHALANX_BATCH", run.batch.to_string().into());
+        run.devices.iter().for_each(|(name, value)| set(name, value.clone().into()));
+        if self.command.pool.is_some() {
+            return Ok(invocation);
+        }
+        if run.item.values.iter().any(|value| value.contains(&0)) {
+            return Err(not_started(
+                "the item contains a zero byte, which no argument can hold: pass it as a file",
+            ));
+        }
+        set("PHALANX_ITEM", run.item.values.join(&b'\t'));
+        set("PHALANX_INDEX", (run.index + 1).to_string().into());
+        set("PHALANX_ATTEMPT", run.attempt.to_string().into());
+        if let Some(file) = &run.item.file {
+            if file.size() > self.bytes_max {
+                return Err(not_started(format!(
+                    "the input exceeds the worker's limit of {} bytes",
+                    self.bytes_max
+                )));
+            }
+            let path = valid(run.item.values.first().map_or(&[], |path| path)).map_err(not_started)?;
+            invocation.input = Some([b"in/", path].concat());
+            for piece in self.pieces().filter(|piece| matches!(piece, Piece::Out(_))) {
+                let path = Word(vec![piece.clone()]).expand(run.index, &run.item, b"");
+                let end = path.iter().rposition(|byte| *byte == b'/').unwrap_or(1);
+                invocation.directories.insert(path[1..end].to_vec());
+            }
+        }
+        if let Some(word) = &self.command.stdout_file {
+            let path = word.expand(run.index, &run.item, b"");
+            let is_absolute = matches!(word.0.first(), Some(Piece::Out(_) | Piece::OutDirectory));
+            let path = path.strip_prefix(b"/out/").filter(|_| is_absolute).unwrap_or(&path);
+            let path = valid(path.strip_prefix(b"./").unwrap_or(path)).map_err(not_started)?;
+            invocation.stdout_file = Some(Bytes::copy_from_slice(path));
+        }
+        Ok(invocation)
+    }
+
+    /// Returns the bytes of all uploads and the range of each. The first successful call fetches them.
+    pub(crate) async fn uploads(
+        &self,
+        store: &dyn ChunkStore,
+        directory: &Path,
+    ) -> Result<&(Arc<Spool>, Vec<Range<u64>>), ItemFailure> {
+        let fetch = async {
+            let (mut spool, mut ranges) = (Spool::default(), Vec::new());
+            for upload in &self.command.uploads {
+                ranges.push(spool.fetch(&upload.content, store, directory).await?);
+            }
+            Ok((Arc::new(spool), ranges))
+        };
+        self.uploads.get_or_try_init(|| fetch).await
+    }
+}
+
+/// Returns `path` if it stays below the directory that it is relative to.
+fn valid(path: &[u8]) -> Result<&[u8], String> {
+    let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && name.len() <= NAME_BYTES_MAX;
+    if path.len() <= PATH_BYTES_MAX && !path.contains(&0) && path.split(|byte| *byte == b'/').all(is_name) {
+        return Ok(path);
+    }
+    let path = path[..path.len().min(NAME_BYTES_MAX)].escape_ascii();
+    Err(format!("the path \"{path}\" is invalid: use a relative path without `.`, `..` or overlong names"))
+}

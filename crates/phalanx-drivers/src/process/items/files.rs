@@ -1,0 +1,92 @@
+//! Copies uploads and inputs into a slot's directory, and collects the files below `out/`.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use phalanx_jobs::items::{ChunkStore, ItemFailure, ItemRun, NamedFile};
+
+use super::directory::{Directory, Owner, as_path, backdate};
+use super::site::Site;
+use crate::items::{FileQuota, Invocation, Spool, Template, blocking};
+
+async fn create(site: &Site, path: &[u8], is_executable: bool, owner: Owner) -> Result<File, ItemFailure> {
+    let (directory, path) = (site.directory.clone(), as_path(path).to_owned());
+    blocking(move || directory.create(&path, is_executable, owner)).await
+}
+
+async fn append(mut file: File, piece: Bytes) -> Result<File, ItemFailure> {
+    blocking(move || file.write_all(&piece).map(|()| file)).await
+}
+
+/// Gives a new slot its own copy of the uploads.
+pub(super) async fn stage_uploads(
+    site: &Site,
+    template: &Template,
+    store: &dyn ChunkStore,
+    owner: Owner,
+) -> Result<(), ItemFailure> {
+    let (spool, ranges) = template.uploads(store, &site.spools).await?;
+    for (upload, range) in template.command.uploads.iter().zip(ranges) {
+        let (mut file, mut range) =
+            (create(site, &upload.path, upload.is_executable, owner).await?, range.clone());
+        while let Some(piece) = spool.read(&mut range).await? {
+            file = append(file, piece).await?;
+        }
+        blocking(move || backdate(&file)).await?;
+    }
+    Ok(())
+}
+
+/// Writes an item's input file, and creates the directories of its output paths.
+pub(super) async fn stage_input(
+    site: &Site,
+    invocation: &Invocation,
+    run: &ItemRun,
+    owner: Owner,
+) -> Result<(), ItemFailure> {
+    let (Some(path), Some(content)) = (&invocation.input, &run.item.file) else { return Ok(()) };
+    let (mut file, mut pieces) = (create(site, path, false, owner).await?, content.stream(&*run.store));
+    while let Some(piece) = pieces.try_next().await? {
+        file = append(file, piece).await?;
+    }
+    let (directory, paths) = (site.directory.clone(), invocation.directories.clone());
+    blocking(move || {
+        paths.iter().try_for_each(|path| directory.descend(as_path(path), Some(owner)).map(drop))
+    })
+    .await
+}
+
+/// Stores the regular files below `out/`.
+pub(super) async fn collect(
+    directory: Arc<Directory>,
+    store: &dyn ChunkStore,
+    owner: Owner,
+    bytes_max: u64,
+) -> Result<Vec<NamedFile>, ItemFailure> {
+    let list = move || {
+        let (out, mut files) = (directory.descend("out".as_ref(), None)?, FileQuota::new(bytes_max));
+        let mut added = Ok(());
+        let walked = out.walk(&mut |_, path, metadata| {
+            if metadata.is_file() {
+                added =
+                    files.add(path.as_os_str().as_bytes(), metadata.mode(), metadata.len(), metadata.len());
+            }
+            if added.is_ok() { Ok(true) } else { Err(io::Error::from(ErrorKind::QuotaExceeded)) }
+        });
+        match added {
+            Ok(()) => walked.map(|()| Ok((Arc::new(out), files))),
+            Err(failure) => Ok(Err(failure)),
+        }
+    };
+    let (out, files) = blocking(list).await??;
+    let open = move |path: Bytes, len: u64| {
+        let out = out.clone();
+        blocking(move || Ok((Arc::new(Spool::from_file(out.read(as_path(&path), owner)?, len)), 0..len)))
+    };
+    files.store(store, open).await
+}

@@ -1,0 +1,290 @@
+//! Runs batch items as programs.
+//!
+//! A batch has one slot for each of its items that run at once. A slot keeps its supervisor process, cgroups,
+//! directory and pooled process for the next item, because creating them costs ten times as much as a short
+//! program.
+
+mod directory;
+mod files;
+mod pool;
+mod site;
+mod slot;
+mod supervision;
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx_jobs::items::{BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, Piece, Pool};
+use tokio::time::{Instant, sleep};
+
+use self::directory::as_path;
+use self::pool::{Exchange, stray_output};
+use self::site::Site;
+use self::slot::{Attempt, Outcome, Slot};
+use self::supervision::{Request, Spawn};
+pub(super) use self::supervision::{exec_limited, run as supervise};
+use super::class::{Exit, Limits, ProcessError, Run};
+use super::policy::{Permit, Policy, SEARCH};
+use crate::items::{Capture, Invocation, Template, blocking, not_started};
+use crate::output::Stream;
+
+/// A slot ends after one to two of these periods without an item.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The [`Launcher`] of the process class.
+pub(super) struct ProcessLauncher {
+    policy: Arc<Policy>,
+    batches: Mutex<BTreeMap<BatchId, Arc<Batch>>>,
+}
+
+impl std::fmt::Debug for ProcessLauncher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ProcessLauncher").finish_non_exhaustive()
+    }
+}
+
+struct Batch {
+    template: Template,
+    idle: Mutex<Vec<IdleSlot>>,
+}
+
+struct IdleSlot {
+    slot: Box<Slot>,
+    since: Instant,
+    /// The devices of the last item, to which a pooled process is bound.
+    devices: Vec<(String, String)>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Batch {
+    fn take(&self, run: &ItemRun) -> Option<Box<Slot>> {
+        let mut idle = lock(&self.idle);
+        let fits = |slot: &IdleSlot| self.template.command.pool.is_none() || slot.devices == run.devices;
+        idle.iter().rposition(fits).map(|position| idle.remove(position).slot)
+    }
+
+    fn put(&self, slot: Box<Slot>, run: &ItemRun) {
+        if !slot.is_spent {
+            lock(&self.idle).push(IdleSlot { slot, since: Instant::now(), devices: run.devices.clone() });
+        }
+    }
+
+    async fn end_idle_slots(batch: Weak<Self>) {
+        loop {
+            sleep(IDLE_TIMEOUT).await;
+            let Some(batch) = batch.upgrade() else { return };
+            lock(&batch.idle).retain(|slot| Instant::now() < slot.since + IDLE_TIMEOUT);
+        }
+    }
+}
+
+impl ProcessLauncher {
+    /// Creates the launcher, and removes what the worker's previous process has left.
+    pub(super) fn new(policy: Policy) -> Self {
+        if let Err(error) = site::clear_leftovers(&policy)
+            && error.kind() != ErrorKind::NotFound
+        {
+            tracing::warn!(%error, "cannot remove the directories of earlier batch items");
+        }
+        Self { policy: Arc::new(policy), batches: Mutex::default() }
+    }
+
+    fn decode(&self, template: &[u8]) -> Result<Template, String> {
+        let template = Template::decode(template, self.policy.item_bytes_max)?;
+        if template.command.words.is_empty() || template.command.image.is_some() {
+            return Err("a batch of the class `process` needs a program and no image".to_owned());
+        }
+        Ok(template)
+    }
+
+    fn batch(&self, run: &ItemRun) -> Result<Arc<Batch>, String> {
+        let mut batches = lock(&self.batches);
+        if let Some(batch) = batches.get(&run.batch) {
+            return Ok(batch.clone());
+        }
+        let batch = Arc::new(Batch { template: self.decode(&run.template)?, idle: Mutex::default() });
+        tokio::spawn(Batch::end_idle_slots(Arc::downgrade(&batch)));
+        batches.insert(run.batch, batch.clone());
+        Ok(batch)
+    }
+
+    /// Checks an invocation against the policy. The uploads are in `directory`.
+    fn permit(
+        &self,
+        template: &Template,
+        invocation: &Invocation,
+        directory: &Path,
+    ) -> Result<Permit, ProcessError> {
+        // The policy checks text. The program gets the original bytes.
+        let text = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).into_owned();
+        let mut words = invocation.words.iter().map(text);
+        let mut run = Run::new(words.next().unwrap_or_default()).arguments(words);
+        run.environment =
+            invocation.environment.iter().map(|(name, value)| (name.clone(), text(value))).collect();
+        run.folder.clone_from(&template.command.directory);
+        let name = invocation.words.first().and_then(|program| program.strip_prefix(b"./"));
+        let upload = name.and_then(|name| template.command.uploads.iter().find(|upload| upload.path == name));
+        self.policy.check_program(&run, upload.map(|upload| directory.join(as_path(&upload.path))))
+    }
+
+    fn spawn_request(
+        &self,
+        template: &Template,
+        invocation: Invocation,
+        site: &Site,
+    ) -> Result<Request, ItemFailure> {
+        let permit = self.permit(template, &invocation, &site.path).map_err(not_started)?;
+        let Invocation { words, mut environment, .. } = invocation;
+        environment.entry("PATH".to_owned()).or_insert_with(|| SEARCH.join(":").into());
+        environment.entry("HOME".to_owned()).or_insert_with(|| site.path.as_os_str().as_bytes().to_vec());
+        let directory =
+            if template.command.directory.is_some() { permit.directory } else { site.path.clone() };
+        Ok(Request::Start(Spawn {
+            program: permit.program.into_os_string().into_vec(),
+            words,
+            environment,
+            directory,
+        }))
+    }
+
+    async fn new_slot(&self, template: &Template, run: &ItemRun) -> Result<Box<Slot>, ItemFailure> {
+        let (policy, shared) = (&self.policy, self.policy.clone());
+        // Nothing is created or fetched for an item that the policy refuses.
+        let permit =
+            self.permit(template, &template.expand(run, b"")?, Path::new("")).map_err(not_started)?;
+        let need = run.needs.get("memory").map(|bytes| bytes as u64).filter(|bytes| *bytes > 0);
+        let limits = permit.limits.min(Limits { memory_bytes: need, ..Limits::default() });
+        let site = blocking(move || Site::create(&shared, limits)).await?;
+        files::stage_uploads(&site, template, &*run.store, policy.user).await?;
+        let resources = policy.rlimits(permit.limits, &site.groups);
+        let slot = Slot::start(site, policy, resources, template.command.pool.is_some()).await;
+        slot.map(Box::new)
+            .map_err(|error| not_started(format!("cannot start the item's supervisor process: {error}")))
+    }
+
+    async fn run_process(&self, batch: &Batch, run: &ItemRun) -> Result<ItemEnd, ItemFailure> {
+        let (policy, template) = (&self.policy, &batch.template);
+        let mut slot = loop {
+            let Some(mut slot) = batch.take(run) else { break Box::pin(self.new_slot(template, run)).await? };
+            if slot.ready().await.is_ok() {
+                break slot;
+            }
+        };
+        let invocation = template.expand(run, slot.site.path.as_os_str().as_bytes())?;
+        let mut capture =
+            Capture::new(slot.site.spools.clone(), invocation.stdout_file.clone(), policy.item_bytes_max);
+        files::stage_input(&slot.site, &invocation, run, policy.user).await?;
+        let request = self.spawn_request(template, invocation, &slot.site)?;
+        slot.send(&request).await;
+        let outcome =
+            slot.watch(Attempt { capture: &mut capture, exchange: None, timeout: run.timeout }).await;
+        let files = match outcome {
+            Ok(Outcome::Exited { has_files: true, .. }) => {
+                let directory = slot.site.directory.clone();
+                let files =
+                    Box::pin(files::collect(directory, &*run.store, policy.user, policy.item_bytes_max))
+                        .await;
+                slot.send(&Request::Reset).await;
+                files
+            }
+            Ok(Outcome::Exited { exit, .. }) if !exit.is_success() => {
+                Err(capture.failure(cause(exit, &slot)))
+            }
+            outcome => outcome.map(|_| Vec::new()),
+        };
+        // The kernel's count of kills is never reset, so it would be blamed for the next failure.
+        slot.is_spent |= slot.is_out_of_memory();
+        batch.put(slot, run);
+        capture.finish(files, &*run.store).await
+    }
+
+    async fn run_pooled(&self, batch: &Batch, run: &ItemRun, pool: Pool) -> Result<ItemEnd, ItemFailure> {
+        let template = &batch.template;
+        loop {
+            let mut exchange = Exchange::new(pool, run)?;
+            let (mut slot, is_reused) = match batch.take(run) {
+                Some(slot) if slot.has_output() => return Err(stray_output()),
+                Some(slot) => (slot, true),
+                None => {
+                    let mut slot = Box::pin(self.new_slot(template, run)).await?;
+                    let request = self.spawn_request(template, template.expand(run, b"")?, &slot.site)?;
+                    slot.send(&request).await;
+                    (slot, false)
+                }
+            };
+            let mut capture = Capture::new(slot.site.spools.clone(), None, self.policy.item_bytes_max);
+            let attempt =
+                Attempt { capture: &mut capture, exchange: Some(&mut exchange), timeout: run.timeout };
+            let outcome = slot.watch(attempt).await;
+            slot.is_spent |= !matches!(outcome, Ok(Outcome::Responded));
+            let (output, failure) = match outcome {
+                Ok(Outcome::Exited { exit, .. }) if !exchange.is_complete => {
+                    // A process that exits between two items fails neither.
+                    if is_reused && slot.unread() == exchange.sent as u64 {
+                        continue;
+                    }
+                    let mut failure = capture.failure(cause(exit, &slot));
+                    if failure.message.is_empty() {
+                        failure.message = "the pooled process exited without writing a result".to_owned();
+                    }
+                    (&exchange.response[..], Some(failure))
+                }
+                Ok(_) => exchange.result(),
+                Err(failure) => (&[][..], Some(failure)),
+            };
+            let written = capture.write(Stream::Stdout, output).await;
+            batch.put(slot, run);
+            return capture.finish(failure.map_or(written, Err).map(|()| Vec::new()), &*run.store).await;
+        }
+    }
+
+    async fn attempt(&self, run: &ItemRun) -> Result<ItemEnd, ItemFailure> {
+        let batch = self.batch(run).map_err(not_started)?;
+        match batch.template.command.pool {
+            Some(pool) => self.run_pooled(&batch, run, pool).await,
+            None => self.run_process(&batch, run).await,
+        }
+    }
+}
+
+fn cause(exit: Exit, slot: &Slot) -> Cause {
+    match exit {
+        _ if slot.is_out_of_memory() => Cause::OutOfMemory,
+        Exit::Code(code) => Cause::Exit(code),
+        Exit::Signal(signal) => Cause::Signal(signal),
+    }
+}
+
+impl Launcher for ProcessLauncher {
+    fn check(&self, template: &Bytes) -> Result<(), String> {
+        let template = self.decode(template)?;
+        let mut program = template.command.words.iter().take(1).flat_map(|word| &word.0);
+        if !program.all(|piece| matches!(piece, Piece::Text(_))) {
+            // Each item names its own program.
+            return Ok(());
+        }
+        self.permit(&template, &template.sample(), Path::new("")).map(drop).map_err(|error| error.to_string())
+    }
+
+    fn items_max(&self) -> Option<usize> {
+        Some(self.policy.programs_max as usize)
+    }
+
+    fn run(self: Arc<Self>, run: ItemRun) -> BoxFuture<'static, ItemEnd> {
+        Box::pin(async move { self.attempt(&run).await.unwrap_or_else(ItemEnd::from) })
+    }
+
+    fn release(&self, batch: BatchId) {
+        let batch = lock(&self.batches).remove(&batch);
+        drop(batch);
+    }
+}

@@ -1,0 +1,135 @@
+//! The directories and cgroups of slots, and their removal.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Child;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::directory::Directory;
+use super::supervision::THREADS;
+use crate::items::unused_name;
+use crate::process::cgroup::Cgroups;
+use crate::process::class::Limits;
+use crate::process::orphans;
+use crate::process::policy::Policy;
+
+/// How often, and how far apart, a supervisor is checked for having exited before it is killed.
+const EXIT_CHECKS: u32 = 500;
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Returns the directory that holds this worker's slots. Workers may share a root, even between machines, but
+/// not a log directory on one machine.
+fn base_path(policy: &Policy) -> io::Result<PathBuf> {
+    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name = format!(".phalanx-items-{:x}", orphans::mark_of(&policy.logs.join(host.trim())));
+    Ok(policy.roots().first().ok_or(ErrorKind::NotFound)?.join(name))
+}
+
+fn open_base(path: &Path, policy: &Policy) -> io::Result<Directory> {
+    let base = Directory::open(path)?;
+    // The items' user can usually write to the root, and so could have supplied this directory.
+    if policy.user.is_some() && base.0.metadata()?.uid() != rustix::process::geteuid().as_raw() {
+        return Err(io::Error::other("the directory belongs to another user: remove it"));
+    }
+    Ok(base)
+}
+
+/// Kills the processes, and removes the files and cgroups, that the worker's previous process has left.
+pub(super) fn clear_leftovers(policy: &Policy) -> io::Result<()> {
+    let path = base_path(policy)?;
+    let base = open_base(&path, policy)?;
+    let names: Vec<_> = fs::read_dir(base.entry(""))?.flatten().map(|entry| entry.file_name()).collect();
+    let paths: Vec<_> = names.iter().map(|name| path.join(name)).collect();
+    orphans::kill(paths.iter().map(PathBuf::as_path));
+    for name in names {
+        policy.parent.iter().for_each(|parent| Cgroups::find(parent, &name.to_string_lossy()).clear());
+        base.remove(name.as_ref())?;
+    }
+    fs::remove_dir(path)
+}
+
+/// The directory and the cgroups of one slot. Dropping a site removes them, once its supervisor has exited.
+pub(super) struct Site {
+    pub(super) path: PathBuf,
+    pub(super) directory: Arc<Directory>,
+    /// The parent directory, to which items cannot add entries if they run as another user.
+    pub(super) base: Arc<Directory>,
+    /// A path of `base` for spool files.
+    pub(super) spools: Arc<Path>,
+    pub(super) groups: Cgroups,
+    pub(super) supervisor: Option<Child>,
+}
+
+impl Site {
+    /// Creates a directory with `in/` and `out/`, and the cgroups for `limits`. Blocks.
+    pub(super) fn create(policy: &Policy, limits: Limits) -> io::Result<Self> {
+        let path = base_path(policy)?;
+        let base = match DirBuilder::new().mode(0o700).create(&path) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+            _ => open_base(&path, policy),
+        };
+        let base = base.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
+        if policy.user.is_some() {
+            base.0.set_permissions(Permissions::from_mode(0o711))?;
+        }
+        // The cgroups have this name too, and workers may share their parent.
+        let name = unused_name(&base.entry(""), &format!("slot-{:x}", orphans::mark_of(&path) as u32));
+        let directory = Arc::new(base.descend(name.as_ref(), Some(policy.user))?);
+        let limits =
+            Limits { processes: limits.processes.map(|limit| limit.saturating_add(THREADS)), ..limits };
+        let groups = policy.parent.as_ref().map(|parent| Cgroups::create(parent, &name, &limits));
+        let (spools, groups) = (base.entry("").into(), groups.unwrap_or_default());
+        let site =
+            Self { path: path.join(name), directory, base: Arc::new(base), spools, groups, supervisor: None };
+        for name in ["in", "out"] {
+            site.directory.descend(name.as_ref(), Some(policy.user))?;
+        }
+        Ok(site)
+    }
+
+    /// Returns the path of the named pipe that is the standard input of a pooled process.
+    pub(super) fn fifo(&self) -> PathBuf {
+        self.path.with_extension("stdin")
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        let (supervisor, groups) = (self.supervisor.take(), std::mem::take(&mut self.groups));
+        let (base, path, fifo) = (self.base.clone(), self.path.clone(), self.fifo());
+        // This needs its own thread, because the runtime may be shutting down. The next start removes what
+        // remains.
+        let _ = std::thread::Builder::new().name("phalanx-cleanup".into()).spawn(move || {
+            reap(supervisor, &path);
+            groups.clear();
+            if let Err(error) = base.remove(&fifo).and(base.remove(&path)) {
+                tracing::warn!(directory = %path.display(), %error, "cannot remove an item's directory");
+            }
+        });
+    }
+}
+
+/// Waits for a supervisor whose socket is closed. If it was killed or does not exit, kills the slot's
+/// processes.
+pub(super) fn reap(supervisor: Option<Child>, path: &Path) {
+    if let Some(mut supervisor) = supervisor
+        && !exits_cleanly(&mut supervisor)
+    {
+        let _ = supervisor.kill();
+        orphans::kill([path]);
+        let _ = supervisor.wait();
+    }
+}
+
+fn exits_cleanly(supervisor: &mut Child) -> bool {
+    for _ in 0..EXIT_CHECKS {
+        match supervisor.try_wait() {
+            Ok(None) => std::thread::sleep(EXIT_CHECK_INTERVAL),
+            status => return status.is_ok_and(|status| status.is_some_and(|status| status.success())),
+        }
+    }
+    false
+}

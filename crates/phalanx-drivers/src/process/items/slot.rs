@@ -1,0 +1,318 @@
+//! The worker's handle to a slot: a directory and a supervisor that the items of one batch use in turn.
+
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
+use std::pin::pin;
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use phalanx_jobs::items::{Cause, ItemFailure};
+use rustix::fs::{CWD, FileType, Mode, mknodat};
+use rustix::io::ioctl_fionread;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::net::unix::pipe;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::directory::give;
+use super::pool::{Exchange, stray_output};
+use super::site::{Site, reap};
+use super::supervision::{Report, Request, Setup};
+use crate::items::{Capture, GRACE, blocking};
+use crate::output::Stream;
+use crate::process::cgroup::was_out_of_memory;
+use crate::process::class::Exit;
+use crate::process::policy::Policy;
+use crate::process::protocol::{Resources, encode, take};
+use crate::process::supervisor::SUPERVISE_ITEMS;
+
+/// How long a supervisor may take to start, to read a request or to reset its directory.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The shortest time between two measurements of an item's disk usage.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The disk usage up to which an item is not blamed for a full disk.
+const SMALL_BYTES: u64 = 64 << 20;
+
+/// The size of one read of an item's output: the capacity of a pipe.
+const READ_BYTES: usize = 64 << 10;
+
+/// The socket to a supervisor.
+struct Control {
+    socket: UnixStream,
+    buffer: BytesMut,
+}
+
+impl Control {
+    /// Returns the next report. Cancellation safe.
+    async fn next(&mut self) -> io::Result<Report> {
+        loop {
+            if let Some(report) = take(&mut self.buffer)? {
+                return Ok(report);
+            }
+            if self.socket.read_buf(&mut self.buffer).await? == 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+}
+
+/// Dropping a slot kills its processes and removes its directory.
+pub(super) struct Slot {
+    control: Control,
+    /// The pipes of standard output and standard error.
+    pipes: [pipe::Receiver; 2],
+    /// The standard input of a pooled process.
+    stdin: Option<pipe::Sender>,
+    buffer: Box<[u8]>,
+    bytes_max: u64,
+    /// Whether the slot must not get another item.
+    pub(super) is_spent: bool,
+    pub(super) site: Site,
+}
+
+/// How an item ended that the worker did not stop.
+pub(super) enum Outcome {
+    Exited {
+        exit: Exit,
+        has_files: bool,
+    },
+    /// A pooled process has responded, and keeps running.
+    Responded,
+}
+
+/// The state of one item while it runs.
+pub(super) struct Attempt<'a> {
+    pub(super) capture: &'a mut Capture,
+    pub(super) exchange: Option<&'a mut Exchange>,
+    pub(super) timeout: Option<Duration>,
+}
+
+impl Slot {
+    /// Starts the supervisor of a site whose uploads are in place.
+    pub(super) async fn start(
+        mut site: Site,
+        policy: &Policy,
+        resources: Resources,
+        is_pool: bool,
+    ) -> io::Result<Self> {
+        let ((socket, theirs), stdout, stderr) =
+            (std::os::unix::net::UnixStream::pair()?, io::pipe()?, io::pipe()?);
+        // A program can open `/dev/stdout` only if its user owns the pipe.
+        give(&stdout.1, policy.user).and(give(&stderr.1, policy.user))?;
+        let stdin = is_pool.then(|| {
+            let path = site.base.entry(site.fifo().file_name().unwrap_or_default());
+            mknodat(CWD, &path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
+            let stdin = pipe::OpenOptions::new().read_write(true).open_sender(path)?;
+            give(&stdin, policy.user).map(|()| stdin)
+        });
+        let stdin = stdin.transpose()?;
+        let mut command = Command::new(policy.supervisor.program());
+        command.arg0("phalanx-supervise").arg(SUPERVISE_ITEMS).env_clear().current_dir("/").process_group(0);
+        site.supervisor =
+            Some(command.stdin(OwnedFd::from(theirs)).stdout(stdout.1).stderr(stderr.1).spawn()?);
+        drop(command);
+        let setup = Setup {
+            directory: site.path.clone(),
+            stdin: if is_pool { site.fifo() } else { "/dev/null".into() },
+            cgroup_joins: site.groups.procs_files(),
+            resources,
+            user: policy.user,
+            user_groups: policy.user_groups.clone(),
+            no_new_privileges: policy.no_new_privileges,
+        };
+        socket.set_nonblocking(true)?;
+        let mut slot = Self {
+            control: Control { socket: UnixStream::from_std(socket)?, buffer: BytesMut::new() },
+            pipes: [
+                pipe::Receiver::from_owned_fd(stdout.0.into())?,
+                pipe::Receiver::from_owned_fd(stderr.0.into())?,
+            ],
+            stdin,
+            buffer: vec![0; READ_BYTES].into(),
+            bytes_max: policy.item_bytes_max,
+            is_spent: false,
+            site,
+        };
+        slot.control.socket.write_all(&encode(&setup)?).await?;
+        slot.ready().await?;
+        Ok(slot)
+    }
+
+    /// Waits until the supervisor has verified that the directory is fresh.
+    pub(super) async fn ready(&mut self) -> io::Result<()> {
+        match timeout(RESPONSE_TIMEOUT, self.control.next()).await?? {
+            Report::Ready => Ok(()),
+            Report::Failed(why) => Err(io::Error::other(why)),
+            Report::Exited { .. } => Err(ErrorKind::InvalidData.into()),
+        }
+    }
+
+    /// Sends a request. If that fails, the socket is closed, so that waiting for a report fails too.
+    pub(super) async fn send(&mut self, request: &Request) {
+        let socket = &mut self.control.socket;
+        let sending = async { timeout(RESPONSE_TIMEOUT, socket.write_all(&encode(request)?)).await? };
+        if sending.await.is_err() {
+            self.is_spent = true;
+            let _ = self.control.socket.shutdown().await;
+        }
+    }
+
+    /// Returns the number of bytes in the standard input that the pooled process has not read.
+    pub(super) fn unread(&self) -> u64 {
+        self.stdin.as_ref().and_then(|stdin| ioctl_fionread(stdin).ok()).unwrap_or_default()
+    }
+
+    /// Returns whether the standard output has bytes that were not read.
+    pub(super) fn has_output(&self) -> bool {
+        ioctl_fionread(&self.pipes[0]).is_ok_and(|bytes| bytes > 0)
+    }
+
+    /// Collects an item's output until it ends. After a failure, none of its processes is left.
+    pub(super) async fn watch(&mut self, mut attempt: Attempt<'_>) -> Result<Outcome, ItemFailure> {
+        let started = Instant::now();
+        let deadline = attempt.timeout.and_then(|limit| started.checked_add(limit));
+        let mut interval = MEASURE_INTERVAL;
+        let failure = loop {
+            let alarm = deadline.into_iter().fold(Instant::now() + interval, Instant::min);
+            match self.pump(&mut attempt, alarm).await {
+                Ok(Some(outcome)) => match self.complete(&mut attempt).await {
+                    Ok(()) => return Ok(outcome),
+                    Err(failure) => break failure,
+                },
+                Err(failure) => break failure,
+                Ok(None) if Some(alarm) == deadline => {
+                    self.send(&Request::Terminate).await;
+                    // The item has failed, whatever it does in its grace period.
+                    attempt.exchange = None;
+                    let _ = self.pump(&mut attempt, Instant::now() + GRACE).await;
+                    break ItemFailure::timeout(attempt.timeout.unwrap_or_default());
+                }
+                Ok(None) => {}
+            }
+            let before = Instant::now();
+            if let Err(failure) = self.check_disk(attempt.capture.len()).await {
+                break failure;
+            }
+            // Measuring a large tree must not take more than a small share of the time.
+            interval = MEASURE_INTERVAL.max((Instant::now() - before) * 20);
+        };
+        attempt.exchange = None;
+        self.kill().await;
+        let _ = self.drain(Stream::Stdout, &mut attempt).await;
+        let _ = self.drain(Stream::Stderr, &mut attempt).await;
+        Err(if self.is_out_of_memory() { attempt.capture.failure(Cause::OutOfMemory) } else { failure })
+    }
+
+    /// Kills the slot's processes, including its supervisor.
+    pub(super) async fn kill(&mut self) {
+        self.is_spent = true;
+        let _ = self.control.socket.shutdown().await;
+        let (supervisor, path) = (self.site.supervisor.take(), self.site.path.clone());
+        let _ = tokio::task::spawn_blocking(move || reap(supervisor, &path)).await;
+    }
+
+    /// Returns whether the kernel has killed one of the slot's processes for lack of memory.
+    pub(super) fn is_out_of_memory(&self) -> bool {
+        self.site.groups.limits_memory && was_out_of_memory(&self.site.groups.directories)
+    }
+
+    /// Moves bytes until the item ends, or returns `None` at `alarm`.
+    async fn pump(
+        &mut self,
+        attempt: &mut Attempt<'_>,
+        alarm: Instant,
+    ) -> Result<Option<Outcome>, ItemFailure> {
+        let mut alarm = pin!(sleep_until(alarm));
+        loop {
+            if let (Some(exchange), Some(stdin)) = (&mut attempt.exchange, &self.stdin) {
+                if exchange.is_complete {
+                    return Ok(Some(Outcome::Responded));
+                }
+                if !exchange.unsent().is_empty() {
+                    exchange.sent += stdin.try_write(exchange.unsent()).unwrap_or_default();
+                }
+            }
+            let has_unsent = attempt.exchange.as_ref().is_some_and(|exchange| !exchange.unsent().is_empty());
+            let stream = tokio::select! {
+                biased;
+                report = self.control.next() => return outcome(report).map(Some),
+                () = &mut alarm => return Ok(None),
+                Some(_) = async { Some(self.stdin.as_ref()?.writable().await) }, if has_unsent => continue,
+                _ = self.pipes[1].readable() => Stream::Stderr,
+                _ = self.pipes[0].readable() => Stream::Stdout,
+            };
+            match self.pipes[stream as usize].try_read(&mut self.buffer) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Ok(0) | Err(_) => return outcome(Err(ErrorKind::UnexpectedEof.into())).map(Some),
+                Ok(length) => attempt.receive(stream, &self.buffer[..length]).await?,
+            }
+            // Waiting for readiness never yields, so a flood would starve the timer and other tasks.
+            tokio::task::consume_budget().await;
+        }
+    }
+
+    /// Reads what a pipe holds now. The runtime may not yet know that it is readable.
+    async fn drain(&mut self, stream: Stream, attempt: &mut Attempt<'_>) -> Result<(), ItemFailure> {
+        let pipe = &self.pipes[stream as usize];
+        let mut remaining = ioctl_fionread(pipe).unwrap_or_default();
+        while remaining > 0
+            && let Ok(length @ 1..) = rustix::io::read(pipe, &mut self.buffer[..])
+        {
+            remaining = remaining.saturating_sub(length as u64);
+            attempt.receive(stream, &self.buffer[..length]).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the rest of the output of an item that has ended.
+    async fn complete(&mut self, attempt: &mut Attempt<'_>) -> Result<(), ItemFailure> {
+        self.drain(Stream::Stderr, attempt).await?;
+        self.drain(Stream::Stdout, attempt).await?;
+        // A response that precedes the item belongs to something else.
+        match &attempt.exchange {
+            Some(exchange)
+                if exchange.is_complete && (!exchange.unsent().is_empty() || self.unread() > 0) =>
+            {
+                Err(stray_output())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the item uses more than its limit, or more than nine tenths of the space that it could get.
+    async fn check_disk(&self, spooled: u64) -> Result<(), ItemFailure> {
+        let directory = self.site.directory.clone();
+        let (used, free) = blocking(move || directory.usage()).await?;
+        let used = used + spooled;
+        let advice = match used {
+            used if used > self.bytes_max => "more than the worker allows (`item-bytes-max`)",
+            used if used > SMALL_BYTES && used / 9 > free => "which nearly fills the worker's disk",
+            _ => return Ok(()),
+        };
+        Err(ItemFailure::new(Cause::OutputLimit, &format!("the item's files use {used} bytes, {advice}")))
+    }
+}
+
+impl Attempt<'_> {
+    async fn receive(&mut self, stream: Stream, bytes: &[u8]) -> Result<(), ItemFailure> {
+        match (&mut self.exchange, stream) {
+            (Some(exchange), Stream::Stdout) => exchange.receive(bytes),
+            _ => self.capture.write(stream, bytes).await,
+        }
+    }
+}
+
+fn outcome(report: io::Result<Report>) -> Result<Outcome, ItemFailure> {
+    match report {
+        Ok(Report::Exited { exit, has_files }) => Ok(Outcome::Exited { exit, has_files }),
+        Ok(Report::Failed(why)) => Err(ItemFailure::new(Cause::NotStarted, &why)),
+        Ok(Report::Ready) | Err(_) => Err(ItemFailure::new(
+            Cause::Aborted,
+            "the item's supervisor process died: check the worker's machine",
+        )),
+    }
+}

@@ -1,0 +1,255 @@
+//! The supervisor process of a slot, which runs the items of one batch, one after another.
+//!
+//! The supervisor joins the slot's cgroups and becomes the items' user once, so that starting an item is a
+//! single `posix_spawn`. Items inherit its standard output and standard error, which the worker reads. Its
+//! standard input is a socket to the worker. When that closes for any reason, it kills the item and empties
+//! the directory.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, Metadata};
+use std::io::{self, BufReader, ErrorKind, Write};
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::time::Duration;
+
+use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, getpid, set_child_subreaper, wait};
+use serde::{Deserialize, Serialize};
+
+use super::directory::{Directory, Owner};
+use crate::process::class::Exit;
+use crate::process::protocol::{Resources, encode, read};
+use crate::process::supervisor::{LIMIT, OWN_PROGRAM};
+use crate::process::tree::{Tree, sweep};
+use crate::process::{inheritance, launch, orphans};
+
+/// The number of threads of a supervisor, which count toward the process limit of its cgroup.
+pub(super) const THREADS: u64 = 2;
+
+/// How often, and how far apart, the start of a program that is open for writing is attempted.
+const BUSY_ATTEMPTS: u32 = 100;
+const BUSY_DELAY: Duration = Duration::from_millis(10);
+
+/// The worker's first message. The supervisor responds with [`Report::Ready`] or [`Report::Failed`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Setup {
+    pub(super) directory: PathBuf,
+    /// The standard input of the programs.
+    pub(super) stdin: PathBuf,
+    pub(super) cgroup_joins: Vec<PathBuf>,
+    pub(super) resources: Resources,
+    pub(super) user: Owner,
+    pub(super) user_groups: Vec<u32>,
+    pub(super) no_new_privileges: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Start a program. The response is [`Report::Exited`] or [`Report::Failed`].
+    Start(Spawn),
+    /// Send SIGTERM to the program's process group.
+    Terminate,
+    /// Remove what the last item has left. The response is [`Report::Ready`] or [`Report::Failed`].
+    Reset,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Spawn {
+    pub(super) program: Vec<u8>,
+    pub(super) words: Vec<Vec<u8>>,
+    pub(super) environment: BTreeMap<String, Vec<u8>>,
+    pub(super) directory: PathBuf,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Report {
+    /// The directory is as it was at the setup.
+    Ready,
+    /// The program and all its descendants are gone. Without files to collect, a reset follows unrequested.
+    Exited { exit: Exit, has_files: bool },
+    /// The slot cannot be used again.
+    Failed(String),
+}
+
+/// The metadata by which a change of a staged entry is detected.
+type Fingerprint = (u64, u32, Option<[i64; 5]>);
+
+fn fingerprint(metadata: &Metadata) -> Fingerprint {
+    let (size, modified, changed) = (metadata.size() as i64, metadata.mtime(), metadata.ctime());
+    let content = [size, modified, metadata.mtime_nsec(), changed, metadata.ctime_nsec()];
+    (metadata.ino(), metadata.mode(), (!metadata.is_dir()).then_some(content))
+}
+
+/// The slot's directory, and the entries with which each item starts.
+struct Workspace {
+    directory: Directory,
+    mode: u32,
+    staged: BTreeMap<PathBuf, Fingerprint>,
+}
+
+impl Workspace {
+    fn open(path: &Path) -> io::Result<Self> {
+        let (directory, mut staged) = (Directory::open(path)?, BTreeMap::new());
+        directory.walk(&mut |_, path, metadata| {
+            Ok(staged.insert(path.to_owned(), fingerprint(metadata)).is_none())
+        })?;
+        Ok(Self { mode: directory.0.metadata()?.mode(), directory, staged })
+    }
+
+    /// Removes all new and changed entries, and fails unless the staged ones are intact.
+    fn reset(&self) -> io::Result<Report> {
+        let mut intact = 0;
+        self.directory.walk(&mut |parent, path, metadata| {
+            let is_intact = self.staged.get(path) == Some(&fingerprint(metadata));
+            intact += usize::from(is_intact);
+            if is_intact { Ok(true) } else { parent.remove(path).map(|()| false) }
+        })?;
+        if intact < self.staged.len() || self.directory.0.metadata()?.mode() != self.mode {
+            return Err(io::Error::other("the item changed its uploads or directories"));
+        }
+        // Runtimes such as Node make their streams non-blocking, which the next item would inherit.
+        fcntl_setfl(io::stdout(), OFlags::empty())?;
+        fcntl_setfl(io::stderr(), OFlags::empty())?;
+        Ok(Report::Ready)
+    }
+
+    fn has_files(&self) -> bool {
+        let entries = fs::read_dir(self.directory.entry("out"));
+        entries
+            .map_or_else(|error| error.kind() != ErrorKind::NotFound, |mut entries| entries.next().is_some())
+    }
+}
+
+/// Runs the supervisor until the worker closes the socket. Exit code 0 means that no process is left.
+pub(in crate::process) fn run() -> i32 {
+    inheritance::close_files();
+    let Ok(socket) = io::stdin().as_fd().try_clone_to_owned().map(File::from) else { return 1 };
+    let mut requests = BufReader::new(&socket);
+    let Ok(Some(setup)) = read::<Setup>(&mut requests) else { return 1 };
+    let (workspace, stdin) = match prepare(&setup) {
+        Ok(prepared) => prepared,
+        Err(error) => {
+            report(&socket, Err(error));
+            return 0;
+        }
+    };
+    std::thread::scope(|scope| {
+        let (jobs, queue) = sync_channel(1);
+        let (socket, workspace) = (&socket, &workspace);
+        scope.spawn(move || finish_items(&queue, socket, workspace));
+        report(socket, Ok(Report::Ready));
+        let mut current: Option<Arc<Tree>> = None;
+        while let Ok(Some(request)) = read(&mut requests) {
+            match request {
+                Request::Start(spawn) => match start(spawn, &stdin, setup.resources) {
+                    Ok(tree) => _ = jobs.send(Some(current.insert(Arc::new(tree)).clone())),
+                    Err(error) => report(socket, Err(error)),
+                },
+                Request::Terminate => current.iter().for_each(|tree| tree.signal(Signal::TERM)),
+                Request::Reset => _ = jobs.send(None),
+            }
+        }
+        current.inspect(|tree| tree.kill());
+    });
+    let is_alone = sweep();
+    // The worker removes what remains, now or at its next start.
+    let _ = workspace.directory.walk(&mut |parent, path, _| parent.remove(path).map(|()| false));
+    i32::from(!is_alone)
+}
+
+fn prepare(setup: &Setup) -> io::Result<(Workspace, File)> {
+    orphans::mark(&setup.directory);
+    set_child_subreaper(Some(getpid()))?;
+    inheritance::reset_signals()?;
+    launch::join_cgroups(&setup.cgroup_joins)?;
+    launch::limit(&Resources::default())?;
+    if setup.no_new_privileges {
+        rustix::thread::set_no_new_privs(true)?;
+    }
+    if let Some((user, group)) = setup.user {
+        launch::switch_user(user, group, &setup.user_groups)
+            .map_err(|error| launch::with_context("cannot switch user", &error))?;
+    }
+    let workspace = Workspace::open(&setup.directory)
+        .map_err(|error| launch::with_context(&setup.directory.display().to_string(), &error))?;
+    Ok((workspace, File::open(&setup.stdin)?))
+}
+
+fn report(mut socket: &File, report: io::Result<Report>) {
+    let report = report.unwrap_or_else(|error| Report::Failed(error.to_string()));
+    // If the worker is gone, the next read says so.
+    let _ = encode(&report).and_then(|frame| socket.write_all(&frame));
+}
+
+/// Waits for each program that was started, and resets the directory. `None` requests only the reset.
+fn finish_items(queue: &Receiver<Option<Arc<Tree>>>, socket: &File, workspace: &Workspace) {
+    for tree in queue {
+        if let Some(tree) = tree {
+            let exited = tree.wait().and_then(|status| {
+                // Asking the kernel first saves a scan of `/proc` for most items.
+                if !matches!(wait(WaitOptions::NOHANG), Err(Errno::CHILD)) && !sweep() {
+                    return Err(io::Error::other("cannot kill all of the item's processes"));
+                }
+                let exit = status.signal().map_or(Exit::Code(status.code().unwrap_or(-1)), Exit::Signal);
+                Ok(Report::Exited { exit, has_files: exit.is_success() && workspace.has_files() })
+            });
+            let resets = matches!(exited, Ok(Report::Exited { has_files: false, .. }));
+            report(socket, exited);
+            if !resets {
+                continue;
+            }
+        }
+        report(socket, workspace.reset());
+    }
+}
+
+fn start(spawn: Spawn, stdin: &File, resources: Resources) -> io::Result<Tree> {
+    let program = OsString::from_vec(spawn.program);
+    let mut words = spawn.words.into_iter().map(OsString::from_vec);
+    let is_limited = resources != Resources::default();
+    let mut command = Command::new(if is_limited { OsStr::new(OWN_PROGRAM) } else { &program });
+    if is_limited {
+        let Resources { memory_bytes, processes, cpu_seconds, open_files } = resources;
+        let limits = [memory_bytes, processes, cpu_seconds, open_files];
+        command.arg(LIMIT).args(limits.map(|limit| limit.map(|limit| limit.to_string()).unwrap_or_default()));
+        command.arg(&program);
+    } else {
+        command.arg0(words.next().unwrap_or_default());
+    }
+    let environment = spawn.environment.into_iter().map(|(name, value)| (name, OsString::from_vec(value)));
+    command.args(words).env_clear().envs(environment).current_dir(spawn.directory);
+    command.stdin(stdin.try_clone()?).process_group(0);
+    let mut attempts = 1..BUSY_ATTEMPTS;
+    loop {
+        match command.spawn() {
+            Ok(child) => return Ok(Tree::new(Pid::from_child(&child))),
+            // A child that the worker forked while it wrote an upload holds that file open until it execs.
+            Err(error) if error.kind() == ErrorKind::ExecutableFileBusy && attempts.next().is_some() => {
+                std::thread::sleep(BUSY_DELAY);
+            }
+            Err(error) => return Err(launch::with_context(&format!("cannot start {program:?}"), &error)),
+        }
+    }
+}
+
+/// Sets the rlimits in the command line and execs the program that follows them. The limits would cripple the
+/// supervisor, so they need this separate process. Returns an exit code only on failure.
+pub(in crate::process) fn exec_limited() -> i32 {
+    let mut words = std::env::args_os().skip(2);
+    let [memory_bytes, processes, cpu_seconds, open_files] =
+        [(); 4].map(|()| words.next()?.to_str()?.parse().ok());
+    let mut command = Command::new(words.next().unwrap_or_default());
+    command.arg0(words.next().unwrap_or_default()).args(words);
+    let limited = launch::limit(&Resources { memory_bytes, processes, cpu_seconds, open_files });
+    let error = limited.err().unwrap_or_else(|| command.exec());
+    let _ = writeln!(io::stderr(), "cannot start the program: {error}");
+    launch::FAILED
+}

@@ -1,0 +1,11 @@
+//! Batch items, run through the launchers with real processes.
+
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod batch;
+mod fixture;
+mod handlers;
+mod pools;
+mod processes;
+mod security;

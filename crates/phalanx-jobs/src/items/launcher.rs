@@ -1,0 +1,50 @@
+//! The interface between a worker's batch runner and the class that runs the items.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx_base::Resources;
+
+use super::{BatchId, ChunkStore, Item, ItemEnd};
+
+/// Runs the batch items of one job class. Its futures run on the threads for user code.
+pub trait Launcher: Send + Sync {
+    /// Returns why this worker would refuse every item of a batch with this template. Must not block for long.
+    ///
+    /// # Errors
+    /// Returns a message that says what to change.
+    fn check(&self, template: &Bytes) -> Result<(), String>;
+
+    /// Returns the limit on concurrent items of all batches, if the class has one.
+    fn items_max(&self) -> Option<usize>;
+
+    /// Runs one attempt. Dropping the future kills it.
+    fn run(self: Arc<Self>, run: ItemRun) -> BoxFuture<'static, ItemEnd>;
+
+    /// Frees what the launcher keeps for a batch, such as pooled processes and cached uploads. Must not block.
+    fn release(&self, batch: BatchId);
+}
+
+/// One attempt of an item.
+pub struct ItemRun {
+    /// The item's batch.
+    pub batch: BatchId,
+    /// The batch's template: an encoded [`Command`](super::Command), or nothing for a class in Rust.
+    pub template: Bytes,
+    /// The item's position in the batch, counted from 0. Users see numbers that count from 1.
+    pub index: u64,
+    /// The item's input.
+    pub item: Item,
+    /// The number of this attempt, counted from 1.
+    pub attempt: u32,
+    /// The time limit, which the launcher enforces so that it can keep the output. Transfers of files do not count.
+    pub timeout: Option<Duration>,
+    /// The resources that are reserved for the attempt.
+    pub needs: Arc<Resources>,
+    /// The environment variables that name the reserved devices.
+    pub devices: Vec<(String, String)>,
+    /// The batch's chunks. Its calls wait for as long as the scheduler is unreachable.
+    pub store: Arc<dyn ChunkStore>,
+}

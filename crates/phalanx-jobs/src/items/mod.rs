@@ -1,0 +1,141 @@
+//! The items of batches, and the interface through which a worker runs them.
+
+mod command;
+mod content;
+mod launcher;
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::outcome::truncate_reason;
+
+pub use command::{Command, Piece, Pool, Transform, Word};
+pub use content::{CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, INLINE_BYTES_MAX};
+pub use launcher::{ItemRun, Launcher};
+
+/// The random ID of a batch. The submitter draws it, so that a repeated submission is the same batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct BatchId(pub u64);
+
+impl fmt::Display for BatchId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// The input of one item.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Item {
+    /// The item's fields. An item of a job class has one, the encoded task. An item with a file has one, the file's
+    /// relative path.
+    pub values: Vec<Bytes>,
+    /// The item's input file.
+    pub file: Option<Content>,
+}
+
+/// A file that is shipped to workers, or collected from an item.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedFile {
+    /// The relative path. A reader must validate it.
+    pub path: Bytes,
+    /// Whether the file may be executed.
+    pub is_executable: bool,
+    /// The file's bytes.
+    pub content: Content,
+}
+
+/// The outcome of one attempt of an item. Its encoding has at most [`END_BYTES_MAX`] bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ItemEnd {
+    /// Why the attempt failed, or `None` if it succeeded.
+    pub failure: Option<ItemFailure>,
+    /// The standard output, or the encoded output or error of a job class.
+    pub output: Content,
+    /// The standard error.
+    pub log: Content,
+    /// The collected files.
+    pub files: Vec<NamedFile>,
+}
+
+/// The size limit of an encoded [`ItemEnd`].
+pub const END_BYTES_MAX: usize = 128 << 10;
+
+/// The reason why an attempt failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ItemFailure {
+    /// The category by which failures are grouped.
+    pub cause: Cause,
+    /// The details in at most 512 bytes, such as the last line of standard error.
+    pub message: String,
+}
+
+impl ItemFailure {
+    /// Creates a failure, and truncates its message.
+    #[must_use]
+    pub fn new(cause: Cause, message: &str) -> Self {
+        Self { cause, message: truncate_reason(message) }
+    }
+
+    /// Returns the failure of an attempt that exceeded `timeout`.
+    #[must_use]
+    pub fn timeout(timeout: Duration) -> Self {
+        Self::new(Cause::Timeout, &format!("the item ran for longer than the batch's timeout of {timeout:?}"))
+    }
+}
+
+impl From<ContentError> for ItemFailure {
+    fn from(error: ContentError) -> Self {
+        Self::new(Cause::Storage, &error.0)
+    }
+}
+
+impl From<ItemFailure> for ItemEnd {
+    fn from(failure: ItemFailure) -> Self {
+        Self { failure: Some(failure), ..Self::default() }
+    }
+}
+
+/// The category of a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Cause {
+    /// The program exited with this code.
+    Exit(i32),
+    /// This signal killed the program.
+    Signal(i32),
+    /// The handler of a job class returned an error, which is the output.
+    Error,
+    /// The handler panicked, or could not decode the item or encode its output.
+    Aborted,
+    /// The attempt exceeded the batch's timeout.
+    Timeout,
+    /// The attempt exceeded its memory limit.
+    OutOfMemory,
+    /// The attempt exceeded the limit on its output or files.
+    OutputLimit,
+    /// The worker's policy refused the item, or its program could not start.
+    NotStarted,
+    /// A disk or the transfer of a file failed.
+    Storage,
+    /// The item was running on too many workers that were lost.
+    WorkerLost,
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Exit(code) => return write!(f, "exit code {code}"),
+            Self::Signal(signal) => return write!(f, "signal {signal}"),
+            Self::Error => "handler error",
+            Self::Aborted => "aborted",
+            Self::Timeout => "timeout",
+            Self::OutOfMemory => "out of memory",
+            Self::OutputLimit => "output limit",
+            Self::NotStarted => "cannot start",
+            Self::Storage => "storage error",
+            Self::WorkerLost => "worker lost",
+        })
+    }
+}

@@ -1,0 +1,49 @@
+//! Batch items in containers.
+
+#[allow(dead_code, reason = "the process tests use the rest")]
+#[path = "../../crates/phalanx-drivers/tests/items/batch.rs"]
+mod batch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx::{JobHandler, NodeId, SystemEntropy};
+use phalanx_drivers::docker::Containers;
+use phalanx_jobs::items::{Cause, Command, ItemRun};
+use tests::CLUSTER_NAME;
+
+use self::batch::{Batch, command, failure, scripts};
+use crate::archive::IMAGE;
+use crate::fixture::Fixture;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
+    let fixture = Fixture::start().await;
+    let name = NodeId::new("items-w").unwrap();
+    let containers =
+        Containers::open(fixture.policy(), CLUSTER_NAME, &name, &SystemEntropy::new()).await.unwrap();
+    let command_in = |image: &str, command| Command { image: Some(image.to_owned()), ..command };
+    let (launcher, chunks) = (containers.launcher().unwrap(), Arc::default());
+    let mut batch = Batch { launcher, command: command_in("alpine", scripts()), chunks };
+    assert!(batch.launcher.check(&batch.template()).is_err());
+    assert_eq!(failure(&batch.run("true").await).0, Cause::NotStarted);
+
+    batch.launcher.release(batch::ID);
+    let script = "cat $0 lib/data > $1; busybox ln $1 out/same
+        busybox ln -s /bin/busybox out/link; echo $PHALANX_INDEX";
+    batch.command = command_in(IMAGE, command(&["sh", "-c", script, "{in}", "{out}"]));
+    batch.upload("lib/data", b"upload").await;
+    let (path, text) = (format!("{0}/{0}", "long".repeat(50)), "0123456789".repeat(60_000));
+    let end = batch.attempt(batch.file_item(&path, text.as_bytes()).await).await;
+    assert!(batch.files(&end).await == [format!("{path}={text}upload"), format!("same={text}upload")]);
+    assert_eq!(batch.text(&end.output).await, "7\n");
+
+    batch.launcher.release(batch::ID);
+    batch.command = command_in(IMAGE, scripts());
+    assert_eq!(failure(&batch.run("echo oops >&2; exit 3").await), (Cause::Exit(3), "oops"));
+    assert_eq!(batch.output("busybox rmdir out").await, "");
+    let slow = batch.item("trap exit TERM; echo started; sleep 60 & wait");
+    let end = batch.attempt(ItemRun { timeout: Some(Duration::from_secs(1)), ..slow }).await;
+    assert_eq!((failure(&end).0, &*batch.text(&end.output).await), (Cause::Timeout, "started\n"));
+    fixture.shutdown().await;
+}
