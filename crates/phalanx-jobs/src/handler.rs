@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::class::JobClass;
 use crate::context::{RequestContext, TaskContext};
+use crate::items::Launcher;
 use crate::outcome::TaskError;
 use crate::pinned_input::Shelf;
 use crate::spans::current_trace;
@@ -100,6 +101,12 @@ pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
     #[doc(hidden)]
     fn extension_tags(&self) -> &'static [u16] {
         &[]
+    }
+
+    /// Returns the launcher of the class's batch items. Without one, each item is a call of [`task`](Self::task).
+    #[doc(hidden)]
+    fn launcher(&self) -> Option<Arc<dyn Launcher>> {
+        None
     }
 }
 

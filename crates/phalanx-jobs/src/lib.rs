@@ -26,6 +26,9 @@ mod extensions;
 mod handler;
 mod handler_fn;
 mod instances;
+#[doc(hidden)]
+pub mod items;
+mod ledger;
 mod lifecycle;
 mod observer;
 mod operations;
@@ -38,6 +41,8 @@ mod registry;
 mod session;
 mod spans;
 mod started_calls;
+#[cfg(feature = "tokio")]
+mod task_launcher;
 mod task_logs;
 mod task_queries;
 mod tasks;
@@ -84,6 +89,7 @@ pub use exit_status::TaskEnding;
 pub use handler::{EventContext, EventHandler, JobHandler, Kept};
 pub use handler_fn::{EventFn, RequestAndTaskFn, RequestFn, TaskFn, event_fn, request_fn, task_fn};
 pub use instances::{ENDED_INSTANCES_MAX, InstanceTable, Predecessors};
+pub use ledger::ResourceUsage;
 pub use lifecycle::{EndSummary, TaskState};
 pub use observer::{NoObserver, Observation, Observer};
 pub use operations::{
@@ -133,4 +139,5 @@ pub mod internal {
     pub use crate::attempt_lease::{FencingToken, LEASE_SLACK, LEASED_START_WINDOW, WorkerTime};
     pub use crate::context::Lease;
     pub use crate::extensions::{EXTENSIONS_BYTES_MAX, Extension, ExtensionError, Extensions};
+    pub use crate::ledger::{Ledger, Reservation};
 }

@@ -256,7 +256,32 @@ const REFUSED_BY_GATEWAY: &str = "`the gateway` refuses: ";
 /// message.
 const REFUSED_BY_HANDLER: &str = "`the handler` refuses: ";
 
+/// The prefix that marks a worker's refusal of a task for which it has no capacity now. Only a caller that sends
+/// needs or a task limit gets it.
+const NO_CAPACITY: &str = "`no capacity`: ";
+
+/// The end of such a refusal, if the worker keeps batch items from taking what the task needs.
+pub(crate) const HOLDING: &str = ", but is freeing it from batch items: try again in a few seconds";
+
 impl Reason {
+    /// Returns whether the worker that refused a task now holds resources for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_holding(&self) -> bool {
+        self.is_no_capacity() && matches!(self, Self::Panicked(text) if text.ends_with(HOLDING))
+    }
+
+    pub(crate) fn no_capacity(why: &str) -> Self {
+        Self::Panicked(truncate_reason(&format!("{NO_CAPACITY}{why}")))
+    }
+
+    /// Returns whether a worker refused a task because its needs are not free, or because the worker has
+    /// reached the task limit of its requirements. The start can be retried later or elsewhere.
+    #[must_use]
+    pub fn is_no_capacity(&self) -> bool {
+        matches!(self, Self::Panicked(text) if text.starts_with(NO_CAPACITY))
+    }
+
     /// Creates the `Reason` for a task that was not started because its input object is not pinned on the
     /// worker.
     #[must_use]
@@ -296,7 +321,7 @@ impl Reason {
 
 /// Formats the message of [`Reason::Panicked`], which covers panics, serialization failures and refusals.
 fn failure_message(text: &str) -> String {
-    let prefixes = [NOT_HELD, REFUSED_BY_GATEWAY, REFUSED_BY_HANDLER];
+    let prefixes = [NOT_HELD, REFUSED_BY_GATEWAY, REFUSED_BY_HANDLER, NO_CAPACITY];
     match prefixes.iter().find_map(|prefix| text.strip_prefix(prefix)) {
         Some(why) => why.to_owned(),
         None if text.contains(CANNOT_TRAVEL) => text.to_owned(),

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::attempt_lease::WorkerTime;
 use crate::class::{JobClass, Nothing};
 use crate::exit_status::TaskEnding;
+use crate::ledger::ResourceUsage;
 use crate::outcome::truncate_to;
 use crate::program_exit::ProgramExit;
 use crate::wire::{Instance, TaskId};
@@ -81,6 +82,8 @@ pub enum TaskQuestion {
     /// Grants each of `attempts` a lease that counts from `from`, if given, and reads the worker's clock.
     #[doc(hidden)]
     GrantLeases { from: Option<WorkerTime>, attempts: Vec<Instance> },
+    /// Gets the worker's total and reserved resources.
+    Resources,
 }
 
 /// The reply to a [`TaskQuestion`]. The variant order defines the wire format, so add new variants at the
@@ -114,6 +117,8 @@ pub enum TaskAnswer {
     /// The reply to [`TaskQuestion::GrantLeases`].
     #[doc(hidden)]
     Time(WorkerTime),
+    /// The reply to [`TaskQuestion::Resources`].
+    Resources(ResourceUsage),
 }
 
 /// The maximum size in bytes of the command line that a worker records for a task. This fits a typical

@@ -1,11 +1,13 @@
 //! The builder settings and first startup steps that control nodes and workers share: choosing a name and a
 //! generation, and binding the socket.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use phalanx_base::{Boot, ClusterSeal, Generation, Labels, NodeId, Role, planted};
+use phalanx_base::{Boot, ClusterSeal, Generation, Labels, NodeId, Resources, Role, planted};
 use phalanx_discovery::{ClusterScope, Discover, DiscoverContext, DynDiscover};
+use phalanx_jobs::internal::Ledger;
 use phalanx_jobs::{
     Dial, JobClass, JobHandler, JobHandlers, RegisterError, Tracer, WorkerIdentity, WorkerService,
     WorkerSettings,
@@ -44,6 +46,10 @@ pub struct Setup {
     pub listen: String,
     /// The labels of the node's worker.
     pub labels: Labels,
+    /// The amounts that add to or override the detected resources.
+    pub resources: Resources,
+    /// The IDs of named devices, by resource.
+    pub devices: BTreeMap<String, Vec<String>>,
     /// The application's job handlers.
     pub jobs: JobHandlers,
     strategies: Vec<DynDiscover>,
@@ -74,7 +80,10 @@ pub struct NodeContext {
     pub environment: Environment,
     /// The identity that the node presents to its peers when it acts as a worker.
     pub(crate) identity: WorkerIdentity,
-    pub(crate) jobs: JobHandlers,
+    /// The handlers of the node's worker.
+    pub jobs: JobHandlers,
+    /// The resources of the node's worker.
+    pub ledger: Ledger,
     pub(crate) tracer: Option<Arc<dyn Tracer>>,
     pub(crate) strategies: Vec<DynDiscover>,
     /// The handler that answers other nodes' requests for this node's metrics. It can answer once the metrics
@@ -98,6 +107,8 @@ impl Setup {
             id: None,
             listen: listen.to_owned(),
             labels: Labels::default(),
+            resources: Resources::new(),
+            devices: BTreeMap::new(),
             jobs: JobHandlers::default(),
             strategies: Vec::new(),
             config: Config::default(),
@@ -151,6 +162,7 @@ impl Setup {
         let listen: SocketAddr =
             self.listen.parse().map_err(|_| StartError::Listen { given: self.listen.clone() })?;
         let environment = self.environment.map_or_else(Environment::real, Ok).map_err(StartError::Runtime)?;
+        let ledger = ledger(&environment, &self.resources, self.devices)?;
         let spawn = Arc::new(NodeSpawn::new(environment.spawn.clone()));
         let notices = NoticeRegistry::default();
         let store_writer = StoreWriter::new(&environment, spawn.clone(), notices.clone());
@@ -186,6 +198,7 @@ impl Setup {
             environment,
             identity,
             jobs,
+            ledger,
             tracer: self.tracer,
             metrics,
             strategies: self.strategies,
@@ -196,6 +209,27 @@ impl Setup {
             services: Services::new(),
         })
     }
+}
+
+/// Detects the node's resources, and applies the configured `amounts` and `devices`.
+fn ledger(
+    environment: &Environment,
+    amounts: &Resources,
+    mut devices: BTreeMap<String, Vec<String>>,
+) -> Result<Ledger, StartError> {
+    let mut detected = Resources::new().cores(environment.cores.get() as f64);
+    if let Some(meter) = &environment.meter {
+        detected = meter.memory_bytes().into_iter().fold(detected, Resources::memory);
+        let mut gpus = meter.gpus();
+        // A configured number selects the first of the detected GPUs.
+        let count = amounts.get("gpu").unwrap_or(gpus.len() as f64);
+        if !gpus.is_empty() && count.fract() == 0.0 && count <= gpus.len() as f64 {
+            gpus.truncate(count as usize);
+            devices.entry("gpu".to_owned()).or_insert(gpus);
+        }
+    }
+    let invalid = |error| StartError::Runtime(std::io::Error::new(std::io::ErrorKind::InvalidInput, error));
+    Ledger::with_devices(detected.with_all(amounts), devices).map_err(invalid)
 }
 
 /// Adapts the endpoint's configuration to the node's role.
@@ -246,7 +280,7 @@ impl NodeContext {
     }
 
     /// Registers the handler of a built-in class, and lists the class among those of the node's worker.
-    pub(crate) fn class<C: JobClass>(&mut self, handler: impl JobHandler<C>) {
+    pub fn class<C: JobClass>(&mut self, handler: impl JobHandler<C>) {
         self.identity.classes.push(self.jobs.register_builtin::<C, _>(handler));
     }
 
@@ -270,8 +304,11 @@ impl NodeContext {
             observer: self.environment.observer.clone(),
             finder: dial.map(|dial| (self.config.finder, self.environment.entropy.bits64(), dial)),
         };
+        let wire = self.endpoint.wire_range().max;
+        // A node that acts as an older version advertises no resources.
+        let ledger = if wire < WireRange::SUPPORTED.max { Ledger::default() } else { self.ledger };
         let node = Arc::new(Running(Arc::new(Node {
-            worker: WorkerService::start_traced(settings, self.endpoint.wire_range().max, self.tracer),
+            worker: WorkerService::start_with_ledger(settings, wire, self.tracer, ledger),
             boot: self.boot,
             cluster: self.cluster,
             cluster_id: self.cluster_id,

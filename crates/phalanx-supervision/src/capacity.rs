@@ -82,15 +82,19 @@ impl Capacity {
         self.unseen -= 1;
     }
 
-    /// Records that the worker refused a task of job class `class` because the worker is at capacity.
-    pub(crate) fn refuse(&mut self, now: Instant, class: &Class) {
-        // Undo the local count of the refused start. If a report has already cleared that count, there is
-        // nothing to undo: the report showed another supervisor's task.
+    /// Undoes the local count of a refused start. If a report has already cleared that count, there is nothing
+    /// to undo: the report showed another supervisor's task.
+    pub(crate) fn undo_start(&mut self) {
         if let Some(unseen) =
             [&mut self.unseen, &mut self.unseen_before].into_iter().find(|unseen| **unseen > 0)
         {
             *unseen -= 1;
         }
+    }
+
+    /// Records that the worker refused a task of job class `class` because the worker is at capacity.
+    pub(crate) fn refuse(&mut self, now: Instant, class: &Class) {
+        self.undo_start();
         self.full.insert(class.clone(), Limit { at: self.tasks(), probes: 0, since: now, next: 1 });
     }
 

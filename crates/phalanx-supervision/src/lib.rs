@@ -21,6 +21,7 @@ mod placement;
 mod policy;
 mod reconcile;
 mod record;
+mod refusals;
 mod restart;
 mod rollout;
 mod spec;

@@ -119,7 +119,8 @@ fn is_health_overdue(job: &Job, instance: &Instance, pass: &Pass<'_>) -> bool {
 }
 
 fn has_other_worker(job: &Job, instance: &Instance, pass: &Pass<'_>) -> bool {
-    job.placement_of(instance).place(pass.nodes, &InstanceCounts::new(), instance.node(), pass.seed).is_ok()
+    let rules = job.placement_of(instance);
+    rules.place(pass.nodes, &InstanceCounts::new(), instance.node(), pass.seed, &|_| true).is_ok()
 }
 
 /// Returns whether a worker is draining. A worker that is only on standby accepts no new tasks, but keeps its

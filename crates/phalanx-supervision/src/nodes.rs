@@ -179,6 +179,13 @@ impl Nodes {
         }
     }
 
+    /// Undoes [`count_sent`](Self::count_sent) for a task that the worker refused.
+    pub(crate) fn count_refused(&mut self, name: &NodeId) {
+        if let Some(node) = self.table.get_mut(name) {
+            node.capacity.undo_start();
+        }
+    }
+
     /// Records that the worker refused a task of `class` because it is full.
     pub(crate) fn refuse(&mut self, now: Instant, name: &NodeId, class: &Class) {
         if let Some(node) = self.table.get_mut(name) {

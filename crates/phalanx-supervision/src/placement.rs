@@ -44,6 +44,8 @@ pub(crate) enum Obstacle {
     Never(NeverPlaceable),
     /// All `workers` eligible workers are full, each with between `fewest` and `most` tasks.
     Full { workers: usize, fewest: u32, most: u32 },
+    /// The eligible workers have refused a task, because they lack what the text says.
+    Occupied(String),
 }
 
 impl Obstacle {
@@ -51,7 +53,7 @@ impl Obstacle {
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Never(never) => never.may_pass(),
-            Self::Full { .. } => true,
+            Self::Full { .. } | Self::Occupied(_) => true,
         }
     }
 }
@@ -60,6 +62,7 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Never(never) => never.fmt(f),
+            Self::Occupied(wanted) => write!(f, "waiting for a worker with {wanted}"),
             Self::Full { workers, fewest, most } => {
                 let be = if *workers == 1 { "worker is" } else { "workers are" };
                 let between = if fewest == most { "of" } else { "to" };
@@ -83,10 +86,20 @@ impl PlacementRules {
         }
     }
 
-    /// Returns whether the worker meets the job's lasting requirements: it has the class and the labels, and
-    /// is not excluded.
+    /// Returns whether the worker meets the job's lasting requirements: it has the class, the labels and
+    /// the resources, and is not excluded.
     pub(crate) fn matches(&self, node: &Node) -> bool {
-        self.may_stay_on(node) && self.requirements.selector.matches(&node.report.labels)
+        self.may_stay_on(node)
+            && self.requirements.selector.matches(&node.report.labels)
+            && self.requirements.has_resources(&node.report.classes)
+    }
+
+    /// Describes the wait for a worker that accepts the job's needs and `tasks-max`.
+    pub(crate) fn occupied(&self) -> Obstacle {
+        let needs = self.requirements.needed();
+        let needs = (!needs.is_empty()).then(|| format!("{needs} free"));
+        let tasks = self.requirements.tasks_max.map(|max| format!("a task count below {max}"));
+        Obstacle::Occupied(needs.into_iter().chain(tasks).collect::<Vec<_>>().join(" and "))
     }
 
     /// Returns whether a running instance may stay on the worker. A required data object is ignored, because
@@ -101,8 +114,8 @@ impl PlacementRules {
             && !self.requirements.excluded.contains(&report.node)
     }
 
-    /// Chooses the best worker for another instance. The `avoided` worker is chosen only if there is no
-    /// other.
+    /// Chooses the best of the `allowed` workers for another instance. The `avoided` worker is chosen only if
+    /// there is no other.
     ///
     /// # Errors
     /// Returns the reason if no worker can take the instance.
@@ -112,13 +125,14 @@ impl PlacementRules {
         counts: &InstanceCounts,
         avoided: Option<&NodeId>,
         seed: u64,
+        allowed: &dyn Fn(&NodeId) -> bool,
     ) -> Result<NodeId, Obstacle> {
         let random = mixed(seed);
         let place = |is_full: &dyn Fn(&Node) -> bool| {
             let views = nodes.iter().map(|(name, node)| {
                 let view = view(name, node, counts);
                 // The tasks on a full worker still count towards the spread preferences.
-                let status = if is_full(node) { NodeStatus::Standby } else { view.status };
+                let status = if !allowed(name) || is_full(node) { NodeStatus::Standby } else { view.status };
                 WorkerView { status, ..view }
             });
             let choice = choose(&self.requirements, &self.preferences, views, random)?;

@@ -166,12 +166,13 @@ impl JobSpec {
     }
 
     /// Returns this spec as the successor of `previous`, with the next spec version. The task version also
-    /// changes if the job class or task body changed, or if a stopped job is started again.
+    /// changes if the job class, the task body or the needs changed, or if a stopped job is started again.
     #[must_use]
     pub fn after(self, previous: &Self) -> Self {
         let version = previous.version.saturating_add(1);
-        let is_same_task =
-            self.class == previous.class && self.body == previous.body && (self.stopped || !previous.stopped);
+        let is_same_task = (&self.class, &self.body) == (&previous.class, &previous.body)
+            && self.requirements.needed() == previous.requirements.needed()
+            && (self.stopped || !previous.stopped);
         let task_version = if is_same_task { previous.task_version } else { version };
         Self { version, task_version, ..self }
     }
@@ -250,6 +251,12 @@ mod tests {
             (5, 5),
             "starting a stopped job needs a new task version"
         );
+    }
+
+    #[test]
+    fn changing_the_needs_raises_the_task_version() {
+        let requirements = Requirements::default().needs(&"cores=1".parse().unwrap()).unwrap();
+        assert_eq!(JobSpec { requirements, ..spec() }.after(&spec()).task_version, 2);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use phalanx_base::{Generation, NodeId, NodeStatus};
+use phalanx_base::{Generation, NodeId, NodeStatus, Resources};
 
 use crate::action::Action;
 use crate::end::{End, StartFailure, StartFailureKind};
@@ -465,6 +465,30 @@ impl Supervisor {
         if let Some(instance) = instance.filter(|one| one.node() == Some(node)) {
             instance.capacity_retry_from = Some(now + FULL_WORKER_BACKOFF);
         }
+    }
+
+    /// Like [`handle_full_worker`](Self::handle_full_worker), for a worker that refused the task because of its
+    /// [limits](Self::limits). Only this job then avoids the worker. `holds` is whether the worker now holds
+    /// resources for the task.
+    #[doc(hidden)]
+    pub fn handle_no_capacity(&mut self, now: Instant, tag: &Tag, node: &NodeId, holds: bool) {
+        self.now = now;
+        let Some(job) = self.jobs.get_mut(&tag.job) else { return };
+        let instance = job.instances.get_mut(&tag.instance).filter(|one| one.record.attempt == tag.attempt);
+        if let Some(instance) = instance.filter(|one| one.node() == Some(node)) {
+            instance.capacity_retry_from = Some(now + FULL_WORKER_BACKOFF);
+            job.refusals.insert(now, node, holds);
+            self.nodes.count_refused(node);
+        }
+    }
+
+    /// Returns the needs and the `tasks-max` that the worker must enforce when it starts this attempt.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn limits(&self, tag: &Tag) -> (Resources, Option<u32>) {
+        let Some(job) = self.jobs.get(&tag.job) else { return Default::default() };
+        let spec = job.instances.get(&tag.instance).map_or(&job.spec, |instance| job.spec_of(instance));
+        (spec.requirements.needed(), spec.requirements.tasks_max)
     }
 
     /// Like [`handle_full_worker`](Self::handle_full_worker), but assumes that the refusal came from the

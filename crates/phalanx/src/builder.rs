@@ -39,6 +39,21 @@ macro_rules! node_builder {
                 self
             }
 
+            /// Adds resources that tasks and batch items can reserve, or overrides the detected `cores`,
+            /// `memory` and `gpu`. An amount of zero removes a resource. Invalid resources fail the start.
+            #[allow(clippy::needless_pass_by_value, reason = "like the other settings")]
+            pub fn resources(mut self, resources: phalanx_base::Resources) -> Self {
+                self.setup.resources = std::mem::take(&mut self.setup.resources).with_all(&resources);
+                self
+            }
+
+            /// Sets a resource that consists of named devices, such as the GPUs `["2", "3"]`. A task learns its
+            /// devices from [`TaskContext::device_variables`](crate::TaskContext::device_variables).
+            pub fn devices(mut self, name: &str, ids: impl IntoIterator<Item = impl Into<String>>) -> Self {
+                self.setup.devices.insert(name.to_owned(), ids.into_iter().map(Into::into).collect());
+                self
+            }
+
             /// Registers the handler for a job class that the node runs.
             pub fn job<C: phalanx_jobs::JobClass>(
                 mut self,

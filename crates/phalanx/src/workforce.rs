@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use phalanx_base::{Generation, Labels, NodeId};
+use phalanx_base::{Generation, Labels, NodeId, Resources};
 use phalanx_jobs::wire::ClassId;
-use phalanx_jobs::{CallError, JobClass, NodeSummary, Nodes, TaskHandle, Tasks, WorkerHandle};
+use phalanx_jobs::{CallError, JobClass, NodeSummary, Nodes, Reason, TaskHandle, Tasks, WorkerHandle};
 use phalanx_placement::{
     Assignees, Choice, Class, Explanation, Metrics, NeverPlaceable, Preferences, Requirements, WorkerView,
     choose, explain,
@@ -109,6 +109,12 @@ impl Workforce {
         }
     }
 
+    /// Returns how many tasks with these needs fit on `worker` while it runs nothing else.
+    pub(crate) fn slots(&mut self, worker: &NodeId, needs: &Resources) -> u64 {
+        let classes = self.find(worker).into_iter().flat_map(|worker| &worker.classes);
+        Resources::from_class_names(classes.map(|class| class.name.as_str())).fits(needs)
+    }
+
     /// Finds a worker by binary search. The list is sorted by name.
     fn find(&mut self, worker: &NodeId) -> Option<&mut Worker> {
         let at = self.workers.binary_search_by(|known| known.summary.node.cmp(worker)).ok()?;
@@ -199,7 +205,8 @@ impl Control {
     }
 
     /// Starts a task on the best eligible worker. If that worker reports that it did not start the task, the
-    /// next-ranked one is tried. The task starts at most once.
+    /// next-ranked one is tried. The task starts at most once. Unlike [`run`](Self::run), this does not wait
+    /// until a worker has the task's [needs](Requirements::needs) free.
     ///
     /// The job class is added to the requirements automatically. If they name an
     /// [object](Requirements::near), the task can read it through
@@ -236,18 +243,21 @@ impl Control {
         if !preferences.spreads().is_empty() {
             workforce.count(&self.tasks().await, &name);
         }
+        // Only a worker knows what it has free, so be ready to try many.
+        let widened = preferences.clone().ranked(Preferences::RANKED_MAX);
+        let preferences = if requirements.needed().is_empty() { preferences } else { &widened };
         let choice = workforce.choose(&requirements, preferences).map_err(SubmitError::NeverPlaceable)?;
         let mut ranked = choice.ranked().iter().map(|ranked| ranked.node.clone());
         let mut worker = choice.best().clone();
         ranked.next();
         loop {
             let handle = match &near {
-                Some(near) => near.pin(self.worker(&worker)).await.map_err(CallError::NotExecuted),
+                Some(near) => near.pin(self.worker(&worker)).await,
                 None => Ok(self.worker(&worker)),
             };
-            let started = match handle {
+            let started = match handle.and_then(|handle| limited(handle, &requirements)) {
                 Ok(handle) => handle.start::<C>(task.clone()).await,
-                Err(error) => Err(error),
+                Err(reason) => Err(CallError::NotExecuted(reason)),
             };
             let error = match started {
                 Ok(handle) => return Ok(handle),
@@ -268,6 +278,11 @@ impl Control {
         let worker = self.workforce().await.assign(requirements, key)?;
         Some(self.worker(worker))
     }
+}
+
+/// Returns a handle whose worker enforces the needs and the task limit of `requirements`.
+pub(crate) fn limited(worker: WorkerHandle, requirements: &Requirements) -> Result<WorkerHandle, Reason> {
+    worker.with_limits(requirements.needed(), requirements.tasks_max)
 }
 
 /// Returns the ID of the job class `C`, and `requirements` extended to require that class.

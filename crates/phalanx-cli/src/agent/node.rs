@@ -45,8 +45,12 @@ macro_rules! configure {
     ($builder:expr, $settings:expr, $handlers:expr, $traces:expr) => {{
         let mut builder = $builder
             .labels($settings.labels.clone())
+            .resources($settings.resources.amounts.clone())
             .config(config($settings))
             .environment(environment($settings).await?);
+        for (name, ids) in &$settings.resources.devices {
+            builder = builder.devices(name, ids);
+        }
         if let Some(tracer) = $traces.tracer() {
             builder = builder.tracer(tracer);
         }

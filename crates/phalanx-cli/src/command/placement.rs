@@ -1,7 +1,7 @@
 //! The command-line options for selecting a worker.
 
 use clap::{Args, ValueEnum};
-use phalanx::{Metric, Selector};
+use phalanx::{Metric, Resources, Selector};
 use phalanx_operator::api::Text;
 use phalanx_operator::api::tasks::ExplainPlacement;
 use phalanx_operator::forms::{self, Object, Preferred};
@@ -15,6 +15,9 @@ pub(crate) struct PlacementArguments {
     /// Run on a worker that holds this object, given as SET/NAME; the task gets its path in $PHALANX_DATA
     #[arg(long, value_name = "OBJECT", help_heading = "Placement")]
     near: Option<Object>,
+    /// Resources to reserve on the worker, such as 'cores=0.5,memory=2GiB,gpu=1'
+    #[arg(long, value_name = "RESOURCES", help_heading = "Placement")]
+    needs: Option<Resources>,
     /// Prefer or avoid workers that match a selector, such as 'zone=a:50' or 'spot:-100'. A weight of 100
     /// makes a match count as much as the worker's load; can be repeated
     #[arg(long, value_name = "SELECTOR:WEIGHT", allow_hyphen_values = true, help_heading = "Placement")]
@@ -60,7 +63,7 @@ enum By {
 
 impl From<PlacementArguments> for ExplainPlacement {
     fn from(arguments: PlacementArguments) -> Self {
-        let PlacementArguments { selector, near, prefer, rank, by, tasks_max, used_max } = arguments;
+        let PlacementArguments { selector, near, needs, prefer, rank, by, tasks_max, used_max } = arguments;
         let rank = match rank {
             Rank::LeastLoaded => forms::Rank::LeastLoaded,
             Rank::Pack => forms::Rank::Pack,
@@ -78,6 +81,7 @@ impl From<PlacementArguments> for ExplainPlacement {
             class: None,
             r#where: selector.map(Text),
             near: near.map(Text),
+            needs: needs.map(Text),
             prefer: prefer.into_iter().map(Text).collect(),
             rank: Some(Text(rank)),
             by: Some(Text(forms::By(metric))),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use phalanx::{NodeId, NodeStatus, Usage};
 use phalanx_operator::api::nodes::{LastSeen, UsageView};
-use phalanx_operator::forms::{self, TimeSpan};
+use phalanx_operator::forms::{self, ResourcesView, TimeSpan};
 use phalanx_operator::{MissingNode, Node, Nodes};
 use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, interval};
@@ -34,6 +34,8 @@ pub(crate) struct Arguments {
     format: FormatArguments,
 }
 
+type Reserved = BTreeMap<NodeId, ResourcesView>;
+
 /// Parses the refresh interval. The interval has an upper bound, because a node disconnects a client that is
 /// idle for a minute.
 fn refresh_interval(text: &str) -> Result<Duration, String> {
@@ -47,7 +49,7 @@ impl Arguments {
         let is_live = stdout().is_terminal() && self.format.output == Format::Table;
         let mut remaining = self.limit.unwrap_or(if is_live { u64::MAX } else { 1 });
         let mut client = self.target.connect().await?;
-        let mut is_outdated = false;
+        let (mut is_outdated, mut calls) = (false, None);
         let mut ticks = interval(self.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while remaining > 0 {
@@ -64,9 +66,15 @@ impl Arguments {
                     Vec::new()
                 }
             };
+            if calls.is_none() {
+                calls = client.calls().await.ok();
+            }
+            let reserved = ResourcesView::query(calls.as_ref(), &nodes.nodes).await;
             match self.format.output {
-                Format::Json => print_json_while_read(&to_json(&nodes, &missing))?,
-                Format::Table => print_page(&summary(&nodes, &missing), &table(&nodes, &missing), is_live)?,
+                Format::Json => print_json_while_read(&to_json(&nodes, &missing, &reserved))?,
+                Format::Table => {
+                    print_page(&summary(&nodes, &missing), &table(&nodes, &missing, &reserved), is_live)?;
+                }
             }
         }
         Ok(())
@@ -100,9 +108,11 @@ fn summary(nodes: &Nodes, missing: &[MissingNode]) -> String {
     )
 }
 
-fn table(nodes: &Nodes, missing: &[MissingNode]) -> Table {
+fn table(nodes: &Nodes, missing: &[MissingNode], reserved: &Reserved) -> Table {
     let mut columns = vec!["NODE", "STATUS", "OWNER", "TASKS", "CPU", "MEMORY", "LOAD", "DISK"];
     columns.extend((!missing.is_empty()).then_some("MISSING SINCE"));
+    let width = columns.len();
+    columns.extend((!reserved.is_empty()).then_some("RESERVED"));
     let mut table = Table::new(&columns).key_columns(&["NODE", "STATUS", "TASKS", "CPU", "MEMORY"]);
     let hosted = nodes.nodes.iter().map(|node| (&node.node, row(node)));
     let status = forms::word(NodeStatus::NotConnected);
@@ -114,7 +124,9 @@ fn table(nodes: &Nodes, missing: &[MissingNode]) -> Table {
         (&missing.node, row)
     });
     let rows: BTreeMap<&NodeId, Vec<String>> = hosted.chain(missing_rows).collect();
-    for mut row in rows.into_values() {
+    for (node, mut row) in rows {
+        row.resize(width, String::new());
+        row.extend(reserved.get(node).map(ToString::to_string));
         row.resize(columns.len(), String::new());
         table.row(row);
     }
@@ -135,15 +147,19 @@ fn row(node: &Node) -> Vec<String> {
     ]
 }
 
-fn to_json(nodes: &Nodes, missing: &[MissingNode]) -> Value {
+fn to_json(nodes: &Nodes, missing: &[MissingNode], reserved: &Reserved) -> Value {
     let node = |node: &Node| {
-        json!({
+        let mut view = json!({
             "node": node.node.as_str(),
             "status": forms::word(node.status),
             "owner": node.owner.as_str(),
             "tasks": node.tasks,
             "usage": UsageView::from(&node.usage),
-        })
+        });
+        if let Some(resources) = reserved.get(&node.node) {
+            view["resources"] = json!(resources);
+        }
+        view
     };
     let missing_view = |missing: &MissingNode| {
         json!({
@@ -176,10 +192,10 @@ mod tests {
         insta::assert_snapshot!(format!(
             "{}{}\n{:#}",
             summary(&nodes, &missing),
-            table(&nodes, &missing).render(false),
-            to_json(&nodes, &missing)
+            table(&nodes, &missing, &Reserved::new()).render(false),
+            to_json(&nodes, &missing, &Reserved::new())
         ));
-        insta::assert_snapshot!(table(&nodes, &missing).at_widths());
+        insta::assert_snapshot!(table(&nodes, &missing, &Reserved::new()).at_widths());
     }
 
     #[test]

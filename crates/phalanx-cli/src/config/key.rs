@@ -115,6 +115,13 @@ pub(crate) const KEYS: &[Key] = &[
     one("weight", "NUMBER", Some("1"), "Relative share of the workers that this control node hosts"),
     one("labels", "LABELS", None, "Labels of the node, such as core;group=a,gpu"),
     one(
+        "resources",
+        "RESOURCES",
+        None,
+        "Resources that add to or override the detected cores, memory and GPUs, such as \
+         cores=8,gpu=[0,1],licence=4; a table in the file",
+    ),
+    one(
         "preset",
         "PRESET",
         Some("lan"),
@@ -273,6 +280,13 @@ pub(crate) const KEYS: &[Key] = &[
         Some("false"),
         "Allow callers to start programs that keep running when the agent exits",
     ),
+    one(
+        "drivers.process.run-uploads",
+        "BOOL",
+        Some("false"),
+        "Allow batches to execute files that they upload, and thus any program",
+    ),
+    one("drivers.process.item-bytes-max", "BYTES", Some("64GiB"), "Disk space that one batch item may use"),
     one("drivers.process.user", "USER", None, "User to run programs as: a name, or UID:GID; requires root"),
     one(
         "drivers.process.no-new-privileges",

@@ -8,6 +8,7 @@ use phalanx_base::saved_text;
 
 use super::ConfigError;
 use super::key::{self, Count, KEYS, Key};
+use super::resources;
 use super::syntax::list;
 use crate::size::Size;
 
@@ -210,6 +211,7 @@ fn values(key: &Key, value: toml::Value) -> Result<Vec<String>, String> {
             let labels: Result<Vec<_>, _> = values.into_iter().map(|value| text(key, value)).collect();
             Ok(vec![labels?.join(",")])
         }
+        (_, toml::Value::Table(table)) if key.value == "RESOURCES" => Ok(vec![resources::text_of(&table)?]),
         (_, value) => Ok(vec![text(key, value)?]),
     }
 }

@@ -14,6 +14,7 @@ mod mqtt;
 #[cfg(test)]
 mod page;
 mod provision;
+mod resources;
 mod settings;
 mod source;
 mod syntax;

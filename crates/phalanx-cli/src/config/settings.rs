@@ -17,6 +17,7 @@ use super::layers::{Layers, Origin};
 use super::log::{Log, LogFormat};
 use super::mqtt::{self, Mqtt};
 use super::provision::{self, Provision};
+use super::resources::NodeResources;
 use super::syntax::normalize;
 use super::values::{Advertised, AgentRole, Audit, Autoclean, SharedKey, Strategy};
 use super::{ConfigError, key};
@@ -52,6 +53,7 @@ pub(crate) struct Settings {
     pub(crate) zone: String,
     pub(crate) weight: u16,
     pub(crate) labels: Labels,
+    pub(crate) resources: NodeResources,
     pub(crate) preset: Preset,
     pub(crate) socket: PathBuf,
     pub(crate) probe: Option<SocketAddr>,
@@ -152,8 +154,7 @@ impl Settings {
         }
         let cluster = reader.one_or("cluster", ClusterName(String::new())).0;
         let socket = reader.one("socket").unwrap_or_else(|| default_socket(runtime_dir, &cluster));
-        let secret_file_is_flag =
-            layers.given("secret-file").is_some_and(|given| given.origin == Origin::Flag);
+        let is_flag = |key| layers.given(key).is_some_and(|given| given.origin == Origin::Flag);
         let data_dir: Option<PathBuf> = reader.one("data-dir");
         let drivers = Drivers::read(&mut reader, data_dir.as_deref());
         let role = reader.one_or("role", AgentRole(Role::Control)).0;
@@ -185,7 +186,7 @@ impl Settings {
             advertise: reader.all::<Advertised>("advertise").into_iter().map(|address| address.0).collect(),
             discover: reader.all::<Strategy>("discover").into_iter().map(|strategy| strategy.0).collect(),
             secret_file: reader.one("secret-file"),
-            secret_file_is_flag,
+            secret_file_is_flag: is_flag("secret-file"),
             worker_credential_file: reader.one("worker-credential-file"),
             invitation_file: reader.one("invitation-file"),
             refuses_shared_key: reader.one_or("worker-key", SharedKey { is_refused: false }).is_refused,
@@ -195,6 +196,7 @@ impl Settings {
             zone: reader.one_or("zone", String::new()),
             weight: reader.one_or("weight", 1),
             labels: reader.one_or("labels", NodeLabels::default()).0,
+            resources: reader.one_or("resources", NodeResources::default()),
             preset: reader.one_or("preset", Preset::Lan),
             probe: reader.one("probe"),
             log: Log {

@@ -100,7 +100,10 @@ impl From<EmitError> for String {
 #[derive(Debug, Clone)]
 pub(crate) struct TaskShared {
     pub(crate) kept: bool,
+    /// The index and attempt number, if the task is a batch item.
+    pub(crate) item: Option<(u64, u32)>,
     pub(crate) extensions: Extensions,
+    pub(crate) devices: Vec<(String, String)>,
     pub(crate) on_disconnect: OnDisconnect,
     pub(crate) stop_requested: Arc<AtomicBool>,
     pub(crate) deadlines: Arc<Deadlines>,
@@ -184,6 +187,13 @@ impl<C: JobClass> TaskContext<C> {
         self.shared.extensions.get().ok()?.map(|FencingToken(token)| token)
     }
 
+    /// Returns the index (from 0) and the attempt number (from 1) of the batch item that this task runs, if any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn batch_item(&self) -> Option<(u64, u32)> {
+        self.shared.item
+    }
+
     /// Returns the name of this node, the worker that runs the task.
     #[must_use]
     pub fn worker(&self) -> &NodeId {
@@ -202,6 +212,14 @@ impl<C: JobClass> TaskContext<C> {
     #[must_use]
     pub fn data(&self) -> Option<&Path> {
         self.data.as_deref()
+    }
+
+    /// Returns the environment variables that name the devices reserved for the task's needs:
+    /// `PHALANX_RESOURCE_<NAME>`, and also `CUDA_VISIBLE_DEVICES` for `gpu`. Each value is a list of device IDs,
+    /// separated by commas. Empty if the task [is kept](Self::is_kept).
+    #[must_use]
+    pub fn device_variables(&self) -> &[(String, String)] {
+        &self.shared.devices
     }
 
     /// Returns the extension list of the task's start. The list is empty if the task [is kept](Self::is_kept), so

@@ -66,6 +66,7 @@ pub(crate) fn reason_label(reason: &Reason) -> &'static str {
         Reason::CommandOutOfOrder => "command_out_of_order",
         Reason::TooLarge { .. } => "too_large",
         Reason::Malformed => "malformed",
+        Reason::Panicked(_) if reason.is_no_capacity() => "busy_tasks",
         Reason::Panicked(_) => "panicked",
         Reason::Forgotten => "forgotten",
         Reason::ShuttingDown => "shutting_down",

@@ -16,6 +16,7 @@ use crate::class::Nothing;
 use crate::context::RequestContext;
 use crate::extensions::Extensions;
 use crate::handler::JobHandler;
+use crate::ledger::ResourceUsage;
 use crate::outcome::{CallError, Reason};
 use crate::program_exit::ProgramExit;
 use crate::task_queries::{
@@ -95,6 +96,7 @@ fn answer_task_query(core: &mut WorkerCore, query: &TaskQuestion) -> TaskAnswer 
         TaskQuestion::GrantLeases { from, attempts } => {
             TaskAnswer::Time(core.handle_lease_grant(now(), *from, attempts))
         }
+        TaskQuestion::Resources => TaskAnswer::Resources(core.ledger().usage()),
         TaskQuestion::Exit(task) => TaskAnswer::Exit(core.task_exit(task)),
         TaskQuestion::Note(task) => TaskAnswer::Note(core.task_note(task)),
         TaskQuestion::Notes { ended, after } => {
@@ -142,6 +144,20 @@ impl WorkerService {
 }
 
 impl WorkerHandle {
+    /// Returns the worker's total and reserved resources, or `None` if the worker is older than 0.1.13.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    pub async fn resources(&self) -> Result<Option<ResourceUsage>, OperationError> {
+        match self.request::<TaskQuestions>(TaskQuestion::Resources).await {
+            Ok(TaskAnswer::Resources(usage)) => Ok(Some(usage)),
+            Ok(_) => Err(UNEXPECTED),
+            Err(error) if is_unsupported(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Sets the time that a task gets to stop when its worker shuts down or its timeout expires. Idempotent. Succeeds without effect
     /// if the task has ended, or if the worker is older than 0.1.13. A worker forgets the value when it restarts.
     ///

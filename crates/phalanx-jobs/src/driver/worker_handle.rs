@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_base::{Generation, NodeId, TraceParent};
+use phalanx_base::{Generation, NodeId, Resources, TraceParent};
 
 use super::call::CallResult;
 use super::call::EntryPoint;
@@ -17,6 +17,7 @@ use crate::class::{JobClass, Nothing};
 use crate::codec;
 use crate::compat::pin_trailer;
 use crate::extensions::Extensions;
+use crate::ledger::{Needs, TasksMax};
 use crate::operations::{Operation, OperationReply, Operations};
 use crate::outcome::{CallError, Outcome, Reason};
 use crate::pinned_input::PinId;
@@ -164,6 +165,23 @@ impl WorkerHandle {
     pub fn with_extensions(mut self, extensions: Extensions) -> Self {
         self.extensions = extensions;
         self
+    }
+
+    /// Adds to the extension list the resources that each task reserves, and the number of tasks at which the
+    /// worker refuses it. Call this after [`with_extensions`](Self::with_extensions).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Reason::Malformed`] if the list has no capacity left.
+    #[doc(hidden)]
+    pub fn with_limits(mut self, needs: Resources, tasks_max: Option<u32>) -> Result<Self, Reason> {
+        if !needs.is_empty() {
+            self.extensions = self.extensions.with(&Needs(needs)).map_err(|_| Reason::Malformed)?;
+        }
+        if let Some(max) = tasks_max {
+            self.extensions = self.extensions.with(&TasksMax(max)).map_err(|_| Reason::Malformed)?;
+        }
+        Ok(self)
     }
 
     /// Sends a request to the worker and returns its reply. The request runs at most once. Dropping the

@@ -34,10 +34,13 @@ impl WorkerCore {
     ) {
         self.begun.share_name(&mut call.id);
         let refused = match self.begun.lookup(&call.id) {
-            Begun::No => match self.check(now, link, &call, &extensions) {
-                Ok(()) => return self.begin(now, link, call, extensions),
-                Err(reason) => Outcome::NotExecuted(reason),
-            },
+            Begun::No => {
+                let checked = self.check(now, link, &call, &extensions);
+                match checked.and_then(|()| self.admit(now, &call, &extensions)) {
+                    Ok(()) => return self.begin(now, link, call, extensions),
+                    Err(reason) => Outcome::NotExecuted(reason),
+                }
+            }
             Begun::Running => return self.begun.redirect(&call.id, link),
             Begun::Ended(_) if planted!("forgotten-calls") => return self.begin(now, link, call, extensions),
             Begun::Ended(outcome) => outcome,

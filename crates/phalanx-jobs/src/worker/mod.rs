@@ -13,6 +13,7 @@ mod attempt_leases;
 mod calls;
 mod lease;
 mod reports;
+mod resources;
 mod sessions;
 mod status;
 mod traces;
@@ -26,6 +27,7 @@ use phalanx_base::{Boot, Fence, Generation, Labels, NodeId, NodeStatus, Role, Tr
 
 use self::lease::Lease;
 use self::reports::ReportSchedule;
+use self::resources::Accounts;
 use self::traces::Traces;
 use crate::call_map::CallMap;
 use crate::codec;
@@ -167,6 +169,7 @@ pub struct WorkerCore {
     /// The earliest deadline of the running calls.
     earliest: EarliestDeadline,
     tasks: TaskTable,
+    accounts: Accounts,
     instances: InstanceTable,
     /// The tasks that are waiting for an earlier attempt to end.
     pending_starts: BTreeMap<TaskId, PendingStart>,
@@ -225,6 +228,7 @@ impl WorkerCore {
             running: CallMap::default(),
             earliest: EarliestDeadline::default(),
             tasks: TaskTable::default(),
+            accounts: Accounts::default(),
             instances: InstanceTable::default(),
             pending_starts: BTreeMap::new(),
             outbox,
@@ -288,10 +292,10 @@ impl WorkerCore {
         self.arbiter.present().map(|present| &present.control.node)
     }
 
-    /// Returns the number of running tasks.
+    /// Returns the number of running tasks, including batch items and their unrecorded results.
     #[must_use]
     pub fn running_tasks(&self) -> usize {
-        self.tasks.running()
+        self.tasks.running() + self.accounts.items()
     }
 
     /// Returns the worker's name and generation.
@@ -340,6 +344,7 @@ impl WorkerCore {
     /// later attempt that was waiting.
     pub fn handle_task_end(&mut self, now: Instant, task: &TaskId, end: TaskEnd) {
         let Some(waiting) = self.tasks.end(now, task, end.clone()) else { return };
+        self.accounts.reservations.remove(task);
         // A task that is not pending may still have a `RunTask` in the queue, which needs the list.
         if self.pending_starts.remove(task).is_some() {
             self.start_extensions.remove(task);
@@ -374,7 +379,8 @@ impl WorkerCore {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let sessions = self.sessions.values().filter_map(Session::poll_timeout).min();
-        [sessions, self.earliest.poll_timeout(), self.tasks.poll_timeout()].into_iter().flatten().min()
+        let (tasks, accounts) = (self.tasks.poll_timeout(), self.accounts.poll_timeout());
+        [sessions, self.earliest.poll_timeout(), tasks, accounts].into_iter().flatten().min()
     }
 
     /// Handles all expired call deadlines, task deadlines and session timers.
@@ -390,6 +396,8 @@ impl WorkerCore {
             self.tasks.log(&task, "the task did not stop within its grace period and was killed");
             self.abort_task(now, &task, TaskEnd::Stopped);
         }
+        self.accounts.handle_timeout(now);
+        self.update_stopped_status();
         self.time_out_sessions(now);
     }
 

@@ -59,7 +59,7 @@ impl WorkerCore {
     pub(super) fn report_changes(&mut self, link: LinkNumber) {
         let session = self.sessions.get(&link).filter(|session| session.is_acknowledged());
         let Some(fence) = session.and_then(Session::fence) else { return };
-        if self.reports.is_due(self.tasks.changes()) {
+        if self.reports.is_due(self.tasks.changes() + self.accounts.ledger.items().1) {
             self.report(link, fence);
         } else {
             self.report_usage(link, fence);
@@ -67,7 +67,7 @@ impl WorkerCore {
     }
 
     pub(super) fn report(&mut self, link: LinkNumber, fence: Fence) {
-        let tasks = u32::try_from(self.tasks.running()).unwrap_or(u32::MAX);
+        let tasks = u32::try_from(self.running_tasks()).unwrap_or(u32::MAX);
         let labels = (!self.labels_reported).then(|| self.identity.labels.clone());
         self.labels_reported = true;
         self.send(link, Report { fence, status: self.status, tasks, labels });

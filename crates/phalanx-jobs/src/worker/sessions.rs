@@ -181,7 +181,7 @@ impl WorkerCore {
             fence,
             status: self.status,
             labels: self.identity.labels.clone(),
-            classes: self.identity.classes.clone(),
+            classes: self.advertised_classes(),
             tasks: u32::try_from(snapshots.len()).unwrap_or(u32::MAX),
         };
         self.send(link, attached);

@@ -21,6 +21,7 @@ impl WorkerCore {
         if labels.remove(Labels::DRAINING).is_some() {
             self.handle_labels(labels);
         }
+        self.accounts.handle_ready();
         self.set_status(NodeStatus::Ready);
     }
 
@@ -50,6 +51,7 @@ impl WorkerCore {
     /// Asks all tasks to stop except those that outlive the worker's process. `deadline` maps a task's stop
     /// grace to the time at which it is killed.
     fn stop_all(&mut self, now: Instant, mut deadline: impl FnMut(Option<Duration>) -> Instant) {
+        self.accounts.handle_stop(deadline(None));
         self.set_status(NodeStatus::Stopping);
         for task in self.tasks.running_ids() {
             if self.tasks.outlives(&task) {
@@ -170,7 +172,7 @@ impl WorkerCore {
             .collect();
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let stopping = count(running.iter().filter(|(ends_in, _)| ends_in.is_some()).count());
-        let tasks = count(running.len());
+        let tasks = count(running.len() + self.accounts.items());
         // A task that was not asked to stop may run forever, so it sorts first.
         running.sort_by_key(|(ends_in, _)| Reverse(ends_in.unwrap_or(Duration::MAX)));
         let named = running.into_iter().take(STOPPING_NAMED_MAX).filter_map(|(ends_in, task)| {
@@ -184,7 +186,8 @@ impl WorkerCore {
     /// Changes the status from `Stopping` to `Stopped` once the only remaining tasks are those that outlive
     /// the worker's process.
     pub(super) fn update_stopped_status(&mut self) {
-        if self.status == NodeStatus::Stopping && self.tasks.running() == self.tasks.outliving() {
+        if self.status == NodeStatus::Stopping && self.running_tasks() == self.tasks.outliving() {
+            self.accounts.handle_stopped();
             self.set_status(NodeStatus::Stopped);
         }
     }

@@ -26,6 +26,16 @@ pub trait Meter: Send + Sync + 'static {
     /// Takes a measurement, with `None` for any value that is not available. It is called on a thread that
     /// may block, but should take only a few milliseconds.
     fn measure(&self) -> Metrics;
+
+    /// Returns the memory in bytes that the node may give to tasks, if it is known. Called once, at startup.
+    fn memory_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns the IDs of the machine's GPUs, as `CUDA_VISIBLE_DEVICES` names them. Called once, at startup.
+    fn gpus(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// Measures the machine that the process runs on. In a container, memory is measured against the cgroup's limit. Page cache does not
@@ -80,6 +90,57 @@ impl Meter for SystemMeter {
         metrics.disk = disk(directory);
         metrics
     }
+
+    fn memory_bytes(&self) -> Option<u64> {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let system = state.system.as_mut()?;
+        system.refresh_memory();
+        let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let limit = cgroup_memory_limit(Path::new("/sys/fs/cgroup"), &own);
+        let bytes = system.total_memory().min(limit.unwrap_or(u64::MAX));
+        Some(bytes >> 20 << 20).filter(|bytes| *bytes > 0)
+    }
+
+    fn gpus(&self) -> Vec<String> {
+        let files = std::fs::read_dir("/dev").into_iter().flatten().flatten();
+        let names = files.filter_map(|file| file.file_name().into_string().ok());
+        let count = names.filter(|name| name.strip_prefix("nvidia").is_some_and(is_number)).count();
+        visible_gpus(count, std::env::var("CUDA_VISIBLE_DEVICES").ok().as_deref())
+    }
+}
+
+fn is_number(text: &str) -> bool {
+    text.parse::<u16>().is_ok()
+}
+
+/// Returns the IDs of `count` GPUs, restricted to the list `visible`. As in CUDA, an invalid ID ends the list.
+fn visible_gpus(count: usize, visible: Option<&str>) -> Vec<String> {
+    let all: Vec<String> = (0..count).map(|id| id.to_string()).collect();
+    let Some(visible) = visible.filter(|_| count > 0) else { return all };
+    let mut ids: Vec<String> = Vec::new();
+    for id in visible.split(',').map(|id| id.trim().to_owned()) {
+        if ids.contains(&id) || !(all.contains(&id) || id.starts_with("GPU-") || id.starts_with("MIG-")) {
+            break;
+        }
+        ids.push(id);
+    }
+    ids
+}
+
+/// Returns the lowest memory limit of a process's cgroup and its ancestors. `own` is `/proc/self/cgroup`.
+fn cgroup_memory_limit(root: &Path, own: &str) -> Option<u64> {
+    let limits = own.lines().filter_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        let (mount, file) = match controllers {
+            "" => (root.to_owned(), "memory.max"),
+            "memory" => (root.join("memory"), "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        let read = |group: &Path| std::fs::read_to_string(mount.join(group).join(file)).ok();
+        let groups = Path::new(path.trim_start_matches('/')).ancestors();
+        groups.filter_map(|group| read(group)?.trim().parse::<u64>().ok()).min()
+    });
+    limits.min()
 }
 
 /// Returns `used / total`, clamped to the range 0 to 1, or `None` if `total` is not positive.
@@ -160,6 +221,24 @@ mod tests {
             assert!(share.is_some_and(|share| (0.0..=1.0).contains(&share)), "{memory:?} {cpu:?} {load:?}");
         }
         assert!(disk.is_none_or(|share| (0.0..=1.0).contains(&share)), "{disk:?}");
+    }
+
+    #[test]
+    fn only_visible_gpus_are_offered() {
+        assert_eq!(visible_gpus(2, None), ["0", "1"]);
+        assert_eq!(visible_gpus(4, Some("3, GPU-ab,-1,0")), ["3", "GPU-ab"]);
+        assert!(visible_gpus(4, Some("")).is_empty() && visible_gpus(0, Some("0")).is_empty());
+    }
+
+    #[test]
+    fn the_lowest_limit_of_the_enclosing_cgroups_applies() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(root.path().join("a/b/c")).unwrap();
+        for (group, limit) in [("a", "2048\n"), ("a/b", "1024\n"), ("a/b/c", "max\n")] {
+            std::fs::write(root.path().join(group).join("memory.max"), limit).unwrap();
+        }
+        assert_eq!(cgroup_memory_limit(root.path(), "3:cpu:/a\n0::/a/b/c\n"), Some(1024));
+        assert_eq!(cgroup_memory_limit(root.path(), "0::/other\n"), None);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! This module is only for crates of this workspace at the same version. Its API is not stable.
 
+pub mod batch;
 mod dedup;
 mod driver_error;
 mod error;
@@ -17,6 +18,7 @@ mod output;
 mod parse;
 mod placement;
 mod program;
+mod resources;
 #[cfg(test)]
 mod samples;
 mod signal_number;
@@ -52,6 +54,8 @@ pub use output::{TaskLogEvent, Why};
 pub use parse::value_of;
 pub use placement::{By, Choice, Object, Percent, Preferred, Rank};
 pub use program::program;
+pub(crate) use resources::job_classes;
+pub use resources::{ResourceView, ResourcesView, resource_entry};
 pub use signal_number::signal_number;
 pub use since::{Since, since};
 pub use size::{Size, SizeError};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use phalanx::{Metric, Preferences, Ranking, Requirements, Selector};
+use phalanx::{Metric, Preferences, Ranking, Requirements, Resources, Selector};
 use phalanx_data::object_of;
 use phalanx_placement::Class;
 
@@ -16,6 +16,8 @@ pub struct Choice {
     pub selector: Option<Selector>,
     /// A data object, as `SET/NAME`, of which the worker must hold a replica.
     pub near: Option<String>,
+    /// The resources that the task reserves.
+    pub needs: Resources,
     /// Selectors of preferred workers, each with a weight in percent. A weight of 100 outweighs any
     /// difference in load.
     pub prefer: Vec<(Selector, i16)>,
@@ -146,7 +148,7 @@ impl Choice {
     /// Returns the requirements that a worker must meet to be eligible.
     ///
     /// # Errors
-    /// Fails if the selector and the object name together are too long.
+    /// Fails if the selector, the needs and the object name together are too long.
     pub fn requirements(&self, class: Option<Class>) -> Result<Requirements, ApiError> {
         let requirements = Requirements {
             class,
@@ -155,10 +157,18 @@ impl Choice {
             used_max_percent: self.used_max.map(|percent| (self.by, percent)).into_iter().collect(),
             ..Requirements::default()
         };
+        let requirements = requirements.needs(&self.needs).map_err(ApiError::usage)?;
         match &self.near {
             Some(object) => requirements.near(object).map_err(ApiError::usage),
             None => Ok(requirements),
         }
+    }
+
+    /// Returns the preferences for a single task. With needs, they rank as many workers as possible, because only
+    /// a worker knows what it has free.
+    pub(crate) fn candidates(&self) -> Result<Preferences, ApiError> {
+        let preferences = self.preferences()?;
+        Ok(if self.needs.is_empty() { preferences } else { preferences.ranked(Preferences::RANKED_MAX) })
     }
 
     /// Returns the preferences that rank the eligible workers.

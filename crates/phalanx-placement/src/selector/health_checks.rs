@@ -55,10 +55,11 @@ impl Selector {
         }
     }
 
-    /// Returns the selector as the user wrote it, without the clause that requires health checks.
+    /// Returns the selector as the user wrote it, without the clauses for health checks and resources.
     #[must_use]
     pub fn of_labels(&self) -> Self {
-        Self { clauses: self.clauses.iter().filter(|clause| !clause.is_check()).cloned().collect() }
+        let is_written = |clause: &&Clause| !clause.is_check() && clause.need().is_none();
+        Self { clauses: self.clauses.iter().filter(is_written).cloned().collect() }
     }
 }
 
@@ -75,10 +76,12 @@ impl Clause {
         }
     }
 
-    /// Returns whether the worker's labels match this clause. If the clause requires health checks, the
-    /// worker's job classes must also show that it supports them.
+    /// Returns whether the worker's labels match this clause. If the clause requires health checks or
+    /// resources, the worker's class list must also show that it has them.
     pub(crate) fn is_met_by(&self, worker: &WorkerView<'_>) -> bool {
-        self.matches(worker.labels) && (!self.is_check() || supports_health_checks(worker.classes))
+        self.matches(worker.labels)
+            && (!self.is_check() || supports_health_checks(worker.classes))
+            && self.is_covered_by(worker.classes)
     }
 }
 

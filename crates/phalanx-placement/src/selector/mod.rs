@@ -8,6 +8,7 @@ mod error;
 mod expression;
 mod health_checks;
 mod locality;
+mod needs;
 mod parse;
 mod path;
 #[cfg(test)]
@@ -122,6 +123,9 @@ impl Clause {
     pub(crate) fn failure(&self, many: bool) -> String {
         if let Some(object) = self.object() {
             return format!("{} the object {object}", if many { "lack" } else { "lacks" });
+        }
+        if let Some(need) = self.need() {
+            return format!("{} less than {need}", if many { "have" } else { "has" });
         }
         if self.is_check() {
             return format!(

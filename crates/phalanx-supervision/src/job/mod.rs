@@ -24,6 +24,7 @@ use crate::placement::PlacementRules;
 use crate::policy::{LostPolicy, RestartWhen};
 use crate::reconcile::INSTANCES_MAX;
 use crate::record::{EndedAttempt, InstanceRecord, Place, TaskName};
+use crate::refusals::{self, Refusals};
 use crate::rollout::Rollout;
 use crate::spec::{Count, JobSpec};
 use crate::state::InstanceState;
@@ -45,6 +46,7 @@ pub(crate) enum Desired {
 pub(crate) struct Job {
     pub(crate) spec: JobSpec,
     pub(crate) placement: PlacementRules,
+    pub(crate) refusals: Refusals,
     task: TaskIdentity,
     stable: Option<Stable>,
     /// Identifies the job record that was last given to the I/O driver to be stored.
@@ -71,6 +73,7 @@ impl Job {
     pub(crate) fn new(spec: JobSpec) -> Self {
         Self {
             placement: PlacementRules::new(&spec),
+            refusals: Refusals::default(),
             task: TaskIdentity::of(&spec),
             stable: None,
             recorded: None,
@@ -298,6 +301,7 @@ impl Job {
             Ok(task) => {
                 let Some(place) = &mut instance.record.place else { return };
                 place.task = Some(task);
+                self.refusals.retain(|refused| refused != node);
                 let is_connected = nodes.is_connected(&place.node, place.generation);
                 instance.touch();
                 if is_starting || is_connected {
@@ -318,6 +322,10 @@ impl Job {
                         && instance.may_have_inherited_start(context.now) =>
                     {
                         instance.mark_unknown(context, &reason)
+                    }
+                    _ if instance.capacity_retry_from.is_some() && self.refusals.contains(node) => {
+                        instance.refuse(&reason, &self.spec, context);
+                        instance.back_off(refusals::backoff(instance.refusals), context);
                     }
                     _ => instance.refuse(&reason, &self.spec, context),
                 }

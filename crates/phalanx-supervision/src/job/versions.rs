@@ -45,6 +45,7 @@ impl Job {
         let previous = std::mem::replace(&mut self.spec, spec);
         let previous_task = std::mem::replace(&mut self.task, TaskIdentity::of(&self.spec));
         (self.placement, self.last_waiting_event) = (PlacementRules::new(&self.spec), None);
+        self.refusals.retain(|_| false);
         let was_updating = self.rollout.take().is_some();
         self.follow_stop_after(previous.on_lost.stop_after());
         if previous_task == self.task {

@@ -30,7 +30,7 @@ impl Reason {
     }
 
     fn obstacle(name: &InstanceName, obstacle: &Obstacle) -> Self {
-        let awaiting_capacity = matches!(obstacle, Obstacle::Full { .. }).then(|| name.clone());
+        let awaiting_capacity = matches!(obstacle, Obstacle::Full { .. } | Obstacle::Occupied(_)).then(|| name.clone());
         let text = crate::text::reason(obstacle.to_string());
         Self { text, is_transient: obstacle.is_transient(), awaiting_capacity }
     }
@@ -60,28 +60,25 @@ pub(crate) fn place(job: &mut Job, pass: &mut Pass<'_>) {
     let mut waiting = Waiting::default();
     let starting = job.instances.values().filter(|instance| instance.state() == InstanceState::Starting);
     let mut in_flight = starting.count();
+    job.refusals.retain(|node| in_flight + pending.len() > 0 && pass.nodes.node(node).is_some());
     let mut counts = if pending.is_empty() { InstanceCounts::new() } else { counts(job) };
     let mut is_unplaceable = false;
     let (mut has_freed_capacity, mut full) = (None, None);
     job.awaits_capacity = false;
     for name in pending {
         let Some(instance) = job.instances.get(&name) else { continue };
-        if let Some(mut until) = instance.wait_until {
-            if let Some(from) = instance.capacity_retry_from
-                && *has_freed_capacity.get_or_insert_with(|| job.placement.has_freed_capacity(pass.nodes))
-            {
-                until = until.min(from);
-            }
-            if until > pass.now {
-                if instance.capacity_retry_from.is_some() {
-                    job.awaits_capacity = true;
-                    if let Some(full) = full.get_or_insert_with(|| job.placement.full(pass.nodes)) {
-                        waiting.count(|| Reason::obstacle(&name, full));
-                    }
+        let is_freed = |_: &_| *has_freed_capacity.get_or_insert_with(|| job.placement.has_freed_capacity(pass.nodes));
+        let early = instance.capacity_retry_from.filter(is_freed);
+        let until = instance.wait_until.map(|until| early.map_or(until, |early| until.min(early)));
+        if let Some(until) = until.filter(|until| *until > pass.now) {
+            if instance.capacity_retry_from.is_some() {
+                job.awaits_capacity = true;
+                if let Some(full) = full.get_or_insert_with(|| missing_capacity(job, pass)) {
+                    waiting.count(|| Reason::obstacle(&name, full));
                 }
-                pass.wake(until);
-                continue;
             }
+            pass.wake(until);
+            continue;
         }
         if instance.record.replaces_lost && !pass.may_replace {
             let reason = "replacement is suspended: too many workers are lost, or there is no majority";
@@ -107,7 +104,13 @@ pub(crate) fn place(job: &mut Job, pass: &mut Pass<'_>) {
             }
         }
     }
+    job.refusals.next_retry(pass.now).into_iter().for_each(|at| pass.wake(at));
     report_waiting(job, waiting, pass);
+}
+
+/// Returns why an instance that a worker has refused must wait, if the reason still applies.
+fn missing_capacity(job: &Job, pass: &Pass<'_>) -> Option<Obstacle> {
+    job.placement.full(pass.nodes).or_else(|| (!job.refusals.is_empty()).then(|| job.placement.occupied()))
 }
 
 /// Chooses the worker for an instance, or returns the reason why there is none.
@@ -118,13 +121,24 @@ fn choose(
     pass: &Pass<'_>,
     counts: &InstanceCounts,
 ) -> Result<NodeId, Reason> {
+    let (rules, refusals, now) = (job.placement_of(instance), &job.refusals, pass.now);
+    let seed = hashed(pass.seed, job.spec.name.as_str()).wrapping_add(job.placements);
+    let place = |allowed: &dyn Fn(&NodeId) -> bool| {
+        rules.place(pass.nodes, counts, instance.avoided.as_ref(), seed, allowed)
+    };
+    let retry = |node: &NodeId| {
+        rules.check(pass.nodes.node(node)?).ok()?;
+        place(&|other| other == node).ok()
+    };
     let chosen = match name {
-        InstanceName::Index(_) => {
-            let seed = hashed(pass.seed, job.spec.name.as_str()).wrapping_add(job.placements);
-            job.placement_of(instance).place(pass.nodes, counts, instance.avoided.as_ref(), seed)
-        }
+        InstanceName::Index(_) if refusals.is_empty() => place(&|_| true),
+        InstanceName::Index(_) => (refusals.due_holder(now).and_then(retry))
+            .or_else(|| place(&|node| !refusals.contains(node)).ok())
+            .or_else(|| refusals.due(now).find_map(retry))
+            .ok_or_else(|| place(&|_| true).err().unwrap_or_else(|| rules.occupied())),
         InstanceName::Node(node) => match pass.nodes.node(node) {
-            Some(found) => job.placement_of(instance).check(found).map(|()| node.clone()),
+            Some(found) if !refusals.allows(now, node) => rules.check(found).and(Err(rules.occupied())),
+            Some(found) => rules.check(found).map(|()| node.clone()),
             None => return Err(Reason::transient(format!("worker {node} is unknown"))),
         },
     };
@@ -144,6 +158,7 @@ fn begin(job: &mut Job, name: &InstanceName, node: NodeId, pass: &mut Pass<'_>) 
     let Some(version) = job.instances.get(name).map(|one| job.spec_of(one).task_version) else { return };
     let Some(instance) = job.instances.get_mut(name) else { return };
     pass.nodes.count_sent(&node);
+    job.refusals.count_start(pass.now, &node);
     instance.change.take_if(|change| *change == Change::Update);
     instance.is_verified &= instance.record.task_version == version;
     instance.record.clear_no_capacity();

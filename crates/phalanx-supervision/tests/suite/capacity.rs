@@ -18,6 +18,8 @@ const REPORT_LAG: usize = 5;
 
 struct Worker {
     cap: usize,
+    /// Whether the worker holds resources for a task that it refuses.
+    holds: bool,
     used: f64,
     tasks: Vec<Tag>,
     /// The worker's task count at each recent report, newest first.
@@ -47,7 +49,7 @@ impl World {
         let now = Instant::now();
         let worker = |(number, (cap, used))| {
             let name: NodeId = format!("w{number}").parse().unwrap();
-            (name, Worker { cap, used, tasks: Vec::new(), task_counts: VecDeque::from([0; REPORT_LAG]) })
+            (name, Worker { cap, holds: false, used, tasks: Vec::new(), task_counts: VecDeque::from([0; REPORT_LAG]) })
         };
         let mut world = Self {
             now,
@@ -82,7 +84,7 @@ impl World {
                     generation: Generation::from_u64(1),
                     status: NodeStatus::Ready,
                     labels: Default::default(),
-                    classes: vec![class()],
+                    classes: vec![class(), Class { name: "phalanx.has.gpu.1000".into(), version: 1 }],
                     metrics: Metrics { cpu: Some(worker.used), ..Metrics::default() },
                     tasks: *worker.task_counts.back().unwrap(),
                 };
@@ -140,7 +142,11 @@ impl World {
                 }
                 *self.refused.entry(tag.job.to_string()).or_default() += 1;
                 let (kind, reason) = (StartFailureKind::Refused, "the worker is full".to_owned());
-                supervisor.handle_full_worker(now, &tag, &node);
+                if supervisor.limits(&tag).0.is_empty() {
+                    supervisor.handle_full_worker(now, &tag, &node);
+                } else {
+                    supervisor.handle_no_capacity(now, &tag, &node, worker.holds);
+                }
                 supervisor.handle_start_answered(now, &tag, &node, Err(StartFailure { kind, reason }));
             }
             Action::List { node, listing, .. } => {
@@ -179,6 +185,46 @@ impl World {
         let jobs = self.supervisors.iter().flat_map(Supervisor::jobs);
         jobs.flat_map(|job| job.records().cloned().collect::<Vec<_>>()).collect()
     }
+}
+
+fn needing_a_gpu(count: u32) -> JobSpec {
+    let requirements = job(0).requirements.needs(&"gpu=1".parse().unwrap()).unwrap();
+    JobSpec { requirements, count: Count::Exactly(count), ..job(0) }
+}
+
+#[test]
+fn a_job_finds_the_one_worker_with_free_resources() {
+    let mut world = World::new(1, (0..20).map(|number| if number == 7 { (1, 0.9) } else { (0, 0.1) }));
+    world.supervisors[0].handle_job(world.now, needing_a_gpu(1), []).unwrap();
+    world.run_for(45);
+    assert_eq!((world.running(), world.refused["job-000"]), (1, 19));
+}
+
+#[test]
+fn waiting_instances_try_one_start_per_worker_and_start_when_resources_are_free() {
+    let mut world = World::new(1, [(1, 0.1), (1, 0.1)]);
+    world.supervisors[0].handle_job(world.now, needing_a_gpu(30), []).unwrap();
+    world.run_for(3);
+    assert_eq!(world.waits().first().unwrap(), "waiting for a worker with gpu=1 free");
+    world.refused.clear();
+    world.run_for(50);
+    assert!((16..=22).contains(&world.refused["job-000"]), "{:?}", world.refused);
+    world.workers.values_mut().for_each(|worker| worker.cap = 15);
+    world.run_for(8);
+    assert_eq!(world.running(), 30);
+    assert!(world.records().iter().all(|record| record.attempt.0 == 1), "a refusal is not an attempt");
+}
+
+#[test]
+fn a_worker_that_holds_resources_is_retried_before_its_hold_expires() {
+    let mut world = World::new(1, (0..60).map(|number| (0, if number == 0 { 0.1 } else { 0.9 })));
+    let first: NodeId = "w0".parse().unwrap();
+    world.workers.get_mut(&first).unwrap().holds = true;
+    world.supervisors[0].handle_job(world.now, needing_a_gpu(1), []).unwrap();
+    world.run_for(20);
+    world.workers.get_mut(&first).unwrap().cap = 1;
+    world.run_for(9);
+    assert_eq!(world.running(), 1);
 }
 
 #[test]

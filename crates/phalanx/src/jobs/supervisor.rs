@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use phalanx_base::{Generation, NodeId, planted};
 use phalanx_jobs::wire::TaskId;
-use phalanx_jobs::{ControlService, Nodes};
+use phalanx_jobs::{Cap, ControlService, Nodes, Reason};
 use phalanx_membership::ClusterView;
 use phalanx_node::internal::{
     CertificateRegistry, ControlContext, MetadataHandle, Owned, Record, RecordObserver, Records, Write, until,
@@ -226,8 +226,14 @@ impl SupervisorDriver {
                 if let Ok(task) = &answer {
                     self.follow(tag.clone(), node.clone(), generation, task.clone());
                 }
-                if answer.as_ref().is_err_and(|not_started| not_started.is_full) {
-                    self.core.handle_full_worker(now(), &tag, &node);
+                match answer.as_ref().err().and_then(|not_started| not_started.refusal.as_ref()) {
+                    Some(Reason::Busy(Cap::Tasks | Cap::EventLogs)) => {
+                        self.core.handle_full_worker(now(), &tag, &node);
+                    }
+                    Some(reason) if reason.is_no_capacity() => {
+                        self.core.handle_no_capacity(now(), &tag, &node, reason.is_holding());
+                    }
+                    _ => {}
                 }
                 let answer = answer.map(|task| task_calls::name_of(&task)).map_err(|error| error.failure);
                 self.core.handle_start_answered(now(), &tag, &node, answer);
@@ -470,10 +476,10 @@ impl SupervisorDriver {
                 }
                 Action::Forget(record) => self.claims.delete_instance(&record),
                 Action::Start { tag, node, generation, class, body, stop_after } => {
-                    let fencing_token = self.claims.fencing_token(&tag.job);
+                    let (fencing_token, limits) = (self.claims.fencing_token(&tag.job), self.core.limits(&tag));
                     self.start(
                         node,
-                        Start { tag, generation, class, body, stop_after, fencing_token, near: None },
+                        Start { tag, generation, class, body, stop_after, fencing_token, limits, near: None },
                     );
                 }
                 Action::Stop { tag, node, task, grace } => {

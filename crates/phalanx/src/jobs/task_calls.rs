@@ -1,11 +1,11 @@
 //! The job supervisor's calls to workers: starting tasks, waiting for them to end, checking their health, and
 //! listing them.
 
-use phalanx_base::{Generation, NodeStatus, planted};
+use phalanx_base::{Generation, NodeStatus, Resources, planted};
 use phalanx_jobs::internal::{Extensions, FencingToken};
 use phalanx_jobs::wire::{ClassId, Instance, OnDisconnect, TaskId};
 use phalanx_jobs::{
-    CallError, Cap, ENDED_TASKS_MAX, EndSummary, EndedTask, JobClass, NodeInfo, OperationError, Reason,
+    CallError, ENDED_TASKS_MAX, EndSummary, EndedTask, JobClass, NodeInfo, OperationError, Reason,
     TaskDetails, TaskEnding, TaskError, TaskQuestions, TaskState, WorkerHandle,
 };
 use phalanx_node::internal::Records;
@@ -42,6 +42,8 @@ pub(crate) struct Start {
     pub(crate) stop_after: Option<Duration>,
     /// A revision at which the attempt's record was committed, or `None` without Raft.
     pub(crate) fencing_token: Option<u64>,
+    /// The job's needs and `tasks-max`.
+    pub(crate) limits: (Resources, Option<u32>),
     /// The object that the task must run next to, if any.
     pub(crate) near: Option<ObjectLocation>,
 }
@@ -71,14 +73,14 @@ fn tag_of(instance: &Instance) -> Option<Tag> {
 /// A failure to start a task.
 pub(crate) struct NotStarted {
     pub(crate) failure: StartFailure,
-    /// Whether the worker refused the task because it is at its task limit.
-    pub(crate) is_full: bool,
+    /// The worker's reason, if it certainly did not start the task.
+    pub(crate) refusal: Option<Reason>,
 }
 
 impl NotStarted {
     /// Returns the failure of a start that was not sent.
     pub(crate) fn refused(reason: String) -> Self {
-        Self { failure: StartFailure { kind: StartFailureKind::Refused, reason }, is_full: false }
+        Self { failure: StartFailure { kind: StartFailureKind::Refused, reason }, refusal: None }
     }
 }
 
@@ -111,14 +113,17 @@ pub(crate) async fn start(
         }
         worker = worker.with_extensions(list.map_err(|error| refused(error.to_string()))?);
     }
+    // Called last, because it adds to the extension list.
+    let (needs, tasks_max) = start.limits;
+    let worker = worker.with_limits(needs, tasks_max).map_err(|reason| refused(reason.to_string()))?;
     worker.start_encoded(class, start.body, start.generation).await.map_err(|error| {
         let kind = match &error {
             CallError::NotExecuted(Reason::Superseded) => StartFailureKind::Superseded,
             CallError::NotExecuted(_) => StartFailureKind::Refused,
             _ => StartFailureKind::InDoubt,
         };
-        let is_full = matches!(error, CallError::NotExecuted(Reason::Busy(Cap::Tasks | Cap::EventLogs)));
-        NotStarted { failure: StartFailure { kind, reason: error.to_string() }, is_full }
+        let refusal = error.reason().filter(|_| kind == StartFailureKind::Refused).cloned();
+        NotStarted { failure: StartFailure { kind, reason: error.to_string() }, refusal }
     })
 }
 

@@ -27,6 +27,7 @@ macro_rules! work_options {
     ($builder:ty, $deadline:literal) => {
         impl<C: phalanx_jobs::JobClass> $builder {
             /// Sets the requirements that a worker must meet. Support for the job class is always required.
+            /// With [`needs`](crate::Requirements::needs), a task waits until a worker has them free.
             pub fn requirements(mut self, requirements: phalanx_placement::Requirements) -> Self {
                 self.options.requirements = requirements;
                 self

@@ -1,5 +1,6 @@
 //! The worker pool of a run or map: lists the workers and assigns a slot to each task.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use super::orphans::Orphans;
 use super::scheduler::{Next, Scheduler};
 use crate::control::Control;
 use crate::data::{DataSets, ObjectLocation};
-use crate::workforce::{Workforce, requiring};
+use crate::workforce::{Workforce, limited, requiring};
 
 /// How long a task waits for a worker before the reason is logged.
 const LOG_WAIT_AFTER: Duration = Duration::from_secs(10);
@@ -43,6 +44,7 @@ pub(super) struct WorkerPool {
     scheduler: Mutex<Scheduler>,
     /// The last known location of the object that the tasks must run next to.
     near: Mutex<Option<ObjectLocation>>,
+    has_logged_refusal: AtomicBool,
     /// Signalled when a task ends, which may free a slot.
     freed: Notify,
     /// A fair lock, so that tasks get slots in arrival order.
@@ -75,6 +77,7 @@ impl WorkerPool {
             scheduler: Mutex::new(Scheduler::new(requirements, options.preferences.clone(), per_worker_max)),
             near: Mutex::default(),
             options,
+            has_logged_refusal: AtomicBool::new(false),
             freed: Notify::new(),
             turn: tokio::sync::Mutex::new(()),
         })
@@ -153,10 +156,11 @@ impl Slot {
     /// Returns the reason if the worker cannot pin the object.
     pub(super) async fn handle_near(&self, due: Option<Instant>) -> Result<WorkerHandle, Reason> {
         let near = self.pool.near.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        match near {
-            Some(near) => near.pin(self.handle(due)).await,
-            None => Ok(self.handle(due)),
-        }
+        let worker = match near {
+            Some(near) => near.pin(self.handle(due)).await?,
+            None => self.handle(due),
+        };
+        limited(worker, &self.pool.options.requirements)
     }
 
     /// Returns a handle to this slot's worker. Calls through the handle time out no later than the task's
@@ -174,7 +178,11 @@ impl Slot {
     }
 
     /// Releases the task's slot in the worker pool, after the worker refused the task for a temporary reason.
-    pub(super) fn refused(self) {
+    pub(super) fn refused(self, reason: &Reason) {
+        if reason.is_no_capacity() && !self.pool.has_logged_refusal.swap(true, Ordering::Relaxed) {
+            let (class, worker) = (&self.pool.class.name, &self.worker);
+            tracing::info!(%class, %worker, %reason, "a task is waiting for a worker with free capacity");
+        }
         self.pool.scheduler().handle_refusal(Instant::now().into_std(), &self.worker);
     }
 

@@ -59,7 +59,7 @@ struct TaskRunner<C> {
 enum Attempt<C: JobClass> {
     Ended(Outcome<C>),
     /// The worker refused the task.
-    Refused(Slot),
+    Refused(Slot, Reason),
     /// The worker was lost while it had the task.
     Lost(Slot, TaskId),
 }
@@ -78,8 +78,8 @@ impl<C: JobClass> TaskRunner<C> {
             }
             let (slot, task) = match self.attempt(slot).await {
                 Attempt::Ended(outcome) => return outcome,
-                Attempt::Refused(slot) => {
-                    slot.refused();
+                Attempt::Refused(slot, reason) => {
+                    slot.refused(&reason);
                     continue;
                 }
                 Attempt::Lost(slot, task) => (slot, task),
@@ -115,14 +115,16 @@ impl<C: JobClass> TaskRunner<C> {
             Ok(handle) => handle,
             Err(reason) => {
                 tracing::debug!(%worker, %reason, "the worker refused the task");
-                return Attempt::Refused(slot);
+                return Attempt::Refused(slot, reason);
             }
         };
         let (task, started) = handle.start_in::<C>(slot.generation(), &self.task).await;
         match started {
             // If the outcome of the start is unknown, the request for the output resolves it.
             Ok(()) | Err(CallError::Unknown(_)) => {}
-            Err(CallError::NotExecuted(reason)) if !is_permanent(&reason) => return Attempt::Refused(slot),
+            Err(CallError::NotExecuted(reason)) if !is_permanent(&reason) => {
+                return Attempt::Refused(slot, reason);
+            }
             Err(CallError::NotExecuted(reason) | CallError::Aborted(reason)) => {
                 return Attempt::Ended(Err(RunError::Refused { worker, reason }));
             }
@@ -167,6 +169,7 @@ fn failure<E>(worker: NodeId, error: TaskError<E>) -> RunError<E> {
 /// from a stale list.
 fn is_permanent(reason: &Reason) -> bool {
     matches!(reason, Reason::NotSupported | Reason::TooLarge { .. } | Reason::Malformed | Reason::Panicked(_))
+        && !reason.is_no_capacity()
 }
 
 /// Returns whether a worker shutdown is the reason why a task ended without an output. A worker that shuts

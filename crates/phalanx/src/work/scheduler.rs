@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use phalanx_base::{Generation, NodeId};
+use phalanx_base::{Generation, NodeId, Resources};
 use phalanx_placement::{NeverPlaceable, Preferences, Ranking, Requirements};
 
 use crate::workforce::Workforce;
@@ -65,6 +65,7 @@ pub(super) struct Scheduler {
     requirements: Requirements,
     excluded: BTreeSet<NodeId>,
     preferences: Preferences,
+    needs: Resources,
     per_worker_max: u32,
     listed: Option<WorkerList>,
     /// The number of this scheduler's tasks on each worker.
@@ -81,6 +82,7 @@ impl Scheduler {
         let preferences = preferences.ranked(Preferences::RANKED_MAX);
         Self {
             excluded: requirements.excluded.clone(),
+            needs: requirements.needed(),
             requirements,
             preferences,
             per_worker_max: per_worker_max.max(1),
@@ -194,7 +196,10 @@ impl Scheduler {
 
     /// Updates whether `worker` is excluded from getting another task.
     fn update_exclusion(&mut self, worker: &NodeId) {
-        let is_full = self.task_counts.get(worker).is_some_and(|count| *count >= self.per_worker_max);
+        let listed = self.listed.as_mut().filter(|_| !self.needs.is_empty());
+        let slots = listed.map_or(u64::MAX, |listed| listed.workforce.slots(worker, &self.needs));
+        let limit = slots.min(self.per_worker_max.into());
+        let is_full = self.task_counts.get(worker).is_some_and(|count| u64::from(*count) >= limit);
         if is_full || self.cooldowns.contains_key(worker) || self.excluded.contains(worker) {
             self.requirements.excluded.insert(worker.clone());
         } else {

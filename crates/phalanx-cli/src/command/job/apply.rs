@@ -29,6 +29,7 @@ pub(super) struct Wait {
 The job file is TOML, with these keys:
   top level: name, count (a number or \"per-node\"), where, near, prefer, spread, rank, by, tasks-max, \
 used-max, stop-grace, timeout, stopped
+  [needs]: cores, memory, gpu, or a custom resource
   [restart]: when, pause-initial, pause-max, restarts-max, window
   [on-lost]: stop-after or replace-after
   [update]: max-parallel, healthy-after, progress-deadline

@@ -50,6 +50,7 @@ fn summary_lines(job: &JobDescription) -> Vec<String> {
         ("program", command_line(&job.program)),
         ("count", if job.stopped { format!("{count}, stopped") } else { count }),
         ("where", job.r#where.clone()),
+        ("needs", job.needs.clone()),
         ("health", job.health.as_ref().map(ToString::to_string).unwrap_or_default()),
         ("restart", restart(job)),
         ("on lost", on_lost),

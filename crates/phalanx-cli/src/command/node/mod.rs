@@ -170,7 +170,7 @@ fn usage(usage: &UsageView) -> String {
     known.collect::<Vec<_>>().join(", ")
 }
 
-fn fields(NodeDescription { node, lost, version, error, .. }: &NodeDescription) -> Vec<String> {
+fn fields(NodeDescription { node, lost, version, error, resources, .. }: &NodeDescription) -> Vec<String> {
     let mut lines = Vec::new();
     let mut field = |name: &str, value: &str| lines.push(format!("{name:<10}{value}").trim_end().to_owned());
     field("node", &node.node);
@@ -182,6 +182,9 @@ fn fields(NodeDescription { node, lost, version, error, .. }: &NodeDescription) 
         field("labels", &short_labels(&worker.labels));
         field("classes", &worker.classes.join(" "));
         field("usage", &usage(&worker.usage));
+    }
+    if !resources.is_empty() {
+        field("reserved", &resources.to_string());
     }
     match (lost.as_deref(), node.last_seen.as_ref().zip(node.since.as_ref())) {
         (_, Some((seen, since))) => {

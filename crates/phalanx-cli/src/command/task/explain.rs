@@ -43,14 +43,15 @@ impl Explain {
 }
 
 fn table(explanation: &PlacementExplanation) -> Table {
-    let mut table =
-        Table::new(&["RANK", "NODE", "VERDICT"]).key_columns(&["NODE"]).reason_columns(&["VERDICT"]);
+    let has_resources = explanation.workers.iter().any(|worker| !worker.resources.is_empty());
+    let mut columns = vec!["RANK", "NODE", "VERDICT"];
+    columns.extend(has_resources.then_some("RESERVED"));
+    let mut table = Table::new(&columns).key_columns(&["NODE"]).reason_columns(&["VERDICT"]);
     for worker in explanation.workers.iter().cloned() {
-        table.row([
-            worker.place.map(|place| place.to_string()).unwrap_or_default(),
-            worker.node,
-            worker.words,
-        ]);
+        let place = worker.place.map(|place| place.to_string()).unwrap_or_default();
+        let mut row = vec![place, worker.node, worker.words];
+        row.extend(has_resources.then(|| worker.resources.to_string()));
+        table.row(row);
     }
     table
 }

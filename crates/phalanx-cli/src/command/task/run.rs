@@ -18,10 +18,11 @@ Prints the name of the task. With --follow, streams the program's output instead
 code.
 Examples: phalanx task run camera-7 -- gzip --keep report.csv
           phalanx task run --where 'gpu && zone=a' --memory 2GiB -- train --epochs 9
+          phalanx task run --needs cores=4,gpu=1 -- train --epochs 9
           phalanx task run --near photos/2026/cat.jpg -- resize")]
 pub(crate) struct Run {
-    /// Name of the worker; omit it to select one with --where or --near
-    #[arg(required_unless_present_any = ["selector", "near"], conflicts_with = "selector")]
+    /// Name of the worker; omit it to select one with --where, --needs or --near
+    #[arg(required_unless_present_any = ["selector", "near", "needs"], conflicts_with = "selector")]
     node: Option<NodeId>,
     /// Program to run, as listed in the worker's configuration, and its arguments, without shell expansion
     #[arg(last = true, required = true, value_name = "PROGRAM")]

@@ -28,6 +28,7 @@ use crate::driver::streams::{StreamEvent, Streams};
 use crate::driver::task_queries::{PendingQuery, answer};
 use crate::driver::{BURST_MAX, INBOX_MAX, now};
 use crate::extensions::{Extension, Extensions};
+use crate::ledger::{Ledger, Needs};
 use crate::observer::Observer;
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::pinned_input::PinId;
@@ -69,6 +70,8 @@ enum Wakeup {
     Stream(StreamEvent),
     User(FromUser),
     Input(Option<Input>),
+    /// The number of batch items has changed from or to zero.
+    Items,
     /// A timer fired, or the worker made progress in finding the control node that owns it.
     Time,
 }
@@ -79,13 +82,15 @@ impl Driver {
         inbox: mpsc::Receiver<Input>,
         view: watch::Sender<WorkerView>,
         tracer: Option<Arc<dyn Tracer>>,
+        ledger: Ledger,
     ) -> Self {
         let WorkerSettings { identity, config, jobs, spawn, observer, finder } = settings;
         let (answers, from_user) = async_channel::bounded(INBOX_MAX);
         let boot = identity.boot.clone();
         let mut core = WorkerCore::new(identity, config);
+        core.set_ledger(ledger);
         for job in jobs.all() {
-            core.support_extensions(job.name(), [job.extension_tags(), &[PinId::TAG]].concat());
+            core.support_extensions(job.name(), [job.extension_tags(), &[PinId::TAG, Needs::TAG]].concat());
             if let Some(tasks_max) = job.tasks_max() {
                 core.cap_class(job.name(), tasks_max);
             }
@@ -137,6 +142,7 @@ impl Driver {
                 None => Wakeup::Input(None),
             },
             input = self.inbox.recv() => Wakeup::Input(input),
+            () = self.core.ledger().items_changed() => Wakeup::Items,
             () = follow(&mut self.search) => Wakeup::Time,
             () = self.alarm.wait() => Wakeup::Time,
         };
@@ -156,6 +162,7 @@ impl Driver {
             }
             Wakeup::Input(Some(input)) => self.handle_input(input),
             Wakeup::Input(None) => return false,
+            Wakeup::Items => self.core.handle_items(),
             Wakeup::Time => {}
         }
         for _ in 0..BURST_MAX {
@@ -425,7 +432,8 @@ impl Driver {
         let task = new.task.clone();
         let on_disconnect = self.core.on_disconnect(&task).unwrap_or_default();
         let scope = self.tasks.spans.begin(&mut self.core, &task.0, "start", Some(class));
-        self.tasks.begin(job, on_disconnect, self.core.granted_lease(&task), scope, new);
+        let (lease, devices) = (self.core.granted_lease(&task), self.core.device_variables(&task));
+        self.tasks.begin(job, on_disconnect, lease, devices, scope, new);
         // The stop grace period may have been set while the task waited for an earlier attempt to end.
         self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));
     }

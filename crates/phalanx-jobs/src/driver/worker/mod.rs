@@ -20,6 +20,7 @@ use super::{INBOX_MAX, builtin_classes, task_queries};
 use crate::carrier::{Carrier, Stream};
 use crate::config::Config;
 use crate::counts::WorkerCounts;
+use crate::ledger::Ledger;
 use crate::observer::Observer;
 use crate::operations::{Operation, OperationReply};
 use crate::ownership::FinderConfig;
@@ -125,13 +126,25 @@ impl WorkerService {
     /// version `wire`.
     #[must_use]
     pub fn start_traced(settings: WorkerSettings, wire: u16, tracer: Option<Arc<dyn Tracer>>) -> Self {
+        Self::start_with_ledger(settings, wire, tracer, Ledger::default())
+    }
+
+    /// Like [`start_traced`](Self::start_traced), for a worker that has the resources of `ledger`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn start_with_ledger(
+        settings: WorkerSettings,
+        wire: u16,
+        tracer: Option<Arc<dyn Tracer>>,
+        ledger: Ledger,
+    ) -> Self {
         let (sender, inbox) = mpsc::channel(INBOX_MAX);
         let mut settings = settings;
         settings.identity.classes.extend(builtin_classes::register(&mut settings.jobs, &sender, wire));
         let first = WorkerView { status: NodeStatus::Launching, owner: None, tasks: 0, outliving: 0 };
         let (view_sender, view) = watch::channel(first);
         let spawn = settings.spawn.clone();
-        spawn.spawn(Box::pin(Driver::new(settings, inbox, view_sender, tracer).run()));
+        spawn.spawn(Box::pin(Driver::new(settings, inbox, view_sender, tracer, ledger).run()));
         Self { inbox: sender, view }
     }
 

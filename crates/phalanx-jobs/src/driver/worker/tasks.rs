@@ -80,24 +80,25 @@ impl RunningTasks {
         job: Arc<dyn AnyJob>,
         on_disconnect: OnDisconnect,
         granted_lease: Option<Instant>,
+        devices: Vec<(String, String)>,
         scope: Option<Scope>,
         new: NewTask,
     ) {
         let NewTask { task, instance, mut body, extensions, kept } = new;
-        let input =
-            self.pinned_inputs.as_ref().and_then(|inputs| inputs.find(&task, kept, &extensions, &mut body));
-        let input = input.map(Arc::new);
-        let stop_requested = Arc::new(AtomicBool::new(false));
+        let find = |inputs: &PinnedInputs| inputs.find(&task, kept, &extensions, &mut body);
+        let input = self.pinned_inputs.as_ref().and_then(find).map(Arc::new);
+        let (stop_requested, scope) = (Arc::new(AtomicBool::new(false)), scope.map(Arc::new));
         let deadlines = Arc::new(Deadlines::new(on_disconnect, self.lease));
         granted_lease.inspect(|expiry| deadlines.grant(*expiry));
-        let scope = scope.map(Arc::new);
         let track = |scope: &Arc<Scope>| self.spans.track_task(scope.trace(), job.name().name.into_owned());
         let traced = scope.as_ref().map(track);
         let (signals, signals_receiver) = Signals::new();
         let (transfers, transfers_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
         let (outgoing, outgoing_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
         let life = TaskShared {
+            devices,
             kept,
+            item: None,
             extensions,
             on_disconnect,
             stop_requested: stop_requested.clone(),

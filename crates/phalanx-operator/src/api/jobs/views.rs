@@ -42,6 +42,9 @@ pub struct JobDescription {
     pub program: Vec<String>,
     pub count: JobCount,
     pub r#where: String,
+    /// The resources that each task reserves, such as cores=2,gpu=1.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub needs: String,
     pub health: Option<HealthCheckView>,
     pub stopped: bool,
     pub stop_grace_seconds: f64,
@@ -174,6 +177,7 @@ impl JobDescription {
             program: program(spec),
             count: spec.count.into(),
             r#where: spec.requirements.selector.of_labels().to_string(),
+            needs: spec.requirements.needed().to_string(),
             health: health(spec),
             stopped: spec.stopped,
             stop_grace_seconds: spec.stop_grace.as_secs_f64(),

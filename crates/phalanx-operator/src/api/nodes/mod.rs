@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use self::label_change::LabelChange;
 pub use self::views::{InstanceView, LastSeen, NodeDescription, NodeView, UsageView, WorkerView};
 use super::{ApiOperation, Context, Entry, NodeRecords, Notice, Snapshot, Spec, Text};
-use crate::forms::{ApiError, word};
+use crate::forms::{ApiError, ResourcesView, word};
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListNodes>(),
@@ -85,7 +85,7 @@ impl ListNodes {
     }
 }
 
-/// Get a node's status, labels and tasks.
+/// Get a node's status, labels, resources and tasks.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DescribeNode {
@@ -101,7 +101,9 @@ impl ApiOperation for DescribeNode {
         let mut client = cx.client().await?;
         let details = client.node(self.name.0.clone()).await?;
         let missing = if details.lost.is_some() { client.missing_node(self.name.0).await? } else { None };
-        Ok(NodeDescription::new(details, missing.as_ref()))
+        let resources = ResourcesView::query(cx.calls().await.ok().as_ref(), details.worker.as_slice()).await;
+        let resources = resources.into_values().next().unwrap_or_default();
+        Ok(NodeDescription { resources, ..NodeDescription::new(details, missing.as_ref()) })
     }
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::cluster::MemberView;
 use crate::api::{NodeRecords, Text};
-use crate::forms::{time, word};
+use crate::forms::{ResourcesView, job_classes, time, word};
 use crate::{MissingNode, NodeDetails};
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -78,6 +78,8 @@ pub struct NodeDescription {
     pub lost: Option<String>,
     pub version: Option<String>,
     pub tasks: Vec<NodeTask>,
+    #[serde(default, skip_serializing_if = "ResourcesView::is_empty")]
+    pub resources: ResourcesView,
     /// Why the worker's version and tasks are absent.
     pub error: Option<String>,
 }
@@ -107,7 +109,7 @@ impl From<NodeRecords<'_>> for NodeView {
                 fence: node.fence.0,
                 tasks: node.tasks,
                 labels: Text(node.labels.clone()),
-                classes: node.classes.clone(),
+                classes: job_classes(&node.classes),
                 usage: UsageView::from(&node.usage),
             }),
             control: member.map(MemberView::from),
@@ -134,7 +136,7 @@ impl From<&MissingNode> for LastSeen {
             fence: missing.fence.0,
             tasks: missing.tasks,
             labels: Text(missing.labels.clone()),
-            classes: missing.classes.clone(),
+            classes: job_classes(&missing.classes),
             running: running.collect(),
         }
     }
@@ -157,6 +159,7 @@ impl NodeDescription {
             lost,
             version,
             tasks: tasks.into_iter().map(|task| NodeTask { task: task.task, class: task.class }).collect(),
+            resources: ResourcesView::default(),
             error,
         }
     }

@@ -1,13 +1,15 @@
 //! Selects the worker for a task, and explains the decision.
 
-use phalanx::{Metric, NodeId, Selector};
+use std::collections::BTreeMap;
+
+use phalanx::{Metric, NodeId, Resources, Selector};
 use phalanx_data::object_of;
 use phalanx_placement::{Class, Explanation, Verdict};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ApiOperation, Context, Spec, Text};
-use crate::forms::{ApiError, By, Choice, Object, Preferred, Rank, Waits, Workers, class_of, reasons};
+use crate::forms::{ApiError, By, Choice, Object, Preferred, Rank, ResourcesView, Waits, Workers, class_of, reasons};
 
 /// Explain which worker would run a task, and why the others would not.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -19,6 +21,9 @@ pub struct ExplainPlacement {
     pub r#where: Option<Text<Selector>>,
     /// A data object of which the worker must hold a replica, as SET/NAME.
     pub near: Option<Text<Object>>,
+    /// The resources that the task reserves, such as cores=0.5,memory=2GiB,gpu=1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needs: Option<Text<Resources>>,
     /// Selectors for preferred workers, each with its weight, such as zone=a:50.
     #[serde(default)]
     pub prefer: Vec<Text<Preferred>>,
@@ -57,6 +62,8 @@ pub struct WorkerVerdict {
     pub words: String,
     /// The reasons why the worker is not eligible.
     pub refusals: Vec<String>,
+    #[serde(default, skip_serializing_if = "ResourcesView::is_empty")]
+    pub resources: ResourcesView,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -73,9 +80,11 @@ impl ApiOperation for ExplainPlacement {
     async fn run(self, cx: &Context) -> Result<PlacementExplanation, ApiError> {
         let (class, choice) = self.into_choice()?;
         let class_name = format!("{}/{}", class.name, class.version);
-        let (requirements, preferences) = (choice.requirements(Some(class))?, choice.preferences()?);
+        let (requirements, preferences) = (choice.requirements(Some(class))?, choice.candidates()?);
         let mut client = cx.client().await?;
-        let mut workers = Workers::new(client.nodes().await?);
+        let nodes = client.nodes().await?;
+        let resources = ResourcesView::query(cx.calls().await.ok().as_ref(), &nodes.nodes).await;
+        let mut workers = Workers::new(nodes);
         if let Some(object) = &choice.near {
             let (set, name) = object_of(object).map_err(ApiError::usage)?;
             match cx.calls().await?.data(set).whereabouts(name.as_str()).await {
@@ -87,7 +96,8 @@ impl ApiOperation for ExplainPlacement {
         let mut jobs = client.jobs().await?;
         jobs.retain(|job| job.class == class_name);
         let waits = reasons(&mut client, &jobs).await?;
-        Ok(PlacementExplanation::new(&workers.explain(&requirements, &preferences), waits, workers.silent()))
+        let explanation = workers.explain(&requirements, &preferences);
+        Ok(PlacementExplanation::new(&explanation, waits, workers.silent()).with_resources(resources, &choice.needs))
     }
 }
 
@@ -100,6 +110,7 @@ impl ExplainPlacement {
         let choice = Choice {
             selector: self.r#where.map(|Text(selector)| selector),
             near: self.near.map(|Text(Object(object))| object),
+            needs: self.needs.map(|Text(needs)| needs).unwrap_or_default(),
             prefer: self
                 .prefer
                 .into_iter()
@@ -115,6 +126,20 @@ impl ExplainPlacement {
 }
 
 impl PlacementExplanation {
+    /// Adds each worker's resources. A worker that would refuse `needs` now is chosen only if all would.
+    fn with_resources(mut self, mut all: BTreeMap<NodeId, ResourcesView>, needs: &Resources) -> Self {
+        let mut first_free = None;
+        for worker in &mut self.workers {
+            worker.resources = worker.node.parse().ok().and_then(|node: NodeId| all.remove(&node)).unwrap_or_default();
+            if worker.score.is_some() && worker.resources.lacks(needs) {
+                worker.words += &format!("; does not have {needs} free now");
+            } else if worker.place.is_some() {
+                first_free.get_or_insert_with(|| worker.node.clone());
+            }
+        }
+        Self { chosen: first_free.or(self.chosen), ..self }
+    }
+
     #[must_use]
     pub fn new(explanation: &Explanation<'_>, waits: Waits, silent: &[NodeId]) -> Self {
         let choice = explanation.decision.as_ref().ok();
@@ -126,7 +151,8 @@ impl PlacementExplanation {
             let index =
                 choice.and_then(|choice| choice.ranked().iter().position(|ranked| ranked.node == *node));
             let place = index.map(|index| index + 1);
-            WorkerVerdict { node: node.to_string(), place, score, words: verdict.to_string(), refusals }
+            let (words, resources) = (verdict.to_string(), ResourcesView::default());
+            WorkerVerdict { node: node.to_string(), place, score, words, refusals, resources }
         });
         let mut workers: Vec<_> = verdicts.collect();
         let place = |worker: &WorkerVerdict| worker.place.unwrap_or(usize::MAX);

@@ -4,19 +4,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx::{CallError, CallOptions, NodeId, OperatorRole, Reason, TaskId, WorkerHandle};
+use phalanx::{CallError, CallOptions, NodeId, OperatorRole, Reason, Resources, TaskId, WorkerHandle};
 use phalanx_data::object_of;
 use phalanx_drivers::process::{
     Limits, Page, Process, ProcessError, Program, ProgramError, Run, WRITE_BYTES_MAX, follow, run,
     why_missing,
 };
+use phalanx_placement::Class;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{ExplainPlacement, resolve};
+use crate::Calls;
 use crate::api::{ApiOperation, Context, Spec, Text};
-use crate::forms::{ApiError, Code, TaskName, Why, Workers, code_of, shown, signal_number};
+use crate::forms::{ApiError, Choice, Code, TaskName, Why, Workers, code_of, shown, signal_number};
 
 /// How long requests for a program's output are retried during a reconnect or a failover.
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,6 +39,9 @@ const FULL_BACKOFF: Duration = Duration::from_millis(50);
 /// seconds, which matches the retry timeout for reading the program's output.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 const RETRIES_MAX: u32 = 30;
+
+/// How often a start is retried while no worker has its needs free.
+const CAPACITY_RETRIES_MAX: u32 = 20;
 
 /// Run a program on a worker as a task. Responds when the program has started.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
@@ -104,9 +109,30 @@ impl RunTask {
         if self.command.is_empty() {
             return Err(ApiError::usage("command: give a program and its arguments"));
         }
-        let worker = select_worker(cx, self.node.take(), self.placement.take().unwrap_or_default()).await?;
-        let program = start(&worker, self.into_run(), |warning| cx.warn(warning)).await?;
-        Ok((worker, program))
+        let (node, placement) = (self.node.take(), self.placement.take().unwrap_or_default().into_choice()?);
+        if node.is_some() && placement.1.selector.is_some() {
+            return Err(ApiError::usage("give either node or placement.where, not both"));
+        }
+        let (calls, request, mut retries) = (cx.calls().await?, self.into_run(), 0);
+        if let Some(node) = node.as_deref().filter(|_| !placement.1.needs.is_empty()) {
+            check_total(&calls.worker(node), &placement.1.needs).await?;
+        }
+        loop {
+            match Box::pin(place(cx, &calls, node.as_deref(), &placement, &request)).await? {
+                Ok((worker, program)) => {
+                    let program = wait_until_running(&worker, program, |warning| cx.warn(warning)).await?;
+                    return Ok((worker, program));
+                }
+                Err(refusal) if retries == CAPACITY_RETRIES_MAX => {
+                    let advice = "try again later, or queue the work with `phalanx batch run`";
+                    return Err(ApiError::failed(format!("no worker has capacity ({refusal}); {advice}")));
+                }
+                Err(refusal) if retries == 0 => cx.warn(format!("waiting for capacity: {refusal}")),
+                Err(_) => {}
+            }
+            retries += 1;
+            sleep(RETRY_BACKOFF).await;
+        }
     }
 
     /// Returns the request to the worker. The output goes to the program's log, and is not emitted as events.
@@ -123,18 +149,16 @@ impl RunTask {
     }
 }
 
-/// Returns a handle for starting one task on `node`, or else on the best worker. With `near`, pins the object
-/// as the task's input on the first worker where that succeeds.
-async fn select_worker(
+/// Starts a program on `node`, or else on the best worker that accepts it. With `near`, first pins the object as
+/// the task's input. Returns the last refusal if no worker has capacity now.
+async fn place(
     cx: &Context,
-    node: Option<Text<NodeId>>,
-    placement: ExplainPlacement,
-) -> Result<WorkerHandle, ApiError> {
-    let (class, choice) = placement.into_choice()?;
-    if node.is_some() && choice.selector.is_some() {
-        return Err(ApiError::usage("give either node or placement.where, not both"));
-    }
-    let (calls, mut input) = (cx.calls().await?, None);
+    calls: &Calls,
+    node: Option<&NodeId>,
+    (class, choice): &(Class, Choice),
+    request: &Run,
+) -> Result<Result<(WorkerHandle, Program), String>, ApiError> {
+    let (requirements, mut input) = (choice.requirements(Some(class.clone()))?, None);
     if let Some(object) = &choice.near {
         let (set, name) = object_of(object).map_err(ApiError::usage)?;
         let set = calls.data(set);
@@ -142,24 +166,48 @@ async fn select_worker(
         input = Some((set, name, holders));
     }
     let candidates = match node {
-        Some(Text(node)) => vec![node],
+        Some(node) => vec![node.clone()],
         None => {
             let mut workers = Workers::new(cx.client().await?.nodes().await?);
             if let (Some(object), Some((_, _, holders))) = (&choice.near, &input) {
                 workers = workers.near(object, &holders.workers);
             }
-            workers.ranked(&choice.requirements(Some(class))?, &choice.preferences()?)?
+            workers.ranked(&requirements, &choice.candidates()?)?
         }
     };
-    let mut last_error = ApiError::failed("no worker was selected");
-    for node in candidates {
-        let Some((set, name, holders)) = &input else { return Ok(calls.worker(node)) };
-        match set.hold(name.as_str(), &holders.entry, &node).await {
-            Ok(held) => return Ok(calls.worker(node).beside(held)),
-            Err(error) => last_error = error.into(),
+    let (mut last_error, mut refusal) = (ApiError::failed("no worker was selected"), None);
+    for candidate in candidates {
+        let mut worker = calls.worker(&candidate);
+        if let Some((set, name, holders)) = &input {
+            match set.hold(name.as_str(), &holders.entry, &candidate).await {
+                Ok(held) => worker = worker.beside(held),
+                Err(error) => {
+                    last_error = error.into();
+                    continue;
+                }
+            }
+        }
+        // The options that select a worker do not apply to one that is named.
+        let tasks_max = requirements.tasks_max.filter(|_| node.is_none());
+        let worker = worker.with_limits(requirements.needed(), tasks_max).map_err(ApiError::usage)?;
+        match run(&worker, request.clone()).await {
+            Err(CallError::NotExecuted(reason)) if reason.is_no_capacity() => {
+                refusal = Some(format!("{candidate}: {reason}"));
+            }
+            started => return Ok(Ok((worker, started?))),
         }
     }
-    Err(last_error)
+    refusal.map(Err).ok_or(last_error)
+}
+
+/// Fails if a worker does not have `needs` even in total.
+async fn check_total(worker: &WorkerHandle, needs: &Resources) -> Result<(), ApiError> {
+    let (node, total) = (worker.id(), worker.resources().await?.map(|usage| usage.total));
+    match total {
+        Some(total) if total.fits(needs) > 0 => Ok(()),
+        Some(total) => Err(ApiError::failed(format!("the task needs {needs}, but {node} has only {total}"))),
+        None => Err(ApiError::failed(format!("{node} cannot reserve resources: upgrade it to 0.1.13"))),
+    }
 }
 
 /// Starts a program, and waits until it is running. Calls `warn` if the worker cannot store its output.
@@ -171,7 +219,14 @@ pub async fn start(
     request: Run,
     warn: impl FnOnce(String),
 ) -> Result<Program, ApiError> {
-    let program = run(worker, request).await?;
+    wait_until_running(worker, run(worker, request).await?, warn).await
+}
+
+async fn wait_until_running(
+    worker: &WorkerHandle,
+    program: Program,
+    warn: impl FnOnce(String),
+) -> Result<Program, ApiError> {
     let reader = worker.clone().with(CallOptions { patience: RETRY_TIMEOUT, ..CallOptions::default() });
     let started = async {
         loop {

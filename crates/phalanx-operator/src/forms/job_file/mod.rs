@@ -15,10 +15,11 @@ mod writer;
 
 use std::str::FromStr;
 
-use phalanx::{Count, JobName, JobSpec, Metric, Preferences, SpecError};
+use phalanx::{Count, JobName, JobSpec, Metric, Preferences, Resources, SpecError};
 use phalanx_placement::LabelPath;
 
 use super::placement::{By, Choice, Object, Percent, Preferred};
+use super::resources::resource_entry;
 #[cfg(feature = "docker")]
 pub use container_options::{MountWord, PortWord, PullWord};
 #[cfg(any(feature = "process", feature = "docker"))]
@@ -141,12 +142,28 @@ impl FromStr for Instances {
     }
 }
 
+/// Reads `needs`, which is a table of amounts, or a text such as `"cores=2,gpu=1"`.
+fn needs(section: &mut Section) -> Resources {
+    let text = match section.take("needs") {
+        None => return Resources::new(),
+        Some(toml::Value::String(text)) => Ok(text),
+        Some(toml::Value::Table(table)) => {
+            let entries = table.iter().map(|(name, amount)| resource_entry(name, amount));
+            entries.collect::<Result<Vec<_>, _>>().map(|entries| entries.join(","))
+        }
+        Some(_) => Err("use a table [needs] with amounts, such as cores = 0.5".to_owned()),
+    };
+    let needs = text.and_then(|text| text.parse().map_err(|error| format!("{error}")));
+    needs.map_err(|error| section.add_error("needs", error)).unwrap_or_default()
+}
+
 /// Reads the job file's keys that determine on which worker a task runs.
 fn choice(section: &mut Section) -> Choice {
     let preferred = section.all::<Preferred>("prefer");
     Choice {
         selector: section.one("where"),
         near: section.one::<Object>("near").map(|object| object.0),
+        needs: needs(section),
         prefer: preferred.into_iter().map(|Preferred(selector, weight)| (selector, weight)).collect(),
         rank: section.one("rank").unwrap_or_default(),
         by: section.one::<By>("by").map_or(Metric::Mix, |by| by.0),

@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write};
 use std::time::Duration;
 
-use phalanx::{Count, JobSpec, LostPolicy, Metric, Ranking, RestartPolicy, RestartWhen, UpdatePolicy};
+use phalanx::{Count, JobSpec, LostPolicy, Metric, Ranking, Resources, RestartPolicy, RestartWhen, UpdatePolicy};
 use toml::Value;
 
 use super::job_of;
@@ -24,6 +24,7 @@ pub struct JobFile {
 pub fn file_of(spec: &JobSpec) -> JobFile {
     let mut lines = Lines::default();
     write_top_level(&mut lines, spec);
+    needs(&mut lines, &spec.requirements.needed());
     restart(&mut lines, &spec.restart);
     match spec.on_lost {
         LostPolicy::Keep => {}
@@ -123,7 +124,7 @@ fn write_top_level(lines: &mut Lines, spec: &JobSpec) {
     }
     let requirements = &spec.requirements;
     let labels = requirements.selector.clauses().iter();
-    let labels = labels.filter(|clause| clause.object().is_none() && !clause.is_check());
+    let labels = labels.filter(|clause| clause.object().is_none() && !clause.is_check() && clause.need().is_none());
     let labels: Vec<String> = labels.map(ToString::to_string).collect();
     if !labels.is_empty() {
         lines.text("where", labels.join(" && "));
@@ -162,6 +163,20 @@ fn write_top_level(lines: &mut Lines, spec: &JobSpec) {
     }
     if spec.stopped {
         lines.value("stopped", true);
+    }
+}
+
+fn needs(lines: &mut Lines, needs: &Resources) {
+    if !needs.is_empty() {
+        lines.table("needs");
+    }
+    for (name, _) in needs.iter() {
+        let amount = needs.amount_text(name);
+        if amount.ends_with('B') {
+            lines.text(name, amount);
+        } else {
+            lines.add(format_args!("{name} = {amount}\n"));
+        }
     }
 }
 
@@ -224,6 +239,11 @@ tasks-max = 8
 stop-grace = "5s"
 timeout = "1h 30m"
 stopped = true
+
+[needs]
+cores = 0.5
+gpu = 1
+memory = "2GiB"
 
 [restart]
 when = "always"

@@ -36,6 +36,11 @@ pub(super) enum Obstacle {
 }
 
 impl Clearance {
+    /// Returns whether the worker has batch items, or tasks other than those of per-node jobs.
+    pub(super) fn has_work(&self) -> bool {
+        matches!(self.obstacle, Some(Obstacle::Tasks(_)))
+    }
+
     /// Queries the worker's tasks and replicas. Fails if the worker does not respond.
     pub(super) async fn query(
         client: &Client,
@@ -45,7 +50,10 @@ impl Clearance {
         let info = worker.info().await?;
         let (per_node, work): (Vec<_>, Vec<_>) =
             worker.tasks().await?.into_iter().partition(|task| is_per_node(worker.id(), task));
-        let obstacle = match work.len() {
+        // The list lacks batch items, but the worker's count includes them.
+        let usage = if info.tasks > 0 { worker.resources().await? } else { None };
+        let items = usage.map_or(0, |usage| usage.items as usize);
+        let obstacle = match work.len() + items {
             0 => Obstacle::from_replicas(client, calls, worker, &info).await,
             tasks => Some(Obstacle::Tasks(tasks)),
         };

@@ -113,7 +113,7 @@ impl<L: Listener> Leaving<L> {
     pub async fn drain(&mut self, deadline: Duration, force: Option<Duration>) -> Result<(), ApiError> {
         let until = Instant::now() + deadline;
         let mut clearance = self.wait_for_clearance(until).await?;
-        if let Some(grace) = force.filter(|_| !clearance.work.is_empty()) {
+        if let Some(grace) = force.filter(|_| clearance.has_work()) {
             self.record_tasks().await?;
             if clearance.per_node.is_empty() {
                 self.stop_and_wait(grace).await?;
@@ -128,6 +128,10 @@ impl<L: Listener> Leaving<L> {
             let grace_max = force.map_or(Duration::MAX, |grace| (until - Instant::now()) + grace);
             self.stop_per_node(&clearance.per_node, grace_max).await?;
             self.stop_and_wait(Duration::ZERO).await?;
+            // Batch items cannot be stopped one by one, so beside per-node jobs they last until here.
+            if clearance.has_work() {
+                clearance = self.clearance().await?;
+            }
             self.report_summary().await?;
         }
         let (node, time) = (self.worker.id().clone(), humantime::format_duration(deadline));
@@ -256,7 +260,7 @@ impl<L: Listener> Leaving<L> {
             let progress = self.worker.stop_progress().await?;
             self.report_progress(&progress)?;
         }
-        state.waits_for_data = clearance.work.is_empty();
+        state.waits_for_data = !clearance.has_work();
         match &clearance.obstacle {
             None if state.reported.is_some() => {
                 let none = Replicas::default();

@@ -17,6 +17,9 @@ pub fn blocking(node: &NodeId, progress: &StopProgress) -> String {
     let more = if more == 0 { String::new() } else { format!(" and {more} more") };
     match progress.tasks {
         0 => "no tasks are left".to_owned(),
+        count if named.is_empty() => {
+            format!("{count} batch {} left", if count == 1 { "item is" } else { "items are" })
+        }
         count => format!(
             "{count} {} left: {}{more}",
             if count == 1 { "task is" } else { "tasks are" },
