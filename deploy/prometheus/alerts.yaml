@@ -163,6 +163,14 @@ groups:
           summary: "{{ $labels.instance }} dropped task events because its event buffer was full."
           remedy: "Check for slow event handlers (phalanx_event_handler_duration_seconds), or make the tasks emit fewer events."
 
+      - alert: PhalanxBatchItemsFailed
+        expr: increase(phalanx_batch_results_total{result="failed"}[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} recorded batch items that failed after all their retries."
+          remedy: "Find the batch with `phalanx batch ls`. `phalanx batch describe NAME` groups its failures by cause."
+
       - alert: PhalanxHandlersBlock
         expr: phalanx_user_threads_spare > 0
         for: 1m

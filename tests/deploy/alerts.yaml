@@ -104,3 +104,15 @@ tests:
           - { labels: '{alertname="PhalanxStateRivals"}', value: 1 }
           - { labels: '{alertname="PhalanxStateStorageFailing"}', value: 1 }
           - { labels: '{alertname="PhalanxStateVoterUnreachable"}', value: 1 }
+
+  - name: a batch item fails after ten minutes
+    interval: 1m
+    input_series:
+      - { series: 'phalanx_batch_results_total{job="p",instance="c1",result="succeeded"}', values: 0+100x30 }
+      - { series: 'phalanx_batch_results_total{job="p",instance="c1",result="failed"}', values: 0x10 1x20 }
+    promql_expr_test:
+      - { expr: 'ALERTS', eval_time: 10m, exp_samples: [] }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="PhalanxBatchItemsFailed"}', value: 1 }

@@ -68,6 +68,11 @@ impl Caller {
         &self.who
     }
 
+    /// Returns the name that owns the caller's batches. No certificate can have the name of the secret's holders.
+    pub(crate) fn owner(&self) -> &str {
+        if self.who == SECRET && self.permissions.is_none() { "(secret)" } else { &self.who }
+    }
+
     /// Returns the caller's permissions, or `None` for an unrestricted caller, who used the secret or the
     /// local socket.
     pub(crate) fn permissions(&self) -> Option<&Permissions> {

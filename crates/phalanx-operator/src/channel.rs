@@ -58,6 +58,13 @@ impl Channel {
         timeout(SEND_TIMEOUT, self.send(message)).await.map_err(io::Error::other)?
     }
 
+    /// Raises the size limit of requests to that of replies, which a network stream always has.
+    pub(crate) fn allow_large_requests(&mut self) {
+        if let Self::Socket(framed) = self {
+            framed.codec_mut().set_bytes_max(REPLY_BYTES_MAX);
+        }
+    }
+
     /// Switches the connection to gateway frames. Both ends must have agreed to the switch.
     pub(crate) fn into_frames(self) -> Stream {
         match self {

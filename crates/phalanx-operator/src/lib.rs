@@ -5,6 +5,8 @@
 pub mod api;
 mod audit;
 mod authenticated_user;
+mod batch_client;
+mod batch_service;
 mod caller;
 mod calls;
 mod certificates;

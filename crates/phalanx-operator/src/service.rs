@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::audit::{AuditLog, PendingEntry};
+use crate::batch_service::{BatchService, is_open_request};
 use crate::caller::{CallGuard, Caller};
 use crate::channel::Channel;
 use crate::handler::{RequestOrigin, Response, all_nodes};
@@ -67,6 +68,10 @@ impl Service {
     pub(crate) async fn nodes(&self, caller: &Caller) -> Result<Nodes, Failure> {
         self.admit_change(caller, &READ, RecordAccess::None, None, || "nodes".to_owned()).await?;
         all_nodes(&self.node).await
+    }
+
+    pub(crate) fn batches(&self, caller: &Caller) -> BatchService {
+        BatchService { node: self.node.clone(), audit: self.audit.clone(), caller: Arc::new(caller.clone()) }
     }
 
     /// Creates a socket pair, spawns a task that serves one end, and returns the operator's end.
@@ -219,6 +224,9 @@ impl Service {
                     continue;
                 }
             };
+            if is_open_request(&self.node, &bytes) {
+                return self.batches(caller).serve(channel).await.map(|()| None);
+            }
             if let Some(subscription) = Subscription::from_request(&self.node, &bytes) {
                 return subscription.serve(channel).await.map(|()| None);
             }
@@ -228,10 +236,7 @@ impl Service {
             }
             let (request, wire) = match self.decode_request(&bytes) {
                 Ok(decoded) => decoded,
-                Err(error) => {
-                    let failed = Reply::failed(FailureKind::NotUnderstood, error.to_string());
-                    return send(channel, &failed).await.map(|()| None);
-                }
+                Err(error) => return reject(channel, &error).await.map(|()| None),
             };
             let response = self.handle(caller, request, last_read).await;
             if let Response::Replies(replies) = &response {
@@ -264,6 +269,11 @@ impl Service {
         channel.receive().await?;
         Ok(())
     }
+}
+
+/// Answers a request that cannot be decoded.
+async fn reject(channel: &mut Channel, error: &WireError) -> io::Result<()> {
+    send(channel, &Reply::failed(FailureKind::NotUnderstood, error.to_string())).await
 }
 
 /// Records the result of a request in its audit log entry, if it has one.

@@ -104,14 +104,14 @@ impl ReplyV2 {
     }
 }
 
-fn encode<M: Serialize>(version: u8, message: &M, bytes_max: usize) -> Result<Bytes, WireError> {
+pub(crate) fn encode<M: Serialize>(version: u8, message: &M, bytes_max: usize) -> Result<Bytes, WireError> {
     // Serializing to a vector fails only for sequences of unknown length, which no message contains.
     let bytes = postcard::to_extend(message, vec![version]).map_err(|_| WireError::Malformed)?;
     check_length(bytes.len(), bytes_max)?;
     Ok(bytes.into())
 }
 
-fn decode<M: DeserializeOwned>(version: u8, bytes: &[u8], bytes_max: usize) -> Result<M, WireError> {
+pub(crate) fn decode<M: DeserializeOwned>(version: u8, bytes: &[u8], bytes_max: usize) -> Result<M, WireError> {
     check_length(bytes.len(), bytes_max)?;
     match bytes.split_first() {
         None => Err(WireError::Empty),

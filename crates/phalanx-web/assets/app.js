@@ -8,6 +8,8 @@ import { usePolling } from "./parts/poll.js";
 import { recording } from "./parts/recording.js";
 import { storeToken, takeToken } from "./parts/token.js";
 import { formatTime } from "./parts/format.js";
+import { Batch } from "./pages/batch.js";
+import { Batches } from "./pages/batches.js";
 import { Data } from "./pages/data.js";
 import { Discovery } from "./pages/discovery.js";
 import { Job } from "./pages/job.js";
@@ -28,6 +30,7 @@ const MENU = [
   { path: "nodes", name: "Nodes", page: Nodes, detail: "node" },
   { path: "tasks", name: "Tasks", page: Tasks, detail: "task" },
   { path: "jobs", name: "Jobs", page: Jobs, detail: "job" },
+  { path: "batches", name: "Batches", page: Batches, detail: "batch" },
   { path: "placement", name: "Placement", page: Placement },
   { path: "metrics", name: "Metrics", page: Metrics },
   { path: "data", name: "Data", page: Data },
@@ -36,7 +39,7 @@ const MENU = [
   ...(recording?.report ? [{ path: "report", name: "Report", page: Report }] : []),
 ];
 
-const DETAIL_PAGES = { node: Node, task: Task, job: Job };
+const DETAIL_PAGES = { node: Node, task: Task, job: Job, batch: Batch };
 
 const pageOf = (path) => DETAIL_PAGES[path] ?? MENU.find((item) => item.path === path)?.page ?? NotFound;
 
@@ -90,7 +93,7 @@ function Page({ route }) {
 function QuorumBanner() {
   const { value } = usePolling("overview", 10);
   if (!value?.stale) return null;
-  return html`<p class="offline" role="alert"><strong>${value.node} has no quorum.</strong> Jobs, data sets and topic rules may be stale, and
+  return html`<p class="offline" role="alert"><strong>${value.node} has no quorum.</strong> Jobs, batches, data sets and topic rules may be stale, and
     changes are refused. Run <code>phalanx state</code> to see the unreachable voters.</p>`;
 }
 

@@ -8,8 +8,8 @@ use crate::shop::Shop;
 const MARKUP: &str = "<img src=x onerror=document.title='obeyed'>";
 
 /// The pages in the navigation menu.
-pub(crate) const PAGES: [&str; 9] =
-    ["Overview", "Nodes", "Tasks", "Jobs", "Placement", "Metrics", "Data", "Topics", "Discovery"];
+pub(crate) const PAGES: [&str; 10] =
+    ["Overview", "Nodes", "Tasks", "Jobs", "Batches", "Placement", "Metrics", "Data", "Topics", "Discovery"];
 
 /// Returns the short form of a task's name, as the dashboard's lists show it.
 fn short(task: &str) -> String {
@@ -73,6 +73,28 @@ fn user_scales_a_job_and_follows_a_task_log() {
     browser.click("button", "Kill");
     browser.wait_for_text("Task ended: ");
     browser.wait_for_text("killed");
+    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
+}
+
+#[test]
+fn user_reads_the_log_of_a_failed_item_and_removes_the_batch() {
+    let env = TestEnv::new();
+    let shop = Shop::start(&env, &["zone;zone=a"]);
+    let script = format!("echo \"{MARKUP}\" >&2; echo last >&2; exit $1");
+    let run = ["batch", "run", "--socket", "control-1.sock", "--name", "codes", "--range", "0..1"];
+    env.run(&[&run[..], &["--", "sh", "-c", &script, "sh"]].concat()).exits_with(1);
+    let mut browser = Browser::start();
+    browser.open(&shop.link);
+    browser.click("link", "Batches");
+    browser.click("link", "codes");
+    browser.wait_for_text("2 attempts, 1 failed");
+    browser.wait_for_text("Item 2");
+    browser.evaluate("document.querySelector('main summary').click()");
+    browser.wait_for_text(&format!("{MARKUP}\nlast"));
+    assert_eq!(browser.unnamed(), [""; 0]);
+    browser.click("button", "Remove…");
+    browser.click("button", "Remove");
+    browser.wait_for_text("No batches");
     assert!(browser.errors.is_empty(), "{:?}", browser.errors);
 }
 

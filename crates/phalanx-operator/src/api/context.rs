@@ -1,10 +1,10 @@
 //! The context through which operations are invoked, and in which they run.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx::{Control, OperatorRole, TraceParent};
+use phalanx::{Batches, Control, OperatorRole, TraceParent};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -61,6 +61,7 @@ pub struct Context {
     target: Target,
     /// An open connection that no request has used yet.
     idle: Arc<Mutex<Option<Client>>>,
+    batches: Arc<OnceLock<Batches>>,
     pub(super) state: Arc<State>,
     /// The node that has authorized the running operation, if it runs in the node.
     node: Option<Operated>,
@@ -83,6 +84,7 @@ impl Context {
         Self {
             target,
             idle: Arc::default(),
+            batches: Arc::default(),
             state,
             node: None,
             cache_age: Duration::ZERO,
@@ -187,6 +189,7 @@ impl Context {
         Self {
             target: Target::InProcess(Box::new(service), caller),
             idle: Arc::default(),
+            batches: Arc::default(),
             node,
             ..self.clone()
         }
@@ -235,6 +238,12 @@ impl Context {
     pub async fn calls(&self) -> Result<Calls, ApiError> {
         let calls = Calls::start(self.target.clone()).await?;
         Ok(self.trace.into_iter().fold(calls, Calls::in_trace))
+    }
+
+    /// Returns a handle to the cluster's batches. See [`Client::batches`].
+    #[must_use]
+    pub fn batches(&self) -> Batches {
+        self.batches.get_or_init(|| crate::batch_client::batches(&self.target)).clone()
     }
 
     /// Returns the cluster's nodes.

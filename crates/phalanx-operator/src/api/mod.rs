@@ -8,6 +8,7 @@
 //! but the Rust API is not.
 
 pub mod access;
+pub mod batches;
 pub mod cluster;
 mod context;
 pub mod data;
@@ -51,6 +52,7 @@ pub fn operations() -> impl Iterator<Item = &'static Entry> {
         nodes::drain::OPERATIONS,
         jobs::OPERATIONS,
         tasks::OPERATIONS,
+        batches::OPERATIONS,
         data::OPERATIONS,
         topics::OPERATIONS,
         mqtt::OPERATIONS,

@@ -207,7 +207,15 @@ impl Line {
 impl PendingEntry {
     /// Records whether the operation succeeded.
     pub(crate) fn end(self, is_success: bool) {
-        let result = if is_success { AuditResult::Done } else { AuditResult::Failed };
+        self.record(if is_success { AuditResult::Done } else { AuditResult::Failed });
+    }
+
+    /// Records that the operation was denied after it had begun.
+    pub(crate) fn deny(self) {
+        self.record(AuditResult::Denied);
+    }
+
+    fn record(self, result: AuditResult) {
         let mut line = self.line.lock().unwrap_or_else(PoisonError::into_inner);
         line.result = line.result.max(result);
         if let Err(error) = line.overwrite() {

@@ -238,7 +238,7 @@ impl FrameSource for EofAsLost {
 }
 
 /// Spawns work on the caller's tokio runtime.
-struct CurrentRuntime;
+pub(crate) struct CurrentRuntime;
 
 impl Spawn for CurrentRuntime {
     fn spawn(&self, work: Work) {

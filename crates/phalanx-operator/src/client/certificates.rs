@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use phalanx::{
-    Address, CertificateKey, Login, NodeId, Operator, Permissions, SignedCertificate, SystemEntropy,
-};
+use phalanx::{Address, CertificateKey, Login, NodeId, Permissions, SignedCertificate, SystemEntropy};
 
-use super::Target;
+use super::dial::Identity;
 use crate::audit::{AuditPage, AuditQuery};
 use crate::certificates::{CertificateReply, CertificateRequest, Invited, OperatorPassport};
 use crate::message::{ReplyV2, RequestV2};
@@ -19,7 +17,8 @@ impl Client {
     /// # Errors
     /// Returns a [`ConnectError`] if no node is reachable or accepts the login.
     pub async fn connect_as(login: &Login, addresses: &[Address]) -> Result<Self, ConnectError> {
-        Self::connect(Target::Network(Operator::connect_as(login, addresses).await?)).await
+        let addresses = if addresses.is_empty() { login.addresses() } else { addresses };
+        Self::dial(Identity::Login(Box::new(login.clone())), addresses).await
     }
 
     /// Creates an invitation that its holder can exchange once for an operator certificate with this name and

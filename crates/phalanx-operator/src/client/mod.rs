@@ -1,6 +1,7 @@
 //! The operator's side of the protocol: connects to a node, sends requests and receives replies.
 
 mod certificates;
+mod dial;
 mod error;
 mod events;
 mod jobs;
@@ -11,6 +12,7 @@ mod topics;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +20,7 @@ use phalanx::{Address, Credential, Operator, Secret};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use self::dial::{Dial, Identity};
 use self::error::connect_error;
 pub use self::error::{AskError, ConnectError};
 pub use self::events::{EventStream, Told};
@@ -39,7 +42,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The connection is unusable after a request's future is dropped, or after a request fails with
 /// [`AskError::Broken`] or [`AskError::TimedOut`].
 pub struct Client {
-    channel: Channel,
+    pub(crate) channel: Channel,
     pub(crate) target: Target,
 }
 
@@ -48,8 +51,8 @@ pub struct Client {
 pub(crate) enum Target {
     /// The path of the node's Unix socket.
     Socket(PathBuf),
-    /// A network link, which stays open as long as this value exists.
-    Network(Operator),
+    /// A network link, which stays open as long as this value exists, and the way to open another.
+    Network(Operator, Arc<Dial>),
     /// A node in this process, and the user to act as.
     InProcess(Box<Service>, Caller),
 }
@@ -73,7 +76,7 @@ impl Client {
         secret: &Secret,
         addresses: &[Address],
     ) -> Result<Self, ConnectError> {
-        Self::connect(Target::Network(Operator::connect(cluster, secret, addresses).await?)).await
+        Self::connect_by(cluster, secret, addresses).await
     }
 
     /// Like [`connect_network`](Self::connect_network), but accepts any control node credential, such as both
@@ -86,8 +89,12 @@ impl Client {
         credential: impl Into<Credential>,
         addresses: &[Address],
     ) -> Result<Self, ConnectError> {
-        let operator = Operator::connect_by(cluster, credential, addresses).await?;
-        Self::connect(Target::Network(operator)).await
+        Self::dial(Identity::Secret(cluster.to_owned(), Box::new(credential.into())), addresses).await
+    }
+
+    async fn dial(identity: Identity, addresses: &[Address]) -> Result<Self, ConnectError> {
+        let dial = Arc::new(Dial { identity, addresses: addresses.to_vec() });
+        Self::connect(Target::Network(dial.connect(addresses).await?, dial)).await
     }
 
     pub(crate) async fn connect(target: Target) -> Result<Self, ConnectError> {
@@ -96,7 +103,7 @@ impl Client {
                 let stream = UnixStream::connect(path).await.map_err(|error| connect_error(path, error))?;
                 Channel::operator_end(stream)
             }
-            Target::Network(operator) => {
+            Target::Network(operator, _) => {
                 let stream = operator.open().await;
                 let stream = stream.map_err(|error| {
                     let refusal = operator.refusal().map(io::Error::other);
@@ -236,7 +243,7 @@ impl Client {
         decode_reply(&self.next_bytes().await?)
     }
 
-    async fn next_bytes(&mut self) -> Result<Bytes, AskError> {
+    pub(crate) async fn next_bytes(&mut self) -> Result<Bytes, AskError> {
         match self.channel.receive().await {
             Ok(Some(bytes)) => Ok(bytes),
             Ok(None) => Err(self.refusal_or(AskError::Closed)),
@@ -247,7 +254,7 @@ impl Client {
     /// Returns the reason that the node gave for closing the link, if it rejected this client's certificate.
     fn refusal(&self) -> Option<String> {
         match &self.target {
-            Target::Network(operator) => operator.refusal(),
+            Target::Network(operator, _) => operator.refusal(),
             Target::Socket(_) | Target::InProcess(..) => None,
         }
     }

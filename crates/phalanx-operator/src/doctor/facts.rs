@@ -27,6 +27,8 @@ pub struct Facts {
     pub orphaned_sets: Vec<phalanx::SetName>,
     /// The job of each running task whose job no longer exists, by the task's full name.
     pub(crate) orphaned_tasks: BTreeMap<String, String>,
+    /// The batches that have items left but run none, with the reason, by name.
+    pub(crate) stalled_batches: BTreeMap<String, String>,
     /// Whether the queried node still gossips its records, and has not switched to Raft.
     pub(crate) is_on_gossip: bool,
 }

@@ -69,6 +69,7 @@ const RULES: &[Rule] = &[
     work::missing_workers,
     work::unhealthy_jobs,
     work::orphaned_tasks,
+    work::stalled_batches,
     data::unavailable,
     data::orphaned,
     data::damage,

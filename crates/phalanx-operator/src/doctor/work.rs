@@ -1,4 +1,4 @@
-//! Checks for missing workers, unhealthy jobs, orphaned tasks and overloaded handlers.
+//! Checks for missing workers, unhealthy jobs, stalled batches, orphaned tasks and overloaded handlers.
 
 use std::collections::BTreeMap;
 
@@ -66,6 +66,19 @@ pub(super) fn orphaned_tasks(facts: &Facts) -> Vec<Finding> {
         Finding::new("job-tasks-orphaned", vec![job.clone()], description, remedy)
     };
     jobs.into_iter().map(finding).collect()
+}
+
+/// Reports each batch that cannot make progress.
+pub(super) fn stalled_batches(facts: &Facts) -> Vec<Finding> {
+    let finding = |(name, why): (&String, &String)| {
+        let description = format!("Batch {name} makes no progress. {why}");
+        let remedy = format!(
+            "Run `phalanx batch describe {name}` to see what its items need. Add or repair workers, or cancel the \
+             batch."
+        );
+        Finding::new("batch-stalled", vec![name.clone()], description, &remedy)
+    };
+    facts.stalled_batches.iter().map(finding).collect()
 }
 
 /// Reports nodes on which handlers block all threads for application code.

@@ -62,15 +62,15 @@ impl WallClock for Clock {
     }
 }
 
-struct Cluster {
-    directory: tempfile::TempDir,
-    secret: Secret,
-    controls: Vec<Control>,
-    _servers: Vec<Server>,
+pub(crate) struct Cluster {
+    pub(crate) directory: tempfile::TempDir,
+    pub(crate) secret: Secret,
+    pub(crate) controls: Vec<Control>,
+    pub(crate) servers: Vec<Server>,
 }
 
 impl Cluster {
-    async fn start(count: usize) -> Self {
+    pub(crate) async fn start(count: usize) -> Self {
         Self::start_ahead(count, 0).await
     }
 
@@ -91,27 +91,27 @@ impl Cluster {
             servers.push(Server::start_audited(&control, None, audit));
             controls.push(control);
         }
-        Self { directory, secret, controls, _servers: servers }
+        Self { directory, secret, controls, servers }
     }
 
-    async fn admin(&self) -> Client {
+    pub(crate) async fn admin(&self) -> Client {
         let address = self.controls[0].local_addr().to_string().parse().unwrap();
         Client::connect_network("media", &self.secret, &[address]).await.unwrap()
     }
 
-    async fn login(&self, name: &str, permissions: Permissions) -> Login {
+    pub(crate) async fn login(&self, name: &str, permissions: Permissions) -> Login {
         let name = NodeId::new(name).unwrap();
         let invitation = self.admin().await.invite(name, permissions, Duration::from_secs(60)).await.unwrap();
         let mut invited = Client::connect_as(&invitation, &[]).await.unwrap();
         invited.enrol(&invitation).await.unwrap()
     }
 
-    async fn connect_to(&self, control: &Control, login: &Login) -> Client {
+    pub(crate) async fn connect_to(&self, control: &Control, login: &Login) -> Client {
         let address = control.local_addr().to_string().parse().unwrap();
         Client::connect_as(login, &[address]).await.unwrap()
     }
 
-    async fn stop(self) {
+    pub(crate) async fn stop(self) {
         for control in self.controls {
             control.shutdown().await;
         }
@@ -279,7 +279,7 @@ async fn operator_can_run_only_the_listed_classes() {
 async fn listener_without_certificate_support_rejects_certificates() {
     let cluster = Cluster::start(1).await;
     let login = cluster.login("night", Permissions::new(OperatorRole::Admin)).await;
-    let Cluster { mut controls, _servers: servers, secret, directory } = cluster;
+    let Cluster { mut controls, servers, secret, directory } = cluster;
     drop((servers, directory));
     controls.remove(0).shutdown().await;
     let control = Control::builder("media", &secret).id("own").listen("127.0.0.1:0").config(Config::local());

@@ -5,11 +5,14 @@ use std::ops::Range;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
-use futures_util::{StreamExt, stream};
-use phalanx_data::{DataError, Reading};
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use phalanx_data::Reading;
 use phalanx_operator::forms::{ApiError, Code};
 
 use crate::response::{STALE, empty, error_with_status};
+
+type Chunks = BoxStream<'static, Result<Bytes, ApiError>>;
 
 /// The response that a request's conditional and range headers call for.
 #[derive(Debug, PartialEq, Eq)]
@@ -27,12 +30,33 @@ pub(super) async fn respond(
     reading: Reading,
 ) -> Result<Response, ApiError> {
     let (length, may_be_stale) = (reading.entry().bytes(), reading.may_be_stale());
-    let etag =
-        format!("\"{}\"", reading.entry().digest().map(|digest| digest.to_string()).unwrap_or_default());
+    let version = reading.entry().digest().map(|digest| digest.to_string()).unwrap_or_default();
+    let read = |range| {
+        let chunks = stream::try_unfold(reading.range(range), |mut reading| async move {
+            Ok::<_, ApiError>(reading.next().await?.map(|chunk| (chunk, reading)))
+        });
+        chunks.boxed()
+    };
+    let mut response = respond_with(method, request, &version, length, read).await?;
+    if may_be_stale {
+        set(&mut response, STALE, "true");
+    }
+    Ok(response)
+}
+
+/// Responds with `length` bytes, of which `read` streams a range. `version` becomes the `ETag`.
+pub(super) async fn respond_with(
+    method: &Method,
+    request: &HeaderMap,
+    version: &str,
+    length: u64,
+    read: impl FnOnce(Range<u64>) -> Chunks,
+) -> Result<Response, ApiError> {
+    let etag = format!("\"{version}\"");
     let mut response = match select(method, request, &etag, length) {
-        Selection::Full => content(method, reading, 0..length).await?,
+        Selection::Full => content(method, read, 0..length).await?,
         Selection::Partial(range) => {
-            let mut response = content(method, reading, range.clone()).await?;
+            let mut response = content(method, read, range.clone()).await?;
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
             set(
                 &mut response,
@@ -57,25 +81,23 @@ pub(super) async fn respond(
     set(&mut response, header::ETAG, &etag);
     set(&mut response, header::ACCEPT_RANGES, "bytes");
     set(&mut response, header::CACHE_CONTROL, "no-store");
-    if may_be_stale {
-        set(&mut response, STALE, "true");
-    }
     Ok(response)
 }
 
-async fn content(method: &Method, reading: Reading, range: Range<u64>) -> Result<Response, ApiError> {
+async fn content(
+    method: &Method,
+    read: impl FnOnce(Range<u64>) -> Chunks,
+    range: Range<u64>,
+) -> Result<Response, ApiError> {
     let length = range.end - range.start;
-    let mut reading = reading.range(range);
     let mut response = Response::new(Body::empty());
     if method != Method::HEAD {
         // Read the first chunk before responding, so that an immediate failure gets an error status. A later
         // failure closes the connection before `Content-Length` is reached, because the last chunk is sent
         // only after the whole object is verified.
-        let first = reading.next().await?;
-        let rest = stream::try_unfold(reading, |mut reading| async move {
-            Ok::<_, DataError>(reading.next().await?.map(|chunk| (chunk, reading)))
-        });
-        *response.body_mut() = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
+        let mut chunks = read(range).fuse();
+        let first = chunks.next().await.transpose()?;
+        *response.body_mut() = Body::from_stream(stream::iter(first.map(Ok)).chain(chunks));
     }
     response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
     // Browsers must never render uploaded content as a page of this origin.

@@ -1,5 +1,6 @@
 //! The endpoints that only HTTP has. Every other route is an operation of `phalanx-operator`.
 
+mod batch_output;
 mod download;
 mod events;
 mod messages;
@@ -17,6 +18,7 @@ pub(crate) const ENDPOINTS: &[Route] = &[
     Route::of::<watch::WatchList>(),
     Route::of::<events::StreamEvents>(),
     Route::of::<messages::StreamMessages>(),
+    Route::of::<batch_output::DownloadBatchOutput>(),
     Route::of::<objects::DownloadObject>(),
     Route::of::<objects::UploadObject>(),
     Route::of::<objects::RemoveObject>(),

@@ -1,5 +1,6 @@
 //! Tests that the HTTP API returns the same results as the CLI, and serves only authorized clients.
 
+mod batches;
 mod client;
 mod data;
 mod drivers;

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::GetStatus;
 use super::orphans::orphaned_tasks;
+use crate::api::batches::{ListBatches, stalled_batches};
 use crate::api::jobs::{JobSummary, ListJobs};
 use crate::api::{ApiOperation, Context, Spec};
 use crate::doctor::may_be_electing;
@@ -90,6 +91,13 @@ pub async fn gather(mut client: Client) -> Result<Facts, ApiError> {
         facts.jobs = jobs.into_iter().filter_map(job_facts).collect();
         let view = cx.invoke(GetStatus {}).await?;
         facts.is_on_gossip = view.gossip_backend;
+        // Other findings cover a node that cannot list the batches.
+        if view.cluster_state.as_ref().is_some_and(|state| state.leader.is_some())
+            && let Ok(Ok(batches)) =
+                tokio::time::timeout(QUERY_TIMEOUT, cx.invoke(ListBatches::default())).await
+        {
+            facts.stalled_batches = stalled_batches(&batches);
+        }
         // With gossiped records or a rival group, another control node may have jobs that this one lacks.
         if !view.gossip_backend && view.cluster_state.is_some_and(|state| state.rivals.is_empty()) {
             facts.orphaned_tasks = orphaned_tasks(&cx, &facts, &nodes).await?;

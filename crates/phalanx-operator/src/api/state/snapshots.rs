@@ -12,13 +12,19 @@ use crate::api::{ApiOperation, Context, Method, Spec};
 use crate::forms::{ApiError, Code, time};
 
 /// The keys whose current values a restore keeps, so that a revoked credential stays revoked, no
-/// provisioned machine is forgotten, and a drained worker stays drained.
-const KEPT: &[&str] =
-    &["core/passports/", "core/revocations/", "core/credentials/", "core/machines/", "core/drains/"];
+/// provisioned machine is forgotten, a drained worker stays drained, and a batch keeps its name.
+const KEPT: &[&str] = &[
+    "core/passports/",
+    "core/revocations/",
+    "core/credentials/",
+    "core/machines/",
+    "core/drains/",
+    "batch-name/",
+];
 
 /// The objects whose records describe tasks or replicas that exist now, by prefix and noun. Older records would
 /// repeat finished work or lose replicas, and deleting an object would leave orphans.
-const LIVE: &[(&str, &str)] = &[("core/jobs/", "job"), ("core/data-sets/", "data set")];
+const LIVE: &[(&str, &str)] = &[("core/jobs/", "job"), ("core/data-sets/", "data set"), ("batch/", "batch")];
 
 /// The size of an uploaded piece. In hexadecimal, it fits in one request.
 const PIECE_BYTES: usize = 31 << 10;
@@ -67,7 +73,7 @@ pub struct StagedSnapshot {
 }
 
 /// Replace the cluster state with an uploaded snapshot file, atomically. All locks end. Current credentials,
-/// revocations and drains are kept, and so are the jobs and data sets that the snapshot lacks.
+/// revocations and drains are kept, and so are the jobs, batches and data sets that the snapshot lacks.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreSnapshot {

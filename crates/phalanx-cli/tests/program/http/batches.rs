@@ -1,0 +1,53 @@
+//! Tests of batches over HTTP.
+
+use serde_json::{Value, json};
+
+use super::Ui;
+use crate::agents::TestEnv;
+use crate::workers::Cluster;
+
+#[test]
+fn queue_is_submitted_filled_and_read() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
+    let ui = Ui::start(&env);
+    let site = &ui.site;
+    let post = |path: &str, body: &Value| site.request("POST", path, &[], &body.to_string());
+    let script = r#"printf "%$1s" end; printf kept >"$2/note"; [ "$1" != 0 ] || { echo oops >&2; exit 3; }"#;
+    let command = ["sh", "-c", script, "sh", "{}", "{outdir}"];
+    for (body, text) in [
+        (json!({"command": command}), "no items"),
+        (json!({"command": command, "range": "1..9..0"}), "empty"),
+        (json!({"command": command, "items": ["a", ["b", "c"]]}), "item 2 has 2 values"),
+        (json!({"command": ["sh", "{2}"], "range": "1..2"}), "refers to no value"),
+        (json!({"command": command, "range": "1..2", "needs": {"cores": -1}}), "needs"),
+    ] {
+        assert!(post("v1/batch", &body).json_with(400)["error"].to_string().contains(text), "{body}");
+    }
+    let submit = json!({"name": "pad", "command": command, "range": "3..4", "open": true});
+    assert_eq!(post("v1/batch", &submit).json_with(200)["items"], 2);
+    post("v1/batch", &submit).json_with(409);
+    for _ in 0..2 {
+        let added = post("v1/batch/add", &json!({"name": "pad", "items": ["600000", "0"], "key": "k"}));
+        assert_eq!(added.json_with(200)["first"], 3);
+    }
+    site.post("v1/batch/close?name=pad").json_with(200);
+    let batch = site.get("v1/batch/wait?name=pad").json_with(200);
+    assert_eq!((&batch["state"], &batch["items"]), (&json!("failed"), &json!(4)), "{batch}");
+    assert_eq!(site.get("v1/batches").json_with(200)[0]["succeeded"], 3);
+
+    let failed = &site.get("v1/batch/results?name=pad&failed=true").json_with(200)[0];
+    assert_eq!(
+        (&failed["item"], &failed["cause"], &failed["values"]),
+        (&json!(4), &json!("exit code 3"), &json!(["0"]))
+    );
+    assert_eq!(site.get("v1/batch/logs?name=pad&item=4").json_with(200)[0]["log"], "oops\n");
+    assert_eq!(site.get("v1/batch/output?name=pad&item=2").body, " end");
+    assert_eq!(site.get("v1/batch/output?name=pad&item=2&file=note").body, "kept");
+    assert_eq!(site.get("v1/batch/output?name=pad&item=3").body.len(), 600_000);
+    let tail = site.request("GET", "v1/batch/output?name=pad&item=3", &["Range: bytes=-4"], "");
+    assert_eq!((tail.status, &*tail.body), (206, " end"));
+    site.get("v1/batch/output?name=pad&item=2&file=other").json_with(404);
+    site.request("DELETE", "v1/batch?name=pad", &[], "").json_with(200);
+    site.get("v1/batch?name=pad").json_with(404);
+}

@@ -1,0 +1,242 @@
+//! Operations on batches.
+//!
+//! All of them run in the caller, on top of [`Context::batches`]. The node authorizes and audits each request.
+
+mod results;
+mod submit;
+mod views;
+
+use std::time::Duration;
+
+use phalanx::OperatorRole::Run;
+use phalanx::{BatchError, BatchErrorKind, BatchState, Batches};
+use phalanx_batch::internal::{Change, Request, Response, Status};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+pub use self::results::{GetBatchLogs, GetBatchTimeline, ListBatchResults, OutputReader, attempts, items};
+pub use self::submit::{AddBatchItems, AddedItems, ItemValues, PoolFraming, SubmitBatch, SubmittedBatch};
+pub(super) use self::views::stalled_batches;
+pub use self::views::{AttemptView, BatchView, FailureView, FileView, ItemView, state_name};
+use super::{ApiOperation, Context, Entry, Method, Notice, Spec, Text};
+use crate::AskError;
+use crate::forms::{ApiError, Code, TimeSpan};
+
+pub(super) const OPERATIONS: &[Entry] = &[
+    Entry::of::<ListBatches>(),
+    Entry::of::<DescribeBatch>(),
+    Entry::of::<WaitBatch>(),
+    Entry::of::<ListBatchResults>(),
+    Entry::of::<GetBatchLogs>(),
+    Entry::of::<GetBatchTimeline>(),
+    Entry::of::<SubmitBatch>(),
+    Entry::of::<AddBatchItems>(),
+    Entry::of::<CloseBatch>(),
+    Entry::of::<RetryBatch>(),
+    Entry::of::<PauseBatch>(),
+    Entry::of::<ResumeBatch>(),
+    Entry::of::<CancelBatch>(),
+    Entry::of::<RemoveBatch>(),
+];
+
+/// The longest wait of one request.
+const POLL_MAX: Duration = Duration::from_secs(20);
+
+impl From<BatchError> for ApiError {
+    fn from(error: BatchError) -> Self {
+        let code = match error.kind() {
+            BatchErrorKind::Invalid => Code::Usage,
+            BatchErrorKind::NotFound => Code::NotFound,
+            BatchErrorKind::Denied => Code::Denied,
+            BatchErrorKind::Unavailable => Code::Unreachable,
+            _ => Code::Failed,
+        };
+        Self::new(code, error)
+    }
+}
+
+fn unexpected() -> ApiError {
+    AskError::Unexpected.into()
+}
+
+async fn status(batches: &Batches, request: Request) -> Result<Status, ApiError> {
+    match batches.call(request).await? {
+        Response::Status(status) => Ok(*status),
+        _ => Err(unexpected()),
+    }
+}
+
+/// Returns the batch with this name or ID, after a [`Notice::Stale`] if the node has no quorum.
+///
+/// # Errors
+/// Fails if the batch does not exist, or the node is unreachable.
+pub async fn find(cx: &Context, name: &str) -> Result<Status, ApiError> {
+    let status = status(&cx.batches(), Request::Find(name.to_owned())).await?;
+    if status.is_stale {
+        cx.notify(Notice::Stale);
+    }
+    Ok(status)
+}
+
+/// List the batches, sorted by name.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListBatches {
+    /// The pagination cursor: only batches whose names sort after this one.
+    pub after: Option<String>,
+    /// The number of rows per page. Defaults to 100, and is at most 1000.
+    pub limit: Option<usize>,
+}
+
+impl ApiOperation for ListBatches {
+    const SPEC: Spec = Spec::get("list_batches", "batches").in_caller();
+    type Response = Vec<BatchView>;
+
+    async fn run(self, cx: &Context) -> Result<Vec<BatchView>, ApiError> {
+        let (batches, limit) = (cx.batches(), self.limit.unwrap_or(usize::MAX));
+        let mut views = Vec::<BatchView>::new();
+        while views.len() <= limit {
+            let after = views.last().map(|last| &last.name).or(self.after.as_ref()).cloned();
+            match batches.call(Request::List(after.unwrap_or_default())).await? {
+                Response::List(page) if page.is_empty() => break,
+                Response::List(page) => views.extend(page.iter().map(BatchView::from)),
+                _ => return Err(unexpected()),
+            }
+        }
+        if views.iter().any(|view| view.stale) {
+            cx.notify(Notice::Stale);
+        }
+        let has_more = views.len() > limit;
+        views.truncate(limit);
+        cx.notify(Notice::Page {
+            total: None,
+            next: views.last().filter(|_| has_more).map(|it| it.name.clone()),
+        });
+        Ok(views)
+    }
+}
+
+/// Get a batch's progress, its failures by cause, and the reasons why its items wait.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DescribeBatch {
+    /// The name or ID of the batch.
+    pub name: String,
+}
+
+impl ApiOperation for DescribeBatch {
+    const SPEC: Spec = Spec::get("describe_batch", "batch").in_caller();
+    type Response = BatchView;
+
+    async fn run(self, cx: &Context) -> Result<BatchView, ApiError> {
+        Ok(BatchView::from(&find(cx, &self.name).await?))
+    }
+}
+
+/// Wait until a batch has finished or the timeout has expired, and get its progress.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WaitBatch {
+    /// The name or ID of the batch.
+    pub name: String,
+    /// The longest wait, such as 5m. Defaults to 20s. Check `state` in the response.
+    pub timeout: Option<Text<TimeSpan>>,
+}
+
+impl ApiOperation for WaitBatch {
+    const SPEC: Spec = Spec::get("wait_batch", "batch/wait").in_caller();
+    type Response = BatchView;
+
+    async fn run(self, cx: &Context) -> Result<BatchView, ApiError> {
+        let (start, timeout) = (Instant::now(), self.timeout.map_or(POLL_MAX, |Text(span)| span.0));
+        let (batches, mut batch) = (cx.batches(), find(cx, &self.name).await?);
+        // Without a quorum, a failed or cancelled batch may have been retried already.
+        while !(batch.state.is_finished() && !batch.is_stale || batch.state == BatchState::Succeeded)
+            && start.elapsed() < timeout
+        {
+            let wait = timeout.saturating_sub(start.elapsed()).min(POLL_MAX);
+            batch = status(&batches, Request::Status { id: batch.id, wait }).await?;
+        }
+        Ok(BatchView::from(&batch))
+    }
+}
+
+/// Changes a batch, and returns its state afterwards.
+async fn apply(cx: &Context, name: &str, change: fn(&Status) -> Change) -> Result<BatchView, ApiError> {
+    let (batches, batch) = (cx.batches(), find(cx, name).await?);
+    batches.call(Request::Change(batch.id, change(&batch))).await?;
+    Ok(BatchView::from(&status(&batches, Request::Status { id: batch.id, wait: Duration::ZERO }).await?))
+}
+
+/// Declares an operation that applies a [`Change`] to a batch.
+macro_rules! change {
+    ($(#[$doc:meta])* $operation:ident, $name:literal, $path:literal, $change:expr) => {
+        $(#[$doc])*
+        #[derive(Debug, Serialize, Deserialize, JsonSchema)]
+        #[serde(deny_unknown_fields)]
+        pub struct $operation {
+            /// The name or ID of the batch.
+            pub name: String,
+        }
+
+        impl ApiOperation for $operation {
+            const SPEC: Spec = Spec::post($name, $path, Run).in_caller();
+            type Response = BatchView;
+
+            async fn run(self, cx: &Context) -> Result<BatchView, ApiError> {
+                apply(cx, &self.name, $change).await
+            }
+        }
+    };
+}
+
+change! {
+    /// Close an open batch to further items, so that it can finish.
+    CloseBatch, "close_batch", "batch/close", |_| Change::Close
+}
+
+change! {
+    /// Run a batch's failed items again, and continue it if it was cancelled or aborted.
+    RetryBatch, "retry_batch", "batch/retry", |batch| Change::Retry(batch.round)
+}
+
+change! {
+    /// Start no further items of a batch. Running items finish.
+    PauseBatch, "pause_batch", "batch/pause", |_| Change::Pause
+}
+
+change! {
+    /// Resume a paused batch.
+    ResumeBatch, "resume_batch", "batch/resume", |_| Change::Resume
+}
+
+change! {
+    /// Stop a batch's running items, and start no further ones. Its results are kept.
+    CancelBatch, "cancel_batch", "batch/cancel", |_| Change::Cancel
+}
+
+/// Remove a finished batch, with its results and files.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveBatch {
+    /// The name or ID of the batch.
+    pub name: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct RemovedBatch {
+    pub name: String,
+    pub removed: bool,
+}
+
+impl ApiOperation for RemoveBatch {
+    const SPEC: Spec = Spec::new("remove_batch", Method::Delete, "batch", Run).in_caller();
+    type Response = RemovedBatch;
+
+    async fn run(self, cx: &Context) -> Result<RemovedBatch, ApiError> {
+        let batch = find(cx, &self.name).await?;
+        cx.batches().call(Request::Change(batch.id, Change::Remove)).await?;
+        Ok(RemovedBatch { name: batch.spec.name, removed: true })
+    }
+}

@@ -1,0 +1,289 @@
+//! Operations that read the recorded attempts of a batch.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use phalanx::Batches;
+use phalanx::OperatorRole::Run;
+use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Status};
+use phalanx_jobs::items::{BatchId, ChunkStore, Content, Item};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use super::views::{AttemptView, ItemView};
+use super::{find, unexpected};
+use crate::api::{ApiOperation, Context, Method, Notice, Spec};
+use crate::forms::{ApiError, Code};
+
+/// The number of an item's latest attempts that are returned.
+const ATTEMPTS_MAX: usize = 20;
+
+/// The size of the end of a log that is returned as text.
+const TAIL_BYTES: usize = 64 << 10;
+
+/// The size of the largest log that is read to find its end.
+const SCAN_BYTES_MAX: u64 = 16 << 20;
+
+/// The number of items that one request asks for.
+const INDEXES_MAX: usize = 4_096;
+
+/// Returns the attempts from `cursor` on that fit one response, and the next cursor if more are recorded.
+async fn page(
+    batches: &Batches,
+    id: BatchId,
+    cursor: u64,
+    filter: Filter,
+) -> Result<(Vec<ItemResult>, Option<u64>), ApiError> {
+    match batches.call(Request::Results { id, cursor, filter, wait: Duration::ZERO }).await? {
+        Response::Results { results, cursor, is_caught_up, .. } => {
+            Ok((results, (!is_caught_up).then_some(cursor)))
+        }
+        _ => Err(unexpected()),
+    }
+}
+
+/// Returns the last `count` attempts from the page `first` on, up to at least the end that `batch` shows.
+async fn latest(
+    batches: &Batches,
+    batch: &Status,
+    first: u64,
+    filter: Filter,
+    count: usize,
+) -> Result<Vec<ItemResult>, ApiError> {
+    let (mut all, mut next) = (VecDeque::new(), Some(first));
+    while let Some(cursor) = next {
+        let (results, after) = page(batches, batch.id, cursor, filter).await?;
+        all.extend(results);
+        all.drain(..all.len().saturating_sub(count));
+        next = after.filter(|after| *after < batch.pages);
+    }
+    Ok(all.into())
+}
+
+/// Returns the items at these indexes, in the same order.
+///
+/// # Errors
+/// Fails if the caller may not run the batch's class, or the node is unreachable.
+pub async fn items(batches: &Batches, id: BatchId, indexes: &[u64]) -> Result<Vec<Item>, ApiError> {
+    let mut items = Vec::new();
+    while items.len() < indexes.len() {
+        let wanted = indexes[items.len()..].iter().copied().take(INDEXES_MAX).collect();
+        match batches.call(Request::Items(id, wanted)).await? {
+            Response::Items(page) if !page.is_empty() => items.extend(page),
+            _ => return Err(unexpected()),
+        }
+    }
+    Ok(items)
+}
+
+/// Returns the latest recorded attempts of the item with this number, oldest first.
+///
+/// # Errors
+/// Fails if the batch has no such item, the caller may not run its class, or the node is unreachable.
+pub async fn attempts(batches: &Batches, batch: &Status, number: u64) -> Result<Vec<ItemResult>, ApiError> {
+    if !(1..=batch.items).contains(&number) {
+        let (name, count) = (&batch.spec.name, batch.items);
+        let message = format!("batch {name} has no item {number}: it has {count}, which are numbered from 1");
+        return Err(ApiError::new(Code::NotFound, message));
+    }
+    latest(batches, batch, 0, Filter::Item(number - 1), ATTEMPTS_MAX).await
+}
+
+/// An item's standard output, standard error or file, of any size.
+pub struct OutputReader {
+    content: Content,
+    store: Arc<dyn ChunkStore>,
+}
+
+impl OutputReader {
+    /// Opens the collected `file` of an item's latest attempt, or else its log if `is_log`, or else its output.
+    ///
+    /// # Errors
+    /// Like [`attempts`], and if no attempt is recorded or the file does not exist.
+    pub async fn open(
+        cx: &Context,
+        name: &str,
+        number: u64,
+        file: Option<&str>,
+        is_log: bool,
+    ) -> Result<Self, ApiError> {
+        let (batches, batch) = (cx.batches(), find(cx, name).await?);
+        let missing =
+            |what| ApiError::new(Code::NotFound, format!("item {number} of batch {name} has {what}"));
+        let end =
+            attempts(&batches, &batch, number).await?.pop().ok_or_else(|| missing("no result yet"))?.end;
+        let content = match file {
+            Some(path) => {
+                let file = end.files.into_iter().find(|file| String::from_utf8_lossy(&file.path) == path);
+                file.ok_or_else(|| missing("no such file: its result lists the files"))?.content
+            }
+            None if is_log => end.log,
+            None => end.output,
+        };
+        Ok(Self { content, store: batches.chunks(batch.id) })
+    }
+
+    /// Returns the size in bytes.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        self.content.size()
+    }
+
+    /// Returns a text that differs for different bytes.
+    #[must_use]
+    pub fn version(&self) -> String {
+        match &self.content {
+            Content::Inline(bytes) => blake3::hash(bytes).to_string(),
+            Content::Stored { len, hash } => format!("{}-{len}", blake3::Hash::from(*hash)),
+        }
+    }
+
+    /// Streams the verified bytes at these offsets. The bytes before them are read and discarded.
+    #[must_use]
+    pub fn read(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, ApiError>> {
+        let (sender, mut receiver) = mpsc::channel(1);
+        // The task owns the store that the stream borrows, and ends once the receiver is dropped.
+        drop(tokio::spawn(async move {
+            let (mut pieces, mut offset) = (self.content.stream(&*self.store), 0);
+            while offset < range.end && !sender.is_closed() {
+                let short = || ApiError::failed("the stored output is shorter than its recorded size");
+                let piece = pieces.next().await.ok_or_else(short).and_then(|it| it.map_err(ApiError::failed));
+                let Ok(piece) = piece else { return drop(sender.send(piece).await) };
+                let within = |at: u64| at.saturating_sub(offset).min(piece.len() as u64) as usize;
+                let wanted = piece.slice(within(range.start)..within(range.end));
+                offset += piece.len() as u64;
+                if !wanted.is_empty() && sender.send(Ok(wanted)).await.is_err() {
+                    return;
+                }
+            }
+        }));
+        stream::poll_fn(move |cx| receiver.poll_recv(cx)).boxed()
+    }
+}
+
+/// List the results of a batch's items, in the order in which they were recorded.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListBatchResults {
+    /// The name or ID of the batch.
+    pub name: String,
+    /// Only the items that have failed.
+    #[serde(default)]
+    pub failed: bool,
+    /// The pagination cursor, from the link to the next page.
+    pub after: Option<String>,
+    /// The number of rows per page. Defaults to 100, and is at most 1000.
+    pub limit: Option<usize>,
+}
+
+/// Parses a cursor: a recorded page, and the index and round of the last result that was returned from there on.
+fn parse_cursor(text: &str) -> Option<(u64, (u64, u32))> {
+    let (page, last) = text.split_once('.')?;
+    let (index, round) = last.split_once('.')?;
+    Some((page.parse().ok()?, (index.parse().ok()?, round.parse().ok()?)))
+}
+
+impl ApiOperation for ListBatchResults {
+    const SPEC: Spec = Spec::new("list_batch_results", Method::Get, "batch/results", Run).in_caller();
+    type Response = Vec<ItemView>;
+
+    async fn run(self, cx: &Context) -> Result<Vec<ItemView>, ApiError> {
+        let invalid = || ApiError::usage("after: expected the cursor of the previous page");
+        let after = self.after.map(|text| parse_cursor(&text).ok_or_else(invalid)).transpose()?;
+        let (batches, id) = (cx.batches(), find(cx, &self.name).await?.id);
+        let filter = if self.failed { Filter::Failed } else { Filter::Final };
+        let (limit, mut rows) = (self.limit.unwrap_or(usize::MAX), Vec::new());
+        let (mut next, mut seen) = (Some(after.map_or(0, |after| after.0)), after.map(|after| after.1));
+        while let Some(cursor) = next.filter(|_| rows.len() <= limit) {
+            let (results, following) = page(&batches, id, cursor, filter).await?;
+            // If a retry has superseded the last result, some are repeated, but none is skipped.
+            let last =
+                seen.take().and_then(|seen| results.iter().position(|it| (it.index, it.round) == seen));
+            rows.extend(results.into_iter().skip(last.map_or(0, |last| last + 1)).map(|it| (cursor, it)));
+            next = following;
+        }
+        let has_more = rows.len() > limit;
+        rows.truncate(limit);
+        let last = rows.last().filter(|_| has_more);
+        let next = last.map(|(cursor, result)| format!("{cursor}.{}.{}", result.index, result.round));
+        cx.notify(Notice::Page { total: None, next });
+        let indexes: Vec<u64> = rows.iter().map(|(_, result)| result.index).collect();
+        let items = items(&batches, id, &indexes).await?;
+        Ok(rows.iter().zip(&items).map(|((_, result), item)| ItemView::new(result, item)).collect())
+    }
+}
+
+/// Get the last 20 attempts of an item, each with the last 64 KiB of its standard error.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetBatchLogs {
+    /// The name or ID of the batch.
+    pub name: String,
+    /// The item's number, counted from 1.
+    pub item: u64,
+}
+
+impl ApiOperation for GetBatchLogs {
+    const SPEC: Spec = Spec::new("get_batch_logs", Method::Get, "batch/logs", Run).in_caller();
+    type Response = Vec<ItemView>;
+
+    async fn run(self, cx: &Context) -> Result<Vec<ItemView>, ApiError> {
+        let (batches, batch) = (cx.batches(), find(cx, &self.name).await?);
+        let results = attempts(&batches, &batch, self.item).await?;
+        let item = items(&batches, batch.id, &[self.item - 1]).await?.pop().unwrap_or_default();
+        let (store, mut views) = (batches.chunks(batch.id), Vec::new());
+        for result in results {
+            views.push(ItemView {
+                log: tail(&result.end.log, &*store).await?,
+                ..ItemView::new(&result, &item)
+            });
+        }
+        Ok(views)
+    }
+}
+
+async fn tail(log: &Content, store: &dyn ChunkStore) -> Result<Option<String>, ApiError> {
+    if log.size() > SCAN_BYTES_MAX {
+        return Ok(None);
+    }
+    let (mut pieces, mut tail) = (log.stream(store), Vec::new());
+    while let Some(piece) = pieces.try_next().await.map_err(ApiError::failed)? {
+        tail.extend_from_slice(&piece);
+        tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+    }
+    Ok(Some(String::from_utf8_lossy(&tail).into_owned()))
+}
+
+/// List a batch's latest attempts with their workers and times, oldest first.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetBatchTimeline {
+    /// The name or ID of the batch.
+    pub name: String,
+    /// The number of attempts. Defaults to 100, and is at most 1000.
+    pub limit: Option<usize>,
+}
+
+impl ApiOperation for GetBatchTimeline {
+    const SPEC: Spec = Spec::get("get_batch_timeline", "batch/timeline").in_caller();
+    type Response = Vec<AttemptView>;
+
+    async fn run(self, cx: &Context) -> Result<Vec<AttemptView>, ApiError> {
+        let (batches, batch) = (cx.batches(), find(cx, &self.name).await?);
+        // A page holds one attempt or thousands, so look back further until there are enough.
+        let (limit, mut pages) = (self.limit.unwrap_or(100), 4_u64);
+        loop {
+            let first = batch.pages.saturating_sub(pages);
+            let results = latest(&batches, &batch, first, Filter::Timings, limit).await?;
+            if first == 0 || results.len() >= limit {
+                return Ok(results.iter().map(AttemptView::from).collect());
+            }
+            pages = pages.saturating_mul(4);
+        }
+    }
+}

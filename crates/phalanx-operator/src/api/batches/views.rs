@@ -1,0 +1,261 @@
+//! The JSON views of batches and their items. Item numbers count from 1.
+
+use std::collections::BTreeMap;
+
+use phalanx::BatchState;
+use phalanx_batch::internal::{FailureGroup, ItemResult, Spec, Status};
+use phalanx_jobs::items::{Command, Content, Item};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::forms::batch::show_word;
+use crate::forms::{TimeSpan, class, hex, time};
+
+/// A batch and its progress.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct BatchView {
+    pub name: String,
+    pub id: String,
+    /// The operator who submitted the batch.
+    pub owner: String,
+    pub class: String,
+    /// One of submitting, running, paused, succeeded, failed and cancelled.
+    pub state: String,
+    /// Whether items can still be added.
+    pub open: bool,
+    /// Whether the node has no quorum, so that this view may be out of date.
+    pub stale: bool,
+    pub items: u64,
+    pub succeeded: u64,
+    pub failed: u64,
+    /// The items without a result, including those that are running.
+    pub remaining: u64,
+    /// The number of running items, or null if the batch's scheduler did not respond.
+    pub running: Option<u64>,
+    /// The attempts that failed or were lost, and were followed by another.
+    pub retried: u64,
+    /// The recent rate of results, if known.
+    pub items_per_second: Option<f64>,
+    /// The estimated time until every item has a result, if items are finishing.
+    pub eta_seconds: Option<u64>,
+    /// The run time of all recorded attempts.
+    pub busy_seconds: f64,
+    pub created: String,
+    pub finished: Option<String>,
+    /// The control node that schedules the batch, if it responded.
+    pub scheduler: Option<String>,
+    /// The number of running items on each worker that has any.
+    pub workers: BTreeMap<String, u32>,
+    /// The reasons why items wait.
+    pub waiting: Vec<String>,
+    /// The failed items by cause.
+    pub failures: Vec<FailureView>,
+    /// The program and its arguments. Null in a list, for a job class in Rust, and without permission to run the
+    /// class.
+    pub command: Option<Vec<String>>,
+    /// The names of the items' values, if they have any.
+    pub columns: Vec<String>,
+    /// The resources of each item. Memory is in bytes.
+    pub needs: BTreeMap<String, f64>,
+    /// The selector of the workers.
+    pub selector: Option<String>,
+    pub retries: u32,
+    pub timeout: Option<String>,
+    pub max_running: Option<u32>,
+    pub max_failures: Option<u64>,
+    pub priority: i32,
+    pub lost_after: String,
+    /// The data set that stores the batch's files, or null for the control nodes' own storage.
+    pub data_set: Option<String>,
+}
+
+/// The items that have failed for one cause.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct FailureView {
+    pub cause: String,
+    pub count: u64,
+    /// The numbers of the first few items.
+    pub items: Vec<u64>,
+    /// The message of the first item.
+    pub message: String,
+}
+
+/// Returns the name of a state, as in [`BatchView::state`].
+#[must_use]
+pub fn state_name(state: BatchState) -> String {
+    format!("{state:?}").to_lowercase()
+}
+
+/// Returns the command of a batch of programs or containers, unless its template is withheld.
+pub(super) fn command_of(spec: &Spec) -> Option<Command> {
+    matches!(&*spec.class.name, "process" | "docker").then(|| postcard::from_bytes(&spec.template).ok())?
+}
+
+impl From<&Status> for BatchView {
+    fn from(status: &Status) -> Self {
+        let Status { spec, totals, state, .. } = status;
+        let activity = status.activity.as_ref();
+        let remaining = status.items.saturating_sub(totals.succeeded.saturating_add(totals.failed));
+        let workers: BTreeMap<String, u32> = activity
+            .iter()
+            .flat_map(|it| &it.running)
+            .map(|(node, count)| (node.to_string(), *count))
+            .collect();
+        let is_known = activity.is_some() || state.is_finished() || *state == BatchState::Submitting;
+        let rate = activity.map(|activity| activity.items_per_second);
+        let is_advancing = |rate: &f64| *rate > 0.0 && *state == BatchState::Running && !status.is_stale;
+        let mut waiting = activity.map_or_else(Vec::new, |activity| activity.waiting.clone());
+        if !is_known {
+            waiting.push("The scheduler did not respond, so the running items are unknown.".to_owned());
+        }
+        let words =
+            |command: Command| command.words.iter().map(|word| show_word(word, &spec.columns)).collect();
+        Self {
+            name: spec.name.clone(),
+            id: status.id.to_string(),
+            owner: status.owner.clone(),
+            class: class(&spec.class),
+            state: state_name(*state),
+            open: status.is_open,
+            stale: status.is_stale,
+            items: status.items,
+            succeeded: totals.succeeded,
+            failed: totals.failed,
+            remaining,
+            running: is_known.then(|| workers.values().copied().map(u64::from).sum()),
+            retried: totals.retried,
+            items_per_second: rate,
+            eta_seconds: rate.filter(is_advancing).map(|rate| (remaining as f64 / rate).ceil() as u64),
+            busy_seconds: totals.busy_us as f64 / 1e6,
+            created: time(status.created_ms),
+            finished: status.finished_ms.map(time),
+            scheduler: activity.map(|activity| activity.scheduler.to_string()),
+            workers,
+            waiting,
+            failures: totals.failures.iter().map(FailureView::from).collect(),
+            command: command_of(spec).map(words),
+            columns: spec.columns.clone(),
+            needs: spec.needs.iter().map(|(name, amount)| (name.to_owned(), amount)).collect(),
+            selector: Some(spec.selector.clone()).filter(|selector| !selector.is_empty()),
+            retries: spec.retries,
+            timeout: spec.timeout.map(|timeout| TimeSpan(timeout).to_string()),
+            max_running: spec.max_running,
+            max_failures: spec.max_failures,
+            priority: spec.priority,
+            lost_after: TimeSpan(spec.lost_after).to_string(),
+            data_set: spec.data_set.clone(),
+        }
+    }
+}
+
+/// Returns the batches that have items left but neither run nor finish any, with the reasons. A retry's backoff
+/// ends by itself, and so does the wait for resources while another batch runs items.
+pub(in crate::api) fn stalled_batches(batches: &[BatchView]) -> BTreeMap<String, String> {
+    let is_busy = |batch: &BatchView| batch.running.is_some_and(|running| running > 0);
+    let is_any_busy = batches.iter().any(is_busy);
+    let is_temporary =
+        |why: &String| why.contains("retry backoff") || is_any_busy && why.contains("are in use");
+    let stalled = batches.iter().filter(|batch| {
+        let is_idle = !is_busy(batch) && batch.eta_seconds.is_none();
+        batch.state == "running" && batch.remaining > 0 && is_idle && !batch.waiting.iter().all(is_temporary)
+    });
+    stalled.map(|batch| (batch.name.clone(), batch.waiting.join(" "))).collect()
+}
+
+impl From<&FailureGroup> for FailureView {
+    fn from(group: &FailureGroup) -> Self {
+        Self {
+            cause: group.cause.to_string(),
+            count: group.count,
+            items: group.examples.iter().map(|index| index + 1).collect(),
+            message: group.message.clone(),
+        }
+    }
+}
+
+/// Where and when an attempt of an item ran, and how it ended.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct AttemptView {
+    /// The item's number, counted from 1.
+    pub item: u64,
+    pub attempt: u32,
+    /// One of succeeded, failed, and retried for a failure that another attempt follows.
+    pub outcome: String,
+    /// The category of the failure, such as `exit code 1`.
+    pub cause: Option<String>,
+    pub worker: String,
+    pub started: String,
+    pub seconds: f64,
+}
+
+impl From<&ItemResult> for AttemptView {
+    fn from(result: &ItemResult) -> Self {
+        let outcome = match (&result.end.failure, result.is_final) {
+            (None, _) => "succeeded",
+            (Some(_), true) => "failed",
+            (Some(_), false) => "retried",
+        };
+        Self {
+            item: result.index + 1,
+            attempt: result.attempt,
+            outcome: outcome.to_owned(),
+            cause: result.end.failure.as_ref().map(|failure| failure.cause.to_string()),
+            worker: result.worker.to_string(),
+            started: time(result.started_ms),
+            seconds: result.duration_us as f64 / 1e6,
+        }
+    }
+}
+
+/// An attempt with its input and output.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct ItemView {
+    #[serde(flatten)]
+    pub attempt: AttemptView,
+    /// The item's values. Bytes that are not UTF-8 are replaced.
+    pub values: Vec<String>,
+    /// The details of the failure.
+    pub message: Option<String>,
+    /// The standard output, if it is small and valid UTF-8. The route `batch/output` downloads any output.
+    pub output: Option<String>,
+    /// The output in hexadecimal, if it is small and not valid UTF-8.
+    pub output_hex: Option<String>,
+    pub output_bytes: u64,
+    /// The standard error, if it is small. The route `batch/logs` has the end of a longer one.
+    pub log: Option<String>,
+    pub log_bytes: u64,
+    pub files: Vec<FileView>,
+}
+
+/// A file that an item has written.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct FileView {
+    pub path: String,
+    pub bytes: u64,
+}
+
+impl ItemView {
+    /// Creates the view of a result. It includes the output and the log if they are inline.
+    #[must_use]
+    pub fn new(result: &ItemResult, item: &Item) -> Self {
+        let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let inline = |content: &Content| match content {
+            Content::Inline(bytes) => Some(bytes.clone()),
+            Content::Stored { .. } => None,
+        };
+        let (end, output) = (&result.end, inline(&result.end.output));
+        let files =
+            end.files.iter().map(|file| FileView { path: lossy(&file.path), bytes: file.content.size() });
+        Self {
+            attempt: result.into(),
+            values: item.values.iter().map(|value| lossy(value)).collect(),
+            message: end.failure.as_ref().map(|failure| failure.message.clone()),
+            output_hex: output.as_deref().and_then(hex),
+            output: output.and_then(|output| String::from_utf8(output.into()).ok()),
+            output_bytes: end.output.size(),
+            log: inline(&end.log).as_deref().map(lossy),
+            log_bytes: end.log.size(),
+            files: files.collect(),
+        }
+    }
+}

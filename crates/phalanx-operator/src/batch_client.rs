@@ -1,0 +1,209 @@
+//! The operator's side of requests about batches: a pool of connections that fails over between control nodes.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, select_ok};
+use phalanx::{Address, BatchError, BatchErrorKind, Batches, SystemEntropy};
+use phalanx_batch::internal::{Backend, Request, Response};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::batch_service::{IDLE_TIMEOUT, OPEN, VERSION};
+use crate::calls::CurrentRuntime;
+use crate::client::Target;
+use crate::limits::REPLY_BYTES_MAX;
+use crate::message::{Envelope, RequestV2};
+use crate::{AskError, Client, ConnectError, Denied, FailureKind, Part, wire};
+
+/// The number of requests in flight. As many again may wait for results.
+const IN_FLIGHT_MAX: usize = 16;
+
+/// The timeout for connecting, and for a response in addition to the request's own wait.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long a failover waits for another control node before it settles for the same one.
+const FAILOVER_DELAY: Duration = Duration::from_millis(500);
+
+impl Client {
+    /// Returns a handle for submitting batches and reading their results. Use it within a tokio runtime.
+    ///
+    /// The handle opens its own connections, and reconnects by itself. Over the network, it fails over to any
+    /// control node of the cluster.
+    #[must_use]
+    pub fn batches(&self) -> Batches {
+        batches(&self.target)
+    }
+}
+
+pub(crate) fn batches(target: &Target) -> Batches {
+    Batches::new(backend(target), Arc::new(SystemEntropy::new()), Arc::new(CurrentRuntime))
+}
+
+/// Returns a backend that sends each request once.
+fn backend(target: &Target) -> Arc<dyn Backend> {
+    match target {
+        Target::InProcess(service, caller) => Arc::new(service.batches(caller)),
+        _ => Arc::new(Remote {
+            route: tokio::sync::Mutex::new(Route { target: target.clone(), number: 0, peers: None }),
+            failed: AtomicU64::new(0),
+            idle: Mutex::default(),
+            permits: [const { Semaphore::const_new(IN_FLIGHT_MAX) }; 2],
+        }),
+    }
+}
+
+struct Remote {
+    /// The lock also keeps new connections from overflowing the node's accept queue.
+    route: tokio::sync::Mutex<Route>,
+    /// The routes with a lower number have failed.
+    failed: AtomicU64,
+    idle: Mutex<Vec<Connection>>,
+    /// The permits of requests that respond at once, and of those that wait.
+    permits: [Semaphore; 2],
+}
+
+/// The node that new connections go to.
+struct Route {
+    target: Target,
+    number: u64,
+    /// The addresses of the cluster's control nodes, once they are known.
+    peers: Option<Vec<Address>>,
+}
+
+struct Connection {
+    client: Client,
+    route: u64,
+    used: Instant,
+}
+
+fn unavailable(error: impl std::fmt::Display) -> BatchError {
+    BatchError::new(BatchErrorKind::Unavailable, error)
+}
+
+fn connect_error(error: ConnectError) -> BatchError {
+    match matches!(error, ConnectError::Denied { .. }) || Denied::is_told_by(&error.to_string()) {
+        true => BatchError::new(BatchErrorKind::Denied, error),
+        false => unavailable(error),
+    }
+}
+
+fn request_error(error: AskError) -> BatchError {
+    match error {
+        AskError::Failed(failure) if failure.kind == FailureKind::NotUnderstood => BatchError::new(
+            BatchErrorKind::Unsupported,
+            "this node is too old for batches: upgrade it, or connect to an upgraded control node",
+        ),
+        AskError::Failed(failure) if failure.kind == FailureKind::Refused => {
+            BatchError::new(BatchErrorKind::Denied, failure)
+        }
+        AskError::Wire(_) | AskError::Unexpected => {
+            BatchError::new(BatchErrorKind::Unsupported, AskError::Unexpected)
+        }
+        error => unavailable(error),
+    }
+}
+
+/// Opens a connection for batches. Over the network, also returns the addresses of the control nodes if
+/// `wants_peers`.
+async fn open(target: Target, wants_peers: bool) -> Result<(Client, Option<Vec<Address>>), BatchError> {
+    let wants_peers = wants_peers && matches!(target, Target::Network(..));
+    let (mut client, mut peers) = (Client::connect(target).await.map_err(connect_error)?, None);
+    if wants_peers && let Part::Control(control) = client.status().await.map_err(request_error)?.part {
+        peers = Some(control.members.into_iter().flat_map(|member| member.addresses).collect());
+    }
+    let envelope =
+        Envelope { name: OPEN.to_owned(), parameters: "{}".to_owned(), trace: None, body: Bytes::new() };
+    client.request_v2(&RequestV2::Operation(envelope)).await.map_err(request_error)?;
+    client.channel.allow_large_requests();
+    Ok((client, peers))
+}
+
+impl Route {
+    /// Opens a connection. After a failure, it goes to the first other control node that responds, if there is one.
+    async fn connect(&self, has_failed: bool) -> Result<(Client, Option<Vec<Address>>), BatchError> {
+        let (Target::Network(current, dial), true) = (&self.target, has_failed) else {
+            return open(self.target.clone(), self.peers.is_none()).await;
+        };
+        let learned = self.peers.iter().flatten().filter(|address| !dial.addresses.contains(address));
+        let attempts = dial.addresses.iter().chain(learned).map(|address| {
+            Box::pin(async move {
+                let operator = dial.connect(std::slice::from_ref(address)).await.map_err(connect_error)?;
+                if operator.peer() == current.peer() {
+                    sleep(FAILOVER_DELAY).await;
+                }
+                // An older control node is no reason to give up, because the previous one may return.
+                open(Target::Network(operator, dial.clone()), true).await.map_err(|error| {
+                    match error.kind() {
+                        BatchErrorKind::Unsupported => unavailable(error),
+                        _ => error,
+                    }
+                })
+            })
+        });
+        // The list is not empty, because one of the addresses has connected before.
+        Ok(select_ok(attempts.collect::<Vec<_>>()).await?.0)
+    }
+}
+
+impl Remote {
+    fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
+        let (mut idle, failed) =
+            (self.idle.lock().unwrap_or_else(PoisonError::into_inner), self.failed.load(Ordering::Relaxed));
+        idle.retain(|connection| connection.route >= failed && connection.used.elapsed() < IDLE_TIMEOUT / 2);
+        idle
+    }
+
+    async fn connection(&self) -> Result<Connection, BatchError> {
+        if let Some(connection) = self.idle().pop() {
+            return Ok(connection);
+        }
+        let mut route =
+            timeout(TIMEOUT, self.route.lock()).await.map_err(|_| unavailable(AskError::TimedOut))?;
+        let has_failed = route.number < self.failed.load(Ordering::Relaxed);
+        let connected = timeout(TIMEOUT, Box::pin(route.connect(has_failed))).await;
+        let connected = connected.unwrap_or_else(|_| Err(unavailable(AskError::TimedOut)));
+        let (client, peers) = connected.inspect_err(|error| self.note_failure(route.number, error))?;
+        let (number, peers) = (route.number + u64::from(has_failed), peers.or_else(|| route.peers.take()));
+        *route = Route { target: client.target.clone(), number, peers };
+        Ok(Connection { client, route: number, used: Instant::now() })
+    }
+
+    /// Abandons a route whose node is unreachable or cut off from the quorum.
+    fn note_failure(&self, route: u64, error: &BatchError) {
+        if error.kind() == BatchErrorKind::Unavailable {
+            self.failed.fetch_max(route + 1, Ordering::Relaxed);
+        }
+    }
+
+    async fn send(&self, request: Request) -> Result<Response, BatchError> {
+        let wait = match request {
+            Request::Status { wait, .. } | Request::Results { wait, .. } => wait.min(TIMEOUT),
+            _ => Duration::ZERO,
+        };
+        let message = wire::encode(VERSION, &request, REPLY_BYTES_MAX)
+            .map_err(|error| BatchError::new(BatchErrorKind::Invalid, error))?;
+        let _permit = self.permits[usize::from(!wait.is_zero())].acquire().await;
+        let Connection { mut client, route, .. } = self.connection().await?;
+        let exchange = async {
+            client.channel.send(message).await.map_err(AskError::Broken)?;
+            Ok(wire::decode(VERSION, &client.next_bytes().await?, REPLY_BYTES_MAX)?)
+        };
+        let result = match timeout(TIMEOUT + wait, exchange).await.unwrap_or(Err(AskError::TimedOut)) {
+            Ok(result) => {
+                self.idle().push(Connection { client, route, used: Instant::now() });
+                result
+            }
+            Err(error) => Err(request_error(error)),
+        };
+        result.inspect_err(|error| self.note_failure(route, error))
+    }
+}
+
+impl Backend for Remote {
+    fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, BatchError>> {
+        Box::pin(self.send(request))
+    }
+}

@@ -1,0 +1,148 @@
+//! The node's side of an operator's requests about batches.
+//!
+//! The operation [`OPEN`] switches a connection to these requests, which are binary and may be as large as a reply.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx::{BatchError, BatchErrorKind, OperatorRole, WireRange};
+use phalanx_batch::internal::{Backend, Change, Principal, Request, Response};
+use tokio::time::timeout;
+
+use crate::audit::AuditLog;
+use crate::caller::Caller;
+use crate::channel::Channel;
+use crate::handler::control_only;
+use crate::limits::REPLY_BYTES_MAX;
+use crate::message::{ReplyV2, RequestV2};
+use crate::permissions::{READ, Requirement};
+use crate::{Operated, wire};
+
+/// The name of the operation that switches a connection to requests about batches.
+pub(crate) const OPEN: &str = "open_batches";
+
+/// The version byte of these requests and their responses.
+pub(crate) const VERSION: u8 = 3;
+
+/// How long a connection may be idle before the node closes it.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Principal for Caller {
+    fn name(&self) -> &str {
+        self.owner()
+    }
+
+    fn is_admin(&self) -> bool {
+        self.check(&Requirement::Role(OperatorRole::Admin)).is_ok()
+    }
+
+    fn may_run(&self, class: &str) -> Result<(), String> {
+        self.check_class(class).map_err(|failure| failure.message)
+    }
+}
+
+/// Serves, authorizes and audits the requests of one operator.
+#[derive(Clone)]
+pub(crate) struct BatchService {
+    pub(crate) node: Operated,
+    pub(crate) audit: AuditLog,
+    pub(crate) caller: Arc<Caller>,
+}
+
+/// Returns whether `message` is the operation [`OPEN`], and `node` knows it.
+pub(crate) fn is_open_request(node: &Operated, message: &[u8]) -> bool {
+    node.wire_max() >= WireRange::SUPPORTED.max
+        && matches!(RequestV2::decode(message), Ok(RequestV2::Operation(envelope)) if envelope.name == OPEN)
+}
+
+/// Returns the action and object of a change for the audit log. A chunk has no effect without an audited request.
+fn audit_action(request: &Request) -> Option<(&'static str, String)> {
+    let (action, id) = match request {
+        Request::Create { id, spec, .. } => {
+            return Some(("submit_batch", format!("{id} {:.128} {:.128}", spec.name, spec.class.name)));
+        }
+        Request::Add { id, .. } => ("add_batch_items", id),
+        Request::Change(id, Change::Start(_)) => ("start_batch", id),
+        Request::Change(id, Change::Close) => ("close_batch", id),
+        Request::Change(id, Change::Pause) => ("pause_batch", id),
+        Request::Change(id, Change::Resume) => ("resume_batch", id),
+        Request::Change(id, Change::Cancel) => ("cancel_batch", id),
+        Request::Change(id, Change::Retry(_)) => ("retry_batch", id),
+        Request::Change(id, Change::Remove) => ("remove_batch", id),
+        _ => return None,
+    };
+    Some((action, id.to_string()))
+}
+
+impl BatchService {
+    /// Confirms the switch, and answers requests until the operator disconnects or is idle for too long.
+    pub(crate) async fn serve(self, channel: &mut Channel) -> io::Result<()> {
+        channel.allow_large_requests();
+        channel.deliver(ReplyV2::Output(Bytes::new()).encode()).await?;
+        while let Some(bytes) = timeout(IDLE_TIMEOUT, channel.receive()).await.map_err(io::Error::other)?? {
+            let result = match wire::decode(VERSION, &bytes, REPLY_BYTES_MAX) {
+                Ok(request) => tokio::select! {
+                    biased;
+                    result = self.call(request) => result,
+                    _ = channel.receive() => break,
+                },
+                Err(error) => {
+                    let message = format!("{error}: upgrade the node, which may be older than the client");
+                    Err(BatchError::new(BatchErrorKind::Unsupported, message))
+                }
+            };
+            channel.deliver(wire::encode(VERSION, &result, REPLY_BYTES_MAX)).await?;
+        }
+        Ok(())
+    }
+
+    async fn forward(&self, request: Request, required: &Requirement) -> Result<Response, BatchError> {
+        self.caller.check(required).map_err(|failure| BatchError::new(BatchErrorKind::Denied, failure))?;
+        match &self.node {
+            Operated::Control(control) => control.batch_backend(self.caller.clone()).call(request).await,
+            Operated::Worker { worker, .. } => {
+                Err(BatchError::new(BatchErrorKind::Unsupported, control_only(worker)))
+            }
+        }
+    }
+
+    /// Makes an audited change. If its outcome is unknown, so is its audit entry.
+    async fn change(
+        self,
+        request: Request,
+        action: &'static str,
+        object: String,
+    ) -> Result<Response, BatchError> {
+        let entry = self.audit.begin(self.caller.audit_event(action, object, false));
+        let entry = entry.map_err(|text| BatchError::new(BatchErrorKind::Storage, text))?;
+        let result = self.forward(request, &Requirement::Role(OperatorRole::Run)).await;
+        match result.as_ref().map_err(BatchError::kind) {
+            Err(BatchErrorKind::Unavailable) => {}
+            Err(BatchErrorKind::Denied) => entry.deny(),
+            outcome => entry.end(outcome.is_ok()),
+        }
+        self.node.operator_counts().note(action, result.is_ok());
+        result
+    }
+}
+
+impl Backend for BatchService {
+    fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, BatchError>> {
+        Box::pin(async move {
+            if let Some((action, object)) = audit_action(&request) {
+                // The change completes even if the operator disconnects.
+                let changed = tokio::spawn(self.clone().change(request, action, object)).await;
+                let interrupted = "the change was interrupted; its outcome is unknown";
+                return changed.map_err(|_| BatchError::new(BatchErrorKind::Unavailable, interrupted))?;
+            }
+            let result = self.forward(request, &READ).await;
+            if result.as_ref().is_err_and(|error| error.kind() == BatchErrorKind::Denied) {
+                self.audit.record_denied(&self.caller.audit_event("ask", "batch".to_owned(), false));
+            }
+            result
+        })
+    }
+}

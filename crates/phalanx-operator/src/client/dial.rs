@@ -1,0 +1,29 @@
+//! The settings with which a client reaches a control node over the network.
+
+use phalanx::{Address, Credential, Login, Operator};
+
+use super::error::ConnectError;
+
+/// A client's identity and the addresses that it was given, kept for reconnecting.
+pub(crate) struct Dial {
+    pub(super) identity: Identity,
+    pub(crate) addresses: Vec<Address>,
+}
+
+pub(super) enum Identity {
+    /// The cluster's name, and a credential of its control nodes.
+    Secret(String, Box<Credential>),
+    Login(Box<Login>),
+}
+
+impl Dial {
+    /// Connects to the first control node at `addresses` that responds.
+    pub(crate) async fn connect(&self, addresses: &[Address]) -> Result<Operator, ConnectError> {
+        Ok(match &self.identity {
+            Identity::Secret(cluster, credential) => {
+                Operator::connect_by(cluster, Credential::clone(credential), addresses).await?
+            }
+            Identity::Login(login) => Operator::connect_as(login, addresses).await?,
+        })
+    }
+}

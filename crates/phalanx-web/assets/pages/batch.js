@@ -1,0 +1,143 @@
+// The batch details page: the batch's progress, throughput, timeline, failures and actions.
+
+import { html, useEffect, useState } from "../vendor/preact.js";
+import { buildUrl, mutate } from "../parts/api.js";
+import { ActionResult, useAction } from "../parts/action.js";
+import { Chart } from "../parts/chart.js";
+import { ConfirmButton } from "../parts/confirm.js";
+import { ErrorMessage } from "../parts/error.js";
+import { Properties, PageHeader } from "../parts/header.js";
+import { usePolling } from "../parts/poll.js";
+import { Progress } from "../parts/progress.js";
+import { recording } from "../parts/recording.js";
+import { linkTo, navigate } from "../parts/router.js";
+import { State } from "../parts/state.js";
+import { Table } from "../parts/table.js";
+import { RichText } from "../parts/text.js";
+import { Timeline } from "../parts/timeline.js";
+import { escapeText } from "../parts/escape.js";
+import { bytes, commandLine, count, duration, formatTime, number } from "../parts/format.js";
+
+const POLL_SECONDS = 2;
+const SAMPLES_MAX = 300;
+const FAILED_MAX = 20;
+
+/** The actions name the batch by its ID, so that they never reach a newer batch of the same name. */
+function Actions({ batch: { id, name, state, open, failed, finished }, action }) {
+  const handler = (verb, message) => () => action.run(() => mutate(`batch/${verb}`, { name: id }), () => `${message} ${name}.`);
+  const button = (label, onClick) => html`<button disabled=${action.isBusy} onClick=${onClick}>${label}</button>`;
+  const remove = () => action.run(() => mutate("batch", { name: id }, { method: "DELETE" }), () => navigate("batches"));
+  const isActive = !finished && state !== "submitting";
+  return html`<div class="buttons">
+    ${state === "running" && button("Pause", handler("pause", "Paused"))}
+    ${state === "paused" && button("Resume", handler("resume", "Resumed"))}
+    ${(failed > 0 || state === "cancelled") && button("Retry", handler("retry", "Retrying"))}
+    ${isActive && open && html`<${ConfirmButton} label="Close…" title="Close ${name}?" confirmLabel="Close" disabled=${action.isBusy} onConfirm=${handler("close", "Closed")}>
+      <p>The batch accepts no further items, and finishes with those that it has.</p>
+    <//>`}
+    ${isActive
+      ? html`<${ConfirmButton} label="Cancel batch…" title="Cancel ${name}?" confirmLabel="Cancel batch" isDanger disabled=${action.isBusy} onConfirm=${handler("cancel", "Cancelled")}>
+          <p>This stops the running items. The results are kept, and you can retry the rest.</p>
+        <//>`
+      : html`<${ConfirmButton} label="Remove…" title="Remove ${name}?" confirmLabel="Remove" isDanger disabled=${action.isBusy} onConfirm=${remove}>
+          <p>This deletes the batch with its results and files.</p>
+        <//>`}
+  </div>`;
+}
+
+function propertiesOf(batch) {
+  const needs = Object.entries(batch.needs).map(([name, amount]) => `${name} ${name === "memory" ? bytes(amount) : amount}`);
+  return [
+    ["Progress", html`<${Progress} batch=${batch} />`],
+    ["Results", `${number(batch.succeeded)} succeeded, ${number(batch.failed)} failed, ${count(batch.retried, "attempt")} retried`],
+    ["Running", !batch.finished && (batch.running === null ? "unknown" : `${count(batch.running, "item")} on ${count(Object.keys(batch.workers).length, "worker")}`)],
+    ["Time left", batch.eta_seconds !== null && duration(batch.eta_seconds * 1000)],
+    ["Command", batch.command && html`<code>${escapeText(commandLine(batch.command))}</code>`],
+    ["Job class", escapeText(batch.class)],
+    ["Needs", escapeText(needs.join(", "))],
+    ["Selector", batch.selector && html`<a href=${linkTo("nodes", { where: batch.selector })}>${escapeText(batch.selector)}</a>`],
+    ["Submitted", `${formatTime(batch.created)} by ${escapeText(batch.owner)}`],
+    ["Finished", batch.finished && formatTime(batch.finished)],
+    ["Scheduler", batch.scheduler],
+  ];
+}
+
+/** Charts the rate that each response reports. An unknown rate leaves a gap. */
+function Throughput({ batch }) {
+  const [samples, setSamples] = useState([]);
+  useEffect(() => setSamples((last) => [...last, batch.items_per_second].slice(-SAMPLES_MAX)), [batch]);
+  return html`<div class="charts"><${Chart} name="Items per second" samples=${samples} seconds=${POLL_SECONDS} /></div>`;
+}
+
+/** Returns `usePolling`'s result for a URL whose response changes only with `version`, which is checked every ten seconds. */
+function useResults(url, version) {
+  const result = usePolling(url, 0);
+  const [loaded, setLoaded] = useState(version);
+  const isOutdated = loaded !== version;
+  useEffect(() => {
+    if (!isOutdated) return undefined;
+    const timer = setTimeout(() => setLoaded(null), 10_000);
+    return () => clearTimeout(timer);
+  }, [isOutdated, loaded]);
+  useEffect(() => {
+    if (loaded !== null) return;
+    setLoaded(version);
+    result.refresh();
+  }, [loaded]);
+  return result;
+}
+
+function Attempts({ batch }) {
+  const { value, error } = useResults(buildUrl("batch/timeline", { name: batch.id, limit: 1000 }), batch.busy_seconds);
+  return html`<section><h2>Timeline${value?.length > 0 && ` of the last ${count(value.length, "attempt")}`}</h2>
+    ${value?.length > 0 && html`<${Timeline} attempts=${value} />`}
+    <${ErrorMessage} error=${error?.status ? error : null} />
+  </section>`;
+}
+
+/** Shows every attempt of an item with its log, which is loaded when the item is expanded. */
+function FailedItem({ id, result: { item, values, cause } }) {
+  const [isOpen, setOpen] = useState(false);
+  const { value: attempts, error } = usePolling(isOpen ? buildUrl("batch/logs", { name: id, item }) : null, 0);
+  return html`<li><details onToggle=${(event) => setOpen(event.target.open)}>
+    <summary>Item ${item} <code class="cut">${escapeText(commandLine(values))}</code> ${cause}</summary>
+    <${ErrorMessage} error=${error} />
+    ${attempts?.map(({ attempt, worker, outcome, seconds, message, log }) => html`
+      <p>Attempt ${attempt} on ${worker} <${State} state=${outcome} /> after ${number(seconds)} s. ${escapeText(message)}</p>
+      ${log && html`<pre>${escapeText(log)}</pre>`}`)}
+  </details></li>`;
+}
+
+const CAUSES = [
+  { name: "Cause", cell: ({ cause }) => cause },
+  { name: "Items", numeric: true, cell: ({ count: total }) => number(total) },
+  { name: "First message", cell: ({ message }) => escapeText(message) },
+];
+
+function Failures({ batch: { id, name, failed, failures } }) {
+  const url = buildUrl("batch/results", { name: id, failed: true, limit: FAILED_MAX });
+  const { value: results, error } = useResults(recording ? null : url, Math.min(failed, FAILED_MAX));
+  return html`<section><h2>${count(failed, "failed item")}</h2>
+    <${Table} label="Failures by cause" columns=${CAUSES} rows=${failures} keyOf=${({ cause }) => cause} />
+    <${ErrorMessage} error=${error?.status ? error : null} />
+    <ul class="attempts failed-items">${results?.map((result) => html`<${FailedItem} key=${result.item} id=${id} result=${result} />`)}</ul>
+    ${failed > FAILED_MAX && html`<p class="hint">Run <code>phalanx batch logs ${name} --failed</code> to see all of them.</p>`}
+  </section>`;
+}
+
+export function Batch({ query: { name } }) {
+  const { value: batch, error, refresh } = usePolling(buildUrl("batch", { name }), POLL_SECONDS);
+  const action = useAction(refresh);
+  const parent = { name: "Batches", to: linkTo("batches") };
+  if (!batch) return html`<${PageHeader} title=${name} parent=${parent} isName /><${ErrorMessage} error=${error} />`;
+  return html`<${PageHeader} title=${batch.name} parent=${parent} isName><${State} state=${batch.state} /><//>
+    <${Actions} batch=${batch} action=${action} />
+    <${ActionResult} action=${action} />
+    <${ErrorMessage} error=${error?.status ? error : null} />
+    <${Properties} properties=${propertiesOf(batch)} />
+    ${batch.waiting.length > 0 && html`<section class="blocking"><h2>Why items wait</h2>
+      <ul>${batch.waiting.map((reason) => html`<li key=${reason}><${RichText} text=${reason} /></li>`)}</ul></section>`}
+    ${!batch.finished && !recording && html`<${Throughput} batch=${batch} />`}
+    ${batch.succeeded + batch.failed + batch.retried > 0 && html`<${Attempts} batch=${batch} />`}
+    ${batch.failed > 0 && html`<${Failures} batch=${batch} />`}`;
+}
