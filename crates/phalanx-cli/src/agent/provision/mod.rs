@@ -1,5 +1,5 @@
-//! Autoscaling: starts worker machines while jobs wait for capacity, and stops machines that are idle or
-//! dead.
+//! Autoscaling: starts worker machines while jobs or batches wait for capacity, and stops machines that are
+//! idle or dead.
 //!
 //! The `plan` module decides, and this module executes its orders. If several control nodes have the same
 //! configuration, only one of them acts; it is chosen in the same way as a job's supervisor. Each machine is

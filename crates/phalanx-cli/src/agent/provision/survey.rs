@@ -36,11 +36,13 @@ pub(super) async fn survey(control: &Control, prefix: &str) -> Option<(Snapshot,
     // The classes of a missing worker may be unknown.
     let missing = missing
         .map(|worker| (worker.node.clone(), worker.classes.is_empty() || stores_replicas(&worker.classes)));
+    let batches = control.batch_demand().await.into_iter().filter(|(_, items)| *items > 0);
     let snapshot = Snapshot {
         workers,
         missing: missing.collect(),
         recorded: control.machines().list().into_iter().filter(|worker| is_ours(worker, prefix)).collect(),
         waiting: jobs.iter().map(|job| waiting(job, &ready)).sum(),
+        batches: batches.map(|(spec, items)| (spec.name, items)).collect(),
         has_sets: !control.data_sets().list().is_empty(),
     };
     Some((snapshot, nodes.nodes))
@@ -56,9 +58,10 @@ async fn worker_snapshot(
         _ if awaits_restart && node.status == NodeStatus::Ready => false,
         0 => true,
         tasks if tasks > per_node_jobs => false,
-        _ => {
-            let tasks = control.worker(&node.node).tasks().await;
-            tasks.is_ok_and(|tasks| tasks.iter().all(|task| is_per_node(&node.node, task)))
+        count => {
+            // Batch items are counted, but not listed.
+            let tasks = control.worker(&node.node).tasks().await.ok().filter(|tasks| tasks.len() >= count);
+            tasks.is_some_and(|tasks| tasks.iter().all(|task| is_per_node(&node.node, task)))
         }
     };
     let is_drained = DrainKind::of(&node.labels) == Some(DrainKind::ScaleDown);

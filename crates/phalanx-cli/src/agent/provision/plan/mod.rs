@@ -47,14 +47,16 @@ pub(super) struct Snapshot {
     pub(super) recorded: BTreeSet<NodeId>,
     /// The number of job instances that are waiting for a worker.
     pub(super) waiting: usize,
+    /// The number of items that are waiting for resources, by the name of each batch that has any.
+    pub(super) batches: BTreeMap<String, u64>,
     /// Whether the cluster has any data set.
     pub(super) has_sets: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WorkerSnapshot {
-    /// Whether the worker is idle. An idle worker runs no tasks except those of per-node jobs, and is not
-    /// about to have one of its failed tasks restarted.
+    /// Whether the worker is idle. An idle worker has no batch items, runs no tasks except those of per-node
+    /// jobs, and is not about to have one of its failed tasks restarted.
     pub(super) is_idle: bool,
     /// Whether an operator has made the worker refuse new tasks.
     pub(super) is_cordoned: bool,
@@ -88,12 +90,14 @@ pub(super) struct Plan {
     start_error: Option<String>,
     /// The number of waiting instances that more workers would not help.
     unplaceable: usize,
+    /// Since when each batch has had waiting items, or `None` if more workers would not help it.
+    batches: BTreeMap<String, Option<Instant>>,
 }
 
 impl Plan {
     pub(super) fn new(limits: Limits) -> Self {
-        let start_backoff = Backoff::default();
-        Self { limits, machines: BTreeMap::new(), start_backoff, start_error: None, unplaceable: 0 }
+        let (machines, batches, start_backoff) = Default::default();
+        Self { limits, machines, start_backoff, start_error: None, unplaceable: 0, batches }
     }
 
     pub(super) fn is_draining(&self, worker: &NodeId) -> bool {
@@ -196,12 +200,31 @@ impl Plan {
         let is_unused = |since: Instant| now.saturating_duration_since(since) >= USED_WITHIN;
         let has_unused = self.usable().filter_map(Machine::idle_since).any(is_unused);
         self.unplaceable = if has_unused { snapshot.waiting } else { self.unplaceable.min(snapshot.waiting) };
-        let needed = snapshot.waiting - self.unplaceable;
+        let needed = snapshot.waiting - self.unplaceable + self.needed_by_batches(now, snapshot);
         orders.extend(self.scale_up(now, needed, new_name));
         if needed == 0 {
             orders.extend(self.scale_down(now));
         }
         orders
+    }
+
+    /// Returns the number of free workers to provide for batches. A machine may take one item or hundreds, so
+    /// each round at most doubles the busy machines.
+    fn needed_by_batches(&mut self, now: Instant, snapshot: &Snapshot) -> usize {
+        let idle_since = self.usable().filter_map(Machine::idle_since).min();
+        let may_help = |waits_since: &Instant| {
+            idle_since
+                .is_none_or(|since| now.saturating_duration_since(since.max(*waits_since)) < USED_WITHIN)
+        };
+        self.batches.retain(|batch, _| snapshot.batches.contains_key(batch));
+        let mut items = 0_u64;
+        for (batch, waiting) in &snapshot.batches {
+            let since = self.batches.entry(batch.clone()).or_insert(Some(now));
+            *since = since.filter(may_help);
+            items = items.saturating_add(since.map_or(0, |_| *waiting));
+        }
+        let busy = self.count(|state| state == State::Serving { idle_since: None });
+        items.min(busy.max(1) as u64) as usize
     }
 
     fn count(&self, is_counted: impl Fn(State) -> bool) -> usize {

@@ -9,6 +9,9 @@ use super::*;
 const MINUTE: Duration = Duration::from_secs(60);
 const SURVEY: Duration = Duration::from_secs(5);
 
+/// The number of items of the batch `sweep` that each worker takes. No worker can run other batches.
+const ITEMS_PER_WORKER: u64 = 8;
+
 /// A simulated cloud and cluster that run in virtual time.
 struct World {
     plan: Plan,
@@ -68,7 +71,12 @@ impl World {
                 {
                     (worker.is_idle, self.snapshot.waiting) = (false, self.snapshot.waiting - 1);
                 }
+                let items = self.snapshot.batches.get_mut("sweep").filter(|items| **items > 0);
+                if let Some(items) = items.filter(|_| worker.is_idle && !worker.is_drained) {
+                    (worker.is_idle, *items) = (false, items.saturating_sub(ITEMS_PER_WORKER));
+                }
             }
+            self.snapshot.batches.retain(|_, items| *items > 0);
         }
     }
 
@@ -124,6 +132,7 @@ impl World {
 
     fn end_work(&mut self) {
         self.snapshot.waiting = 0;
+        self.snapshot.batches.clear();
         self.snapshot.workers.values_mut().for_each(|worker| worker.is_idle = true);
     }
 
@@ -178,6 +187,43 @@ fn unplaceable_instances_do_not_keep_starting_workers() {
     (world.snapshot.waiting, world.takes_work) = (5, true);
     world.run(MINUTE);
     assert_eq!(world.started, 5, "two additional instances start two more workers");
+}
+
+#[test]
+fn batch_starts_at_most_twice_the_workers_that_it_fills() {
+    for (items, started) in [(1, 1), (8, 1), (9, 2), (40, 8), (u64::MAX, 20)] {
+        let mut world = World::new(0, 20);
+        world.snapshot.batches.insert("sweep".to_owned(), items);
+        world.run(60 * MINUTE);
+        assert_eq!(
+            (world.started, world.machines.len() as u64),
+            (started, items.div_ceil(ITEMS_PER_WORKER).min(20))
+        );
+        world.end_work();
+        world.run(11 * MINUTE);
+        assert!(world.machines.is_empty());
+    }
+}
+
+#[test]
+fn unplaceable_batch_costs_one_machine_and_hides_no_other_demand() {
+    let mut world = World::new(0, 100);
+    world.snapshot.batches.insert("needs-gpus".to_owned(), 1_000_000);
+    world.run(120 * MINUTE);
+    assert_eq!((world.started, world.machines.len()), (1, 0));
+    world.snapshot.batches.extend([("needs-gpus".to_owned(), 900_000), ("sweep".to_owned(), 8)]);
+    world.snapshot.waiting = 1;
+    world.run(MINUTE);
+    assert_eq!((world.started, world.snapshot.waiting, world.snapshot.batches.len()), (3, 0, 1));
+}
+
+#[test]
+fn worker_that_was_idle_before_a_batch_does_not_make_it_unplaceable() {
+    let mut world = World::new(1, 4);
+    world.run(30 * MINUTE);
+    world.snapshot.batches.insert("sweep".to_owned(), 1_000);
+    world.run(MINUTE);
+    assert_eq!(world.machines.len(), 4);
 }
 
 #[test]
