@@ -77,6 +77,21 @@ const IN_TESTS: &[TestedMutant] = &[
         tests: &["epochs::supervisor_without_a_quorum_starts_nothing"],
     },
     TestedMutant {
+        name: "result-without-epoch",
+        target: SIMULATOR,
+        tests: &["batches::late_commit_of_a_deposed_scheduler_is_rejected"],
+    },
+    TestedMutant {
+        name: "result-dropped-early",
+        target: SIMULATOR,
+        tests: &["batches::uncommitted_results_survive_the_scheduler"],
+    },
+    TestedMutant {
+        name: "grant-lost-at-takeover",
+        target: SIMULATOR,
+        tests: &["batches::no_item_runs_twice_after_the_scheduler_dies"],
+    },
+    TestedMutant {
         name: "nothing-remembered",
         target: METADATA,
         tests: &["restore::restored_records_are_readable_and_writable_right_after_a_full_restart"],

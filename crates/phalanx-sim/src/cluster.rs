@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use phalanx::{Control, Worker};
 use phalanx_base::{Boot, Role, Work};
 use tokio::task::JoinHandle;
@@ -16,8 +16,8 @@ use crate::history::{Entry, History};
 use crate::job_entry::JOBS_RUNNING_WITHIN;
 use crate::operators::Operators;
 use crate::prober::{
-    Changes, Group, StateWorkload, Subscribers, Writes, check_changes, check_data, check_recovered_state,
-    check_topics, is_ready, wait_for_quorum,
+    BatchWorkload, Changes, Executions, Group, StateWorkload, Subscribers, Writes, check_changes, check_data,
+    check_recovered_state, check_topics, is_ready, wait_for_quorum,
 };
 use crate::properties::name;
 use crate::sampler::{disagreement, job_mismatch, misplaced};
@@ -59,6 +59,8 @@ pub struct Cluster {
     pub(crate) writes: Option<Arc<Writes>>,
     /// The workload of the cluster state, if it is enabled.
     pub(crate) state: Option<Arc<StateWorkload>>,
+    /// The batch workload, if it is enabled.
+    pub(crate) batches: Option<Arc<BatchWorkload>>,
     is_supervised: bool,
     next: Arc<AtomicU64>,
     /// The tasks that inject the scenario's own faults. A fault can outlast the scenario.
@@ -66,7 +68,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(world: Arc<World>, sim: &Sim) -> Self {
+    pub(crate) fn new(world: Arc<World>, sim: &Sim, executions: Option<Executions>) -> Self {
         // Numbers below 2^32 are reserved for identifying the scheduled faults.
         Self {
             world,
@@ -76,6 +78,7 @@ impl Cluster {
             subscribers: sim.has_topics.then(Arc::default),
             writes: sim.has_data.then(Arc::default),
             state: sim.state_checker.map(StateWorkload::new),
+            batches: executions.map(BatchWorkload::new),
             is_supervised: sim.supervised,
             next: Arc::new(AtomicU64::new(1 << 32)),
             active_faults: Arc::default(),
@@ -229,7 +232,8 @@ impl Cluster {
     }
 
     /// Marks the end of the faults, stops the simulated operators, and checks that each liveness property
-    /// holds by its deadline. The last deadline is 90 seconds later, unless the cluster state needs a recovery.
+    /// holds by its deadline. The last deadline is 90 seconds later, unless the cluster state needs a recovery
+    /// or batches are running.
     pub async fn settle(&self) {
         self.operators.stop().await;
         self.world.history.record(&Entry::Quiet);
@@ -240,7 +244,12 @@ impl Cluster {
                 Box::pin(state.check(self)).await;
             }
         };
-        join(state, self.check_services(begin)).await;
+        let batches = async {
+            if let Some(batches) = &self.batches {
+                Box::pin(batches.check(self, begin + QUORUM_WITHIN)).await;
+            }
+        };
+        join3(state, batches, self.check_services(begin)).await;
     }
 
     /// Checks the liveness properties of topics, workers, storage and jobs. The faults ended at `begin`.

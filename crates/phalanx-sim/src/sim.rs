@@ -14,9 +14,9 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use crate::faults::{Episode, Faults, inject};
 use crate::prober::{
-    Probe, ProbeEvents, ProbeJobs, Scripted, ScriptedJobs, Starts, Steady, SteadyJobs, check_attempts,
-    damage_disks, drain_workers, move_data, operate_group, run_callers, run_finite_jobs, run_increments,
-    run_jobs, run_topic_clients, run_updates, run_writers, watch_controls,
+    Executions, Probe, ProbeEvents, ProbeJobs, Scripted, ScriptedJobs, Starts, Steady, SteadyJobs,
+    check_attempts, damage_disks, drain_workers, move_data, operate_group, run_callers, run_finite_jobs,
+    run_increments, run_jobs, run_topic_clients, run_updates, run_writers, watch_controls,
 };
 use crate::properties::register::Checker;
 use crate::report::{ONLY, Report, SEED, explain};
@@ -40,6 +40,7 @@ pub struct Sim {
     pub(crate) has_topics: bool,
     pub(crate) has_data: bool,
     pub(crate) has_disk_damage: bool,
+    pub(crate) has_batches: bool,
     /// The linearizability checker, if the workload of the cluster state is enabled.
     pub(crate) state_checker: Option<Checker>,
     pub(crate) until_broken: bool,
@@ -68,6 +69,7 @@ pub fn cluster() -> Sim {
         has_topics: false,
         has_data: false,
         has_disk_damage: false,
+        has_batches: false,
         state_checker: None,
         until_broken: false,
         has_static_peers: true,
@@ -204,6 +206,13 @@ impl Sim {
         self
     }
 
+    /// Submits batches at the control nodes, and checks that each item gets exactly one result and that no worker
+    /// is overbooked. This needs at least three control nodes and a worker.
+    pub fn batches(mut self) -> Self {
+        self.has_batches = true;
+        self
+    }
+
     /// Starts the nodes without each other's addresses. They must find each other through the discovery
     /// strategies that the scenario adds to their builders, or be connected manually.
     pub fn strangers(mut self) -> Self {
@@ -226,17 +235,17 @@ impl Sim {
 
     /// Formats all options as text for the report of a failed run.
     pub(crate) fn options(&self) -> String {
-        let Self { controls, workers, config, faults, fault_time, .. } = self;
+        let Self { controls, workers, config, faults, fault_time, has_batches, .. } = self;
         let Self {
             probed, supervised, drained, has_lifecycles, has_topics, has_data, has_disk_damage, ..
         } = self;
         let has_state = self.state_checker.is_some();
         format!(
-            "{controls} control nodes, {workers} workers, probed: {probed}, supervised: {supervised}, drained: {drained}, job lifecycles: {has_lifecycles}, topics: {has_topics}, data: {has_data}, damaged disks: {has_disk_damage}, cluster state: {has_state}, fault time: {fault_time:?}\n{faults:?}\n{config:?}"
+            "{controls} control nodes, {workers} workers, probed: {probed}, supervised: {supervised}, drained: {drained}, job lifecycles: {has_lifecycles}, topics: {has_topics}, data: {has_data}, damaged disks: {has_disk_damage}, cluster state: {has_state}, batches: {has_batches}, fault time: {fault_time:?}\n{faults:?}\n{config:?}"
         )
     }
 
-    fn plan(&self, starts: Starts) -> Plan {
+    fn plan(&self, starts: Starts, executions: Option<Executions>) -> Plan {
         let (make_control, make_worker) = (self.make_control.clone(), self.make_worker.clone());
         let (probed, supervised, has_lifecycles) = (self.probed, self.supervised, self.has_lifecycles);
         let data: Option<Arc<IndexDisks>> = (self.has_data || self.has_disk_damage).then(Arc::default);
@@ -259,6 +268,10 @@ impl Sim {
                     builder.job::<Scripted>(ScriptedJobs(seams.clone(), starts.clone()))
                 } else {
                     builder
+                };
+                let builder = match &executions {
+                    Some(executions) => executions.serve(builder, seams),
+                    None => builder,
                 };
                 match &disks {
                     Some(disks) => builder.job::<Copies>(disks.server(&seams.name)),
@@ -348,7 +361,8 @@ impl Sim {
         F: Future<Output = ()>,
     {
         let (starts, started) = Starts::channel();
-        let world = World::new(seed, self.plan(starts));
+        let executions = self.has_batches.then(Executions::default);
+        let world = World::new(seed, self.plan(starts, executions.clone()));
         let names = |role| -> Vec<String> {
             let machines = world.machines.iter().filter(|(_, machine)| machine.role == role);
             machines.map(|(name, _)| name.clone()).collect()
@@ -358,7 +372,7 @@ impl Sim {
             self.faults.episodes(seed, self.fault_time, &controls, &workers).into_iter().enumerate();
         let episodes: Vec<(usize, Episode)> =
             episodes.filter(|(number, _)| only.is_none_or(|only| only.contains(number))).collect();
-        let cluster = Cluster::new(world.clone(), self);
+        let cluster = Cluster::new(world.clone(), self, executions);
         tokio::spawn(world.network.clone().deliver());
         for name in world.machines.keys() {
             let start = (self.starts)(name, seed);
@@ -426,6 +440,9 @@ impl Sim {
         }
         if let Some(state) = &cluster.state {
             state.spawn(cluster);
+        }
+        if let Some(batches) = cluster.batches.clone() {
+            tokio::spawn(batches.run(cluster.clone()));
         }
     }
 

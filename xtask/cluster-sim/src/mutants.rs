@@ -219,6 +219,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         description: "a quarantined object is not repaired",
         scenario: "data-damage",
     },
+    Mutant { name: "overbook", description: "a runner starts items that do not fit", scenario: "batches" },
 ];
 
 /// The maximum number of seeds to try per mutant.

@@ -38,6 +38,8 @@ enum Activity {
     DataBlackouts,
     /// The workers' data disks are corrupted.
     DiskDamage,
+    /// Applications on the control nodes submit batches, and nothing else.
+    Batches,
 }
 
 /// The default number of control nodes.
@@ -48,6 +50,9 @@ const TOPICS_CONTROLS: usize = 4;
 
 /// A scenario with the default workload also runs the topics workload for one in this many seeds.
 const SEEDS_FOR_TOPICS: u64 = 4;
+
+/// The same for the batch workload.
+const SEEDS_FOR_BATCHES: u64 = 2;
 
 /// The length of one round of the simulation's blackout scenario. In each round, the disks fill up at
 /// `DISKS_FULL_AT` and the blackout begins at `BLACKOUT_AT`.
@@ -163,6 +168,13 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         episodes_per_minute: 0.0,
         activity: Activity::DiskDamage,
     },
+    Scenario {
+        name: "batches",
+        description: "every class of fault, while applications on control nodes submit batches",
+        classes: &Class::ALL,
+        episodes_per_minute: 8.0,
+        activity: Activity::Batches,
+    },
 ];
 
 impl Scenario {
@@ -191,8 +203,12 @@ impl Scenario {
         if self.activity == Activity::JobLifecycles {
             return sim.controls(CONTROLS).workers(6).job_lifecycles();
         }
+        if self.activity == Activity::Batches {
+            return sim.controls(CONTROLS).workers(4).batches();
+        }
         let sim = sim.controls(CONTROLS).workers(6).probed().supervised().cluster_state();
         let sim = if seed.is_multiple_of(SEEDS_FOR_TOPICS) { sim.topics() } else { sim };
+        let sim = if seed.is_multiple_of(SEEDS_FOR_BATCHES) { sim.batches() } else { sim };
         if self.activity == Activity::Drains { sim.drained() } else { sim }
     }
 

@@ -12,6 +12,7 @@ use crate::cluster::Cluster;
 use crate::world::Process;
 
 mod attempts;
+mod batches;
 mod callers;
 mod changes;
 mod counter;
@@ -29,6 +30,7 @@ mod supervised_jobs;
 mod topics;
 
 pub(crate) use attempts::{Starts, check_attempts};
+pub(crate) use batches::{BatchWorkload, Executions};
 pub(crate) use callers::run_callers;
 pub(crate) use changes::{Changes, check_changes, check_recovered_state, is_ready};
 pub(crate) use counter::run_increments;

@@ -162,6 +162,21 @@ pub mod name {
     pub const STATE_WRITABLE: &str =
         "eventually: the cluster state has three voters, and every control node can write, within 60 s";
 
+    /// A finished batch has exactly one result for each item.
+    pub const ONE_RESULT: &str = "always: each item of a batch gets exactly one result in quorum mode";
+    /// An item's result is what one of its executions returned, or reports the loss of their workers.
+    pub const RESULT_IS_REAL: &str = "always: an item's result comes from one of its executions";
+    /// An accepted batch stays readable, and a result that was read never changes.
+    pub const RESULT_KEPT: &str = "always: no accepted batch or recorded result is lost in quorum mode";
+    /// The needs of the items that run on a worker never exceed its resources.
+    pub const NOT_OVERBOOKED: &str = "always: no worker runs more items than its resources allow";
+    /// After the faults have ended, a new batch is accepted, and all batches finish.
+    pub const BATCH_FINISHES: &str = "eventually: every batch finishes within 180 s";
+
+    /// The properties of batches. Not included in [`ALL`].
+    pub const OF_BATCHES: &[&str] =
+        &[ONE_RESULT, RESULT_IS_REAL, RESULT_KEPT, NOT_OVERBOOKED, BATCH_FINISHES];
+
     /// The properties of the cluster state. Not included in [`ALL`].
     pub const OF_STATE: &[&str] = &[STATE_LINEARIZABLE, LOCK_EXCLUSIVE, LOCK_TOKENS_RISE, STATE_WRITABLE];
 

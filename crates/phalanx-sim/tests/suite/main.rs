@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+mod batches;
 #[cfg(feature = "cluster-state")]
 mod cluster_state;
 mod disk_damage;
