@@ -40,11 +40,12 @@ const USAGE: &str = "cargo xtask TASK
   sim [ARGUMENT]…
       run simulated clusters with injected faults, each on one thread and in virtual time;
       cargo xtask sim --help lists its arguments
-  nemesis [--seed N] [--seconds N] [--workload NAME] [--program PATH]
+  nemesis [--seed N] [--seconds N] [--workload NAME] [--items N] [--program PATH]
       inject faults into a cluster of real processes in network namespaces, and check its guarantees; needs root
         --seed N         derive the fault schedule from this number (default: 1)
         --seconds N      inject faults for this long (default: 20)
-        --workload NAME  run this workload: jobs (default) or registers
+        --workload NAME  run this workload: jobs (default), registers or batch
+        --items N        compress this many files in the batch workload (default: 2000)
         --program PATH   use this prebuilt executable instead of building one
   bench [ARGUMENT]…
       compare the performance of Phalanx with alternatives (TCP, TLS, QUIC, gRPC, NATS, Erlang);

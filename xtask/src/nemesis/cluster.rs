@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use test_kit::{Process, poll};
 
-use super::schedule::{CONTROLS, Fault, NODES, Node};
+use super::schedule::{CONTROLS, Fault, Node};
 
 /// How long to wait for a condition on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -24,21 +24,23 @@ pub(super) struct Cluster {
     program: PathBuf,
     /// The directory with each node's configuration, data, socket and log, and with the workload's files.
     pub(super) directory: PathBuf,
+    /// The control nodes, followed by the workers.
+    pub(super) nodes: Vec<Node>,
     /// The agents that have not been killed. Removing one kills it.
     agents: BTreeMap<Node, Process>,
 }
 
 impl Cluster {
     /// Creates the network, starts all agents and waits until they are ready. Call it only in the sandbox.
-    pub(super) fn start(program: &Path, directory: &Path) -> Result<Self, String> {
-        let mut cluster =
-            Self { program: program.into(), directory: directory.into(), agents: BTreeMap::new() };
+    pub(super) fn start(program: &Path, directory: &Path, workers: &[Node]) -> Result<Self, String> {
+        let (nodes, agents) = ([&CONTROLS, workers].concat(), BTreeMap::new());
+        let mut cluster = Self { program: program.into(), directory: directory.into(), nodes, agents };
         cluster.write("secret", &cluster.cli(CONTROLS[0], "secret generate")?)?;
         cluster.write("credential", &cluster.cli(CONTROLS[0], "secret generate --worker secret")?)?;
-        for node in NODES {
+        for node in cluster.nodes.clone() {
             run(&format!("ip netns add {node}"))?;
             run(&format!("ip link add name {node} up master switch type veth peer name eth0 netns {node}"))?;
-            run(&format!("ip -n {node} address add {}/24 dev eth0", address(node)))?;
+            run(&format!("ip -n {node} address add {}/24 dev eth0", cluster.address(node)))?;
             run(&format!("ip -n {node} link set eth0 up"))?;
             run(&format!("ip -n {node} link set lo up"))?;
             cluster.configure(node)?;
@@ -48,9 +50,13 @@ impl Cluster {
         cluster.check_agents().and(ready).map(|()| cluster)
     }
 
+    fn address(&self, node: Node) -> String {
+        format!("10.77.0.{}", 1 + self.nodes.iter().take_while(|other| **other != node).count())
+    }
+
     fn configure(&self, node: Node) -> Result<(), String> {
         let root = self.directory.display();
-        let controls = CONTROLS.map(|control| format!("{}:7000", address(control))).join(",");
+        let controls = CONTROLS.map(|control| format!("{}:7000", self.address(control))).join(",");
         let role = if CONTROLS.contains(&node) {
             "secret-file = 'secret'\nexpected-controls = 3\nform-deadline = '30m'\n\
              log = 'info,phalanx::jobs=debug'"
@@ -61,13 +67,13 @@ impl Cluster {
                 .map_err(|error| format!("cannot create {root}/{node}: {error}"))?;
             format!(
                 "role = 'worker'\nworker-credential-file = 'credential'\nlabels = 'host={node}'\n\
-                 [drivers.process]\nprograms = ['sh']\nroots = ['{root}/{node}']"
+                 resources = {{ cores = 2 }}\n[drivers.process]\nprograms = ['sh']\nroots = ['{root}/{node}']"
             )
         };
         let text = format!(
             "cluster = 'nemesis'\nnode = '{node}'\nlisten = '{}:7000'\ndiscover = ['phalanx://{controls}']\n\
              data-dir = '{root}/{node}.data'\nsocket = '{root}/{node}.sock'\n{role}\n",
-            address(node)
+            self.address(node)
         );
         self.write(&format!("{node}.toml"), &text)
     }
@@ -77,6 +83,13 @@ impl Cluster {
         command.args(["agent", "--config", &format!("{node}.toml")]);
         self.agents.insert(node, Process::logged(&mut command, self.directory.join(format!("{node}.log")))?);
         Ok(())
+    }
+
+    /// Starts a CLI command without a time limit against `node`. Dropping the process kills it.
+    pub(super) fn spawn_cli(&self, node: Node, arguments: &str, log: &str) -> Result<Process, String> {
+        let mut command =
+            command(&["env", &format!("PHALANX_SOCKET={node}.sock")], &self.program, &self.directory);
+        Process::logged(command.args(arguments.split(' ')), self.directory.join(log))
     }
 
     /// Returns a client of `node`.
@@ -104,7 +117,7 @@ impl Cluster {
 
     pub(super) fn wait_until_ready(&self) -> Result<(), String> {
         eventually("all nodes become ready", || {
-            NODES.into_iter().try_for_each(|node| self.cli(node, "status --ready").map(drop))
+            self.nodes.iter().try_for_each(|node| self.cli(node, "status --ready").map(drop))
         })
     }
 
@@ -136,8 +149,8 @@ impl Cluster {
         match fault {
             Fault::Kill(node) => self.agents.remove(node).map(drop).ok_or(format!("{node} is already down")),
             Fault::Freeze(node) => self.agents[node].signal("STOP"),
-            Fault::Partition(a, b) => drop_packets(a, b).and_then(|()| drop_packets(b, a)),
-            Fault::OneWay(from, to) => drop_packets(from, to),
+            Fault::Partition(a, b) => self.drop_packets(a, b).and_then(|()| self.drop_packets(b, a)),
+            Fault::OneWay(from, to) => self.drop_packets(from, to),
         }
     }
 
@@ -145,10 +158,18 @@ impl Cluster {
         match fault {
             Fault::Kill(node) => self.start_agent(node),
             Fault::Freeze(node) => self.agents[node].signal("CONT"),
-            Fault::Partition(..) | Fault::OneWay(..) => NODES
+            Fault::Partition(..) | Fault::OneWay(..) => self
+                .nodes
                 .iter()
                 .try_for_each(|node| run(&format!("ip netns exec {node} iptables --wait --flush"))),
         }
+    }
+
+    /// Drops packets at the receiver, so that the sender gets no error, as on a real network.
+    fn drop_packets(&self, from: &[Node], to: &[Node]) -> Result<(), String> {
+        let sources = from.iter().map(|node| self.address(node)).collect::<Vec<_>>().join(",");
+        let rule = format!("iptables --wait --append INPUT --source {sources} --jump DROP");
+        to.iter().try_for_each(|node| run(&format!("ip netns exec {node} {rule}")))
     }
 }
 
@@ -176,17 +197,6 @@ fn command(wrapper: &[&str], program: &Path, directory: &Path) -> Command {
     command.args(&wrapper[1..]).arg(program).current_dir(directory);
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     command
-}
-
-fn address(node: Node) -> String {
-    format!("10.77.0.{}", 1 + NODES.iter().take_while(|other| **other != node).count())
-}
-
-/// Drops packets at the receiver, so that the sender gets no error, as on a real network.
-fn drop_packets(from: &[Node], to: &[Node]) -> Result<(), String> {
-    let sources = from.iter().copied().map(address).collect::<Vec<_>>().join(",");
-    let rule = format!("iptables --wait --append INPUT --source {sources} --jump DROP");
-    to.iter().try_for_each(|node| run(&format!("ip netns exec {node} {rule}")))
 }
 
 /// Runs a command line of space-separated words.

@@ -1,8 +1,10 @@
 //! `cargo xtask nemesis`: injects faults into a cluster of real processes, and checks its guarantees.
 //!
 //! The task runs itself again inside a `sandbox`. There it starts a `cluster`, applies the faults of a
-//! `schedule` while a `workload` runs, and lets the workload check the outcome.
+//! `schedule` while a `workload` runs, and lets the workload check the outcome. The `batch` workload
+//! injects its own faults instead.
 
+mod batch;
 mod cluster;
 mod history;
 mod jobs;
@@ -24,6 +26,9 @@ use workload::Workload;
 /// The delay between two steps of the workload.
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The name of the workload that has no random schedule.
+const BATCH: &str = "batch";
+
 /// The command-line options of `cargo xtask nemesis`.
 #[derive(Debug, PartialEq, Eq)]
 struct Options {
@@ -31,6 +36,8 @@ struct Options {
     /// The length of the period in which faults are injected.
     seconds: u32,
     workload: String,
+    /// The number of files that the batch workload compresses.
+    items: usize,
     /// The path of a prebuilt `phalanx` executable, if there is one.
     program: Option<PathBuf>,
 }
@@ -38,8 +45,14 @@ struct Options {
 /// Runs the task.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let options = parse(arguments)?;
-    let mut workload = workload(&options)?;
+    let workload = (options.workload != BATCH).then(|| workload(&options)).transpose()?;
     if let (Some(directory), Some(program)) = (sandbox::directory(), &options.program) {
+        let Some(mut workload) = workload else {
+            let mut cluster = Cluster::start(program, &directory, &batch::WORKERS)?;
+            let outcome = cluster.wait_for_voters().and_then(|()| batch::run(&mut cluster, options.items));
+            println!("passed: {}", cluster.check_agents().and(outcome)?);
+            return Ok(ExitCode::SUCCESS);
+        };
         let episodes = schedule::generate(options.seed, options.seconds);
         let Options { seed, seconds, workload: name, .. } = &options;
         println!("workload {name}, seed {seed}, {seconds} s of faults");
@@ -82,7 +95,7 @@ fn round(
     episodes: &[Episode],
     workload: &mut dyn Workload,
 ) -> Result<String, String> {
-    let mut cluster = Cluster::start(program, directory)?;
+    let mut cluster = Cluster::start(program, directory, &schedule::WORKERS)?;
     cluster.wait_for_voters()?;
     workload.prepare(&cluster)?;
     let mut run_for = |cluster: &mut Cluster, seconds: u32, fault: Option<&Fault>| {
@@ -113,7 +126,8 @@ fn round(
 }
 
 fn parse(arguments: &[String]) -> Result<Options, String> {
-    let mut options = Options { seed: 1, seconds: 20, workload: "jobs".to_owned(), program: None };
+    let mut options =
+        Options { seed: 1, seconds: 20, workload: "jobs".to_owned(), items: 2_000, program: None };
     let mut arguments = arguments.iter();
     while let Some(flag) = arguments.next() {
         let mut value = || arguments.next().ok_or(format!("{flag} needs a value; see `cargo xtask help`"));
@@ -122,12 +136,16 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
             "--seed" => options.seed = value()?.parse().map_err(not_a_number)?,
             "--seconds" => options.seconds = value()?.parse().map_err(not_a_number)?,
             "--workload" => options.workload = value()?.clone(),
+            "--items" => options.items = value()?.parse().map_err(not_a_number)?,
             "--program" => options.program = Some(value()?.into()),
             _ => return Err(format!("unknown argument {flag:?} for nemesis; see `cargo xtask help`")),
         }
     }
     if !schedule::SECONDS.contains(&options.seconds) {
         return Err(format!("--seconds must be in the range {:?}", schedule::SECONDS));
+    }
+    if options.items < 100 {
+        return Err("--items must be at least 100, so that every fault meets running items".to_owned());
     }
     Ok(options)
 }
@@ -143,7 +161,7 @@ mod tests {
             parsed("--seed 7 --seconds 60").map(|options| (options.seed, options.seconds)),
             Ok((7, 60))
         );
-        for line in ["--seed", "--seed x", "--seconds 0", "jobs"] {
+        for line in ["--seed", "--seed x", "--seconds 0", "--items 0", "jobs"] {
             assert!(parsed(line).is_err(), "{line}");
         }
         assert!(workload(&parsed("--workload none").unwrap()).is_err());

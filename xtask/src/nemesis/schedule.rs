@@ -39,8 +39,13 @@ pub(super) struct Episode {
 
 impl fmt::Display for Episode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:>5} s, for {:>2} s: ", self.start, self.end - self.start)?;
-        match &self.fault {
+        write!(f, "{:>5} s, for {:>2} s: {}", self.start, self.end - self.start, self.fault)
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
             Fault::Kill(node) => write!(f, "kill {node}"),
             Fault::Freeze(node) => write!(f, "freeze {node}"),
             Fault::Partition(a, b) => write!(f, "partition {} from {}", a.join(" "), b.join(" ")),

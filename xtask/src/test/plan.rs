@@ -129,6 +129,7 @@ pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     steps.push(step(Foreground, "nemesis long", nemesis(workspace, tools, "--seed 1 --seconds 600")));
     let registers = nemesis(workspace, tools, "--seed 2 --seconds 120 --workload registers");
     steps.push(step(Foreground, "nemesis registers", registers));
+    steps.push(step(Foreground, "nemesis batch", nemesis(workspace, tools, "--workload batch")));
     let others = MODELS.map(|name| format!("package({name})")).join(" or ");
     steps.push(step(Foreground, "ignored", ignored(workspace, tools, "--workspace --all-features", &others)));
     // `compat` replaces the executable that the steps before it run.
@@ -381,8 +382,8 @@ mod tests {
         assert_eq!(
             names,
             [
-                "nemesis", "nemesis", "ignored", "compat", "compat", "inputs", "sim", "mutants", "ignored",
-                "semver", "alone"
+                "nemesis", "nemesis", "nemesis", "ignored", "compat", "compat", "inputs", "sim", "mutants",
+                "ignored", "semver", "alone"
             ]
         );
     }
