@@ -50,6 +50,7 @@ pub mod internal {
     pub use crate::metrics::{Definition, ExportedBy, Families};
     pub use crate::peering::node::{ControlSide, Node, Running};
     pub use crate::runtime::spawn::NodeSpawn;
+    pub use crate::runtime::store::ServiceFiles;
     pub use crate::runtime::store_writer::StoreWriter;
     pub use crate::runtime::timer::{Alarm, until};
     pub use crate::service::{Service, StopPhase};
