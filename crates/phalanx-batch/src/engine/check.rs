@@ -1,0 +1,105 @@
+//! Checks before a batch is accepted that some worker could run its items.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use phalanx_base::{NodeId, NodeStatus, Resources};
+use phalanx_jobs::{ControlService, NodeSummary};
+use phalanx_membership::ClusterView;
+use tokio::time::{Instant, timeout_at};
+
+use super::protocol::{Call, call, encode, has_runner, shortened};
+use super::scheduler::selector;
+use crate::error::{BatchError, BatchErrorKind};
+use crate::model::Spec;
+
+/// The time in which the workers must respond.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The number of workers that are asked at once. The first that accepts the batch ends the check.
+const CONCURRENCY: usize = 16;
+
+pub(super) async fn check(
+    service: &ControlService,
+    view: &ClusterView,
+    spec: &Spec,
+) -> Result<Vec<String>, BatchError> {
+    let invalid =
+        |error| BatchError::new(BatchErrorKind::Invalid, format!("the selector is invalid: {error}"));
+    let selector = selector(spec).map_err(invalid)?;
+    let listed = service.nodes().await;
+    let has_class = |node: &&NodeSummary| node.classes.contains(&spec.class);
+    let matches =
+        |node: &&NodeSummary| selector.as_ref().is_none_or(|selector| selector.matches(&node.labels));
+    let with_class: Vec<_> = listed.nodes.iter().filter(has_class).collect();
+    let matching: Vec<_> = with_class.iter().copied().filter(matches).collect();
+    let current: Vec<_> = matching.iter().copied().filter(|node| has_runner(&node.classes)).collect();
+    let total =
+        |node: &NodeSummary| Resources::from_class_names(node.classes.iter().map(|class| &*class.name));
+    let fitting: Vec<_> = current
+        .iter()
+        .filter(|node| total(node).fits(&spec.needs) > 0)
+        .map(|node| node.node.clone())
+        .collect();
+    let (name, mut has_unreachable) = (&spec.class.name, !listed.silent.is_empty());
+    let problem = if with_class.is_empty() {
+        match listed.nodes.iter().flat_map(|node| &node.classes).find(|class| class.name == *name) {
+            Some(other) => format!(
+                "the workers have version {} of the class {name}, not {}",
+                other.version, spec.class.version
+            ),
+            None => format!("no worker has the class {name}; register it on a worker, or enable its driver"),
+        }
+    } else if matching.is_empty() {
+        format!("no worker with the class {name} matches the selector {}", spec.selector)
+    } else if let (Some(node), true) = (current.first(), fitting.is_empty()) {
+        format!(
+            "no worker has the resources that an item needs ({}); {} has {}",
+            spec.needs,
+            node.node,
+            total(node)
+        )
+    } else if current.is_empty() {
+        "the matching workers are too old to run batches; upgrade them".to_owned()
+    } else {
+        let Err((refusal, has_silent)) = ask(service, fitting, spec).await else { return Ok(Vec::new()) };
+        has_unreachable |= has_silent;
+        refusal.unwrap_or_else(|| "no matching worker has responded".to_owned())
+    };
+    has_unreachable |= service.workers().await.iter().any(|worker| worker.status == NodeStatus::NotConnected);
+    if has_unreachable {
+        Ok(vec![format!("{problem}. Some nodes are unreachable, so the batch waits for a suitable worker")])
+    } else if with_class.is_empty() && listed.nodes.iter().all(|node| view.member(&node.node).is_some()) {
+        Ok(vec![format!("{problem}. No worker has joined yet, so the batch waits for a suitable one")])
+    } else {
+        Err(BatchError::new(BatchErrorKind::Unschedulable, problem))
+    }
+}
+
+/// Succeeds if a worker accepts the batch. Otherwise returns the first refusal, and whether any worker was
+/// silent.
+async fn ask(
+    service: &ControlService,
+    workers: Vec<NodeId>,
+    spec: &Spec,
+) -> Result<(), (Option<String>, bool)> {
+    let (request, deadline) = (encode(&Call::Check(Box::new(spec.clone()))), Instant::now() + CHECK_TIMEOUT);
+    let (mut unanswered, mut refusal) = (workers.len(), None);
+    let calls = stream::iter(workers).map(|worker| {
+        let (service, request) = (service.clone(), request.clone());
+        async move {
+            let response = call::<Option<String>>(&service, worker.clone(), request, CHECK_TIMEOUT).await;
+            (response, worker)
+        }
+    });
+    let mut responses = calls.buffer_unordered(CONCURRENCY);
+    while let Ok(Some((response, worker))) = timeout_at(deadline, responses.next()).await {
+        let Some(response) = response else { continue };
+        let Some(why) = response else { return Ok(()) };
+        refusal.get_or_insert_with(|| {
+            format!("no worker accepts the batch; {worker} refuses it: {}", shortened(why))
+        });
+        unanswered -= 1;
+    }
+    Err((refusal, unanswered > 0))
+}

@@ -1,0 +1,253 @@
+//! The messages between control nodes and runners.
+//!
+//! A control node keeps one [`Exchange`] open with each worker, which the runner answers when something
+//! changes. A [`Report`] is the runner's complete state of one batch, and an [`Order`] is repeated until a
+//! report confirms it. So messages may be lost, late or duplicated. A grant is sent only once: if the report
+//! that confirms its order does not list it, it did not arrive and never will.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx_base::{Generation, NodeId};
+use phalanx_jobs::items::{BatchId, Cause, END_BYTES_MAX, ItemEnd, ItemFailure};
+use phalanx_jobs::wire::ClassId;
+use phalanx_jobs::{CallOptions, ControlService, JobClass};
+use phalanx_node::internal::builtin_class;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Items, Spec};
+
+builtin_class! {
+    /// The class of a worker's runner, whose requests are [`Call`]s.
+    pub(super) RunnerClass = "phalanx.batch-runner"
+}
+
+/// How long a runner keeps an exchange open while nothing changes.
+pub(super) const HOLD: Duration = Duration::from_secs(3);
+
+/// The deadline of an exchange.
+pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// The size at which a message takes no further order or report. The last one adds less than 640 KiB.
+pub(super) const MESSAGE_BYTES: usize = 320 << 10;
+
+/// The limit on the items of one order, and on the results of one report.
+pub(super) const PAYLOAD_BYTES: usize = 256 << 10;
+
+/// The limit on the unstarted items of a worker.
+pub(super) const QUEUED_MAX: usize = 4_096;
+
+/// The limit on the running items of a worker.
+pub(super) const RUNNING_MAX: usize = 1_024;
+
+/// The limit on a text that a worker sends.
+const TEXT_BYTES_MAX: usize = 512;
+
+/// A request to a runner.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Call {
+    /// Returns an `Option<Reply>`, which is `None` if a later exchange has replaced this one.
+    Exchange(Exchange),
+    /// Returns an `Option<String>`: why the worker could never run the items.
+    Check(Box<Spec>),
+    /// Ends these batches unless they have a later epoch. Returns the remaining ones in the same form.
+    End(Vec<(BatchId, u64)>),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Exchange {
+    /// Greater than that of the caller's earlier exchanges.
+    pub(super) sequence: u64,
+    /// The run of the worker to which the orders refer, once it is known.
+    pub(super) generation: Option<Generation>,
+    /// The [version](Reply::version) of the last reply that the caller has processed.
+    pub(super) seen: u64,
+    /// Whether the caller has space for results.
+    pub(super) accepts_results: bool,
+    pub(super) orders: Vec<Order>,
+}
+
+/// A scheduler's instructions for one batch.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Order {
+    pub(super) batch: BatchId,
+    pub(super) epoch: u64,
+    /// The batch's spec and owner, until the runner has reported on the batch.
+    pub(super) introduction: Option<(Spec, String)>,
+    /// Whether the scheduler has further items for this worker.
+    pub(super) has_demand: bool,
+    /// Whether the runner must return its unstarted items.
+    pub(super) revokes: bool,
+    /// The serial number of the last result that the scheduler has received.
+    pub(super) received: u64,
+    /// The serial number of the last result that the runner may drop.
+    pub(super) recorded: u64,
+    /// The items that have a result from another attempt.
+    pub(super) stop: Vec<Range<u64>>,
+    pub(super) grants: Vec<(Ticket, Items)>,
+}
+
+/// A worker's permission to run consecutive items. Any scheduler of the batch can verify it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Ticket {
+    pub(super) indexes: Range<u64>,
+    pub(super) round: u32,
+    pub(super) attempt: u32,
+    /// Whether the item fails if one more worker is lost. A worker runs one suspect at a time.
+    pub(super) is_suspect: bool,
+    pub(super) mac: [u8; 16],
+}
+
+impl Ticket {
+    /// Returns the MAC over the other fields, the batch and the worker.
+    pub(super) fn sign(&self, key: &[u8; 32], batch: BatchId, worker: &NodeId) -> [u8; 16] {
+        let signed = encode(&(batch, worker, &self.indexes, self.round, self.attempt, self.is_suspect));
+        let mut mac = [0; 16];
+        mac.copy_from_slice(&blake3::keyed_hash(key, &signed).as_bytes()[..16]);
+        mac
+    }
+
+    pub(super) fn is_valid(&self, key: &[u8; 32], batch: BatchId, worker: &NodeId) -> bool {
+        // One comparison of integers takes constant time.
+        u128::from_le_bytes(self.sign(key, batch, worker)) ^ u128::from_le_bytes(self.mac) == 0
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Reply {
+    pub(super) generation: Generation,
+    /// The reports cover the runner's changes up to this number.
+    pub(super) version: u64,
+    pub(super) reports: Vec<Report>,
+    /// The batches whose items wait for a transfer of chunks.
+    pub(super) transfers: Vec<BatchId>,
+}
+
+/// A runner's state of one batch.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) batch: BatchId,
+    pub(super) epoch: u64,
+    /// The sequence number of the exchange that carried the last order.
+    pub(super) applied: u64,
+    /// Why the worker takes no items.
+    pub(super) refusal: Option<String>,
+    /// Whether the worker is shutting down, and takes no items before it has restarted.
+    pub(super) is_leaving: bool,
+    /// Whether the runner has rejected the order's epoch, so that the report says nothing about its items.
+    pub(super) is_fenced: bool,
+    /// Whether the runner expects further items.
+    pub(super) has_demand: bool,
+    /// Whether the runner holds back other batches until an item of this one fits.
+    pub(super) is_reserving: bool,
+    /// The number of items that the runner asks for.
+    pub(super) wanted: u32,
+    pub(super) holdings: Vec<Holding>,
+    /// The oldest results that the scheduler has not received, in the order of their serial numbers.
+    pub(super) results: Vec<Finished>,
+}
+
+impl Report {
+    /// Returns the response to an order of a deposed scheduler.
+    pub(super) fn fenced(order: &Order, applied: u64) -> Self {
+        Self {
+            batch: order.batch,
+            epoch: order.epoch,
+            applied,
+            refusal: Some("the batch has ended, or has a newer scheduler".to_owned()),
+            is_leaving: false,
+            is_fenced: true,
+            has_demand: false,
+            is_reserving: false,
+            wanted: 0,
+            holdings: Vec::new(),
+            results: Vec::new(),
+        }
+    }
+}
+
+/// The items of one ticket that a runner still has.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Holding {
+    pub(super) ticket: Ticket,
+    pub(super) queued: Vec<Range<u64>>,
+    pub(super) running: Vec<Range<u64>>,
+    /// The items whose results did not fit into the report.
+    pub(super) unsent: Vec<Range<u64>>,
+}
+
+/// The outcome of an attempt.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Finished {
+    /// Greater than that of the runner's earlier results.
+    pub(super) serial: u64,
+    /// The position of the item's ticket in [`Report::holdings`].
+    pub(super) holding: usize,
+    pub(super) index: u64,
+    /// The time since the attempt started.
+    pub(super) age_ms: u64,
+    pub(super) duration_us: u64,
+    pub(super) end: ItemEnd,
+}
+
+pub(super) fn failure(cause: Cause, message: impl Into<String>) -> ItemEnd {
+    ItemEnd { failure: Some(ItemFailure { cause, message: message.into() }), ..ItemEnd::default() }
+}
+
+/// Returns the cause of a failure that suggests a fault of the worker, and not of the item.
+pub(super) fn worker_fault(end: &ItemEnd) -> Option<Cause> {
+    end.failure
+        .as_ref()
+        .map(|failure| failure.cause)
+        .filter(|cause| matches!(cause, Cause::NotStarted | Cause::Storage))
+}
+
+/// Enforces the limits on an outcome that a launcher or a worker has returned.
+pub(super) fn bounded(mut end: ItemEnd) -> ItemEnd {
+    if let Some(failure) = &mut end.failure {
+        failure.message = shortened(std::mem::take(&mut failure.message));
+        if failure.cause == Cause::WorkerLost {
+            failure.cause = Cause::Aborted;
+        }
+    }
+    if size(&end) > END_BYTES_MAX {
+        let message =
+            format!("the item's result exceeds {END_BYTES_MAX} bytes; write fewer files, or an archive");
+        return failure(Cause::OutputLimit, message);
+    }
+    end
+}
+
+pub(super) fn shortened(mut text: String) -> String {
+    let fits = (0..=TEXT_BYTES_MAX.min(text.len())).rfind(|len| text.is_char_boundary(*len));
+    text.truncate(fits.unwrap_or(0));
+    text
+}
+
+/// Returns the size of a value's encoding.
+pub(super) fn size(value: &impl Serialize) -> usize {
+    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(0)
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Bytes {
+    postcard::to_extend(value, Vec::new()).expect("the engine's types have an encoding").into()
+}
+
+/// Calls a worker's runner. Returns `None` if there is no valid response within `deadline`.
+pub(super) async fn call<T: DeserializeOwned>(
+    service: &ControlService,
+    worker: NodeId,
+    request: Bytes,
+    deadline: Duration,
+) -> Option<T> {
+    let options = CallOptions { deadline, patience: Duration::from_secs(1), idempotent: true };
+    postcard::from_bytes(&service.worker(worker).with(options).request::<RunnerClass>(request).await.ok()?)
+        .ok()
+}
+
+/// Returns whether a node has a runner. Those of version 0.1.12 and earlier do not.
+pub(super) fn has_runner(classes: &[ClassId]) -> bool {
+    classes.iter().any(|class| class.name == RunnerClass::NAME)
+}

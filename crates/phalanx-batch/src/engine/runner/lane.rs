@@ -1,0 +1,256 @@
+//! A runner's state of one batch: its unstarted items, its running items and its unrecorded results.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_base::{Boot, Resources};
+use phalanx_jobs::internal::Reservation;
+use phalanx_jobs::items::{BatchId, Item, ItemEnd};
+use tokio::time::Instant;
+
+use crate::engine::protocol::{
+    Finished, Holding, PAYLOAD_BYTES, QUEUED_MAX, Report, Ticket, size, worker_fault,
+};
+use crate::model::{Items, Spec};
+
+/// The amount of work that a runner asks for in advance.
+const PREFETCH: Duration = Duration::from_millis(100);
+
+/// The limit on the size of the items that a runner asks for in advance.
+const PREFETCH_BYTES: usize = 2 << 20;
+
+/// The memory that a result takes in addition to its encoding.
+const RESULT_OVERHEAD: usize = 192;
+
+/// A ticket, with a number that identifies it in this runner.
+pub(super) struct Grant {
+    number: u64,
+    pub(super) ticket: Ticket,
+    pub(super) received_at: Instant,
+}
+
+pub(super) struct Queued {
+    pub(super) grant: Arc<Grant>,
+    pub(super) index: u64,
+    pub(super) item: Item,
+}
+
+pub(super) struct Running {
+    pub(super) grant: Arc<Grant>,
+    pub(super) index: u64,
+    pub(super) started_at: Instant,
+    /// Whether the attempt is being killed. Its resources stay reserved until it has ended.
+    pub(super) is_stopped: bool,
+    pub(super) _reservation: Option<Reservation>,
+}
+
+struct Unrecorded {
+    serial: u64,
+    grant: Arc<Grant>,
+    index: u64,
+    started_at: Instant,
+    duration: Duration,
+    end: ItemEnd,
+    bytes: usize,
+}
+
+pub(super) struct Lane {
+    pub(super) spec: Arc<Spec>,
+    pub(super) needs: Arc<Resources>,
+    pub(super) owner: String,
+    /// The limit on running items of the class, or why the worker refuses the batch.
+    pub(super) admission: Result<Option<usize>, String>,
+    /// The largest share of any resource that one item takes, in millionths.
+    pub(super) weight: u64,
+    pub(super) scheduler: Boot,
+    pub(super) epoch: u64,
+    pub(super) applied: u64,
+    pub(super) received: u64,
+    pub(super) has_demand: bool,
+    pub(super) is_reserving: bool,
+    /// The runner's version at the last change that the scheduler must learn of.
+    pub(super) version: u64,
+    /// The runner's version when the batch last got a slot.
+    pub(super) served: u64,
+    pub(super) queue: VecDeque<Queued>,
+    /// The resources that wait for the scheduler's next grant, and since when.
+    pub(super) slots: Vec<Option<Reservation>>,
+    pub(super) asked_at: Instant,
+    pub(super) running: BTreeMap<u64, Running>,
+    results: VecDeque<Unrecorded>,
+    pub(super) result_bytes: usize,
+    grants: u64,
+    item_bytes: usize,
+    /// The moving average of the attempts' duration, and the number of attempts in it.
+    mean: Duration,
+    samples: usize,
+    finished_at: Instant,
+}
+
+impl Lane {
+    pub(super) fn new(
+        now: Instant,
+        (spec, owner): (Spec, String),
+        scheduler: Boot,
+        admission: Result<Option<usize>, String>,
+        total: &Resources,
+    ) -> Self {
+        let shares =
+            spec.needs.iter().filter_map(|(name, need)| Some((need / total.get(name)? * 1e6) as u64));
+        Self {
+            weight: shares.max().unwrap_or(0).clamp(1, 1_000_000),
+            needs: Arc::new(spec.needs.clone()),
+            spec: Arc::new(spec),
+            owner,
+            admission,
+            scheduler,
+            epoch: 0,
+            applied: 0,
+            received: 0,
+            has_demand: false,
+            is_reserving: false,
+            version: 0,
+            served: 0,
+            queue: VecDeque::new(),
+            slots: Vec::new(),
+            asked_at: now,
+            running: BTreeMap::new(),
+            results: VecDeque::new(),
+            result_bytes: 0,
+            grants: 0,
+            item_bytes: 1,
+            mean: Duration::ZERO,
+            samples: 0,
+            finished_at: now,
+        }
+    }
+
+    /// Returns the number of items for which resources are reserved.
+    pub(super) fn occupied(&self) -> usize {
+        self.running.len() + self.slots.len()
+    }
+
+    pub(super) fn unrecorded(&self) -> usize {
+        self.results.len()
+    }
+
+    pub(super) fn enqueue(&mut self, now: Instant, ticket: Ticket, items: &Items) {
+        self.grants += 1;
+        self.item_bytes = size(items) / (items.count() as usize).max(1) + 1;
+        let grant = Arc::new(Grant { number: self.grants, ticket, received_at: now });
+        let inputs = grant.ticket.indexes.clone().zip((0..).map_while(|offset| items.get(offset)));
+        self.queue.extend(inputs.map(|(index, item)| Queued { grant: grant.clone(), index, item }));
+    }
+
+    /// Returns the unstarted items to the scheduler, and asks for none in advance until it has new
+    /// measurements.
+    pub(super) fn return_queue(&mut self) {
+        self.queue.clear();
+        self.samples = 0;
+    }
+
+    pub(super) fn finish(&mut self, now: Instant, serial: u64, run: Running, end: ItemEnd) {
+        let duration = now - run.started_at;
+        (self.samples, self.finished_at) = (self.samples + 1, now);
+        let weight = self.samples.min(16) as u32;
+        self.mean = (self.mean * (weight - 1) + duration) / weight;
+        if worker_fault(&end).is_some() {
+            self.return_queue();
+        }
+        let Running { grant, index, started_at, .. } = run;
+        let bytes = size(&end) + RESULT_OVERHEAD;
+        self.result_bytes += bytes;
+        self.results.push_back(Unrecorded { serial, grant, index, started_at, duration, end, bytes });
+    }
+
+    pub(super) fn drop_recorded(&mut self, recorded: u64) {
+        let count = self.results.partition_point(|result| result.serial <= recorded);
+        self.result_bytes -= self.results.drain(..count).map(|result| result.bytes).sum::<usize>();
+    }
+
+    /// Returns the number of items to ask for in advance. It grows with the number of measurements.
+    fn prefetch(&self, now: Instant) -> usize {
+        // After a pause, the next items may be the long ones that another worker has returned.
+        if !self.has_demand || self.spec.max_running.is_some() || now - self.finished_at > PREFETCH {
+            return 0;
+        }
+        let by_time = PREFETCH.as_micros() * self.occupied().max(1) as u128 / self.mean.as_micros().max(1);
+        let limit =
+            (by_time as usize).min(self.samples * 4).min(PREFETCH_BYTES / self.item_bytes).min(QUEUED_MAX);
+        limit.saturating_sub(self.queue.len())
+    }
+
+    /// Builds a report that asks for at most `prefetch_max` items in advance.
+    pub(super) fn report(
+        &self,
+        now: Instant,
+        batch: BatchId,
+        accepts_results: bool,
+        prefetch_max: usize,
+    ) -> Report {
+        let (mut holdings, mut results, mut bytes) = (Holdings::default(), Vec::new(), 0);
+        for queued in &self.queue {
+            push(&mut holdings.of(&queued.grant).1.queued, queued.index);
+        }
+        for run in self.running.values().filter(|run| !run.is_stopped) {
+            push(&mut holdings.of(&run.grant).1.running, run.index);
+        }
+        for result in
+            self.results.range(self.results.partition_point(|result| result.serial <= self.received)..)
+        {
+            let (position, holding) = holdings.of(&result.grant);
+            bytes += result.bytes - RESULT_OVERHEAD + 32;
+            if !accepts_results || bytes > PAYLOAD_BYTES {
+                push(&mut holding.unsent, result.index);
+                continue;
+            }
+            results.push(Finished {
+                serial: result.serial,
+                holding: position,
+                index: result.index,
+                age_ms: (now - result.started_at).as_millis() as u64,
+                duration_us: result.duration.as_micros() as u64,
+                end: result.end.clone(),
+            });
+        }
+        Report {
+            batch,
+            epoch: self.epoch,
+            applied: self.applied,
+            refusal: self.admission.clone().err(),
+            is_leaving: false,
+            is_fenced: false,
+            has_demand: self.has_demand,
+            is_reserving: self.is_reserving,
+            wanted: (self.slots.len() + self.prefetch(now).min(prefetch_max)) as u32,
+            holdings: holdings.list,
+            results,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Holdings {
+    list: Vec<Holding>,
+    positions: BTreeMap<u64, usize>,
+}
+
+impl Holdings {
+    fn of(&mut self, grant: &Grant) -> (usize, &mut Holding) {
+        let position = *self.positions.entry(grant.number).or_insert_with(|| {
+            let (queued, running, unsent) = Default::default();
+            self.list.push(Holding { ticket: grant.ticket.clone(), queued, running, unsent });
+            self.list.len() - 1
+        });
+        (position, &mut self.list[position])
+    }
+}
+
+fn push(ranges: &mut Vec<Range<u64>>, index: u64) {
+    match ranges.last_mut() {
+        Some(last) if last.end == index => last.end += 1,
+        _ => ranges.push(index..index + 1),
+    }
+}

@@ -1,0 +1,503 @@
+//! The core of a worker's runner. It shares the worker's resources among batches, and answers their
+//! schedulers.
+//!
+//! The runner decides which batch gets a free slot, and only then asks that batch's scheduler for an item.
+//! Only short items are requested in advance.
+
+mod lane;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_base::{Boot, Generation, Resources, planted};
+use phalanx_jobs::internal::{Ledger, Reservation};
+use phalanx_jobs::items::{BatchId, Item, ItemEnd};
+use tokio::time::Instant;
+
+use self::lane::{Lane, Queued, Running};
+use super::protocol::{
+    EXCHANGE_TIMEOUT, Exchange, HOLD, MESSAGE_BYTES, Order, QUEUED_MAX, RUNNING_MAX, Reply, Report, bounded,
+    size,
+};
+use super::ranges::Ranges;
+use crate::model::Spec;
+
+/// The size of the unrecorded results at which no further item starts.
+const RESULT_BYTES_MAX: usize = 16 << 20;
+
+/// The minimum interval between reports on batches that have unstarted items.
+const LINGER: Duration = Duration::from_millis(20);
+
+/// How long an item may wait for a slot before it is returned, and a slot for an item before it is freed.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The resolution of the timers for such waits.
+const TICK: Duration = Duration::from_millis(250);
+
+/// The number of ended batches whose late orders are rejected.
+const ENDED_MAX: usize = 256;
+
+/// What the worker's status allows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Mode {
+    Ready,
+    /// Running items finish, and unstarted ones are returned.
+    Draining,
+    /// Running items are killed and returned too.
+    Stopped,
+    /// Like `Stopped`, until the worker restarts.
+    Leaving,
+}
+
+/// An attempt to start.
+pub(super) struct Start {
+    pub(super) batch: BatchId,
+    /// Identifies the attempt in this runner.
+    pub(super) run: u64,
+    pub(super) spec: Arc<Spec>,
+    pub(super) needs: Arc<Resources>,
+    pub(super) devices: Vec<(String, String)>,
+    pub(super) index: u64,
+    pub(super) attempt: u32,
+    pub(super) item: Item,
+}
+
+/// The I/O that the core asks for. `R` is the driver's handle to an open exchange.
+pub(super) enum Action<R> {
+    /// Ends with [`Runner::handle_end`], even if the attempt is killed.
+    Start(Start),
+    Kill(u64),
+    Reply(R, Option<Reply>),
+    /// Frees what the launcher keeps for a batch. None of its items is running.
+    Release(BatchId, Arc<Spec>),
+}
+
+struct Caller<R> {
+    sequence: u64,
+    seen: u64,
+    accepts_results: bool,
+    heard_at: Instant,
+    replied_at: Option<Instant>,
+    open: Option<R>,
+    /// The responses to the rejected orders of the open exchange.
+    fenced: Vec<Report>,
+}
+
+pub(super) struct Runner<R> {
+    generation: Generation,
+    ledger: Ledger,
+    mode: Mode,
+    lanes: BTreeMap<BatchId, Lane>,
+    callers: BTreeMap<Boot, Caller<R>>,
+    ended: VecDeque<(BatchId, u64)>,
+    /// Counts changes. It also numbers attempts and results.
+    version: u64,
+    next_tick: Option<Instant>,
+    actions: VecDeque<Action<R>>,
+}
+
+/// The epoch of a lane whose batch has ended, while its items are being killed.
+const ENDED: u64 = 0;
+
+impl<R> Runner<R> {
+    pub(super) fn new(generation: Generation, ledger: Ledger) -> Self {
+        let (lanes, callers, ended, actions) = Default::default();
+        Self {
+            generation,
+            ledger,
+            mode: Mode::Ready,
+            lanes,
+            callers,
+            ended,
+            version: 0,
+            next_tick: None,
+            actions,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lanes.is_empty()
+    }
+
+    /// Returns the number of running items and unrecorded results.
+    pub(super) fn items(&self) -> usize {
+        self.lanes.values().map(|lane| lane.running.len() + lane.unrecorded()).sum()
+    }
+
+    /// Returns whether the schedulers know everything, and have recorded all results.
+    pub(super) fn is_settled(&self) -> bool {
+        let is_seen =
+            |lane: &Lane| self.callers.get(&lane.scheduler).is_none_or(|caller| caller.seen >= lane.version);
+        self.items() == 0 && self.lanes.values().all(is_seen)
+    }
+
+    pub(super) fn handle_mode(&mut self, mode: Mode) {
+        if mode == self.mode || self.mode == Mode::Leaving {
+            return;
+        }
+        self.mode = mode;
+        for lane in self.lanes.values_mut() {
+            lane.version = next(&mut self.version);
+            if mode >= Mode::Draining {
+                lane.has_demand = false;
+                lane.return_queue();
+            }
+            if mode >= Mode::Stopped {
+                stop(lane, &mut self.actions, |_| true);
+            }
+        }
+    }
+
+    /// Opens an exchange. `admit` returns the limit on a new batch's class, or why the worker refuses the
+    /// batch.
+    pub(super) fn handle_exchange(
+        &mut self,
+        now: Instant,
+        from: &Boot,
+        exchange: Exchange,
+        handle: R,
+        mut admit: impl FnMut(&Spec) -> Result<Option<usize>, String>,
+    ) {
+        let Exchange { sequence, generation, seen, accepts_results, orders } = exchange;
+        if generation.is_some_and(|generation| generation != self.generation) {
+            let reply =
+                Reply { generation: self.generation, version: 0, reports: Vec::new(), transfers: Vec::new() };
+            return self.actions.push_back(Action::Reply(handle, Some(reply)));
+        }
+        if self.callers.get(from).is_some_and(|caller| caller.sequence >= sequence) {
+            return self.actions.push_back(Action::Reply(handle, None));
+        }
+        let mut fenced = Vec::new();
+        for mut order in orders {
+            if self.admit(now, from, &mut order, &mut admit) {
+                self.apply(now, from, sequence, order);
+            } else {
+                fenced.push(Report::fenced(&order, sequence));
+            }
+        }
+        let earlier = self.callers.remove(from);
+        let replied_at = earlier.as_ref().and_then(|caller| caller.replied_at);
+        self.actions.extend(earlier.and_then(|caller| caller.open).map(|open| Action::Reply(open, None)));
+        let caller =
+            Caller { sequence, seen, accepts_results, heard_at: now, replied_at, open: Some(handle), fenced };
+        self.callers.insert(from.clone(), caller);
+    }
+
+    /// Returns whether an order's epoch is current, and creates the lane of a new batch.
+    fn admit(
+        &mut self,
+        now: Instant,
+        from: &Boot,
+        order: &mut Order,
+        admit: &mut impl FnMut(&Spec) -> Result<Option<usize>, String>,
+    ) -> bool {
+        if let Some(lane) = self.lanes.get(&order.batch).filter(|lane| lane.epoch != ENDED) {
+            return order.epoch >= lane.epoch;
+        }
+        let has_ended =
+            self.ended.iter().any(|(batch, epoch)| *batch == order.batch && *epoch >= order.epoch);
+        let Some(introduction) = order.introduction.take().filter(|_| !has_ended) else { return false };
+        self.lanes.entry(order.batch).or_insert_with(|| {
+            let admission = admit(&introduction.0);
+            Lane::new(now, introduction, from.clone(), admission, &self.ledger.total())
+        });
+        true
+    }
+
+    fn apply(&mut self, now: Instant, from: &Boot, sequence: u64, order: Order) {
+        let Some(lane) = self.lanes.get_mut(&order.batch) else { return };
+        let is_accepting = self.mode == Mode::Ready && lane.admission.is_ok() && !order.revokes;
+        (lane.scheduler, lane.epoch, lane.applied) = (from.clone(), order.epoch, sequence);
+        (lane.received, lane.has_demand, lane.asked_at) =
+            (order.received, order.has_demand && is_accepting, now);
+        lane.version = next(&mut self.version);
+        lane.drop_recorded(order.recorded);
+        if is_accepting {
+            order.grants.into_iter().for_each(|(ticket, items)| lane.enqueue(now, ticket, &items));
+        } else {
+            lane.return_queue();
+        }
+        if !order.stop.is_empty() {
+            let stopped: Ranges = order.stop.into_iter().collect();
+            lane.queue.retain(|queued| !stopped.contains(queued.index));
+            stop(lane, &mut self.actions, |index| stopped.contains(index));
+        }
+    }
+
+    /// Ends the batches whose epoch is no later than the given one. Returns the remaining ones with their
+    /// epochs.
+    pub(super) fn end_batches(&mut self, batches: &[(BatchId, u64)]) -> Vec<(BatchId, u64)> {
+        for (batch, epoch) in batches {
+            let Some(lane) = self.lanes.get_mut(batch).filter(|lane| lane.epoch <= *epoch) else { continue };
+            (lane.epoch, lane.has_demand) = (ENDED, false);
+            lane.return_queue();
+            lane.drop_recorded(u64::MAX);
+            stop(lane, &mut self.actions, |_| true);
+            self.ended.truncate(ENDED_MAX - 1);
+            self.ended.push_front((*batch, *epoch));
+        }
+        let is_in_use = |boot: &Boot| self.lanes.values().any(|lane| lane.scheduler == *boot);
+        self.callers.retain(|boot, caller| caller.open.is_some() || is_in_use(boot));
+        self.lanes
+            .iter()
+            .filter(|(_, lane)| lane.epoch != ENDED)
+            .map(|(batch, lane)| (*batch, lane.epoch))
+            .collect()
+    }
+
+    pub(super) fn handle_end(&mut self, now: Instant, batch: BatchId, run: u64, end: ItemEnd) {
+        let Some(lane) = self.lanes.get_mut(&batch) else { return };
+        if let Some(run) = lane.running.remove(&run).filter(|run| !run.is_stopped) {
+            lane.version = next(&mut self.version);
+            lane.finish(now, lane.version, run, bounded(end));
+        }
+    }
+
+    /// Makes the schedulers learn which batches wait for a transfer of chunks.
+    pub(super) fn handle_transfers(&mut self, is_waiting: impl Fn(BatchId) -> bool) {
+        for (_, lane) in self.lanes.iter_mut().filter(|(batch, _)| is_waiting(**batch)) {
+            lane.version = next(&mut self.version);
+        }
+    }
+
+    /// Starts what fits and answers the exchanges that are due. Call it after any input, and when resources
+    /// were released. Returns when to call it again at the latest.
+    pub(super) fn advance(&mut self, now: Instant, is_waiting: impl Fn(BatchId) -> bool) -> Option<Instant> {
+        if self.next_tick.take_if(|tick| *tick <= now).is_some() {
+            self.expire(now);
+        }
+        self.lanes.retain(|batch, lane| {
+            let is_gone = lane.epoch == ENDED && lane.running.is_empty();
+            self.actions.extend(is_gone.then(|| Action::Release(*batch, lane.spec.clone())));
+            !is_gone
+        });
+        self.fill(now);
+        if self.lanes.values().any(|lane| lane.has_demand || !lane.queue.is_empty()) {
+            self.next_tick.get_or_insert(now + TICK);
+        }
+        let open = self.callers.iter().filter(|(_, caller)| caller.open.is_some());
+        let deadlines: Vec<_> =
+            open.map(|(boot, caller)| (self.reply_due(now, boot, caller), boot.clone())).collect();
+        for (_, boot) in deadlines.iter().filter(|(due, _)| *due <= now) {
+            self.reply(now, boot, &is_waiting);
+        }
+        deadlines.into_iter().map(|(due, _)| due).filter(|due| *due > now).chain(self.next_tick).min()
+    }
+
+    pub(super) fn poll_action(&mut self) -> Option<Action<R>> {
+        self.actions.pop_front()
+    }
+
+    /// Returns items that other workers could start sooner, and stops reserving for schedulers that do not
+    /// respond.
+    fn expire(&mut self, now: Instant) {
+        for lane in self.lanes.values_mut() {
+            if lane.queue.front().is_some_and(|queued| now - queued.grant.received_at >= WAIT_MAX) {
+                lane.return_queue();
+                lane.version = next(&mut self.version);
+            }
+            let is_gone = self
+                .callers
+                .get(&lane.scheduler)
+                .is_none_or(|caller| now - caller.heard_at > EXCHANGE_TIMEOUT);
+            if lane.has_demand && (is_gone || (!lane.slots.is_empty() && now - lane.asked_at >= WAIT_MAX)) {
+                lane.has_demand = false;
+                lane.version = next(&mut self.version);
+            }
+        }
+    }
+
+    /// Gives free resources to the batches, and starts the items that have them.
+    fn fill(&mut self, now: Instant) {
+        for batch in self
+            .lanes
+            .iter()
+            .filter(|(_, lane)| !lane.slots.is_empty())
+            .map(|(id, _)| *id)
+            .collect::<Vec<_>>()
+        {
+            self.start_queued(now, batch);
+        }
+        let mut reserving = None;
+        while let Some((batch, reservation)) = self.next_slot(&mut reserving) {
+            let Some(lane) = self.lanes.get_mut(&batch) else { break };
+            lane.asked_at = if lane.slots.is_empty() { now } else { lane.asked_at };
+            lane.slots.push(reservation);
+            lane.version = next(&mut self.version);
+            lane.served = lane.version;
+            self.start_queued(now, batch);
+        }
+        for (batch, lane) in &mut self.lanes {
+            let is_reserving = reserving == Some(*batch);
+            if !std::mem::replace(&mut lane.is_reserving, is_reserving) && is_reserving {
+                lane.version = next(&mut self.version);
+            }
+        }
+    }
+
+    /// Returns whether a lane's next item is a suspect that must wait for another suspect.
+    fn is_held_up(&self, lane: &Lane) -> bool {
+        lane.queue.front().is_some_and(|queued| queued.grant.ticket.is_suspect)
+            && self
+                .lanes
+                .values()
+                .flat_map(|lane| lane.running.values())
+                .any(|run| run.grant.ticket.is_suspect)
+    }
+
+    fn start_queued(&mut self, now: Instant, batch: BatchId) {
+        loop {
+            let is_held_up = self.lanes.get(&batch).is_some_and(|lane| self.is_held_up(lane));
+            let Some(lane) = self.lanes.get_mut(&batch) else { return };
+            if is_held_up || (lane.queue.is_empty() && !lane.has_demand) {
+                lane.slots.clear();
+            }
+            if lane.slots.is_empty() {
+                return;
+            }
+            let Some(Queued { grant, index, item }) = lane.queue.pop_front() else { return };
+            let (reservation, run) = (lane.slots.pop().flatten(), next(&mut self.version));
+            let devices = reservation.as_ref().map(Reservation::environment).unwrap_or_default();
+            let (spec, needs, attempt) = (lane.spec.clone(), lane.needs.clone(), grant.ticket.attempt);
+            self.actions.push_back(Action::Start(Start {
+                batch,
+                run,
+                spec,
+                needs,
+                devices,
+                index,
+                attempt,
+                item,
+            }));
+            lane.running.insert(
+                run,
+                Running { grant, index, started_at: now, is_stopped: false, _reservation: reservation },
+            );
+            lane.version = run;
+        }
+    }
+
+    /// Returns the batches that could use a slot, each with its rank: by priority, then by how little of the
+    /// worker its user holds, then in turns.
+    fn line(&self) -> Vec<(impl Ord + use<R>, BatchId, &Lane)> {
+        let (mut users, mut classes) = (BTreeMap::<&str, (u64, u64)>::new(), BTreeMap::<&str, usize>::new());
+        let (mut occupied, mut result_bytes) = (0, 0);
+        for lane in self.lanes.values() {
+            let (share, served) = users.entry(&lane.owner).or_default();
+            (*share, *served) = (*share + lane.weight * lane.occupied() as u64, lane.served.max(*served));
+            *classes.entry(&lane.spec.class.name).or_default() += lane.occupied();
+            (occupied, result_bytes) = (occupied + lane.occupied(), result_bytes + lane.result_bytes);
+        }
+        let has_space = occupied < RUNNING_MAX && result_bytes < RESULT_BYTES_MAX;
+        let waiting = self.lanes.iter().filter(|(_, lane)| {
+            let class_max = lane.admission.as_ref().map_or(0, |max| max.unwrap_or(usize::MAX));
+            let is_limited = lane.spec.max_running.is_some_and(|max| lane.occupied() >= max as usize);
+            let has_work = !lane.queue.is_empty() || (lane.has_demand && !is_limited);
+            has_space && has_work && classes[&*lane.spec.class.name] < class_max && !self.is_held_up(lane)
+        });
+        let rank =
+            |lane: &Lane| (Reverse(lane.spec.priority), users[&*lane.owner], lane.occupied(), lane.served);
+        waiting.map(|(batch, lane)| (rank(lane), *batch, lane)).collect()
+    }
+
+    /// Reserves resources for the next batch in line. Sets `reserving` to a batch that holds back others.
+    fn next_slot(&self, reserving: &mut Option<BatchId>) -> Option<(BatchId, Option<Reservation>)> {
+        let mut line = self.line();
+        line.sort_unstable_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
+        let mut free = (line.len() > 1).then(|| self.ledger.free());
+        let mut first_blocked: Option<(BatchId, Resources)> = None;
+        for (_, batch, lane) in line {
+            if planted!("overbook")
+                && lane.occupied() < 2 * self.ledger.total().fits(&lane.needs).min(99) as usize
+            {
+                return Some((batch, self.ledger.reserve(&lane.needs)));
+            }
+            if free.as_ref().is_none_or(|free| free.fits(&lane.needs) > 0) {
+                if let Some(reservation) = self.ledger.reserve(&lane.needs) {
+                    return Some((batch, Some(reservation)));
+                }
+            } else if let Some((blocked, before)) = &first_blocked
+                && before.fits(&lane.needs) > 0
+            {
+                *reserving = Some(*blocked);
+            }
+            if first_blocked.is_none()
+                && let Some(before) = free.take_if(|free| self.will_fit(free, &lane.needs))
+            {
+                let left =
+                    |(name, amount): (&str, f64)| (amount - lane.needs.get(name).unwrap_or(0.0)).max(0.0);
+                free =
+                    Some(before.iter().fold(Resources::new(), |rest, entry| rest.with(entry.0, left(entry))));
+                first_blocked = Some((batch, before));
+            }
+        }
+        None
+    }
+
+    /// Returns whether `needs` fits once all items have ended. A task may hold its resources forever.
+    fn will_fit(&self, free: &Resources, needs: &Resources) -> bool {
+        needs.iter().all(|(name, need)| {
+            let busy = self.lanes.values().filter(|lane| lane.occupied() > 0);
+            let held: f64 =
+                busy.map(|lane| lane.needs.get(name).unwrap_or(0.0) * lane.occupied() as f64).sum();
+            free.get(name).unwrap_or(0.0) + held + 1e-4 >= need
+        })
+    }
+
+    fn changed<'a>(&'a self, boot: &'a Boot, seen: u64) -> impl Iterator<Item = (&'a BatchId, &'a Lane)> {
+        self.lanes
+            .iter()
+            .filter(move |(_, lane)| lane.version > seen && lane.epoch != ENDED && lane.scheduler == *boot)
+    }
+
+    fn reply_due(&self, now: Instant, boot: &Boot, caller: &Caller<R>) -> Instant {
+        let lingered = caller.replied_at.map_or(now, |at| at + LINGER);
+        let changes = self
+            .changed(boot, caller.seen)
+            .map(|(_, lane)| if lane.queue.is_empty() { now } else { lingered });
+        changes.chain(caller.fenced.first().map(|_| now)).min().unwrap_or(caller.heard_at + HOLD)
+    }
+
+    fn reply(&mut self, now: Instant, boot: &Boot, is_waiting: impl Fn(BatchId) -> bool) {
+        let Some(caller) = self.callers.get_mut(boot) else { return };
+        let Some(handle) = caller.open.take() else { return };
+        caller.replied_at = Some(now);
+        let (mut reports, mut version, accepts_results) =
+            (std::mem::take(&mut caller.fenced), caller.seen, caller.accepts_results);
+        let mut changed: Vec<_> = self.changed(boot, version).collect();
+        // In this order, the changes that do not fit stay above the reply's version.
+        changed.sort_by_key(|(_, lane)| lane.version);
+        let prefetch_max = QUEUED_MAX.saturating_sub(self.lanes.values().map(|lane| lane.queue.len()).sum());
+        let mut bytes = 0;
+        for (batch, lane) in changed {
+            let mut report = lane.report(now, *batch, accepts_results, prefetch_max);
+            report.is_leaving = self.mode == Mode::Leaving;
+            if self.mode != Mode::Ready {
+                report.refusal.get_or_insert_with(|| "the worker is draining or stopped".to_owned());
+            }
+            (bytes, version) = (bytes + size(&report), lane.version);
+            reports.push(report);
+            if bytes >= MESSAGE_BYTES {
+                break;
+            }
+        }
+        let busy = self.changed(boot, 0).filter(|(_, lane)| !lane.running.is_empty());
+        let transfers = busy.map(|(batch, _)| *batch).filter(|batch| is_waiting(*batch)).collect();
+        let reply = Reply { generation: self.generation, version, reports, transfers };
+        self.actions.push_back(Action::Reply(handle, Some(reply)));
+    }
+}
+
+fn next(version: &mut u64) -> u64 {
+    *version += 1;
+    *version
+}
+
+fn stop<R>(lane: &mut Lane, actions: &mut VecDeque<Action<R>>, is_stopped: impl Fn(u64) -> bool) {
+    for (number, run) in lane.running.iter_mut().filter(|(_, run)| !run.is_stopped && is_stopped(run.index)) {
+        run.is_stopped = true;
+        actions.push_back(Action::Kill(*number));
+    }
+}

@@ -1,0 +1,224 @@
+//! The I/O loop of a worker's runner: it receives calls, and runs attempts through the classes' launchers.
+
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use phalanx_base::{Boot, NodeId, NodeStatus, Spawn};
+use phalanx_jobs::internal::Ledger;
+use phalanx_jobs::items::{BatchId, Cause, ItemEnd, ItemRun, Launcher};
+use phalanx_jobs::wire::ClassId;
+use phalanx_jobs::{JobHandler, JobHandlers, Nothing, RequestContext, WorkerView};
+use phalanx_node::internal::{Alarm, Node, NodeContext, Service, StopPhase};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout};
+
+use super::protocol::{Call, RunnerClass, encode, failure, shortened};
+use super::runner::{Action, Mode, Runner, Start};
+use crate::files::Courier;
+use crate::model::Spec;
+
+/// The capacity of the runner's inbox, and the number of inputs that it takes at once.
+const INBOX_MAX: usize = 256;
+
+/// How long a shutdown waits for the schedulers to take back the worker's items.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+enum Input {
+    Attach(watch::Receiver<WorkerView>),
+    Call(Boot, Call, oneshot::Sender<Bytes>),
+    End(BatchId, u64, ItemEnd),
+    /// The sender is dropped once the worker may leave.
+    Leave(oneshot::Sender<()>),
+}
+
+/// Starts the runner of a worker or of a control node.
+pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier) {
+    let (sender, inbox) = mpsc::channel(INBOX_MAX);
+    let launchers = Launchers {
+        worker: cx.boot.node.clone(),
+        jobs: cx.jobs.clone(),
+        spawn: cx.spawn.clone(),
+        ledger: cx.ledger.clone(),
+        cached: BTreeMap::new(),
+    };
+    let core = Runner::new(cx.boot.generation, cx.ledger.clone());
+    let driver = Driver {
+        core,
+        launchers,
+        courier,
+        sender: sender.clone(),
+        attempts: BTreeMap::new(),
+        leaving: Vec::new(),
+    };
+    cx.spawn.spawn(Box::pin(driver.run(inbox)));
+    cx.class::<RunnerClass>(Handle(sender.clone()));
+    cx.add(Handle(sender));
+}
+
+struct Handle(mpsc::Sender<Input>);
+
+impl JobHandler<RunnerClass> for Handle {
+    async fn request(&self, cx: RequestContext, body: Bytes) -> Result<Bytes, Nothing> {
+        let (reply, response) = oneshot::channel();
+        if let Ok(call) = postcard::from_bytes(&body)
+            && self.0.send(Input::Call(cx.caller().clone(), call, reply)).await.is_ok()
+            && let Ok(response) = response.await
+        {
+            return Ok(response);
+        }
+        cx.refuse().await
+    }
+}
+
+impl Service for Handle {
+    fn attach(&self, node: &Node) {
+        // The inbox is empty, because the node has no link yet.
+        let _ = self.0.try_send(Input::Attach(node.worker.view()));
+    }
+
+    fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (sender, has_left) = oneshot::channel();
+            if phase == StopPhase::HandOver && self.0.send(Input::Leave(sender)).await.is_ok() {
+                // After a timeout, the schedulers treat the worker as lost.
+                let _ = timeout(LEAVE_TIMEOUT, has_left).await;
+            }
+        })
+    }
+}
+
+struct Launchers {
+    worker: NodeId,
+    jobs: JobHandlers,
+    spawn: Arc<dyn Spawn>,
+    ledger: Ledger,
+    cached: BTreeMap<ClassId, Arc<dyn Launcher>>,
+}
+
+impl Launchers {
+    fn get(&mut self, class: &ClassId) -> Option<Arc<dyn Launcher>> {
+        if !self.cached.contains_key(class) {
+            self.cached.insert(class.clone(), self.jobs.launcher(class, &self.worker, &self.spawn)?);
+        }
+        self.cached.get(class).cloned()
+    }
+
+    /// Returns the limit on the running items of a batch's class, or why this worker could never run the
+    /// batch.
+    fn admit(&mut self, spec: &Spec) -> Result<Option<usize>, String> {
+        let launcher =
+            self.get(&spec.class).ok_or_else(|| format!("the class {} runs no batches", spec.class.name))?;
+        let total = self.ledger.total();
+        if total.fits(&spec.needs) == 0 {
+            return Err(shortened(format!("an item needs {}, but the worker has {total}", spec.needs)));
+        }
+        launcher.check(&spec.template).map(|()| launcher.items_max()).map_err(shortened)
+    }
+}
+
+struct Driver {
+    core: Runner<oneshot::Sender<Bytes>>,
+    launchers: Launchers,
+    courier: Courier,
+    sender: mpsc::Sender<Input>,
+    attempts: BTreeMap<u64, AbortHandle>,
+    leaving: Vec<oneshot::Sender<()>>,
+}
+
+impl Driver {
+    async fn run(mut self, mut inbox: mpsc::Receiver<Input>) {
+        let Some(Input::Attach(mut view)) = inbox.recv().await else { return };
+        let (mut alarm, mut inputs, ledger) = (Alarm::default(), Vec::new(), self.launchers.ledger.clone());
+        let mut items = 0;
+        loop {
+            match view.borrow_and_update().status {
+                NodeStatus::Ready => self.core.handle_mode(Mode::Ready),
+                NodeStatus::Launching | NodeStatus::Standby => self.core.handle_mode(Mode::Draining),
+                NodeStatus::Stopping | NodeStatus::Stopped => self.core.handle_mode(Mode::Stopped),
+                // Items outlive the link to the worker's owner.
+                NodeStatus::Connecting | NodeStatus::NotConnected => {}
+            }
+            let now = Instant::now();
+            inputs.drain(..).for_each(|input| self.handle(now, input));
+            let deadline = self.core.advance(now, |batch| self.courier.is_waiting(batch));
+            if std::mem::replace(&mut items, self.core.items()) != items {
+                ledger.set_items(items);
+            }
+            while let Some(action) = self.core.poll_action() {
+                self.perform(action);
+            }
+            if !self.leaving.is_empty() && self.core.is_settled() {
+                self.leaving.clear();
+            }
+            // A worker without batches is not woken by its tasks.
+            let is_busy = !self.core.is_empty();
+            tokio::select! {
+                biased;
+                () = self.courier.requested() => {
+                    self.core.handle_transfers(|batch| self.courier.is_waiting(batch));
+                }
+                _ = inbox.recv_many(&mut inputs, INBOX_MAX) => {}
+                Ok(()) = view.changed(), if is_busy => {}
+                () = ledger.released(), if is_busy => {}
+                () = alarm.wait(deadline) => {}
+            }
+        }
+    }
+
+    fn handle(&mut self, now: Instant, input: Input) {
+        match input {
+            Input::Attach(_) => {}
+            Input::Call(from, Call::Exchange(exchange), reply) => {
+                self.core.handle_exchange(now, &from, exchange, reply, |spec| self.launchers.admit(spec));
+            }
+            Input::Call(_, Call::Check(spec), reply) => {
+                _ = reply.send(encode(&self.launchers.admit(&spec).err()))
+            }
+            Input::Call(_, Call::End(batches), reply) => {
+                _ = reply.send(encode(&self.core.end_batches(&batches)))
+            }
+            Input::End(batch, run, end) => {
+                self.attempts.remove(&run);
+                self.core.handle_end(now, batch, run, end);
+            }
+            Input::Leave(sender) => {
+                self.core.handle_mode(Mode::Leaving);
+                self.leaving.push(sender);
+            }
+        }
+    }
+
+    fn perform(&mut self, action: Action<oneshot::Sender<Bytes>>) {
+        match action {
+            Action::Start(start) => self.start(start),
+            Action::Kill(run) => self.attempts.get(&run).into_iter().for_each(AbortHandle::abort),
+            // A caller that has given up asks again.
+            Action::Reply(sender, reply) => _ = sender.send(encode(&reply)),
+            Action::Release(batch, spec) => {
+                self.launchers.get(&spec.class).iter().for_each(|one| one.release(batch))
+            }
+        }
+    }
+
+    fn start(&mut self, start: Start) {
+        let Start { batch, run, spec, needs, devices, index, attempt, item } = start;
+        let (launcher, store, sender) =
+            (self.launchers.get(&spec.class), self.courier.store(batch), self.sender.clone());
+        let (template, timeout) = (spec.template.clone(), spec.timeout);
+        let input = ItemRun { batch, template, index, item, attempt, timeout, needs, devices, store };
+        let (work, abort) =
+            abortable(AssertUnwindSafe(async move { Some(launcher?.run(input).await) }).catch_unwind());
+        self.attempts.insert(run, abort);
+        self.launchers.spawn.spawn_user(Box::pin(async move {
+            // The core ignores the outcome of an attempt that it has killed.
+            let end = work.await.ok().and_then(Result::ok).flatten();
+            let end = end.unwrap_or_else(|| failure(Cause::Aborted, "the class's launcher panicked"));
+            let _ = sender.send(Input::End(batch, run, end)).await;
+        }));
+    }
+}

@@ -1,0 +1,98 @@
+//! Explains what a batch is doing, and why its items wait.
+
+use std::collections::BTreeMap;
+
+use phalanx_base::NodeId;
+use tokio::time::Instant;
+
+use super::Batch;
+use crate::catalog::Phase;
+use crate::model::Activity;
+
+/// The limit on the workers that one reason names, and on the reasons that workers give.
+const NAMES_MAX: usize = 5;
+
+impl Batch {
+    pub(in crate::engine::scheduler) fn activity(
+        &self,
+        now: Instant,
+        scheduler: NodeId,
+        may_replace: bool,
+    ) -> Activity {
+        let busy = self.posts.iter().filter(|(_, post)| !post.running.is_empty());
+        let unplaced =
+            self.pool.fresh.within(self.floor()..u64::MAX).map(|range| range.end - range.start).sum::<u64>()
+                + self.due_retries(now).count() as u64;
+        let unplaced = unplaced.min(self.allowance());
+        let mut waiting = self.batch_reasons(now, unplaced);
+        waiting.extend(self.worker_reasons(may_replace));
+        Activity {
+            scheduler,
+            running: busy.map(|(worker, post)| (worker.clone(), post.running.len() as u32)).collect(),
+            waiting,
+            items_per_second: self.journal.items_per_second(now),
+            unplaced,
+        }
+    }
+
+    fn batch_reasons(&self, now: Instant, unplaced: u64) -> Vec<String> {
+        let (spec, mut reasons) = (&self.header.spec, Vec::new());
+        reasons.extend(self.commit_error.iter().map(|error| format!("Results cannot be recorded: {error}.")));
+        reasons.extend(self.load_error.iter().map(|error| format!("Items cannot be read: {error}.")));
+        if self.header.phase == Phase::Paused {
+            reasons.push("The batch is paused.".to_owned());
+        } else if let Some(max) =
+            spec.max_running.filter(|max| self.held >= u64::from(*max) && self.pool.len() > 0)
+        {
+            reasons.push(format!("The batch has reached its limit of {max} running items (max-running)."));
+        }
+        let backing_off = self.pool.retries.iter().filter(|(due, _)| *due > now).count();
+        if backing_off > 0 {
+            reasons.push(format!("Failed items wait for the end of their retry backoff: {backing_off}."));
+        }
+        if unplaced > 0 && self.posts.values().any(|post| post.is_usable()) {
+            reasons.push(format!("The workers' resources are in use; each item needs {}.", spec.needs));
+        } else if unplaced > 0 && !self.posts.values().any(|post| post.is_eligible && !post.is_silent) {
+            let selector = if spec.selector.is_empty() {
+                String::new()
+            } else {
+                format!(" and matches {}", spec.selector)
+            };
+            reasons.push(format!("No connected worker has the class {}{selector}.", spec.class.name));
+        }
+        reasons
+    }
+
+    fn worker_reasons(&self, may_replace: bool) -> Vec<String> {
+        let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for (worker, post) in &self.posts {
+            let reason = if post.is_silent && (!post.held.is_empty() || self.awaited.contains(worker)) {
+                match may_replace {
+                    true => format!(
+                        "Items of unreachable workers run again after {:?}",
+                        self.header.spec.lost_after
+                    ),
+                    false => {
+                        "Items of unreachable workers wait, because many nodes are unreachable".to_owned()
+                    }
+                }
+            } else if self.pool.len() == 0 || post.is_silent {
+                continue;
+            } else if let Some(refusal) = &post.refusal {
+                format!("Workers refuse the items: {refusal}")
+            } else if post.backoff_until.is_some() {
+                format!("Workers get few items after repeated errors: {}", post.fault)
+            } else {
+                continue;
+            };
+            groups.entry(reason).or_default().push(worker.as_str());
+        }
+        let sentence = |(reason, workers): (String, Vec<&str>)| match workers.split_at_checked(NAMES_MAX) {
+            Some((named, rest @ [_, ..])) => {
+                format!("{reason} ({} and {} more).", named.join(", "), rest.len())
+            }
+            _ => format!("{reason} ({}).", workers.join(", ")),
+        };
+        groups.into_iter().take(NAMES_MAX).map(sentence).collect()
+    }
+}

@@ -1,0 +1,595 @@
+//! The scheduling of one batch: grants, reports, retries and lost workers.
+//!
+//! An item is in exactly one of three places: done, in the pool, or held by one worker. A worker that was cut
+//! off may also run items that it no longer holds. Its results count if they are first.
+
+mod activity;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_base::{Boot, Generation, NodeId, planted};
+use phalanx_jobs::items::{BatchId, Cause};
+use tokio::time::Instant;
+
+use super::journal::{Checkpoint, Journal};
+use super::pool::{Pages, Pool, backoff};
+use crate::catalog::{Commit, Header, Phase, Progress};
+use crate::engine::protocol::{
+    Finished, Order, PAYLOAD_BYTES, QUEUED_MAX, RUNNING_MAX, Report, Ticket, bounded, failure, shortened,
+    size, worker_fault,
+};
+use crate::engine::ranges::{Ranges, clip, single};
+use crate::model::{ItemResult, Items};
+
+/// The number of lost workers at which an item fails.
+const LOSSES_MAX: u32 = 3;
+
+/// The number of items with failed attempts at which no fresh item is granted.
+const RETRIES_MAX: usize = 10_000;
+
+/// The limit on the grants of one order, and on the retries that are considered for one grant.
+const GRANTS_MAX: usize = 256;
+
+/// How long a retry waits for a worker other than that of the last attempt.
+const OTHER_WORKER_WAIT: Duration = Duration::from_secs(5);
+
+/// The number of consecutive faults at which a worker counts as faulty.
+const FAULTS_MAX: u32 = 3;
+
+/// The longest interval between two trial items of a faulty worker.
+const FAULT_BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+/// The wait for a silent worker of an earlier round, which may have ended long ago.
+const EARLIER_ROUND_WAIT: Duration = Duration::from_secs(3);
+
+/// A point in time on both clocks.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::engine) struct Now {
+    pub(in crate::engine) at: Instant,
+    pub(in crate::engine) unix_ms: u64,
+}
+
+/// The scheduler's view of one worker's part in the batch.
+#[derive(Default)]
+struct Post {
+    /// Whether the worker matches the selector.
+    is_eligible: bool,
+    /// Whether a recorded checkpoint lists the worker.
+    is_enlisted: bool,
+    is_silent: bool,
+    has_left: bool,
+    /// The run of the worker that has reported, if any.
+    generation: Option<Generation>,
+    refusal: Option<String>,
+    held: Ranges,
+    /// The items that were queued or running at the last report.
+    active: Ranges,
+    running: Ranges,
+    has_unsent: bool,
+    wanted: u64,
+    has_demand: bool,
+    received: u64,
+    recorded: u64,
+    /// The grants for the next order, and their size.
+    grants: Vec<(Ticket, Items)>,
+    grant_bytes: usize,
+    /// The grants that no report covers yet, each with the sequence number of its exchange.
+    unconfirmed: VecDeque<(u64, Range<u64>)>,
+    /// The first exchange that carried the current order, or `None` if it has not been sent.
+    sent_in: Option<u64>,
+    /// The number of consecutive attempts that could not start or store their files, and the last error.
+    faults: u32,
+    fault: String,
+    backoff_until: Option<Instant>,
+}
+
+impl Post {
+    fn is_usable(&self) -> bool {
+        self.is_eligible && !self.is_silent && !self.has_left && self.refusal.is_none()
+    }
+
+    fn in_flight(&self) -> impl Iterator<Item = Range<u64>> {
+        let unsent = self.grants.iter().map(|(ticket, _)| ticket.indexes.clone());
+        self.unconfirmed.iter().map(|(_, indexes)| indexes.clone()).chain(unsent)
+    }
+}
+
+pub(super) struct Batch {
+    id: BatchId,
+    pub(super) epoch: u64,
+    pub(super) header: Arc<Header>,
+    pub(super) journal: Journal,
+    /// The workers whose orders have changed.
+    pub(super) touched: Vec<NodeId>,
+    /// The item whose page is needed.
+    pub(super) missing: Option<u64>,
+    pub(super) is_loading: bool,
+    /// Why the last commit failed, until one succeeds.
+    pub(super) commit_error: Option<String>,
+    pub(super) load_error: Option<String>,
+    pub(super) pages: Pages,
+    pool: Pool,
+    posts: BTreeMap<NodeId, Post>,
+    /// The number of items that workers hold.
+    held: u64,
+    /// The workers that may hold grants of earlier schedulers, and have not reported.
+    awaited: BTreeSet<NodeId>,
+    /// The index below which such grants lie.
+    fence: u64,
+    is_reopened: bool,
+    /// The items that a lost worker may have started without reporting it. The next loss counts for them.
+    unsure: Ranges,
+    /// The workers that wait for a grant, that reserve resources for one, and that expect none.
+    wanting: BTreeSet<NodeId>,
+    reserving: BTreeSet<NodeId>,
+    idle: BTreeSet<NodeId>,
+    /// The workers that run items which they do not hold.
+    rivals: BTreeSet<NodeId>,
+}
+
+impl Batch {
+    pub(super) fn new(
+        now: Instant,
+        id: BatchId,
+        epoch: u64,
+        header: Arc<Header>,
+        state: (Checkpoint, Progress),
+    ) -> Self {
+        let (checkpoint, progress) = state;
+        let (workers, is_reopened) = (checkpoint.workers.clone(), progress.round < header.round);
+        let journal = Journal::new(now, checkpoint, progress, header.round, header.items);
+        let (mut pool, fence) = (Pool::default(), journal.granted);
+        let first = if planted!("grant-lost-at-takeover") { fence } else { 0 };
+        pool.put(now, &std::iter::once(first..header.items).collect(), &journal.live);
+        let post = |is_eligible| Post { is_eligible, is_enlisted: true, ..Post::default() };
+        Self {
+            id,
+            epoch,
+            header,
+            journal,
+            touched: workers.keys().cloned().collect(),
+            missing: None,
+            is_loading: false,
+            commit_error: None,
+            load_error: None,
+            pages: Pages::default(),
+            pool,
+            awaited: workers.keys().cloned().collect(),
+            posts: workers.into_iter().map(|(worker, is_eligible)| (worker, post(is_eligible))).collect(),
+            held: 0,
+            fence,
+            is_reopened,
+            unsure: Ranges::default(),
+            wanting: BTreeSet::new(),
+            reserving: BTreeSet::new(),
+            idle: BTreeSet::new(),
+            rivals: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn workers(&self) -> impl Iterator<Item = &NodeId> {
+        self.posts.keys()
+    }
+
+    /// Applies a newer header of the same round.
+    pub(super) fn set_header(&mut self, now: Instant, header: Arc<Header>) {
+        if header.items < self.header.items {
+            return;
+        }
+        self.pool.put(now, &std::iter::once(self.header.items..header.items).collect(), &self.journal.live);
+        if std::mem::replace(&mut self.header, header).phase != self.header.phase {
+            self.touch_where(|_| true);
+        }
+    }
+
+    /// Notes whether a connected worker matches the batch's class and selector.
+    pub(super) fn set_eligible(&mut self, worker: &NodeId, is_eligible: bool) {
+        if self.posts.get(worker).is_some_and(|post| post.is_eligible) != is_eligible {
+            let new = || Post { has_demand: true, ..Post::default() };
+            self.posts.entry(worker.clone()).or_insert_with(new).is_eligible = is_eligible;
+            self.journal.needs_checkpoint = true;
+            self.touch(worker);
+        }
+    }
+
+    pub(super) fn set_silent(&mut self, worker: &NodeId, is_silent: bool) {
+        if let Some(post) = self.posts.get_mut(worker) {
+            post.is_silent = is_silent;
+            self.touch(worker);
+        }
+    }
+
+    fn touch(&mut self, worker: &NodeId) {
+        if let Some(post) = self.posts.get_mut(worker) {
+            post.sent_in = None;
+            self.touched.push(worker.clone());
+        }
+    }
+
+    fn touch_where(&mut self, is_affected: impl Fn(&Post) -> bool) {
+        for (worker, post) in self.posts.iter_mut().filter(|(_, post)| is_affected(post)) {
+            post.sent_in = None;
+            self.touched.push(worker.clone());
+        }
+    }
+
+    /// Asks for the results that workers have held back.
+    pub(super) fn request_unsent(&mut self) {
+        self.touch_where(|post| post.has_unsent);
+    }
+
+    /// Returns whether a worker has shown a valid ticket for an item that it still runs.
+    pub(super) fn runs_on(&self, worker: &NodeId) -> bool {
+        self.posts.get(worker).is_some_and(|post| !post.running.is_empty())
+    }
+
+    pub(super) fn order(&mut self, worker: &NodeId, sequence: u64) -> Option<Order> {
+        let is_active = self.is_active();
+        let post = self.posts.get_mut(worker)?;
+        post.sent_in.get_or_insert(sequence);
+        post.grant_bytes = 0;
+        post.unconfirmed.extend(post.grants.iter().map(|(ticket, _)| (sequence, ticket.indexes.clone())));
+        Some(Order {
+            batch: self.id,
+            epoch: self.epoch,
+            introduction: post
+                .generation
+                .is_none()
+                .then(|| (self.header.spec.clone(), self.header.owner.clone())),
+            has_demand: post.has_demand && is_active,
+            revokes: !is_active || !post.is_eligible,
+            received: post.received,
+            recorded: post.recorded,
+            stop: post.active.intersection(&self.journal.live.done).iter().take(QUEUED_MAX).collect(),
+            grants: std::mem::take(&mut post.grants),
+        })
+    }
+
+    /// Processes a report. Returns whether it confirms the worker's current order.
+    pub(super) fn handle_report(
+        &mut self,
+        now: Now,
+        boot: &Boot,
+        mut report: Report,
+        accepts_results: bool,
+    ) -> bool {
+        let worker = &boot.node;
+        let Some(mut post) = self.posts.remove(worker) else { return true };
+        let is_confirmed = post.sent_in.is_some_and(|sequence| sequence <= report.applied);
+        post.refusal = report.refusal.take().map(shortened);
+        if report.is_fenced {
+            self.posts.insert(worker.clone(), post);
+            return is_confirmed;
+        }
+        post.generation = Some(boot.generation);
+        post.unconfirmed.retain(|(sequence, _)| *sequence > report.applied);
+        post.has_demand = if is_confirmed { report.has_demand } else { post.has_demand };
+        let in_flight: u64 = post.in_flight().map(|indexes| indexes.end - indexes.start).sum();
+        post.wanted =
+            u64::from(report.wanted).min((QUEUED_MAX + RUNNING_MAX) as u64).saturating_sub(in_flight);
+        if post.has_left != report.is_leaving {
+            (post.has_left, post.is_enlisted, self.journal.needs_checkpoint) =
+                (report.is_leaving, false, true);
+        }
+        include(&mut self.reserving, worker, report.is_reserving);
+        self.awaited.remove(worker);
+        let (received, had_rivals) = (post.received, !self.rivals.is_empty());
+        let has_foreign_results = self.reconcile(now, worker, &mut post, report);
+        if post.received != received {
+            self.journal.push_receipt((worker.clone(), boot.generation, post.received));
+            if planted!("result-dropped-early") {
+                post.recorded = post.received;
+            }
+        }
+        let must_stop = !post.active.intersection(&self.journal.live.done).is_empty();
+        let is_changed = post.received != received
+            || (is_confirmed && (must_stop || (post.has_unsent && accepts_results)));
+        include(&mut self.rivals, worker, !post.active.difference(&post.held).is_empty());
+        if post.received != received && (had_rivals || has_foreign_results) {
+            let done = &self.journal.live.done;
+            let beaten = self.posts.iter().filter(|(_, other)| !other.active.intersection(done).is_empty());
+            for other in beaten.map(|(other, _)| other.clone()).collect::<Vec<_>>() {
+                self.touch(&other);
+            }
+        }
+        self.posts.insert(worker.clone(), post);
+        if is_changed {
+            self.touch(worker);
+        }
+        self.serve(now.at, worker);
+        is_confirmed && self.posts.get(worker).is_some_and(|post| post.sent_in.is_some())
+    }
+
+    /// Makes the post hold what the report lists, and accepts its results. Returns whether any of them is for
+    /// an item that the worker did not hold.
+    fn reconcile(&mut self, now: Now, worker: &NodeId, post: &mut Post, report: Report) -> bool {
+        let (mut kept, mut tickets, mut has_foreign_results) = (Ranges::default(), Vec::new(), false);
+        (post.active, post.running) = Default::default();
+        for holding in report.holdings {
+            let ticket =
+                Some(holding.ticket).filter(|ticket| ticket.is_valid(&self.header.key, self.id, worker));
+            let bounds = ticket.as_ref().map_or(0..0, |ticket| ticket.indexes.clone());
+            post.running.extend(holding.running.iter().map(|range| clip(range, &bounds)));
+            post.active
+                .extend(holding.queued.iter().chain(&holding.running).map(|range| clip(range, &bounds)));
+            kept.extend(holding.unsent.iter().map(|range| clip(range, &bounds)));
+            tickets.push(ticket);
+        }
+        post.has_unsent = !kept.is_empty();
+        kept.extend(post.active.iter());
+        self.held -= post.held.len();
+        kept.iter().for_each(|range| self.pool.take(range, &mut post.held));
+        for finished in report.results {
+            if finished.serial <= post.received {
+                continue;
+            }
+            post.received = finished.serial;
+            let ticket = tickets.get(finished.holding).and_then(Option::as_ref);
+            if let Some(ticket) = ticket.filter(|ticket| ticket.indexes.contains(&finished.index)) {
+                if !post.held.contains(finished.index) {
+                    self.pool.take(single(finished.index), &mut post.held);
+                    has_foreign_results = true;
+                }
+                self.accept(now, worker, post, ticket, finished);
+            }
+        }
+        kept.extend(post.in_flight());
+        self.pool.put(now.at, &post.held.difference(&kept), &self.journal.live);
+        post.held = post.held.intersection(&kept);
+        self.held += post.held.len();
+        has_foreign_results
+    }
+
+    fn accept(&mut self, now: Now, worker: &NodeId, post: &mut Post, ticket: &Ticket, finished: Finished) {
+        let (index, end, live) = (finished.index, bounded(finished.end), &self.journal.live);
+        let (attempts, losses) =
+            live.retries.get(&index).map_or((0, 0), |retry| (retry.attempts, retry.losses));
+        let is_counted = ticket.round != live.round || ticket.attempt <= attempts;
+        if live.done.contains(index) || (end.failure.is_some() && is_counted) {
+            return;
+        }
+        let fault = worker_fault(&end);
+        let can_move = fault.is_some() && self.has_healthy_worker_besides(worker);
+        post.faults = if fault.is_some() { post.faults.saturating_add(1) } else { 0 };
+        post.backoff_until = None;
+        // If no worker can start the program, the batch fails quickly. A full disk may be cleaned up.
+        if post.faults >= FAULTS_MAX && (can_move || fault == Some(Cause::Storage)) {
+            post.backoff_until = Some(now.at + backoff(post.faults + 1 - FAULTS_MAX).min(FAULT_BACKOFF_MAX));
+            post.fault = end.failure.as_ref().map(|failure| failure.message.clone()).unwrap_or_default();
+        }
+        let retries = self.header.spec.retries.saturating_add(can_move.into());
+        self.journal.push(ItemResult {
+            index,
+            attempt: ticket.attempt,
+            round: live.round,
+            is_final: end.failure.is_none() || ticket.attempt.saturating_sub(losses) > retries,
+            worker: worker.clone(),
+            started_ms: now.unix_ms.saturating_sub(finished.age_ms),
+            duration_us: finished.duration_us,
+            end,
+        });
+    }
+
+    /// Returns how long a worker may be silent before it is lost, or `None` if it has no part in the batch.
+    pub(super) fn lost_after(&self, worker: &NodeId) -> Option<Duration> {
+        let is_outdated = self.is_reopened && self.awaited.contains(worker);
+        let limit = if is_outdated { EARLIER_ROUND_WAIT } else { Duration::MAX };
+        let post = self.posts.get(worker).filter(|post| !post.has_left || !post.held.is_empty());
+        post.map(|_| self.header.spec.lost_after.min(limit))
+    }
+
+    /// Takes back the items of a worker that is lost or has restarted.
+    pub(super) fn lose(&mut self, now: Now, worker: &NodeId, has_restarted: bool) {
+        let Some(post) = self.posts.remove(worker) else { return };
+        let open = post.held.difference(&self.journal.live.done);
+        let mut started = open.intersection(&self.unsure);
+        started.extend(open.intersection(&post.running).iter());
+        self.unsure.extend(open.iter());
+        for index in started.iter().flatten() {
+            let live = &self.journal.live;
+            let (attempts, losses) =
+                live.retries.get(&index).map_or((0, 0), |retry| (retry.attempts, retry.losses));
+            let is_final = losses + 1 >= LOSSES_MAX;
+            let message = match is_final {
+                true => format!(
+                    "{LOSSES_MAX} workers were lost while they ran the item; check whether it crashes them"
+                ),
+                false => format!("worker {worker} was lost while it ran the item"),
+            };
+            self.journal.push(ItemResult {
+                index,
+                attempt: attempts + 1,
+                round: live.round,
+                is_final,
+                worker: worker.clone(),
+                started_ms: now.unix_ms,
+                duration_us: 0,
+                end: failure(Cause::WorkerLost, message),
+            });
+        }
+        self.held -= post.held.len();
+        self.pool.put(now.at, &open, &self.journal.live);
+        for set in
+            [&mut self.awaited, &mut self.wanting, &mut self.reserving, &mut self.idle, &mut self.rivals]
+        {
+            set.remove(worker);
+        }
+        self.journal.needs_checkpoint = true;
+        if has_restarted {
+            self.set_eligible(worker, post.is_eligible);
+        }
+    }
+
+    fn has_healthy_worker_besides(&self, worker: &NodeId) -> bool {
+        self.posts.iter().any(|(other, post)| other != worker && post.is_usable() && post.faults < FAULTS_MAX)
+    }
+
+    fn is_active(&self) -> bool {
+        let is_aborted =
+            self.header.spec.max_failures.is_some_and(|max| self.journal.live.failed.len() >= max.max(1));
+        self.header.phase == Phase::Active && !is_aborted
+    }
+
+    /// Returns the number of items that may be granted now.
+    fn allowance(&self) -> u64 {
+        match self.header.spec.max_running {
+            _ if !self.is_active()
+                || self.commit_error.is_some()
+                || self.journal.bytes > super::BACKLOG_BYTES =>
+            {
+                0
+            }
+            Some(_) if !self.awaited.is_empty() => 0,
+            Some(max) => u64::from(max).saturating_sub(self.held),
+            None => u64::MAX,
+        }
+    }
+
+    /// Returns the lowest index that no earlier scheduler can have granted to a worker that has not reported.
+    fn floor(&self) -> u64 {
+        if self.awaited.is_empty() { 0 } else { self.fence }
+    }
+
+    fn due_retries(&self, now: Instant) -> impl Iterator<Item = (Instant, u64)> {
+        let due = self.pool.retries.iter().copied().take_while(move |(due, _)| *due <= now);
+        due.take(GRANTS_MAX).filter(|(_, index)| *index >= self.floor())
+    }
+
+    fn next_fresh(&self) -> Option<Range<u64>> {
+        self.pool
+            .fresh
+            .within(self.floor()..u64::MAX)
+            .next()
+            .filter(|_| self.journal.live.retries.len() < RETRIES_MAX)
+    }
+
+    fn is_suspect(&self, index: u64) -> bool {
+        self.journal.live.retries.get(&index).is_some_and(|retry| retry.losses + 1 >= LOSSES_MAX)
+    }
+
+    /// Returns the next items for a worker.
+    fn offer(&self, now: Instant, worker: &NodeId, post: &Post) -> Option<Range<u64>> {
+        if self.allowance() == 0 || !post.is_usable() || post.backoff_until.is_some_and(|until| now < until) {
+            return None;
+        }
+        let retries = &self.journal.live.retries;
+        let has_suspect =
+            || post.held.iter().flat_map(|held| retries.range(held)).any(|(at, _)| self.is_suspect(*at));
+        let retry = self.due_retries(now).find(|(due, index)| {
+            let has_failed_here =
+                retries.get(index).is_some_and(|retry| retry.worker == *worker && retry.losses == 0);
+            let is_avoided = post.faults >= FAULTS_MAX || (has_failed_here && now < *due + OTHER_WORKER_WAIT);
+            let is_better_elsewhere = is_avoided && self.has_healthy_worker_besides(worker);
+            !(is_better_elsewhere || (self.is_suspect(*index) && has_suspect()))
+        });
+        retry.map(|(_, index)| single(index)).or_else(|| self.next_fresh())
+    }
+
+    /// Grants a worker what it wants, and tells it whether more is to come.
+    fn serve(&mut self, now: Instant, worker: &NodeId) {
+        let mut is_changed = false;
+        while self.grant(now, worker).is_some() {
+            is_changed = true;
+        }
+        let Some(has_demand) = self.posts.get(worker).map(|post| self.offer(now, worker, post).is_some())
+        else {
+            return;
+        };
+        let Some(post) = self.posts.get_mut(worker) else { return };
+        is_changed |= std::mem::replace(&mut post.has_demand, has_demand) != has_demand;
+        post.wanted = if has_demand { post.wanted } else { 0 };
+        include(&mut self.wanting, worker, post.wanted > 0);
+        include(&mut self.idle, worker, !has_demand && post.is_usable());
+        if is_changed {
+            self.touch(worker);
+        }
+    }
+
+    fn grant(&mut self, now: Instant, worker: &NodeId) -> Option<()> {
+        let post = self.posts.get(worker).filter(|post| post.is_enlisted && post.wanted > 0)?;
+        let space = PAYLOAD_BYTES.checked_sub(post.grant_bytes).filter(|_| post.grants.len() < GRANTS_MAX)?;
+        let Range { start, end } = self.offer(now, worker, post)?;
+        let wanted = match post.backoff_until {
+            Some(_) => u64::from(post.held.is_empty()),
+            None => post.wanted,
+        };
+        let end = end.min(start.saturating_add(wanted.min(self.allowance()))).min(self.journal.limit);
+        if end <= start {
+            return None;
+        }
+        let Some(items) = self.pages.slice(&(start..end), space) else {
+            self.missing.get_or_insert(start);
+            return None;
+        };
+        let (count, live) = (items.count(), &self.journal.live);
+        let mut ticket = Ticket {
+            indexes: start..start + count,
+            round: live.round,
+            attempt: live.retries.get(&start).map_or(0, |retry| retry.attempts).saturating_add(1),
+            is_suspect: self.is_suspect(start),
+            mac: [0; 16],
+        };
+        ticket.mac = ticket.sign(&self.header.key, self.id, worker);
+        let post = self.posts.get_mut(worker)?;
+        self.pool.take(ticket.indexes.clone(), &mut post.held);
+        self.held += count;
+        self.journal.granted = self.journal.granted.max(start + count);
+        post.wanted -= count;
+        post.grant_bytes += size(&items);
+        post.grants.push((ticket, items));
+        Some(())
+    }
+
+    /// Serves the workers that any change may concern.
+    pub(super) fn dispatch(&mut self, now: Instant) {
+        for worker in self.wanting.clone() {
+            self.serve(now, &worker);
+        }
+        let has_offer =
+            self.allowance() > 0 && (self.next_fresh().is_some() || self.due_retries(now).next().is_some());
+        for worker in if has_offer { self.idle.clone() } else { std::mem::take(&mut self.reserving) } {
+            self.serve(now, &worker);
+        }
+    }
+
+    /// Returns whether the passing of time alone may allow a grant.
+    pub(super) fn has_timers(&self) -> bool {
+        self.is_active() && (!self.pool.retries.is_empty() || (!self.idle.is_empty() && self.pool.len() > 0))
+    }
+
+    pub(super) fn commit_due(&self, now: Instant) -> Option<Instant> {
+        let is_last = self.journal.live.done.len() >= self.header.items || !self.is_active();
+        self.journal.due(now, self.header.items, is_last)
+    }
+
+    pub(super) fn begin_commit(&mut self, now: Instant) -> Option<Commit> {
+        let present = self.posts.iter().filter(|(_, post)| !post.has_left);
+        let roll = || present.map(|(worker, post)| (worker.clone(), post.is_eligible)).collect();
+        self.journal.begin(now, self.header.items, roll)
+    }
+
+    pub(super) fn confirm_commit(&mut self, now: Instant, pages: Option<u64>) {
+        self.commit_error = None;
+        for (worker, generation, serial) in self.journal.confirm(now, pages) {
+            if let Some(post) = self.posts.get_mut(&worker).filter(|post| post.generation == Some(generation))
+            {
+                post.recorded = post.recorded.max(serial);
+                self.touch(&worker);
+            }
+        }
+        for (worker, post) in self.posts.iter_mut().filter(|(_, post)| !post.is_enlisted && !post.has_left) {
+            post.is_enlisted = self.journal.workers().contains_key(worker);
+        }
+    }
+}
+
+fn include(set: &mut BTreeSet<NodeId>, worker: &NodeId, is_included: bool) {
+    if is_included {
+        set.insert(worker.clone());
+    } else {
+        set.remove(worker);
+    }
+}

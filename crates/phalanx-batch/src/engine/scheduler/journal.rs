@@ -1,0 +1,288 @@
+//! The durable side of a scheduler: the tally of results, its checkpoint, and the queue of commits.
+//!
+//! Grants are not recorded. The checkpoint bounds them instead: only *enlisted* workers get any, and only for
+//! items within a *window* above the highest recorded index. The next scheduler so knows whom to ask, and
+//! which items it can grant without asking.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use phalanx_base::{Generation, NodeId};
+use phalanx_jobs::items::Cause;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::catalog::{Commit, Progress};
+use crate::engine::protocol::{encode, size};
+use crate::engine::ranges::{Ranges, single};
+use crate::model::{FailureGroup, ItemResult, Totals};
+
+/// The minimum interval between commits that nothing waits for.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The size at which a commit takes no further result.
+const COMMIT_BYTES: usize = 512 << 10;
+
+/// The number of commits after which a checkpoint is due, if it is no larger than their results.
+const CHECKPOINT_COMMITS: u32 = 32;
+
+/// The number of commits after which a checkpoint of any size is due.
+const CHECKPOINT_COMMITS_MAX: u32 = 1_024;
+
+const FAILURE_GROUPS_MAX: usize = 16;
+const EXAMPLES_MAX: usize = 5;
+
+/// The period over which the rate of results is measured.
+const RATE_PERIOD: Duration = Duration::from_secs(10);
+
+/// The unsuccessful attempts of an item that has no result yet.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Retry {
+    pub(super) attempts: u32,
+    pub(super) losses: u32,
+    /// The worker of the last attempt.
+    pub(super) worker: NodeId,
+}
+
+/// The state of all items, as it follows from a sequence of results.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(in crate::engine) struct Tally {
+    pub(super) round: u32,
+    /// The items that have a final result.
+    pub(super) done: Ranges,
+    pub(super) failed: Ranges,
+    pub(super) retries: BTreeMap<u64, Retry>,
+    /// The index after the highest one that has a recorded attempt.
+    high: u64,
+}
+
+impl Tally {
+    pub(in crate::engine) fn apply(&mut self, result: &ItemResult) {
+        self.reopen(result.round);
+        self.high = self.high.max(result.index + 1);
+        let earlier = self.retries.remove(&result.index);
+        if result.is_final {
+            self.done.insert(single(result.index));
+            self.failed.extend(result.end.failure.as_ref().map(|_| single(result.index)));
+        } else {
+            let is_loss =
+                result.end.failure.as_ref().is_some_and(|failure| failure.cause == Cause::WorkerLost);
+            let losses = earlier.map_or(0, |retry| retry.losses) + u32::from(is_loss);
+            self.retries.insert(
+                result.index,
+                Retry { attempts: result.attempt, losses, worker: result.worker.clone() },
+            );
+        }
+    }
+
+    fn reopen(&mut self, round: u32) {
+        if round > self.round {
+            std::mem::take(&mut self.failed).iter().for_each(|range| self.done.remove(range));
+            self.retries.clear();
+            self.round = round;
+        }
+    }
+}
+
+/// The enlisted workers, each with whether it matches the batch's selector.
+pub(super) type Roll = BTreeMap<NodeId, bool>;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(in crate::engine) struct Checkpoint {
+    pub(in crate::engine) tally: Tally,
+    pub(super) workers: Roll,
+    window: u64,
+}
+
+impl Checkpoint {
+    /// Returns the index from which no item has ever been granted.
+    pub(super) fn limit(&self) -> u64 {
+        self.tally.high.saturating_add(self.window)
+    }
+}
+
+/// A worker's results up to a serial number, which it may drop once everything before has been recorded.
+pub(super) type Receipt = (NodeId, Generation, u64);
+
+enum Queued {
+    Result(ItemResult),
+    Receipt(Receipt),
+}
+
+pub(super) struct Journal {
+    /// The tally of all results, including those that are not recorded yet.
+    pub(super) live: Tally,
+    /// The index from which no item may be granted yet.
+    pub(super) limit: u64,
+    /// The index after the highest one that any scheduler may have granted.
+    pub(super) granted: u64,
+    /// Whether the enlisted workers have changed.
+    pub(super) needs_checkpoint: bool,
+    /// The size of the queue.
+    pub(super) bytes: usize,
+    /// The state after the commit in flight.
+    stored: Checkpoint,
+    progress: Progress,
+    queue: VecDeque<(Queued, usize)>,
+    in_flight: Option<Vec<Receipt>>,
+    next_commit: Instant,
+    /// The number and the size of the commits since the last checkpoint.
+    uncovered: (u32, usize),
+    checkpoint_bytes: usize,
+    /// The number of final results at recent times.
+    samples: VecDeque<(Instant, u64)>,
+}
+
+impl Journal {
+    pub(super) fn new(
+        now: Instant,
+        mut stored: Checkpoint,
+        mut progress: Progress,
+        round: u32,
+        items: u64,
+    ) -> Self {
+        stored.tally.reopen(round);
+        let is_reopened = progress.round < round;
+        if is_reopened {
+            (progress.round, progress.totals.failed, progress.totals.failures) = (round, 0, Vec::new());
+        }
+        Self {
+            live: stored.tally.clone(),
+            limit: stored.limit(),
+            granted: stored.limit().min(items),
+            // A series of short-lived schedulers must not leave ever more pages to replay.
+            needs_checkpoint: is_reopened || progress.pages > 0,
+            bytes: 0,
+            samples: [(now, stored.tally.done.len())].into(),
+            stored,
+            progress,
+            queue: VecDeque::new(),
+            in_flight: None,
+            next_commit: now,
+            uncovered: (0, 0),
+            checkpoint_bytes: 0,
+        }
+    }
+
+    pub(super) fn push(&mut self, result: ItemResult) {
+        self.live.apply(&result);
+        self.enqueue(size(&result), Queued::Result(result));
+    }
+
+    pub(super) fn push_receipt(&mut self, receipt: Receipt) {
+        self.enqueue(0, Queued::Receipt(receipt));
+    }
+
+    fn enqueue(&mut self, bytes: usize, entry: Queued) {
+        let bytes = bytes + 32;
+        self.bytes += bytes;
+        self.queue.push_back((entry, bytes));
+    }
+
+    /// Returns the workers that are enlisted once the commit in flight is confirmed.
+    pub(super) fn workers(&self) -> &Roll {
+        &self.stored.workers
+    }
+
+    fn outstanding(&self) -> u64 {
+        self.granted.saturating_sub(self.stored.tally.high)
+    }
+
+    fn is_checkpoint_urgent(&self, items: u64) -> bool {
+        let is_narrow = self.limit < items && self.outstanding().saturating_mul(3) / 2 >= self.stored.window;
+        self.needs_checkpoint || (is_narrow && !self.stored.workers.is_empty())
+    }
+
+    /// Returns when the next commit is due. `is_last` says that no further results are expected soon.
+    pub(super) fn due(&self, now: Instant, items: u64, is_last: bool) -> Option<Instant> {
+        if self.in_flight.is_some() {
+            None
+        } else if self.is_checkpoint_urgent(items) || self.bytes >= COMMIT_BYTES {
+            Some(now)
+        } else {
+            (!self.queue.is_empty()).then_some(if is_last { now } else { self.next_commit })
+        }
+    }
+
+    /// Starts the next commit. Returns `None` if it has only receipts, and so can be confirmed without a
+    /// write.
+    pub(super) fn begin(&mut self, now: Instant, items: u64, roll: impl FnOnce() -> Roll) -> Option<Commit> {
+        let (mut results, mut receipts, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while bytes < COMMIT_BYTES
+            && let Some((entry, entry_bytes)) = self.queue.pop_front()
+        {
+            bytes += entry_bytes;
+            match entry {
+                Queued::Result(result) => {
+                    self.stored.tally.apply(&result);
+                    count(&mut self.progress.totals, &result);
+                    results.push(result);
+                }
+                Queued::Receipt(receipt) => receipts.push(receipt),
+            }
+        }
+        self.bytes -= bytes;
+        self.in_flight = Some(receipts);
+        self.uncovered = (self.uncovered.0 + 1, self.uncovered.1 + bytes);
+        let is_worthwhile =
+            self.uncovered.0 >= CHECKPOINT_COMMITS && self.uncovered.1 >= self.checkpoint_bytes;
+        let is_due =
+            is_worthwhile || self.uncovered.0 >= CHECKPOINT_COMMITS_MAX || self.is_checkpoint_urgent(items);
+        let checkpoint = is_due.then(|| {
+            self.stored.workers = roll();
+            self.stored.window =
+                self.outstanding().saturating_mul(2) + 4 * self.stored.workers.len() as u64 + 8;
+            self.limit = self.limit.min(self.stored.limit());
+            let checkpoint = encode(&self.stored);
+            (self.needs_checkpoint, self.uncovered, self.checkpoint_bytes) =
+                (false, (0, 0), checkpoint.len());
+            checkpoint
+        });
+        if !results.is_empty() {
+            self.next_commit = now + COMMIT_INTERVAL;
+        }
+        (is_due || !results.is_empty()).then(|| Commit {
+            progress: self.progress.clone(),
+            results,
+            checkpoint,
+        })
+    }
+
+    /// Ends the commit in flight. `pages` is the new number of pages, if the commit was written.
+    pub(super) fn confirm(&mut self, now: Instant, pages: Option<u64>) -> Vec<Receipt> {
+        self.progress.pages = pages.unwrap_or(self.progress.pages);
+        self.limit = self.stored.limit();
+        if self.samples.back().is_none_or(|(at, _)| now - *at >= RATE_PERIOD / 16) {
+            self.samples.push_back((now, self.live.done.len()));
+        }
+        while self.samples.len() > 16 {
+            self.samples.pop_front();
+        }
+        self.in_flight.take().unwrap_or_default()
+    }
+
+    pub(super) fn items_per_second(&self, now: Instant) -> f64 {
+        self.samples.front().map_or(0.0, |(at, done)| {
+            (self.live.done.len() - done) as f64 / (now - *at).as_secs_f64().max(0.1)
+        })
+    }
+}
+
+fn count(totals: &mut Totals, result: &ItemResult) {
+    totals.busy_us = totals.busy_us.saturating_add(result.duration_us);
+    match &result.end.failure {
+        None => totals.succeeded += 1,
+        Some(_) if !result.is_final => totals.retried += 1,
+        Some(failure) => {
+            totals.failed += 1;
+            let (groups, cause) = (&mut totals.failures, failure.cause);
+            if let Some(group) = groups.iter_mut().find(|group| group.cause == cause) {
+                group.count += 1;
+                group.examples.extend((group.examples.len() < EXAMPLES_MAX).then_some(result.index));
+            } else if groups.len() < FAILURE_GROUPS_MAX {
+                let (examples, message) = (vec![result.index], failure.message.clone());
+                groups.push(FailureGroup { cause, count: 1, examples, message });
+            }
+        }
+    }
+}

@@ -1,0 +1,389 @@
+//! The core of a control node's schedulers. It has the claimed batches, and one exchange for each of their
+//! workers.
+
+mod batch;
+mod journal;
+mod pool;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_base::{Boot, Generation, Labels, NodeId};
+use phalanx_jobs::items::BatchId;
+use phalanx_jobs::wire::ClassId;
+use phalanx_placement::Selector;
+use tokio::time::Instant;
+
+use self::batch::Batch;
+pub(super) use self::batch::Now;
+pub(super) use self::journal::Checkpoint;
+use super::protocol::{Exchange, MESSAGE_BYTES, Reply, size};
+use crate::catalog::{Commit, Header, Progress};
+use crate::model::{Activity, Items, Spec};
+
+/// The size of a batch's unrecorded results at which its scheduler grants nothing.
+const BACKLOG_BYTES: usize = 4 << 20;
+
+/// The size of all unrecorded results at which further ones wait at the runners.
+const BACKLOG_BYTES_MAX: usize = 16 << 20;
+
+/// The resolution of the timers for backoff and lost workers.
+const TICK: Duration = Duration::from_millis(100);
+
+/// The longest delay before a failed exchange is repeated.
+const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// The limit on unanswered exchanges with one worker. A later one makes the runner answer the earlier ones.
+const IN_FLIGHT_MAX: u32 = 3;
+
+/// The number of workers from which the silence of most is a mass failure, and how long that delays their
+/// loss.
+const MASS_FAILURE_WORKERS: usize = 4;
+const MASS_FAILURE_WAIT: Duration = Duration::from_secs(120);
+
+/// A connected worker that has a runner.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Candidate {
+    pub(super) worker: NodeId,
+    pub(super) labels: Labels,
+    pub(super) classes: Vec<ClassId>,
+}
+
+/// Parses a batch's selector. An empty one is `None`, and matches all workers.
+pub(super) fn selector(spec: &Spec) -> Result<Option<Selector>, phalanx_placement::SelectorError> {
+    (!spec.selector.is_empty()).then(|| spec.selector.parse()).transpose()
+}
+
+/// The I/O that the core asks for. A batch comes with its epoch.
+pub(super) enum Action {
+    /// Ends with [`Scheduler::handle_reply`] or [`Scheduler::handle_failure`].
+    Exchange(NodeId, Exchange),
+    /// Is repeated until it ends with [`Scheduler::handle_recorded`], or the scheduler is deposed.
+    Record(BatchId, u64, Commit),
+    /// Loads the page that has this index. Ends with [`Scheduler::handle_items`].
+    Load(BatchId, u64),
+    /// Serves a worker's requests for chunks.
+    Transfer(NodeId, BatchId),
+}
+
+#[derive(Default)]
+struct Link {
+    generation: Option<Generation>,
+    seen: u64,
+    /// The sequence numbers of the last exchange that was sent, and of the last reply that was processed.
+    sent: u64,
+    answered: u64,
+    /// Whether the last exchange is unanswered.
+    is_open: bool,
+    in_flight: u32,
+    /// Whether an order has changed since the last exchange.
+    is_dirty: bool,
+    /// The batches whose orders the runner has not confirmed.
+    unconfirmed: BTreeSet<BatchId>,
+    batches: BTreeSet<BatchId>,
+}
+
+/// The state of a worker whose last exchange has failed.
+struct Silence {
+    since: Instant,
+    retry_at: Instant,
+}
+
+#[derive(Default)]
+pub(super) struct Scheduler {
+    batches: BTreeMap<BatchId, Batch>,
+    links: BTreeMap<NodeId, Link>,
+    silent: BTreeMap<NodeId, Silence>,
+    candidates: Vec<Candidate>,
+    sequence: u64,
+    /// The batches and links that may have something to do.
+    stirred: BTreeSet<BatchId>,
+    ready: BTreeSet<NodeId>,
+    /// When the batches' next commits are due.
+    commits: BTreeSet<(Instant, BatchId)>,
+    next_tick: Option<Instant>,
+    is_backlogged: bool,
+    is_replacement_held: bool,
+    actions: VecDeque<Action>,
+}
+
+impl Scheduler {
+    pub(super) fn header(&self, id: BatchId) -> Option<&Header> {
+        self.batches.get(&id).map(|batch| &*batch.header)
+    }
+
+    pub(super) fn epoch(&self, id: BatchId) -> Option<u64> {
+        self.batches.get(&id).map(|batch| batch.epoch)
+    }
+
+    /// Starts scheduling a claimed batch. The checkpoint's tally includes all recorded results.
+    pub(super) fn add(
+        &mut self,
+        now: Instant,
+        id: BatchId,
+        epoch: u64,
+        header: Arc<Header>,
+        state: (Checkpoint, Progress),
+    ) {
+        self.remove(id);
+        let mut batch = Batch::new(now, id, epoch, header, state);
+        match_workers(&mut batch, &self.candidates);
+        self.batches.insert(id, batch);
+        self.stirred.insert(id);
+    }
+
+    /// Stops scheduling a batch. Its items run on, and the runners keep the unrecorded results.
+    pub(super) fn remove(&mut self, id: BatchId) {
+        for worker in self.batches.remove(&id).iter().flat_map(Batch::workers) {
+            self.unlink(worker, id);
+        }
+    }
+
+    fn unlink(&mut self, worker: &NodeId, id: BatchId) {
+        let Some(link) = self.links.get_mut(worker) else { return };
+        link.batches.remove(&id);
+        link.unconfirmed.remove(&id);
+        if link.batches.is_empty() {
+            self.links.remove(worker);
+            self.silent.remove(worker);
+        }
+    }
+
+    /// Applies a header of the round in which the batch was claimed.
+    pub(super) fn handle_header(&mut self, now: Instant, id: BatchId, header: &Arc<Header>) {
+        if let Some(batch) = self.batches.get_mut(&id).filter(|batch| !Arc::ptr_eq(&batch.header, header)) {
+            batch.set_header(now, header.clone());
+            self.stirred.insert(id);
+        }
+    }
+
+    /// Applies a list of the connected workers. Absence from it means nothing, because it may be incomplete.
+    pub(super) fn handle_candidates(&mut self, candidates: Vec<Candidate>) {
+        if candidates != self.candidates {
+            self.batches.values_mut().for_each(|batch| match_workers(batch, &candidates));
+            self.stirred.extend(self.batches.keys());
+            self.candidates = candidates;
+        }
+    }
+
+    pub(super) fn handle_items(&mut self, id: BatchId, page: Result<(u64, Items), String>) {
+        let Some(batch) = self.batches.get_mut(&id) else { return };
+        (batch.is_loading, batch.missing) = (false, None);
+        batch.load_error = page.map(|(first, items)| batch.pages.insert(first, items)).err();
+        self.stirred.insert(id);
+    }
+
+    /// Processes the new number of pages after a commit, or the reason why it is being repeated.
+    pub(super) fn handle_recorded(
+        &mut self,
+        now: Instant,
+        id: BatchId,
+        epoch: u64,
+        pages: Result<u64, String>,
+    ) {
+        let Some(batch) = self.batches.get_mut(&id).filter(|batch| batch.epoch == epoch) else { return };
+        match pages {
+            Ok(pages) => batch.confirm_commit(now, Some(pages)),
+            Err(error) => batch.commit_error = Some(error),
+        }
+        self.stirred.insert(id);
+    }
+
+    /// Notes the end of an exchange, and returns the link unless it was dropped meanwhile.
+    fn complete(&mut self, worker: &NodeId, sequence: u64) -> Option<&mut Link> {
+        let link = self.links.get_mut(worker)?;
+        link.in_flight = link.in_flight.saturating_sub(1);
+        link.is_open &= sequence != link.sent;
+        self.ready.insert(worker.clone());
+        (sequence > link.answered).then_some(link)
+    }
+
+    pub(super) fn handle_failure(&mut self, now: Instant, worker: &NodeId, sequence: u64) {
+        if self.complete(worker, sequence).is_none() {
+            return;
+        }
+        let since = self.silent.get(worker).map(|silence| silence.since);
+        let delay = since.map_or(Duration::ZERO, |since| (now - since) / 4).min(RECONNECT_DELAY_MAX);
+        self.silent
+            .insert(worker.clone(), Silence { since: since.unwrap_or(now), retry_at: now + delay.max(TICK) });
+        self.next_tick.get_or_insert(now + TICK);
+        if since.is_none() {
+            self.for_batches_of(worker, |batch| batch.set_silent(worker, true));
+        }
+    }
+
+    /// Processes a runner's response, which is `None` if a later exchange has replaced this one.
+    pub(super) fn handle_reply(&mut self, now: Now, worker: &NodeId, sequence: u64, reply: Option<Reply>) {
+        let (is_backlogged, sent) = (self.is_backlogged, self.links.get(worker).map(|link| link.sent));
+        if reply.is_none() && sent == Some(sequence) {
+            return self.handle_failure(now.at, worker, sequence);
+        }
+        let Some((link, reply)) = self.complete(worker, sequence).zip(reply) else { return };
+        if is_backlogged && reply.reports.iter().any(|report| !report.results.is_empty()) {
+            return;
+        }
+        (link.answered, link.seen) = (sequence, reply.version);
+        if link.generation.replace(reply.generation).is_some_and(|earlier| earlier != reply.generation) {
+            self.for_batches_of(worker, |batch| batch.lose(now, worker, true));
+        }
+        if self.silent.remove(worker).is_some() {
+            self.for_batches_of(worker, |batch| batch.set_silent(worker, false));
+        }
+        let boot = Boot { node: worker.clone(), generation: reply.generation };
+        for report in reply.reports {
+            let id = report.batch;
+            let Some(batch) = self.batches.get_mut(&id).filter(|batch| batch.epoch == report.epoch) else {
+                continue;
+            };
+            if batch.handle_report(now, &boot, report, !is_backlogged)
+                && let Some(link) = self.links.get_mut(worker)
+            {
+                link.unconfirmed.remove(&id);
+            }
+            self.stirred.insert(id);
+        }
+        let is_entitled = |id: &BatchId| self.batches.get(id).is_some_and(|batch| batch.runs_on(worker));
+        let transfers: BTreeSet<BatchId> = reply.transfers.into_iter().filter(is_entitled).collect();
+        self.actions.extend(transfers.into_iter().map(|id| Action::Transfer(worker.clone(), id)));
+    }
+
+    fn for_batches_of(&mut self, worker: &NodeId, mut change: impl FnMut(&mut Batch)) {
+        for id in self.links.get(worker).iter().flat_map(|link| &link.batches) {
+            self.batches.get_mut(id).into_iter().for_each(&mut change);
+            self.stirred.insert(*id);
+        }
+    }
+
+    fn is_mass_failure(&self) -> bool {
+        self.links.len() >= MASS_FAILURE_WORKERS && self.silent.len() * 2 > self.links.len()
+    }
+
+    /// Runs the timers. Silence does not count while `may_replace` is false.
+    pub(super) fn handle_timeout(&mut self, now: Now, may_replace: bool) {
+        while let Some((_, id)) = self.commits.first().copied().filter(|(due, _)| *due <= now.at) {
+            self.commits.pop_first();
+            self.stirred.insert(id);
+        }
+        if self.next_tick.take_if(|tick| *tick <= now.at).is_none() {
+            return;
+        }
+        self.is_replacement_held = !may_replace;
+        self.stirred.extend(self.batches.iter().filter(|(_, batch)| batch.has_timers()).map(|(id, _)| *id));
+        let least = if self.is_mass_failure() { MASS_FAILURE_WAIT } else { Duration::ZERO };
+        let mut lost = Vec::new();
+        for (worker, silence) in &mut self.silent {
+            silence.since = if may_replace { silence.since } else { now.at };
+            self.ready.insert(worker.clone());
+            for id in self.links.get(worker).iter().flat_map(|link| &link.batches).filter(|_| may_replace) {
+                let limit = self.batches.get(id).and_then(|batch| batch.lost_after(worker));
+                if limit.is_none_or(|limit| now.at - silence.since >= limit.max(least)) {
+                    lost.push((worker.clone(), *id));
+                }
+            }
+        }
+        for (worker, id) in lost {
+            self.batches.get_mut(&id).into_iter().for_each(|batch| batch.lose(now, &worker, false));
+            self.unlink(&worker, id);
+            self.stirred.insert(id);
+            // The next list adds the worker again, even if the list has not changed.
+            self.candidates.clear();
+        }
+        self.next_tick = (!self.silent.is_empty()).then_some(now.at + TICK);
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.commits.first().map(|(due, _)| *due).into_iter().chain(self.next_tick).min()
+    }
+
+    pub(super) fn poll_action(&mut self, now: Instant) -> Option<Action> {
+        if !self.stirred.is_empty() {
+            let bytes: usize = self.batches.values().map(|batch| batch.journal.bytes).sum();
+            if std::mem::replace(&mut self.is_backlogged, bytes > BACKLOG_BYTES_MAX) && !self.is_backlogged {
+                self.batches.values_mut().for_each(Batch::request_unsent);
+                self.stirred.extend(self.batches.keys());
+            }
+        }
+        while let Some(id) = self.stirred.pop_first() {
+            self.advance(now, id);
+        }
+        while let Some(worker) = self.ready.pop_first() {
+            self.send(now, worker);
+        }
+        self.actions.pop_front()
+    }
+
+    fn advance(&mut self, now: Instant, id: BatchId) {
+        let Some(batch) = self.batches.get_mut(&id) else { return };
+        batch.dispatch(now);
+        match batch.commit_due(now) {
+            Some(due) if due > now => _ = self.commits.insert((due, id)),
+            Some(_) => match batch.begin_commit(now) {
+                Some(commit) => self.actions.push_back(Action::Record(id, batch.epoch, commit)),
+                None => {
+                    batch.confirm_commit(now, None);
+                    self.stirred.insert(id);
+                }
+            },
+            None => {}
+        }
+        if let Some(index) = batch.missing.filter(|_| !batch.is_loading) {
+            batch.is_loading = true;
+            self.actions.push_back(Action::Load(id, index));
+        }
+        if batch.has_timers() {
+            self.next_tick.get_or_insert(now + TICK);
+        }
+        for worker in std::mem::take(&mut batch.touched) {
+            // A new link ignores the replies to the exchanges of an earlier one.
+            let new = || Link { answered: self.sequence, ..Link::default() };
+            let link = self.links.entry(worker.clone()).or_insert_with(new);
+            if link.batches.insert(id) && self.silent.contains_key(&worker) {
+                batch.set_silent(&worker, true);
+            }
+            link.unconfirmed.insert(id);
+            link.is_dirty = true;
+            self.ready.insert(worker);
+        }
+    }
+
+    fn send(&mut self, now: Instant, worker: NodeId) {
+        let Some(link) = self.links.get_mut(&worker) else { return };
+        let is_due = match self.silent.get(&worker) {
+            Some(silence) => !link.is_open && silence.retry_at <= now,
+            None => !link.is_open || (link.is_dirty && link.in_flight < IN_FLIGHT_MAX),
+        };
+        if !is_due {
+            return;
+        }
+        self.sequence += 1;
+        let (sequence, mut orders, mut bytes) = (self.sequence, Vec::new(), 0);
+        // The runner answers any order promptly, so the orders that do not fit follow soon.
+        for id in &link.unconfirmed {
+            let batch = self.batches.get_mut(id).filter(|_| bytes < MESSAGE_BYTES);
+            let order = batch.and_then(|batch| batch.order(&worker, sequence));
+            bytes += order.as_ref().map_or(0, size);
+            orders.extend(order);
+        }
+        (link.sent, link.is_open, link.is_dirty) = (sequence, true, false);
+        link.in_flight += 1;
+        let (generation, seen, accepts_results) = (link.generation, link.seen, !self.is_backlogged);
+        self.actions.push_back(Action::Exchange(
+            worker,
+            Exchange { sequence, generation, seen, accepts_results, orders },
+        ));
+    }
+
+    pub(super) fn activity(&self, now: Instant, id: BatchId, me: &NodeId) -> Option<Activity> {
+        let may_replace = !self.is_replacement_held && !self.is_mass_failure();
+        Some(self.batches.get(&id)?.activity(now, me.clone(), may_replace))
+    }
+}
+
+fn match_workers(batch: &mut Batch, candidates: &[Candidate]) {
+    let Ok(selector) = selector(&batch.header.spec) else { return };
+    for Candidate { worker, labels, classes } in candidates {
+        let matches = selector.as_ref().is_none_or(|selector| selector.matches(labels));
+        batch.set_eligible(worker, matches && classes.contains(&batch.header.spec.class));
+    }
+}

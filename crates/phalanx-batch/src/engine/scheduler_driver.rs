@@ -1,0 +1,342 @@
+//! The I/O loop of a control node's schedulers: it claims batches, calls runners, and commits results.
+//!
+//! A node never releases a claim. It schedules a batch until the batch ends or another node claims it, so a
+//! change of the ring leaves no gap.
+
+use std::collections::{BTreeMap, btree_map};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use phalanx_base::NodeId;
+use phalanx_jobs::ControlService;
+use phalanx_jobs::items::BatchId;
+use phalanx_membership::{ClusterView, Liveness};
+use phalanx_node::internal::{Alarm, Authority, ControlContext, Owned, hashed_key};
+use phalanx_node::{Ownership, WallClock};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::protocol::{Call, EXCHANGE_TIMEOUT, Reply, call, encode, has_runner};
+use super::scheduler::{Action, Candidate, Checkpoint, Now, Scheduler};
+use crate::catalog::{Catalog, Claim, Commit, CommitError, Entry};
+use crate::error::BatchError;
+use crate::files::Files;
+use crate::model::{Activity, BatchState, Items};
+
+/// The delay before a failed claim, commit or read is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// How long a deposed scheduler waits before it claims the batch again. Two nodes may disagree about the
+/// ring.
+const RECLAIM_DELAY: Duration = Duration::from_secs(3);
+
+/// The interval at which the workers are listed while the node has batches.
+const LIST_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of workers for each of which that interval is added again.
+const LIST_INTERVAL_WORKERS: usize = 200;
+
+/// A request for the activity of one batch, or of all.
+pub(super) type Query = (Option<BatchId>, oneshot::Sender<Vec<(BatchId, Activity)>>);
+
+enum Done {
+    Claimed(BatchId, Box<(Claim, Checkpoint)>),
+    Exchanged(NodeId, u64, Option<Option<Reply>>),
+    Recorded(BatchId, u64, Box<Commit>, Result<u64, CommitError>),
+    Loaded(BatchId, Result<(u64, Items), BatchError>),
+    Transferred(NodeId, BatchId),
+    Listed(Vec<Candidate>),
+    Cancelled,
+}
+
+pub(super) struct Driver {
+    core: Scheduler,
+    me: NodeId,
+    catalog: Catalog,
+    files: Files,
+    service: ControlService,
+    wall_clock: Arc<dyn WallClock>,
+    owned: Owned<String>,
+    ownership: watch::Receiver<Ownership>,
+    view: watch::Receiver<Arc<ClusterView>>,
+    /// The batches that this node has claimed or is claiming. Dropping a sender cancels the batch's work.
+    scopes: BTreeMap<BatchId, watch::Sender<()>>,
+    /// When this node may claim again the batches that others took from it.
+    reclaim_at: BTreeMap<BatchId, Instant>,
+    /// The running transfers of chunks, each with whether the worker has asked again since it began.
+    transfers: BTreeMap<(BatchId, NodeId), bool>,
+    /// When to list the workers, or `None` while a list is on its way.
+    list_at: Option<Instant>,
+    work: FuturesUnordered<BoxFuture<'static, Done>>,
+}
+
+impl Driver {
+    pub(super) fn new(cx: &ControlContext, catalog: Catalog, files: Files) -> Self {
+        Self {
+            core: Scheduler::default(),
+            me: cx.node.boot.node.clone(),
+            catalog,
+            files,
+            service: cx.control.service.clone(),
+            wall_clock: cx.node.environment.wall_clock.clone(),
+            owned: cx.owned(|name: &String| hashed_key(name)),
+            ownership: cx.control.ownership.clone(),
+            view: cx.control.membership.view(),
+            scopes: BTreeMap::new(),
+            reclaim_at: BTreeMap::new(),
+            transfers: BTreeMap::new(),
+            list_at: Some(Instant::now()),
+            work: FuturesUnordered::new(),
+        }
+    }
+
+    pub(super) async fn run(mut self, mut queries: mpsc::Receiver<Query>) {
+        let (mut entries, mut alarm, mut must_reconcile) = (self.catalog.entries(), Alarm::default(), true);
+        loop {
+            if std::mem::take(&mut must_reconcile) | entries.has_changed().unwrap_or(false) {
+                self.reconcile(&entries.borrow_and_update());
+            }
+            let (deadline, has_batches) = (self.advance(), !entries.borrow().is_empty());
+            tokio::select! {
+                biased;
+                Some((id, reply)) = queries.recv() => drop(reply.send(self.activity(id))),
+                Some(_) = self.owned.changed(), if has_batches => must_reconcile = true,
+                Some(done) = self.work.next() => {
+                    must_reconcile = self.complete(done);
+                    // The replies that have already arrived share one round of grants and one commit.
+                    while let Some(Some(done)) = self.work.next().now_or_never() {
+                        must_reconcile |= self.complete(done);
+                    }
+                }
+                Ok(()) = entries.changed() => must_reconcile = true,
+                () = alarm.wait(deadline) => {}
+            }
+        }
+    }
+
+    fn now(&self) -> Now {
+        Now { at: Instant::now(), unix_ms: self.wall_clock.unix_ms() }
+    }
+
+    fn activity(&self, only: Option<BatchId>) -> Vec<(BatchId, Activity)> {
+        let ids = self.scopes.keys().filter(|id| only.is_none_or(|only| only == **id));
+        ids.filter_map(|id| Some((*id, self.core.activity(Instant::now(), *id, &self.me)?))).collect()
+    }
+
+    /// Returns whether this node should schedule a batch. A standby takes over as soon as the owner is
+    /// suspected.
+    fn is_responsible(&self, name: &String) -> bool {
+        let owner = self.ownership.borrow().placement().owner_of(&hashed_key(name));
+        let view = self.view.borrow().clone();
+        let is_healthy =
+            |node: &&NodeId| view.member(node).is_some_and(|member| member.liveness == Liveness::Alive);
+        let first = owner
+            .as_ref()
+            .and_then(|owner| std::iter::once(&owner.node).chain(&owner.standbys).find(is_healthy));
+        let is_standby = first == Some(&self.me) && owner.as_ref().is_some_and(|owner| owner.node != self.me);
+        self.owned.owns(name) || (is_standby && self.owned.authority() == Authority::Serving)
+    }
+
+    /// Claims, updates and drops batches according to the catalog and the ring.
+    fn reconcile(&mut self, entries: &BTreeMap<BatchId, Entry>) {
+        let now = Instant::now();
+        self.reclaim_at.retain(|_, at| *at > now);
+        for id in self.scopes.keys().filter(|id| !entries.contains_key(id)).copied().collect::<Vec<_>>() {
+            self.drop_batch(id);
+        }
+        for (&id, entry) in entries {
+            let is_open = matches!(entry.state(), BatchState::Running | BatchState::Paused);
+            if let Some((epoch, header)) = self.core.epoch(id).zip(self.core.header(id)) {
+                let claim = entry.claim.as_ref().map_or(0, |(epoch, _)| *epoch);
+                if claim < epoch {
+                    continue;
+                } else if claim == epoch && is_open && header.round == entry.header.round {
+                    self.core.handle_header(now, id, &entry.header);
+                    continue;
+                } else if claim > epoch {
+                    self.reclaim_at.insert(id, now + RECLAIM_DELAY);
+                }
+                self.drop_batch(id);
+            }
+            if !is_open || !self.is_responsible(&entry.header.spec.name) {
+                self.scopes.remove(&id);
+            } else if let btree_map::Entry::Vacant(scope) = self.scopes.entry(id) {
+                scope.insert(watch::Sender::new(()));
+                self.list_at = self.list_at.map(|_| now);
+                self.spawn(id, acquire(self.catalog.clone(), id, self.reclaim_at.get(&id).copied()));
+            }
+        }
+    }
+
+    fn drop_batch(&mut self, id: BatchId) {
+        self.core.remove(id);
+        self.scopes.remove(&id);
+        self.transfers.retain(|(batch, _), _| *batch != id);
+    }
+
+    /// Runs `work` until it ends or the batch is dropped.
+    fn spawn(&self, id: BatchId, work: impl Future<Output = Done> + Send + 'static) {
+        let Some(mut scope) = self.scopes.get(&id).map(watch::Sender::subscribe) else { return };
+        self.work.push(Box::pin(async move {
+            tokio::select! {
+                biased;
+                _ = scope.changed() => Done::Cancelled,
+                done = work => done,
+            }
+        }));
+    }
+
+    /// Runs the timers and the core's actions. Returns the next deadline.
+    fn advance(&mut self) -> Option<Instant> {
+        if self.scopes.is_empty() {
+            self.core.handle_candidates(Vec::new());
+            return None;
+        }
+        let now = self.now();
+        if self.core.poll_timeout().is_some_and(|at| at <= now.at) {
+            self.core.handle_timeout(now, self.service.may_replace());
+        }
+        if self.list_at.take_if(|at| *at <= now.at).is_some() {
+            self.work.push(Box::pin(list(self.service.clone())));
+        }
+        while let Some(action) = self.core.poll_action(now.at) {
+            self.perform(action);
+        }
+        self.core.poll_timeout().into_iter().chain(self.list_at).min()
+    }
+
+    fn perform(&mut self, action: Action) {
+        match action {
+            Action::Exchange(worker, exchange) => {
+                let (service, sequence) = (self.service.clone(), exchange.sequence);
+                let request = encode(&Call::Exchange(exchange));
+                self.work.push(Box::pin(async move {
+                    let reply = call(&service, worker.clone(), request, EXCHANGE_TIMEOUT).await;
+                    Done::Exchanged(worker, sequence, reply)
+                }));
+            }
+            Action::Record(id, epoch, commit) => self.record(id, epoch, Box::new(commit), None),
+            Action::Load(id, index) => {
+                let catalog = self.catalog.clone();
+                self.spawn(id, async move {
+                    let page = catalog.items(id, index).await;
+                    if page.is_err() {
+                        sleep(RETRY_DELAY).await;
+                    }
+                    Done::Loaded(id, page)
+                });
+            }
+            Action::Transfer(worker, id) => {
+                let Some(header) = self.core.header(id) else { return };
+                let is_running =
+                    self.transfers.entry((id, worker.clone())).and_modify(|again| *again = true).or_default();
+                if !*is_running {
+                    let serve = self.files.serve(worker.clone(), id, header.spec.data_set.as_deref());
+                    self.spawn(id, serve.map(move |()| Done::Transferred(worker, id)));
+                }
+            }
+        }
+    }
+
+    fn record(&self, id: BatchId, epoch: u64, commit: Box<Commit>, delay: Option<Duration>) {
+        let catalog = self.catalog.clone();
+        self.spawn(id, async move {
+            if let Some(delay) = delay {
+                sleep(delay).await;
+            }
+            let result = catalog.record(id, epoch, &commit).await;
+            Done::Recorded(id, epoch, commit, result)
+        });
+    }
+
+    /// Processes finished work. Returns whether the batches must be compared with the catalog again.
+    fn complete(&mut self, done: Done) -> bool {
+        let now = self.now();
+        tracing::trace!("TMP {}", match &done { Done::Claimed(..) => "claimed".into(), Done::Exchanged(w, s, r) => format!("{w} {s} {r:?}"), Done::Recorded(..) => "recorded".into(), Done::Loaded(..) => "loaded".into(), Done::Listed(c) => format!("listed {}", c.len()), _ => "other".into() });
+        match done {
+            Done::Claimed(id, claimed) => {
+                let (Claim { epoch, entry, .. }, checkpoint) = *claimed;
+                tracing::debug!(batch = entry.header.spec.name, epoch, "scheduling a batch");
+                self.core.add(now.at, id, epoch, entry.header, (checkpoint, entry.progress));
+                return true;
+            }
+            Done::Exchanged(worker, sequence, Some(reply)) => {
+                self.core.handle_reply(now, &worker, sequence, reply)
+            }
+            Done::Exchanged(worker, sequence, None) => self.core.handle_failure(now.at, &worker, sequence),
+            Done::Recorded(id, epoch, _, Ok(pages)) => {
+                self.core.handle_recorded(now.at, id, epoch, Ok(pages))
+            }
+            Done::Recorded(id, epoch, commit, Err(CommitError::Retry(error))) => {
+                self.core.handle_recorded(now.at, id, epoch, Err(error.to_string()));
+                self.record(id, epoch, commit, Some(RETRY_DELAY));
+            }
+            Done::Recorded(id, _, _, Err(CommitError::Deposed)) => {
+                self.drop_batch(id);
+                self.reclaim_at.insert(id, now.at + RECLAIM_DELAY);
+                return true;
+            }
+            Done::Loaded(id, page) => self.core.handle_items(id, page.map_err(|error| error.to_string())),
+            Done::Transferred(worker, id) => {
+                if self.transfers.remove(&(id, worker.clone())) == Some(true) {
+                    self.perform(Action::Transfer(worker, id));
+                }
+            }
+            Done::Listed(candidates) => {
+                self.list_at =
+                    Some(now.at + LIST_INTERVAL * (1 + candidates.len() / LIST_INTERVAL_WORKERS) as u32);
+                self.core.handle_candidates(candidates);
+            }
+            Done::Cancelled => {}
+        }
+        false
+    }
+}
+
+async fn list(service: ControlService) -> Done {
+    let nodes = service.nodes().await.nodes.into_iter();
+    let runners = nodes.filter(|node| node.status.runs_requests() && has_runner(&node.classes));
+    Done::Listed(
+        runners
+            .map(|node| Candidate { worker: node.node, labels: node.labels, classes: node.classes })
+            .collect(),
+    )
+}
+
+/// Claims a batch and restores its state, however many tries that takes.
+async fn acquire(catalog: Catalog, id: BatchId, not_before: Option<Instant>) -> Done {
+    if let Some(at) = not_before {
+        sleep_until(at).await;
+    }
+    let mut is_logged = false;
+    let mut pause = move |error: BatchError| {
+        if !std::mem::replace(&mut is_logged, true) {
+            tracing::warn!(batch = %id, %error, "cannot take over a batch; retrying");
+        }
+        sleep(RETRY_DELAY)
+    };
+    let mut claim = loop {
+        match catalog.claim(id).await {
+            Ok(claim) => break claim,
+            Err(error) => pause(error).await,
+        }
+    };
+    // The pages alone yield the same tally, so an unreadable checkpoint costs only time and repeated
+    // attempts.
+    let decoded =
+        claim.checkpoint.take().and_then(|(bytes, page)| Some((postcard::from_bytes(&bytes).ok()?, page)));
+    let (mut checkpoint, mut page): (Checkpoint, u64) = decoded.unwrap_or_default();
+    while page < claim.entry.progress.pages {
+        match catalog.results(id, page).await {
+            Ok(results) => {
+                results.iter().for_each(|result| checkpoint.tally.apply(result));
+                page += 1;
+            }
+            Err(error) => pause(error).await,
+        }
+    }
+    Done::Claimed(id, Box::new((claim, checkpoint)))
+}
