@@ -43,7 +43,8 @@ async fn concurrent_callers_never_overbook_a_worker() {
     let (needs, preferences) = (needing("cores=0.75"), Preferences::default());
     let controls: Vec<&Control> = cluster.controls().collect();
     let submit = |number: usize| controls[number % 2].submit::<Probe>(Work::Listen, &needs, &preferences);
-    let (started, refused): (Vec<_>, Vec<_>) = join_all((0..7).map(submit)).await.into_iter().partition(Result::is_ok);
+    let (started, refused): (Vec<_>, Vec<_>) =
+        join_all((0..7).map(submit)).await.into_iter().partition(Result::is_ok);
     assert_eq!(running(controls[0]).await, ["res-w1", "res-w1", "res-w2", "res-w2"]);
     for error in refused.into_iter().filter_map(Result::err) {
         let is_full = matches!(&error, SubmitError::Call { error: CallError::NotExecuted(reason), .. } if reason.is_no_capacity());
@@ -53,7 +54,8 @@ async fn concurrent_callers_never_overbook_a_worker() {
     let usage = worker.resources().await.unwrap().unwrap();
     assert_eq!((usage.used.get("cores"), usage.total.get("cores")), (Some(1.5), Some(2.0)));
 
-    let waiting = tokio::spawn(controls[0].run::<Probe>(Work::Count(0)).requirements(needing("cores=2")).into_future());
+    let waiting =
+        tokio::spawn(controls[0].run::<Probe>(Work::Count(0)).requirements(needing("cores=2")).into_future());
     for task in started.into_iter().flatten().filter(|task| task.worker() == worker.id()) {
         worker.kill_task(task.id()).await.unwrap();
     }
@@ -73,7 +75,10 @@ async fn tasks_get_their_devices_and_impossible_needs_fail_at_once() {
     }
     assert_eq!(control.run::<Devices>(()).await.unwrap(), []);
     let error = control.run::<Devices>(()).requirements(needing("cores=48")).await.unwrap_err();
-    assert!(matches!(&error, RunError::NoWorker(_)) && error.to_string().contains("1 has less than cores=48"), "{error}");
+    assert!(
+        matches!(&error, RunError::NoWorker(_)) && error.to_string().contains("1 has less than cores=48"),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,7 +89,9 @@ async fn a_job_waits_for_resources_and_says_why() {
     until("the third instance says why it waits", async || {
         let job = control.jobs().job(&name).await;
         let reason = Some("waiting for a worker with licence=1 free");
-        job.is_some_and(|job| job.running() == 2 && job.instances.iter().any(|record| record.waits_for() == reason))
+        job.is_some_and(|job| {
+            job.running() == 2 && job.instances.iter().any(|record| record.waits_for() == reason)
+        })
     })
     .await;
     assert_eq!(running(control).await, ["wait-w1", "wait-w2"]);
@@ -93,12 +100,14 @@ async fn a_job_waits_for_resources_and_says_why() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_max_holds_across_supervisors() {
     let cluster = cluster(&["max-c1", "max-c2", "max-c3"], &["max-w1"]).await;
-    let (control, requirements) = (cluster.control("max-c1"), Requirements { tasks_max: Some(1), ..needing("") });
+    let (control, requirements) =
+        (cluster.control("max-c1"), Requirements { tasks_max: Some(1), ..needing("") });
     let jobs = control.jobs();
     let specs = (0..6).map(|number| jobs.apply(job(&format!("alone-{number}"), 1, requirements.clone())));
     let names: Vec<_> = join_all(specs).await.into_iter().map(|spec| spec.unwrap().name).collect();
     until("one job runs, and another was refused by the worker", async || {
-        let found: Vec<_> = join_all(names.iter().map(|name| jobs.job(name))).await.into_iter().flatten().collect();
+        let found: Vec<_> =
+            join_all(names.iter().map(|name| jobs.job(name))).await.into_iter().flatten().collect();
         let mut records = found.iter().flat_map(|job| &job.instances);
         let tasks = running(control).await.len();
         assert!(tasks <= 1, "{tasks} tasks run");

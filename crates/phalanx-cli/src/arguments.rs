@@ -15,8 +15,8 @@ use crate::command::exec;
 #[cfg(feature = "kv")]
 use crate::command::kv;
 use crate::command::{
-    audit, batch, certificate, change, completion, config, data, debug, discover, doctor, events, invite, job, mqtt,
-    node, secret, snapshot, state, status, task, token, top, topic, ui,
+    audit, batch, certificate, change, completion, config, data, debug, discover, doctor, events, invite,
+    job, mqtt, node, secret, snapshot, state, status, task, token, top, topic, ui,
 };
 use crate::config::ConfigArguments;
 

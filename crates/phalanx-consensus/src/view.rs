@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use redb::ReadOnlyTable;
-use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::broadcast::Receiver;
+use tokio::sync::broadcast::error::TryRecvError;
 
 use crate::command::Version;
 use crate::error::StateError;
@@ -25,7 +25,11 @@ impl View {
     /// Returns [`StateError`] if the replica cannot be read.
     pub fn entry(&self, key: &str) -> Result<Option<StateEntry>, StateError> {
         let found = map::get(&self.0, key).map_err(|error| unreadable(&error))?;
-        Ok(found.map(|(version, value)| StateEntry { key: key.to_owned(), value, revision: version.revision }))
+        Ok(found.map(|(version, value)| StateEntry {
+            key: key.to_owned(),
+            value,
+            revision: version.revision,
+        }))
     }
 
     /// Returns the first entry whose key starts with `prefix` and is not less than `start`.
@@ -58,7 +62,8 @@ impl KeyChanges {
     /// Waits until a change is queued. Cancellation safe.
     pub async fn changed(&mut self) {
         if self.received.is_none() {
-            self.received = Some(self.receiver.recv().await.unwrap_or_else(|_| Arc::new(Changes::Everything)));
+            self.received =
+                Some(self.receiver.recv().await.unwrap_or_else(|_| Arc::new(Changes::Everything)));
         }
     }
 

@@ -131,7 +131,8 @@ impl Pool {
         let rest = need % self.slot_size;
         if rest > 0 {
             let is_taken = |slot: usize| shares.iter().any(|(taken, _)| *taken == slot);
-            let fitting = (0..used.len()).filter(|slot| self.slot_size - used[*slot] >= rest && !is_taken(*slot));
+            let fitting =
+                (0..used.len()).filter(|slot| self.slot_size - used[*slot] >= rest && !is_taken(*slot));
             let fullest = fitting.min_by_key(|slot| self.slot_size - used[*slot])?;
             shares.push((fullest, rest));
         }
@@ -182,7 +183,9 @@ impl Ledger {
             let is_valid = |id: &&String| {
                 (1..=128).contains(&id.len()) && id.chars().all(|c| c.is_ascii_graphic() && c != ',')
             };
-            if ids.len() > DEVICES_MAX || ids.iter().filter(is_valid).collect::<BTreeSet<_>>().len() < ids.len() {
+            if ids.len() > DEVICES_MAX
+                || ids.iter().filter(is_valid).collect::<BTreeSet<_>>().len() < ids.len()
+            {
                 return Err(ResourcesError::Devices(name));
             }
             ledger.state().pools.insert(name, Pool::new(0, ids));
@@ -196,7 +199,10 @@ impl Ledger {
 
     fn amounts(&self, amount: impl Fn(&Pool) -> u64) -> Resources {
         let state = self.state();
-        state.pools.iter().fold(Resources::new(), |all, (name, pool)| all.with_thousandths(name, amount(pool)))
+        state
+            .pools
+            .iter()
+            .fold(Resources::new(), |all, (name, pool)| all.with_thousandths(name, amount(pool)))
     }
 
     /// Returns all resources of the worker.
@@ -354,7 +360,8 @@ mod tests {
     #[test]
     fn fractions_pack_on_one_device() {
         let ledger = Ledger::new(resources("gpu=3"));
-        let taken = ["gpu=0.5", "gpu=0.75", "gpu=0.25", "gpu=1.25"].map(|needs| ledger.reserve(&resources(needs)).unwrap());
+        let taken = ["gpu=0.5", "gpu=0.75", "gpu=0.25", "gpu=1.25"]
+            .map(|needs| ledger.reserve(&resources(needs)).unwrap());
         assert_eq!(taken.each_ref().map(gpus), ["0", "1", "1", "2,0"]);
         assert!(ledger.reserve(&resources("gpu=0.5")).is_none());
         assert!(ledger.released().now_or_never().is_none());
@@ -376,7 +383,8 @@ mod tests {
 
     #[test]
     fn a_hold_keeps_freed_resources_from_items_only() {
-        let (ledger, one, two) = (Ledger::new(resources("cores=3")), resources("cores=1"), resources("cores=2"));
+        let (ledger, one, two) =
+            (Ledger::new(resources("cores=3")), resources("cores=1"), resources("cores=2"));
         let mut items: Vec<_> = std::iter::from_fn(|| ledger.reserve(&one)).collect();
         assert!(ledger.hold(&two) && !ledger.hold(&one));
         items.truncate(1);

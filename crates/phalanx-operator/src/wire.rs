@@ -111,7 +111,11 @@ pub(crate) fn encode<M: Serialize>(version: u8, message: &M, bytes_max: usize) -
     Ok(bytes.into())
 }
 
-pub(crate) fn decode<M: DeserializeOwned>(version: u8, bytes: &[u8], bytes_max: usize) -> Result<M, WireError> {
+pub(crate) fn decode<M: DeserializeOwned>(
+    version: u8,
+    bytes: &[u8],
+    bytes_max: usize,
+) -> Result<M, WireError> {
     check_length(bytes.len(), bytes_max)?;
     match bytes.split_first() {
         None => Err(WireError::Empty),

@@ -47,7 +47,8 @@ pub use phalanx_base::{
 };
 #[doc(inline)]
 pub use phalanx_batch::{
-    Batch, BatchBuilder, BatchError, BatchErrorKind, BatchProgress, BatchResults, BatchState, Batches, ItemError,
+    Batch, BatchBuilder, BatchError, BatchErrorKind, BatchProgress, BatchResults, BatchState, Batches,
+    ItemError,
 };
 #[doc(inline)]
 pub use phalanx_broker::{
@@ -85,10 +86,10 @@ pub use phalanx_jobs::{
     BlockReason, Blocked, CallError, CallOptions, Cap, CommandReply, Drain, DrainOptions, DrainProgress,
     EmitError, EndSummary, EndedTask, EventContext, EventHandler, Fetch, Forgotten, JobClass, JobHandler,
     Kept, NoObserver, NodeInfo, NodeSummary, Nodes, Nothing, Observation, Observer, OperationError,
-    OutgoingTransfer, PayloadError, ProgramExit, Reason, RegisterError, RequestContext, ResourceUsage, Signal, Spawn,
-    StopProgress, StoppingTask, TaskContext, TaskDetails, TaskEnding, TaskError, TaskHandle, TaskInfo,
-    TaskNote, TaskState, Tasks, Tracer, Transfer, TransferError, WorkerHandle, WorkerInfo, check_payload,
-    current_trace,
+    OutgoingTransfer, PayloadError, ProgramExit, Reason, RegisterError, RequestContext, ResourceUsage,
+    Signal, Spawn, StopProgress, StoppingTask, TaskContext, TaskDetails, TaskEnding, TaskError, TaskHandle,
+    TaskInfo, TaskNote, TaskState, Tasks, Tracer, Transfer, TransferError, WorkerHandle, WorkerInfo,
+    check_payload, current_trace,
 };
 #[doc(inline)]
 pub use phalanx_membership::driver::RemoveFailed;

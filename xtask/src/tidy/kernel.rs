@@ -25,6 +25,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // Names from `std::io` and from the storage backend of redb.
     ("runtime/store/file.rs", &["InvalidData"]),
     ("runtime/store/held_file.rs", &["data", "sync_data"]),
+    ("runtime/store/service_files.rs", &["sync_data"]),
     ("runtime/store/state_disk.rs", &["InvalidData", "data", "sync_data"]),
 ];
 

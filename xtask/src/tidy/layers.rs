@@ -48,6 +48,9 @@ const KERNEL: &str = "phalanx-node";
 const BROKER: &str = "phalanx-broker";
 const BELOW_BROKER: &[&str] = &[BASE, KERNEL, MQTT, "phalanx-topics"];
 
+/// The crate that runs batches on the kernel.
+const BATCH: &str = "phalanx-batch";
+
 const FACADE: &str = "phalanx";
 const SIMULATOR: &str = "phalanx-sim";
 /// The crate of the operator protocol. It is layered above the `phalanx` crate, so that it also works with a
@@ -146,7 +149,7 @@ fn is_known(name: &str) -> bool {
 }
 
 fn is_library_below_facade(name: &str) -> bool {
-    [BASE, SUPERVISION, MQTT, DATA, KERNEL, BROKER].contains(&name)
+    [BASE, SUPERVISION, MQTT, DATA, KERNEL, BROKER, BATCH].contains(&name)
         || SIBLINGS.contains(&name)
         || UPPER.contains(&name)
 }
@@ -165,6 +168,7 @@ fn may_use(from: &str, to: &str) -> bool {
         DATA => BELOW_DATA.contains(&to),
         KERNEL => to == BASE || SIBLINGS.contains(&to),
         BROKER => BELOW_BROKER.contains(&to) || SIBLINGS.contains(&to),
+        BATCH => [BASE, KERNEL, DATA].contains(&to) || SIBLINGS.contains(&to),
         SIMULATOR | OPERATOR => is_library_below_facade(to) || to == FACADE,
         WEB => is_library_below_facade(to) || [FACADE, OPERATOR].contains(&to),
         PROGRAM => is_library_below_facade(to) || [FACADE, OPERATOR, WEB].contains(&to),

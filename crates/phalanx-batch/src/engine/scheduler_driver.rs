@@ -255,7 +255,6 @@ impl Driver {
     /// Processes finished work. Returns whether the batches must be compared with the catalog again.
     fn complete(&mut self, done: Done) -> bool {
         let now = self.now();
-        tracing::trace!("TMP {}", match &done { Done::Claimed(..) => "claimed".into(), Done::Exchanged(w, s, r) => format!("{w} {s} {r:?}"), Done::Recorded(..) => "recorded".into(), Done::Loaded(..) => "loaded".into(), Done::Listed(c) => format!("listed {}", c.len()), _ => "other".into() });
         match done {
             Done::Claimed(id, claimed) => {
                 let (Claim { epoch, entry, .. }, checkpoint) = *claimed;

@@ -228,7 +228,9 @@ impl Relay {
                     reply = &mut poll => break reply,
                 };
             };
-            let Some(requests) = reply.ok().flatten().and_then(|it| postcard::from_bytes::<Requests>(&it).ok()) else {
+            let Some(requests) =
+                reply.ok().flatten().and_then(|it| postcard::from_bytes::<Requests>(&it).ok())
+            else {
                 return;
             };
             if was_idle && requests.is_empty() {
@@ -258,7 +260,9 @@ impl Relay {
         let _permit = self.permits.acquire().await;
         let transfer = match hash {
             Some(hash) => Transfer::Get(hash),
-            None => Transfer::Put(postcard::from_bytes::<Option<_>>(&self.send(Message::Fetch(id)).await?).ok()??),
+            None => {
+                Transfer::Put(postcard::from_bytes::<Option<_>>(&self.send(Message::Fetch(id)).await?).ok()??)
+            }
         };
         match (self.storage)(transfer).await {
             Err(error) if error.kind() == BatchErrorKind::Unavailable => None,

@@ -93,7 +93,8 @@ fn is_corruption(error: &redb::Error) -> bool {
 }
 
 fn write_record(database: &Database, record: &Record) -> Result<(), redb::Error> {
-    let (write, bytes) = (database.begin_write()?, postcard::to_allocvec(record).map_err(std::io::Error::other)?);
+    let (write, bytes) =
+        (database.begin_write()?, postcard::to_allocvec(record).map_err(std::io::Error::other)?);
     write.open_table(CHUNKS)?;
     write.open_table(HASHES)?;
     write.open_table(RECORD)?.insert(FORMAT, bytes.as_slice())?;
@@ -258,7 +259,11 @@ impl Disk {
     }
 
     /// Returns those of `hashes` that this node lacks.
-    pub(super) fn missing(&mut self, batch: BatchId, hashes: Vec<ChunkHash>) -> Result<Vec<ChunkHash>, String> {
+    pub(super) fn missing(
+        &mut self,
+        batch: BatchId,
+        hashes: Vec<ChunkHash>,
+    ) -> Result<Vec<ChunkHash>, String> {
         let missing = self.with_existing(batch, |database| {
             let table = database.begin_read()?.open_table(HASHES)?;
             let lacks = |hash: &ChunkHash| Ok(table.get(hash)?.is_none().then_some(*hash));

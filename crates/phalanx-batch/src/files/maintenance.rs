@@ -93,7 +93,8 @@ async fn repair_once(
     for batch in signals.missed.send_replace(BTreeSet::new()) {
         let nodes = alive(&replicas.network.members()).into_iter().filter(|node| !unreachable.contains(node));
         let calls: Vec<_> = nodes.map(|node| replicas.call(&node, &Request::Repair(batch))).collect();
-        unreachable.extend(join_all(calls).await.into_iter().filter_map(|(node, it)| it.is_err().then_some(node)));
+        unreachable
+            .extend(join_all(calls).await.into_iter().filter_map(|(node, it)| it.is_err().then_some(node)));
         failed.extend((!unreachable.is_empty()).then_some(batch));
     }
     batches.extend(signals.requested.send_replace(BTreeSet::new()));
@@ -102,7 +103,8 @@ async fn repair_once(
     for batch in batches {
         let nodes = alive(&replicas.ranked(batch));
         // A node that was down must not spread the chunks of removed batches.
-        if !existing.contains_key(&batch) || !replicas.repair(batch, nodes, REPLICAS, &mut unreachable).await {
+        if !existing.contains_key(&batch) || !replicas.repair(batch, nodes, REPLICAS, &mut unreachable).await
+        {
             failed.insert(batch);
         }
     }
@@ -157,7 +159,8 @@ pub(super) async fn collect_once(replicas: &Replicas, cx: &dyn Context) -> bool 
     let Ok(local) = disk.run(|disk| disk.batches().cloned()).await else { return false };
     let (mut records, mut unreadable) = (BTreeMap::new(), BTreeSet::new());
     for (batch, cached) in local {
-        let record = if cached.is_some() { Ok(cached) } else { disk.run(move |disk| disk.record(batch)).await };
+        let record =
+            if cached.is_some() { Ok(cached) } else { disk.run(move |disk| disk.record(batch)).await };
         match record {
             Ok(record) => records.extend(record.map(|record| (batch, record))),
             Err(_) => unreadable.extend([batch]),

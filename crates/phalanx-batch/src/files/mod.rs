@@ -114,7 +114,8 @@ impl Files {
                 }
             }
         });
-        let changes = stream::unfold(entries, |mut it| async move { it.changed().await.ok().map(|()| ((), it)) });
+        let changes =
+            stream::unfold(entries, |mut it| async move { it.changed().await.ok().map(|()| ((), it)) });
         let (data, clock) = (self.data.clone(), cx.node.environment.wall_clock.clone());
         let context = Arc::new(NodeState { catalog, data, clock });
         cx.spawn(maintenance::repair(self.replicas.clone(), context.clone(), views.boxed()));
@@ -130,12 +131,22 @@ impl Files {
     }
 
     /// Stores a chunk within about ten seconds, on any executor. Only an `Unavailable` error is temporary.
-    pub(crate) async fn put(&self, batch: BatchId, data_set: Option<&str>, chunk: Bytes) -> Result<(), BatchError> {
+    pub(crate) async fn put(
+        &self,
+        batch: BatchId,
+        data_set: Option<&str>,
+        chunk: Bytes,
+    ) -> Result<(), BatchError> {
         self.for_client(batch, data_set.map(str::to_owned), Transfer::Put(chunk)).await.map(drop)
     }
 
     /// Returns a chunk. See [`put`](Self::put).
-    pub(crate) async fn get(&self, batch: BatchId, data_set: Option<&str>, hash: ChunkHash) -> Result<Bytes, BatchError> {
+    pub(crate) async fn get(
+        &self,
+        batch: BatchId,
+        data_set: Option<&str>,
+        hash: ChunkHash,
+    ) -> Result<Bytes, BatchError> {
         self.for_client(batch, data_set.map(str::to_owned), Transfer::Get(hash)).await
     }
 
@@ -153,7 +164,12 @@ impl Files {
 
     /// Serves the chunk requests of a worker's items of one batch. Returns once the worker has had none for a moment, or
     /// is unreachable. The scheduler calls it for a worker that holds a grant and reports waiting requests.
-    pub(crate) fn serve(&self, worker: NodeId, batch: BatchId, data_set: Option<&str>) -> BoxFuture<'static, ()> {
+    pub(crate) fn serve(
+        &self,
+        worker: NodeId,
+        batch: BatchId,
+        data_set: Option<&str>,
+    ) -> BoxFuture<'static, ()> {
         let (files, service, set) = (self.clone(), self.service.clone(), data_set.map(str::to_owned));
         let relay = Relay {
             batch,
@@ -178,7 +194,12 @@ impl Files {
         self.detach(|spawn, task| spawn.spawn(task), CLIENT_TIMEOUT, work.boxed())
     }
 
-    async fn for_worker(self, batch: BatchId, set: Option<String>, transfer: Transfer) -> Result<Bytes, BatchError> {
+    async fn for_worker(
+        self,
+        batch: BatchId,
+        set: Option<String>,
+        transfer: Transfer,
+    ) -> Result<Bytes, BatchError> {
         self.transfer(batch, set, transfer).await.inspect_err(|error| {
             if self.warned.borrow().is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
                 self.warned.send_replace(Some(Instant::now()));
@@ -187,7 +208,12 @@ impl Files {
         })
     }
 
-    async fn transfer(&self, batch: BatchId, set: Option<String>, transfer: Transfer) -> Result<Bytes, BatchError> {
+    async fn transfer(
+        &self,
+        batch: BatchId,
+        set: Option<String>,
+        transfer: Transfer,
+    ) -> Result<Bytes, BatchError> {
         if let Transfer::Put(chunk) = &transfer {
             check_size(chunk.len() as u64).map_err(|why| BatchError::new(BatchErrorKind::Invalid, why))?;
         }
@@ -207,8 +233,11 @@ impl Files {
 
     /// Records a batch's data set, in case the batch is removed before maintenance has seen it.
     async fn remember(&self, batch: BatchId, set: String) {
-        let record = Record { group: self.replicas.network.group(), data_set: Some(set), ..Record::default() };
-        let write = move |disk: &mut Disk| disk.record(batch)?.map_or_else(|| disk.set_record(batch, record), |_| Ok(()));
+        let record =
+            Record { group: self.replicas.network.group(), data_set: Some(set), ..Record::default() };
+        let write = move |disk: &mut Disk| {
+            disk.record(batch)?.map_or_else(|| disk.set_record(batch, record), |_| Ok(()))
+        };
         // If this disk fails, the other nodes delete the objects.
         drop(self.replicas.local.disk.run(write).await);
     }
@@ -229,7 +258,12 @@ impl Files {
             }
         };
         spawn(self.replicas.spawn.as_ref(), task.boxed());
-        let error = |_| Err(BatchError::new(BatchErrorKind::Unavailable, "the storage of the batch's files does not respond"));
+        let error = |_| {
+            Err(BatchError::new(
+                BatchErrorKind::Unavailable,
+                "the storage of the batch's files does not respond",
+            ))
+        };
         result.map(move |result| result.unwrap_or_else(error)).boxed()
     }
 }
@@ -240,7 +274,9 @@ impl Service for Files {
             if phase == StopPhase::HandOver
                 && timeout(HAND_OVER_TIMEOUT, maintenance::hand_over(&self.replicas)).await != Ok(true)
             {
-                tracing::warn!("cannot copy all files of batches to other control nodes; keep this node's data");
+                tracing::warn!(
+                    "cannot copy all files of batches to other control nodes; keep this node's data"
+                );
             }
             if phase == StopPhase::Close {
                 let close = |disk: &mut Disk| {
@@ -317,7 +353,11 @@ impl maintenance::Context for NodeState {
     fn remove_objects<'a>(&'a self, set: &'a str, batch: BatchId) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             let removed = objects::remove(self.data.clone(), set, batch).await;
-            removed.inspect_err(|error| tracing::warn!(%batch, %error, "cannot delete a removed batch's objects")).is_ok()
+            removed
+                .inspect_err(
+                    |error| tracing::warn!(%batch, %error, "cannot delete a removed batch's objects"),
+                )
+                .is_ok()
         })
     }
 

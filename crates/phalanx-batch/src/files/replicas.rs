@@ -93,7 +93,9 @@ pub(super) struct Server {
 impl Server {
     pub(super) async fn respond(&self, request: Request) -> Response {
         let reply = match request {
-            Request::Put(batch, group, chunk) => self.disk.put(batch, group, chunk).await.map(|()| Reply::Done),
+            Request::Put(batch, group, chunk) => {
+                self.disk.put(batch, group, chunk).await.map(|()| Reply::Done)
+            }
             Request::Get(batch, hash) => {
                 self.disk.run(move |disk| Ok(disk.get(batch, hash)?.map_or(Reply::Done, Reply::Chunk))).await
             }
@@ -148,7 +150,9 @@ impl Failures {
 
     fn describe(&self) -> String {
         let reasons = self.0.iter().take(REPLICAS);
-        reasons.map(|(node, Failure::Disk(why) | Failure::Unreachable(why))| format!("; {node}: {why}")).collect()
+        reasons
+            .map(|(node, Failure::Disk(why) | Failure::Unreachable(why))| format!("; {node}: {why}"))
+            .collect()
     }
 }
 
@@ -174,7 +178,9 @@ impl Replicas {
             let response = timeout(REQUEST_TIMEOUT, response).await;
             match response.unwrap_or_else(|_| Err("it does not respond".to_owned())) {
                 Ok((reply, is_durable)) => {
-                    volatile.send_if_modified(|it| if is_durable { it.remove(&node) } else { it.insert(node.clone()) });
+                    volatile.send_if_modified(|it| {
+                        if is_durable { it.remove(&node) } else { it.insert(node.clone()) }
+                    });
                     (node, reply)
                 }
                 Err(why) => (node, Err(Failure::Unreachable(why))),
@@ -198,7 +204,8 @@ impl Replicas {
         let has_durable = members.iter().any(|member| !volatile.contains(&member.node));
         let counted = || members.iter().filter(|member| !has_durable || !volatile.contains(&member.node));
         // Like the cluster state, a pair continues with one node.
-        let needed = if counted().count() > 2 { 2 } else { counted().filter(|it| it.is_alive).count().max(1) };
+        let needed =
+            if counted().count() > 2 { 2 } else { counted().filter(|it| it.is_alive).count().max(1) };
         counted().filter(|member| has_chunk(&member.node)).count() >= needed
     }
 
@@ -264,12 +271,16 @@ impl Replicas {
                 Ok(None) => break,
             }
         }
-        let (kind, problem) = match failures.0.iter().all(|(_, failure)| matches!(failure, Failure::Disk(_))) {
+        let (kind, problem) = match failures.0.iter().all(|(_, failure)| matches!(failure, Failure::Disk(_)))
+        {
             true => (BatchErrorKind::Storage, "is lost: no control node that is in the cluster can read it"),
             false => (BatchErrorKind::Unavailable, "is on no reachable control node"),
         };
         let (hash, details) = (blake3::Hash::from(hash).to_hex(), failures.describe());
-        Err(BatchError::new(kind, format_args!("the chunk {} of the batch {batch} {problem}{details}", &hash[..16])))
+        Err(BatchError::new(
+            kind,
+            format_args!("the chunk {} of the batch {batch} {problem}{details}", &hash[..16]),
+        ))
     }
 
     /// Returns why the nodes' disks would refuse every put, or else warnings.
@@ -285,12 +296,14 @@ impl Replicas {
         }
         let mut warnings = Vec::new();
         if members.iter().all(|member| self.volatile.borrow().contains(&member.node)) {
-            warnings.push("no control node has a data directory, so the batch's files are kept in memory".into());
+            warnings
+                .push("no control node has a data directory, so the batch's files are kept in memory".into());
         }
         let usable = nodes.iter().filter(|node| !failures.has_bad_disk(node)).count();
         if usable < members.len().min(REPLICAS) {
             let (all, details) = (members.len(), failures.describe());
-            warnings.push(format!("only {usable} of {all} control nodes can store the batch's files{details}"));
+            warnings
+                .push(format!("only {usable} of {all} control nodes can store the batch's files{details}"));
         }
         Ok(warnings)
     }

@@ -19,7 +19,9 @@ use tokio::time::{Instant, advance, timeout};
 
 use super::courier::{Courier, Relay, WINDOW};
 use super::disk::{Disk, DiskHandle, Signals};
-use super::maintenance::{self, CREATION_GRACE_MS, Context, ORPHAN_RETENTION_MS, collect_once, hand_over, local_batches};
+use super::maintenance::{
+    self, CREATION_GRACE_MS, Context, ORPHAN_RETENTION_MS, collect_once, hand_over, local_batches,
+};
 use super::replicas::{Member, Network, Replicas, Server, alive};
 use super::transfer::{Transfer, encode};
 use crate::error::{BatchError, BatchErrorKind};
@@ -60,7 +62,10 @@ struct World {
 impl Network for World {
     fn members(&self) -> Vec<Member> {
         let (servers, dead) = (self.servers.lock().unwrap(), self.dead.lock().unwrap());
-        servers.keys().map(|it| Member { node: it.clone(), is_alive: !dead.contains(it), is_leaving: false }).collect()
+        servers
+            .keys()
+            .map(|it| Member { node: it.clone(), is_alive: !dead.contains(it), is_leaving: false })
+            .collect()
     }
 
     fn group(&self) -> Option<u64> {
@@ -124,7 +129,11 @@ impl World {
     /// Starts a node's repair task, as after a change of the membership.
     fn maintain(self: &Arc<Self>, node: &Arc<Replicas>) {
         self.replica.lock().unwrap().insert(BATCH, None);
-        tokio::spawn(maintenance::repair(node.clone(), self.clone(), stream::iter([()]).chain(stream::pending())));
+        tokio::spawn(maintenance::repair(
+            node.clone(),
+            self.clone(),
+            stream::iter([()]).chain(stream::pending()),
+        ));
     }
 }
 
@@ -186,7 +195,11 @@ async fn put_needs_two_nodes_unless_a_pair_has_lost_one() {
         let (world, nodes) = cluster(count);
         nodes.iter().rev().take(dead).for_each(|node| world.kill(node));
         let result = nodes[0].put(BATCH, chunk(1, 10).0).await.map_err(|error| error.kind());
-        assert_eq!(result, if is_stored { Ok(()) } else { Err(BatchErrorKind::Unavailable) }, "{count} {dead}");
+        assert_eq!(
+            result,
+            if is_stored { Ok(()) } else { Err(BatchErrorKind::Unavailable) },
+            "{count} {dead}"
+        );
     }
     let (world, nodes) = cluster(2);
     world.hung.lock().unwrap().insert(nodes[1].me.clone());
@@ -354,7 +367,12 @@ fn relay(courier: &Courier, node: &Arc<Replicas>) -> Relay {
         }
         .boxed()
     };
-    Relay { batch: BATCH, worker: Box::new(worker), storage: Box::new(storage), permits: Arc::new(Semaphore::new(64)) }
+    Relay {
+        batch: BATCH,
+        worker: Box::new(worker),
+        storage: Box::new(storage),
+        permits: Arc::new(Semaphore::new(64)),
+    }
 }
 
 #[tokio::test(start_paused = true)]

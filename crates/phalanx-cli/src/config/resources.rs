@@ -68,7 +68,8 @@ mod tests {
 
     #[test]
     fn invalid_resources_are_refused() {
-        for table in ["gpu = [0, 0]", "gpu = ['0,1']", "GPU = 1", "cores = -1", "cores = true", "a = '1,b=2'"] {
+        for table in ["gpu = [0, 0]", "gpu = ['0,1']", "GPU = 1", "cores = -1", "cores = true", "a = '1,b=2'"]
+        {
             assert!(read(table).is_err(), "{table}");
         }
         for text in ["gpu=[0", "[0]", "gpu=1[0]", "gpu=[0],gpu=1", "gpu=[0,,1]", "gpu=[0]1"] {

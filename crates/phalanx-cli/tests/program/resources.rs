@@ -13,10 +13,12 @@ fn configured_resources_are_reserved_and_shown() {
     let resources = "resources = { cores = 2, gpu = ['a', 'b'] }\n";
     std::fs::write(env.path("worker.toml"), resources.to_owned() + &config).unwrap();
     cluster.restart_worker(&env);
-    let gpu = || cluster.cli(&["node", "describe", "worker-1", "-o", "json"]).json()["resources"]["gpu"].clone();
+    let gpu =
+        || cluster.cli(&["node", "describe", "worker-1", "-o", "json"]).json()["resources"]["gpu"].clone();
     eventually("the control node knows the resources", || (gpu()["total"] == 2.0).then_some(()));
 
-    let job = "name = 'half'\ncount = 1\n[needs]\ngpu = 0.5\n[process]\nprogram = 'sleep'\narguments = ['600']\n";
+    let job =
+        "name = 'half'\ncount = 1\n[needs]\ngpu = 0.5\n[process]\nprogram = 'sleep'\narguments = ['600']\n";
     std::fs::write(env.path("half.toml"), job).unwrap();
     cluster.cli(&["job", "apply", "half.toml"]).exits_with(0);
     eventually("the job has its GPU", || (gpu() == json!({"used": 0.5, "total": 2.0})).then_some(()));

@@ -195,7 +195,8 @@ impl<'a> ContentWriter<'a> {
         let mut root = if tail.is_empty() { None } else { Some(self.put(tail).await?) };
         for mut hashes in std::mem::take(&mut self.levels) {
             hashes.extend(root);
-            root = if hashes.len() > 1 { Some(self.put(hashes.concat().into()).await?) } else { hashes.pop() };
+            root =
+                if hashes.len() > 1 { Some(self.put(hashes.concat().into()).await?) } else { hashes.pop() };
         }
         while self.puts.try_next().await?.is_some() {}
         Ok(root.map_or_else(Content::default, |hash| Content::Stored { len: self.len, hash }))
@@ -203,7 +204,9 @@ impl<'a> ContentWriter<'a> {
 
     fn begin(&mut self) -> Result<(), ContentError> {
         match std::mem::replace(&mut self.is_broken, true) {
-            true => Err(ContentError("cannot store the content: an earlier write did not complete".to_owned())),
+            true => {
+                Err(ContentError("cannot store the content: an earlier write did not complete".to_owned()))
+            }
             false => Ok(()),
         }
     }
@@ -256,7 +259,11 @@ mod tests {
         fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
             self.chunks.lock().unwrap().insert(blake3::hash(&chunk).into(), chunk);
             let result = if self.is_full { Err(ContentError("full".into())) } else { Ok(()) };
-            if self.is_stalled { pending().boxed() } else { tokio::task::yield_now().map(|()| result).boxed() }
+            if self.is_stalled {
+                pending().boxed()
+            } else {
+                tokio::task::yield_now().map(|()| result).boxed()
+            }
         }
 
         fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
@@ -273,7 +280,8 @@ mod tests {
     #[tokio::test]
     async fn content_of_every_shape_is_read_back_however_it_was_split() {
         let all = noise(14 * CHUNK_BYTES);
-        let edges = [1, 2, 3, 4, 9, 10, 12, 13].map(|chunks| [chunks * CHUNK_BYTES, chunks * CHUNK_BYTES + 1]);
+        let edges =
+            [1, 2, 3, 4, 9, 10, 12, 13].map(|chunks| [chunks * CHUNK_BYTES, chunks * CHUNK_BYTES + 1]);
         for len in edges.concat().into_iter().chain([0, INLINE_BYTES_MAX, INLINE_BYTES_MAX + 1]) {
             let (store, bytes) = (Memory::default(), &all[..len]);
             let mut writer = ContentWriter::new(&store);

@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::outcome::truncate_reason;
 
 pub use command::{Command, Piece, Pool, Transform, Word};
-pub use content::{CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, INLINE_BYTES_MAX};
+pub use content::{
+    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, INLINE_BYTES_MAX,
+};
 pub use launcher::{ItemRun, Launcher};
 
 /// The random ID of a batch. The submitter draws it, so that a repeated submission is the same batch.

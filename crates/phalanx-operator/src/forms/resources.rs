@@ -45,16 +45,24 @@ pub(crate) fn job_classes(classes: &[String]) -> Vec<String> {
 impl ResourcesView {
     /// Returns the resources of the workers that have any. Queries the busiest 256 for the used amounts.
     pub async fn query(calls: Option<&Calls>, nodes: &[Node]) -> BTreeMap<NodeId, Self> {
-        let mut totals: Vec<_> = nodes.iter().map(|node| (node.tasks, node.node.clone(), total(&node.classes))).collect();
+        let mut totals: Vec<_> =
+            nodes.iter().map(|node| (node.tasks, node.node.clone(), total(&node.classes))).collect();
         totals.retain(|(_, _, total)| !total.is_empty());
         totals.sort_by_key(|(tasks, ..)| Reverse(*tasks));
         let options = CallOptions { deadline: QUERY_TIMEOUT, ..CallOptions::default() };
         let mut queries = Vec::new();
         for (index, (_, node, total)) in totals.into_iter().enumerate() {
-            let worker = calls.filter(|_| index < QUERIED_MAX).map(|calls| calls.worker(&node).with(options.clone()));
+            let worker =
+                calls.filter(|_| index < QUERIED_MAX).map(|calls| calls.worker(&node).with(options.clone()));
             queries.push(async move {
                 let usage = async { worker?.resources().await.ok()? }.await;
-                (node, usage.map_or_else(|| Self::new(&total, None), |usage| Self::new(&usage.total, Some(&usage.used))))
+                (
+                    node,
+                    usage.map_or_else(
+                        || Self::new(&total, None),
+                        |usage| Self::new(&usage.total, Some(&usage.used)),
+                    ),
+                )
             });
         }
         stream::iter(queries).buffer_unordered(ASKED_AT_ONCE_MAX).collect().await
@@ -116,13 +124,15 @@ mod tests {
 
     #[test]
     fn used_and_total_amounts_are_shown() {
-        let [total, used, fitting, large] = ["cores=1,memory=4GiB", "cores=0.7,memory=0", "cores=0.3", "cores=0.301"]
-            .map(|text| text.parse::<Resources>().unwrap());
+        let [total, used, fitting, large] =
+            ["cores=1,memory=4GiB", "cores=0.7,memory=0", "cores=0.3", "cores=0.301"]
+                .map(|text| text.parse::<Resources>().unwrap());
         let view = ResourcesView::new(&total, Some(&used));
         assert_eq!(view.to_string(), "cores 0.7/1, memory 0/4.0 GiB");
         assert!(!view.lacks(&fitting) && view.lacks(&large));
         assert_eq!(ResourcesView::new(&total, None).to_string(), "cores ?/1, memory ?/4.0 GiB");
-        let classes: Vec<String> = total.class_names().chain(["process".into()]).map(|name| name + "/1").collect();
+        let classes: Vec<String> =
+            total.class_names().chain(["process".into()]).map(|name| name + "/1").collect();
         assert_eq!((super::total(&classes), job_classes(&classes)), (total, vec!["process/1".to_owned()]));
     }
 }

@@ -210,7 +210,7 @@ fn operation_requirement(request: &Operation) -> Requirement {
 
 fn task_query_requirement(request: &TaskQuestion) -> Requirement {
     match request {
-        TaskQuestion::Exit(_) => READ,
+        TaskQuestion::Exit(_) | TaskQuestion::Resources => READ,
         TaskQuestion::Note(_) | TaskQuestion::Notes { .. } => Requirement::Class(PROCESS_CLASS.to_owned()),
         // Unknown variants of this non-exhaustive enum require `admin`.
         _ => ADMIN,

@@ -59,11 +59,11 @@ impl Clause {
     #[must_use]
     pub fn need(&self) -> Option<Resources> {
         match &self.0 {
-            Expression::Term(Term { path: LabelPath { item: Some(item), key }, values, is_negated: true })
-                if item == ITEM =>
-            {
-                format!("{key}={}", values.first()?).parse().ok()
-            }
+            Expression::Term(Term {
+                path: LabelPath { item: Some(item), key },
+                values,
+                is_negated: true,
+            }) if item == ITEM => format!("{key}={}", values.first()?).parse().ok(),
             _ => None,
         }
     }

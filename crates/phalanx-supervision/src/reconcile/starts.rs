@@ -30,7 +30,8 @@ impl Reason {
     }
 
     fn obstacle(name: &InstanceName, obstacle: &Obstacle) -> Self {
-        let awaiting_capacity = matches!(obstacle, Obstacle::Full { .. } | Obstacle::Occupied(_)).then(|| name.clone());
+        let awaiting_capacity =
+            matches!(obstacle, Obstacle::Full { .. } | Obstacle::Occupied(_)).then(|| name.clone());
         let text = crate::text::reason(obstacle.to_string());
         Self { text, is_transient: obstacle.is_transient(), awaiting_capacity }
     }
@@ -67,7 +68,8 @@ pub(crate) fn place(job: &mut Job, pass: &mut Pass<'_>) {
     job.awaits_capacity = false;
     for name in pending {
         let Some(instance) = job.instances.get(&name) else { continue };
-        let is_freed = |_: &_| *has_freed_capacity.get_or_insert_with(|| job.placement.has_freed_capacity(pass.nodes));
+        let is_freed =
+            |_: &_| *has_freed_capacity.get_or_insert_with(|| job.placement.has_freed_capacity(pass.nodes));
         let early = instance.capacity_retry_from.filter(is_freed);
         let until = instance.wait_until.map(|until| early.map_or(until, |early| until.min(early)));
         if let Some(until) = until.filter(|until| *until > pass.now) {

@@ -49,7 +49,16 @@ impl World {
         let now = Instant::now();
         let worker = |(number, (cap, used))| {
             let name: NodeId = format!("w{number}").parse().unwrap();
-            (name, Worker { cap, holds: false, used, tasks: Vec::new(), task_counts: VecDeque::from([0; REPORT_LAG]) })
+            (
+                name,
+                Worker {
+                    cap,
+                    holds: false,
+                    used,
+                    tasks: Vec::new(),
+                    task_counts: VecDeque::from([0; REPORT_LAG]),
+                },
+            )
         };
         let mut world = Self {
             now,

@@ -78,7 +78,8 @@ impl Recorder {
         }
         responses.save("batches", &[]).await;
         let batches = responses.saved.get("batches").and_then(Value::as_array).cloned().unwrap_or_default();
-        for (name, id) in batches.iter().filter_map(|batch| batch["name"].as_str().zip(batch["id"].as_str())) {
+        for (name, id) in batches.iter().filter_map(|batch| batch["name"].as_str().zip(batch["id"].as_str()))
+        {
             responses.save("batch", &[("name", name)]).await;
             responses.save("batch/timeline", &[("name", id), ("limit", ROWS)]).await;
         }

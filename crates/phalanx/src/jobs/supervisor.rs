@@ -476,7 +476,8 @@ impl SupervisorDriver {
                 }
                 Action::Forget(record) => self.claims.delete_instance(&record),
                 Action::Start { tag, node, generation, class, body, stop_after } => {
-                    let (fencing_token, limits) = (self.claims.fencing_token(&tag.job), self.core.limits(&tag));
+                    let (fencing_token, limits) =
+                        (self.claims.fencing_token(&tag.job), self.core.limits(&tag));
                     self.start(
                         node,
                         Start { tag, generation, class, body, stop_after, fencing_token, limits, near: None },

@@ -34,7 +34,9 @@ impl ServiceFiles {
     /// # Errors
     /// Returns the disk's error.
     pub fn list(&self) -> io::Result<Vec<u64>> {
-        let Some(directory) = &self.directory else { return Ok(self.slots()?.into_iter().flatten().collect()) };
+        let Some(directory) = &self.directory else {
+            return Ok(self.slots()?.into_iter().flatten().collect());
+        };
         let entries = match fs::read_dir(directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(at(directory))?,

@@ -9,7 +9,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ApiOperation, Context, Spec, Text};
-use crate::forms::{ApiError, By, Choice, Object, Preferred, Rank, ResourcesView, Waits, Workers, class_of, reasons};
+use crate::forms::{
+    ApiError, By, Choice, Object, Preferred, Rank, ResourcesView, Waits, Workers, class_of, reasons,
+};
 
 /// Explain which worker would run a task, and why the others would not.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -97,7 +99,8 @@ impl ApiOperation for ExplainPlacement {
         jobs.retain(|job| job.class == class_name);
         let waits = reasons(&mut client, &jobs).await?;
         let explanation = workers.explain(&requirements, &preferences);
-        Ok(PlacementExplanation::new(&explanation, waits, workers.silent()).with_resources(resources, &choice.needs))
+        Ok(PlacementExplanation::new(&explanation, waits, workers.silent())
+            .with_resources(resources, &choice.needs))
     }
 }
 
@@ -130,7 +133,8 @@ impl PlacementExplanation {
     fn with_resources(mut self, mut all: BTreeMap<NodeId, ResourcesView>, needs: &Resources) -> Self {
         let mut first_free = None;
         for worker in &mut self.workers {
-            worker.resources = worker.node.parse().ok().and_then(|node: NodeId| all.remove(&node)).unwrap_or_default();
+            worker.resources =
+                worker.node.parse().ok().and_then(|node: NodeId| all.remove(&node)).unwrap_or_default();
             if worker.score.is_some() && worker.resources.lacks(needs) {
                 worker.words += &format!("; does not have {needs} free now");
             } else if worker.place.is_some() {

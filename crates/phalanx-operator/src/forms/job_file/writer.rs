@@ -3,7 +3,9 @@
 use std::fmt::{Display, Write};
 use std::time::Duration;
 
-use phalanx::{Count, JobSpec, LostPolicy, Metric, Ranking, Resources, RestartPolicy, RestartWhen, UpdatePolicy};
+use phalanx::{
+    Count, JobSpec, LostPolicy, Metric, Ranking, Resources, RestartPolicy, RestartWhen, UpdatePolicy,
+};
 use toml::Value;
 
 use super::job_of;
@@ -124,7 +126,8 @@ fn write_top_level(lines: &mut Lines, spec: &JobSpec) {
     }
     let requirements = &spec.requirements;
     let labels = requirements.selector.clauses().iter();
-    let labels = labels.filter(|clause| clause.object().is_none() && !clause.is_check() && clause.need().is_none());
+    let labels =
+        labels.filter(|clause| clause.object().is_none() && !clause.is_check() && clause.need().is_none());
     let labels: Vec<String> = labels.map(ToString::to_string).collect();
     if !labels.is_empty() {
         lines.text("where", labels.join(" && "));
