@@ -9,10 +9,10 @@ pub(crate) const USAGE: &str = "cargo xtask cluster-demo [OPTIONS]
 
   --controls N     number of control nodes at the start (default 3)
   --workers N      number of workers at the start (default 5)
-  --input DIR      send the files in this directory to the workers (default: this repository); uses the
+  --input DIR      let the workers process the files in this directory (default: this repository); uses the
                    files that git tracks, or outside a repository everything except .git and target
   --seconds N      run for at least this many seconds (default 10)
-  --seed N         seed for choosing the control node and worker of each file (default 1)
+  --seed N         seed for the order of the files in each batch (default 1)
   --with SCENARIO  also run this scenario; may be repeated
                      kill     kill a control node and a worker (default, unless --no-faults is given)
                      join     add a control node and a worker (default, unless --no-faults is given)
@@ -99,8 +99,11 @@ pub(crate) enum Command {
 pub(crate) const NODES_MAX: usize = 64;
 
 pub(crate) fn parse(arguments: &[String]) -> Result<Command, String> {
-    if arguments.first().is_some_and(|first| first == "node") {
-        return NodeOptions::parse(&arguments[1..]).map(Command::Node);
+    if let [command, json] = arguments
+        && command == "node"
+    {
+        let options = serde_json::from_str(json).map_err(|error| format!("invalid node settings: {error}"));
+        return options.map(Command::Node);
     }
     let mut options = Options::default();
     let (mut requested, mut has_default_scenarios) = (BTreeSet::<Scenario>::new(), true);

@@ -23,9 +23,10 @@ pub(crate) async fn run(options: Options) -> Result<bool, AnyError> {
     println!("input: {} files, {bytes} bytes, from {}", files.len(), directory.display());
     let is_live = !options.headless && std::io::stdout().is_terminal();
     let screen = if is_live { Some(Screen::open()?) } else { None };
-    let mut demo = Demo::new(Work::new(files, options.seed), screen)?;
+    let work = Work::new(files, options.seed);
+    let mut demo = Demo::new(work.progress(), screen)?;
     demo.prepare_scenarios(&options).await?;
-    let outcome = demo.perform(&options).await;
+    let outcome = demo.perform(&options, work).await;
     let outcome = match outcome {
         Err(error) if error.is::<Quit>() => demo.finish_after_quit().await,
         other => other,

@@ -15,10 +15,6 @@ use crate::report::{
     PausedControl,
 };
 
-/// How long to wait for the node that will be killed to have a file in flight. After this time, the node is
-/// killed anyway.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// How long to wait after a change for the last request results to be reported.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
@@ -35,11 +31,10 @@ impl Demo {
         self.cluster.available_controls().max_by_key(|control| self.cluster.hosted_by(control).len()).cloned()
     }
 
-    /// Returns a worker that has a file in flight, or any worker if none has.
+    /// Returns the worker that runs the most batch items.
     pub(crate) fn busy_worker(&self) -> Option<String> {
-        let mut workers = self.work.in_flight().map(|flight| &flight.worker);
-        let busy = workers.find(|worker| self.cluster.workers.contains(*worker));
-        busy.or_else(|| self.cluster.workers.first()).cloned()
+        let work = self.work.borrow();
+        self.cluster.workers.iter().max_by_key(|worker| work.running.get(*worker)).cloned()
     }
 
     /// Kills a control node with `SIGKILL`. Returns the workers that it hosted.
@@ -51,7 +46,7 @@ impl Demo {
         let orphans = self.cluster.control_crashed(victim);
         self.controls_killed += 1;
         self.control_gone(victim);
-        self.node_lost(victim);
+        self.operations.node_lost(victim);
         self.mark(&format!("killed control node {victim}, which hosted {} of the workers", orphans.len()));
         Ok(orphans)
     }
@@ -98,15 +93,10 @@ impl Demo {
         Ok(())
     }
 
-    /// Kills the busiest control node during a transfer, and waits for its workers to fail over. Returns the
+    /// Kills the busiest control node, and waits for its workers to fail over. Returns the
     /// measurements, except for `settled_ms`, and the time of the kill.
     pub(crate) async fn kill_control(&mut self) -> Result<Option<(KilledControl, Instant)>, AnyError> {
         let Some(victim) = self.busiest_control() else { return Ok(None) };
-        let busy = |demo: &Demo| {
-            demo.work.in_flight().any(|flight| flight.control == victim)
-                && demo.work.in_flight().any(|flight| demo.cluster.host(&flight.worker) == Some(&victim))
-        };
-        self.run_until(BUSY_TIMEOUT, busy).await?;
         let killed_at = now();
         let workers = self.begin_kill_control(&victim).await?;
         let proxies_moved = workers.len();
@@ -119,7 +109,6 @@ impl Demo {
     }
 
     pub(crate) async fn kill_worker(&mut self) -> Result<Option<KilledWorker>, AnyError> {
-        self.run_until(BUSY_TIMEOUT, |demo| demo.work.in_flight().next().is_some()).await?;
         let Some(victim) = self.busy_worker() else { return Ok(None) };
         let killed_at = now();
         self.begin_kill_worker(&victim).await?;
@@ -328,7 +317,7 @@ impl Demo {
         self.record_departure(&node);
         self.controls_killed += 1;
         self.control_gone(&node);
-        self.node_lost(&node);
+        self.operations.node_lost(&node);
         self.mark(&format!("killed the frozen control node {node}"));
         let settled_ms = self.wait(&Condition::Balanced, stopped_at).await?;
         let (Some(detected_ms), Some(rehosted_ms)) = (detected_ms, rehosted_ms) else { return Ok(None) };

@@ -17,18 +17,19 @@ use phalanx::{Secret, SystemEntropy};
 use phalanx_web::Record;
 use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::addresses::free_addresses;
 use self::journal::{Journal, Tone};
 use self::live::Dashboard;
-use self::process::{NodeArgs, NodeMessage, Processes};
+use self::process::{NodeMessage, Processes};
 use crate::AnyError;
 use crate::checks::{Daemon, Data, Fleet, Job, Operations, Topics};
 use crate::cluster::{Changes, ClusterState, Condition, Counts, WAIT_TIMEOUT, Watch};
-use crate::protocol::{Drivers, Notice, Order, Tcp};
+use crate::protocol::{Drivers, NodeOptions, Notice, Order, Tcp};
 use crate::report::Findings;
-use crate::work::Work;
+use crate::work::{Progress, Work};
 
 pub(crate) use journal::Mark;
 pub(crate) use live::Screen;
@@ -55,7 +56,7 @@ pub(crate) struct Leave {
 /// The state of the parent process: the nodes, the workload, the optional scenarios and the results so far.
 pub(crate) struct Demo {
     pub(crate) cluster: ClusterState,
-    pub(crate) work: Work,
+    pub(crate) work: watch::Receiver<Progress>,
     pub(crate) processes: Processes,
     pub(crate) journal: Journal,
     pub(crate) changes: Changes,
@@ -83,8 +84,12 @@ pub(crate) struct Demo {
     pub(crate) unexplained_failures: usize,
     /// The time of the last change to the cluster.
     pub(crate) changed_at: Instant,
-    /// Whether files are being sent to workers.
-    pub(crate) is_working: bool,
+    /// The task that submits the batches, while the workload runs.
+    submitter: JoinSet<()>,
+    /// The last logged reason why the workload is stalled.
+    stall: Option<String>,
+    /// The number of tasks that were ordered to emit events.
+    tasks_ordered: usize,
     /// Whether key presses can change the cluster. False while the script runs.
     pub(crate) accepts_keys: bool,
     pub(crate) peers: Vec<String>,
@@ -126,7 +131,7 @@ pub(crate) fn now() -> Instant {
 }
 
 impl Demo {
-    pub(crate) fn new(work: Work, screen: Option<Screen>) -> Result<Self, AnyError> {
+    pub(crate) fn new(work: watch::Receiver<Progress>, screen: Option<Screen>) -> Result<Self, AnyError> {
         let (sender, messages) = mpsc::channel(MESSAGES_MAX);
         Ok(Self {
             cluster: ClusterState::new(now()),
@@ -149,7 +154,9 @@ impl Demo {
             runs_operations: false,
             unexplained_failures: 0,
             changed_at: now(),
-            is_working: false,
+            submitter: JoinSet::new(),
+            stall: None,
+            tasks_ordered: 0,
             accepts_keys: false,
             peers: Vec::new(),
             tcp: Tcp::default(),
@@ -213,7 +220,7 @@ impl Demo {
         let listen = self.peers[self.next_control - 1].clone();
         self.dashboard.iter().for_each(|dashboard| dashboard.set_controls(&self.peers));
         self.next_control += 1;
-        self.start("control", &name, &listen, expected)?;
+        self.start(true, &name, &listen, expected)?;
         self.cluster.controls.insert(name.clone());
         Ok(name)
     }
@@ -221,31 +228,33 @@ impl Demo {
     pub(crate) fn start_worker(&mut self) -> std::io::Result<String> {
         let name = format!("worker-{}", self.next_worker);
         self.next_worker += 1;
-        self.start("worker", &name, "127.0.0.1:0", 0)?;
+        self.start(false, &name, "127.0.0.1:0", 0)?;
         self.cluster.workers.insert(name.clone());
         Ok(name)
     }
 
-    fn start(&mut self, role: &str, name: &str, listen: &str, expected: usize) -> std::io::Result<()> {
-        let peers = self.peers.join(",");
-        let (directory, secret, drivers) = (self.directory.path(), &self.secret, &self.drivers);
-        let (peers, tcp) = (&peers, self.tcp);
-        self.processes.start(&NodeArgs {
-            role,
-            name,
-            listen,
-            peers,
+    fn start(&mut self, is_control: bool, name: &str, listen: &str, expected: usize) -> std::io::Result<()> {
+        let options = NodeOptions {
+            is_control,
+            name: name.to_owned(),
+            listen: listen.to_owned(),
+            peers: self.peers.join(","),
             expected,
-            directory,
-            secret,
-            tcp,
-            drivers,
-        })
+            store: self.directory().join(format!("{name}.redb")),
+            tcp: self.tcp,
+            drivers: self.drivers.clone(),
+        };
+        self.processes.start(&options, &self.secret)
     }
 
-    /// Starts the dashboard. In live mode, also opens it in a browser.
-    async fn open_dashboard(&mut self) -> std::io::Result<()> {
+    /// Starts the workload and the dashboard. In live mode, also opens the dashboard in a browser.
+    async fn start_operators(&mut self, work: Work) -> std::io::Result<()> {
         let dashboard = Dashboard::open(&self.secret, &self.peers).await?;
+        let connector = dashboard.connector.clone();
+        self.submitter.spawn(work.run(move || {
+            let connector = connector.clone();
+            async move { Ok(connector.client().await?) }
+        }));
         if self.screen.is_some() {
             self.log(&format!("dashboard: {}", dashboard.link));
             // If no browser opens, the user can still follow the logged link.
@@ -255,8 +264,9 @@ impl Demo {
         Ok(())
     }
 
-    /// Records the dashboard for the report, while the workload continues.
+    /// Stops the workload, so that no batch is removed meanwhile, and records the dashboard for the report.
     async fn take_record(&mut self) -> Result<(), AnyError> {
+        self.submitter.shutdown().await;
         let Some(taking) = self.dashboard.as_ref().map(Dashboard::record) else { return Ok(()) };
         while !taking.is_finished() {
             self.step().await?;
@@ -295,12 +305,6 @@ impl Demo {
         }
     }
 
-    /// Abandons the files and operations in flight at `node`, since no result will arrive for them.
-    pub(crate) fn node_lost(&mut self, node: &str) {
-        self.work.node_lost(node);
-        self.operations.node_lost(node);
-    }
-
     /// Removes a control node that was killed or has exited.
     fn control_gone(&mut self, node: &str) {
         self.cluster.control_gone(node);
@@ -324,30 +328,46 @@ impl Demo {
         }
         self.cluster.samples.tick(self.elapsed());
         self.poll_watches();
-        self.ship().await?;
+        self.tend_workload().await?;
         self.run_operations().await?;
         self.run_topics().await?;
         self.measure();
         self.show().await
     }
 
-    async fn ship(&mut self) -> std::io::Result<()> {
-        if !self.is_working {
+    /// Logs when the batches stall or resume, and keeps one task that emits events running per control node.
+    async fn tend_workload(&mut self) -> std::io::Result<()> {
+        if self.submitter.is_empty() {
             return Ok(());
         }
-        self.work.refill();
-        for shipment in self.work.shipments(&self.cluster) {
-            let order = Order::Ship { number: shipment.number, worker: shipment.worker, path: shipment.path };
-            self.processes.send(&shipment.control, &order).await?;
+        let stall = self.work.borrow().stall().map(str::to_owned);
+        if stall != self.stall {
+            match &stall {
+                Some(reason) => self.log_error(&format!("the files are not being processed: {reason}")),
+                None => self.log_success("the files are being processed again"),
+            }
+            self.stall = stall;
         }
-        Ok(())
+        let cluster = &mut self.cluster;
+        let idle = cluster.available_controls().find(|control| !cluster.emitting.contains(*control));
+        let Some(control) = idle.cloned() else { return Ok(()) };
+        self.tasks_ordered += 1;
+        let workers = cluster.workers.iter().filter(|worker| cluster.host(worker).is_some());
+        let Some(worker) = workers.cycle().nth(self.tasks_ordered % cluster.workers.len().max(1)).cloned()
+        else {
+            return Ok(());
+        };
+        cluster.emitting.insert(control.clone());
+        self.processes.send(&control, &Order::Emit { worker }).await
     }
 
     fn measure(&mut self) {
         if now() >= self.resident_at {
             self.resident_at = now() + MEMORY_INTERVAL;
-            let resident = self.processes.resident_bytes();
-            self.findings.rss_bytes_max = self.findings.rss_bytes_max.max(resident);
+            let (findings, processes) = (&mut self.findings, &self.processes);
+            findings.rss_bytes_max = findings.rss_bytes_max.max(processes.total_bytes("status", "VmRSS:"));
+            findings.pss_bytes_max =
+                findings.pss_bytes_max.max(processes.total_bytes("smaps_rollup", "Pss:"));
         }
     }
 }
@@ -357,7 +377,6 @@ impl Demo {
 impl Demo {
     async fn handle_message(&mut self, NodeMessage { node, notice }: NodeMessage) -> Result<(), AnyError> {
         match notice {
-            Some(Notice::ModuleRan { number, result }) => self.work.handle_module_result(number, &result),
             Some(Notice::Done { number, result }) => self.operations.handle(number, result, &self.cluster),
             Some(Notice::JobApplied { result }) => {
                 if let Some(job) = &mut self.job {
@@ -409,7 +428,7 @@ impl Demo {
                 self.cluster.control_crashed(node);
             }
         }
-        self.node_lost(node);
+        self.operations.node_lost(node);
         if is_control {
             self.control_gone(node);
             if self.accepts_keys {
@@ -471,7 +490,7 @@ impl Demo {
         let after_ms = millis(after);
         self.log_success(&condition.success_message(after_ms));
         match condition {
-            Condition::NotConnected(worker) => self.node_lost(worker),
+            Condition::NotConnected(worker) => self.operations.node_lost(worker),
             Condition::Balanced => {
                 if let Some(change) = self.changes.finish(self.elapsed(), &self.cluster)
                     && let (Some(workers), Some(partitions)) = (change.workers, change.partitions)

@@ -1,7 +1,6 @@
 //! Starts, signals, stops and measures the node processes.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use tokio::process::{Child, ChildStderr, ChildStdin, Command};
 use tokio::sync::mpsc;
 use tokio::time::{timeout, timeout_at};
 
-use crate::protocol::{Drivers, Notice, Order, SECRET_VARIABLE, Tcp};
+use crate::protocol::{NodeOptions, Notice, Order, SECRET_VARIABLE};
 
 /// The total time allowed for all nodes to shut down gracefully.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,19 +38,6 @@ pub(crate) struct Processes {
     captures_stderr: bool,
 }
 
-/// The arguments for starting a node process.
-pub(crate) struct NodeArgs<'a> {
-    pub(crate) role: &'a str,
-    pub(crate) name: &'a str,
-    pub(crate) listen: &'a str,
-    pub(crate) peers: &'a str,
-    pub(crate) expected: usize,
-    pub(crate) directory: &'a Path,
-    pub(crate) secret: &'a Secret,
-    pub(crate) tcp: Tcp,
-    pub(crate) drivers: &'a Drivers,
-}
-
 impl Processes {
     pub(crate) fn new(messages: mpsc::Sender<NodeMessage>, captures_stderr: bool) -> Self {
         Self { running: BTreeMap::new(), messages, captures_stderr }
@@ -63,14 +49,10 @@ impl Processes {
     }
 
     /// Starts a node by running this executable as a child process.
-    pub(crate) fn start(&mut self, start: &NodeArgs<'_>) -> std::io::Result<()> {
+    pub(crate) fn start(&mut self, options: &NodeOptions, secret: &Secret) -> std::io::Result<()> {
         let mut child = Command::new(std::env::current_exe()?)
-            .args(["node", start.role, start.name, start.listen, start.peers])
-            .arg(start.expected.to_string())
-            .arg(start.directory.join(format!("{}.redb", start.name)))
-            .arg(serde_json::to_string(&start.tcp)?)
-            .arg(serde_json::to_string(start.drivers)?)
-            .env(SECRET_VARIABLE, start.secret.expose())
+            .args(["node", &serde_json::to_string(options)?])
+            .env(SECRET_VARIABLE, secret.expose())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(if self.captures_stderr { Stdio::piped() } else { Stdio::inherit() })
@@ -80,9 +62,9 @@ impl Processes {
             return Err(std::io::Error::other("the child process has no stdin or stdout pipe"));
         };
         if let Some(stderr) = child.stderr.take() {
-            tokio::spawn(forward_stderr(stderr, self.messages.clone(), start.name.to_owned()));
+            tokio::spawn(forward_stderr(stderr, self.messages.clone(), options.name.clone()));
         }
-        let (messages, node) = (self.messages.clone(), start.name.to_owned());
+        let (messages, node) = (self.messages.clone(), options.name.clone());
         tokio::spawn(async move {
             let mut lines = BufReader::new(output).lines();
             while let Ok(Some(line)) = lines.next_line().await {
@@ -92,7 +74,7 @@ impl Processes {
             }
             let _ = messages.send(NodeMessage { node, notice: None }).await;
         });
-        self.running.insert(start.name.to_owned(), Process { child, input });
+        self.running.insert(options.name.clone(), Process { child, input });
         Ok(())
     }
 
@@ -139,11 +121,20 @@ impl Processes {
         matches!(ended, Ok(Ok(status)) if status.success())
     }
 
-    /// Returns the total resident memory of all nodes and this process in bytes, or 0 on a platform without
-    /// `/proc`.
-    pub(crate) fn resident_bytes(&self) -> u64 {
+    /// Returns the sum of a size in `/proc/PID/FILE`, over all nodes and this process, in bytes. Returns 0 on
+    /// a platform without that file.
+    pub(crate) fn total_bytes(&self, file: &str, key: &str) -> u64 {
+        let kibibytes = |process| {
+            let text = std::fs::read_to_string(format!("/proc/{process}/{file}")).ok()?;
+            text.lines()
+                .find_map(|line| line.strip_prefix(key))?
+                .split_whitespace()
+                .next()?
+                .parse::<u64>()
+                .ok()
+        };
         let ids = self.running.values().filter_map(|process| process.child.id());
-        ids.chain([std::process::id()]).map(resident_bytes_of).sum()
+        ids.chain([std::process::id()]).filter_map(kibibytes).sum::<u64>() * 1_024
     }
 
     /// Stops every node gracefully, and kills those that do not exit in time. Returns the number of processes
@@ -187,11 +178,4 @@ async fn forward_stderr(stderr: ChildStderr, messages: mpsc::Sender<NodeMessage>
             .send(NodeMessage { node: node.clone(), notice: Some(Notice::Complained { line }) })
             .await;
     }
-}
-
-fn resident_bytes_of(process: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kilobytes = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    kilobytes.unwrap_or(0) * 1_024
 }

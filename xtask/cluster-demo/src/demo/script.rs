@@ -10,6 +10,7 @@ use crate::AnyError;
 use crate::cluster::Condition;
 use crate::options::{Options, Scenario};
 use crate::report::{Findings, KilledControl, Report};
+use crate::work::{Progress, Work};
 
 /// The timeout for the cluster to form.
 const FORM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -18,21 +19,21 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for the remaining work after the user has quit.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long the workload runs before the first fault is injected.
+/// How long the workload runs before the first fault is injected, counted from its first result.
 const WARM_UP: Duration = Duration::from_secs(2);
 
 impl Demo {
     /// Runs the demo from start to finish. In live mode, runs until the user quits.
-    pub(crate) async fn perform(&mut self, options: &Options) -> Result<(), AnyError> {
+    pub(crate) async fn perform(&mut self, options: &Options, work: Work) -> Result<(), AnyError> {
         self.form(options).await?;
-        self.open_dashboard().await?;
-        self.is_working = true;
+        self.start_operators(work).await?;
         self.runs_operations = true;
         self.begin_job().await?;
         self.begin_topics().await?;
         self.begin_data().await?;
         let working_since = now();
         if self.screen.is_none() || options.script {
+            self.run_until(FORM_TIMEOUT, |demo| demo.work.borrow().done > 0).await?;
             self.run_until(WARM_UP, |_| false).await?;
             self.follow_script(options).await?;
             self.findings.script_done = true;
@@ -43,7 +44,11 @@ impl Demo {
         }
         let least = Duration::from_secs(options.seconds);
         self.run_until(least.saturating_sub(now() - working_since), |_| false).await?;
-        self.run_until(DRAIN_TIMEOUT, |demo| demo.work.is_verified()).await?;
+        // The pass that ends here shows that the batches have survived the last fault.
+        let passes = self.work.borrow().passes;
+        let has_passed = |work: &Progress| work.passes > passes && work.is_verified;
+        self.run_until(DRAIN_TIMEOUT, |demo| has_passed(&demo.work.borrow())).await?;
+        self.findings.batch_stalled.clone_from(&self.stall);
         self.take_record().await?;
         self.drain(DRAIN_TIMEOUT).await
     }
@@ -141,29 +146,21 @@ impl Demo {
         }
     }
 
-    /// Stops sending files, and waits for every task and scenario to finish. `timeout` applies to each wait
-    /// separately.
+    /// Waits for every task and scenario to finish. `timeout` applies to each wait separately.
     async fn drain(&mut self, timeout: Duration) -> Result<(), AnyError> {
         self.end_operations(timeout).await?;
-        self.is_working = false;
-        self.run_until(timeout, |demo| demo.work.is_idle()).await?;
-        let all_ended =
-            |demo: &Demo| demo.cluster.tally.unended(&demo.cluster.workers) == 0 && demo.missing() == 0;
+        let all_ended = |Demo { cluster, .. }: &Demo| {
+            cluster.emitting.is_empty()
+                && cluster.tally.unended(&cluster.workers) == 0
+                && cluster.missing_events() == 0
+        };
         self.run_until(timeout, all_ended).await?;
         self.end_job(timeout).await?;
         self.end_topics(timeout).await?;
         self.end_data(timeout).await?;
-        self.log_success(&format!("{} files sent and verified", self.work.done_on.values().sum::<usize>()));
+        let done = self.work.borrow().done;
+        self.log_success(&format!("{done} files processed and verified"));
         Ok(())
-    }
-
-    /// Returns the number of events and task ends that were never handled, for tasks on live workers.
-    fn missing(&self) -> u64 {
-        let workers = &self.cluster.workers;
-        let done = self.work.done_on.iter().filter(|(worker, _)| workers.contains(*worker));
-        let done: usize = done.map(|(_, count)| count).sum();
-        let (missing, ended) = (self.cluster.tally.missing(workers), self.cluster.tally.ended(workers));
-        missing + done.saturating_sub(ended) as u64
     }
 
     fn findings(&self) -> Findings {
@@ -178,15 +175,16 @@ impl Demo {
     /// Builds the report from the results so far.
     pub(crate) fn report(&self, options: &Options) -> Report {
         let (counts, all) = (&self.cluster.counts, &self.cluster.samples.all);
+        let work = self.work.borrow();
         Report {
             controls: options.controls,
             workers: options.workers,
-            files: self.work.files(),
-            passes: self.work.passes,
-            bytes: self.work.bytes,
-            verified: self.work.is_verified(),
-            mismatches: self.work.mismatches,
-            lost: self.work.lost,
+            files: work.files,
+            passes: work.passes,
+            bytes: work.bytes,
+            verified: work.is_verified && work.lost == 0,
+            mismatches: work.mismatches,
+            lost: work.lost,
             requests: all.count,
             requests_failed: counts.requests_failed,
             requests_failed_reasons: self.cluster.reasons.clone(),
@@ -196,8 +194,8 @@ impl Demo {
             redelivered: counts.redelivered,
             duplicates: counts.duplicates,
             repeated_after_crash: counts.repeated_after_crash,
-            gaps: counts.gaps + self.missing(),
-            retried_tasks: self.work.retried,
+            gaps: counts.gaps + self.cluster.missing_events(),
+            retried_tasks: work.retried,
             findings: self.findings(),
             changes: self.changes.settled.clone(),
             orphans: 0,

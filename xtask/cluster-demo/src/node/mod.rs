@@ -6,36 +6,32 @@ mod parent;
 mod probes;
 mod scenarios;
 
-use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::stream;
 use phalanx::{
-    ClusterEvent, Config, Control, Environment, FileStore, MemberEvent, NodeId, Placement, Plan, Secret,
-    StaticPeers, Worker,
+    ClusterEvent, Config, Control, Environment, FileStore, MemberEvent, NodeId, Placement, Plan, Resources,
+    Secret, StaticPeers, Worker,
 };
 use phalanx_operator::Server;
-use tokio::fs;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, stdin};
+use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::AnyError;
 use crate::protocol::{
-    Moves, NodeOptions, Notice, Operation, Order, PublishPlan, SECRET_VARIABLE, Summary, Tcp,
+    Digest, Moves, NodeOptions, Notice, Operation, Order, PublishPlan, SECRET_VARIABLE, Tcp,
 };
-use digest::{Digest, Digester, EventReporter, File};
+use digest::Digester;
 use parent::notify;
-use probes::probe_workers;
+use probes::{EventReporter, Probe, Responder, emit_events, probe_workers};
 use scenarios::{data, jobs, topics};
 
 pub(crate) const CLUSTER: &str = "demo";
-/// How long a leaving control node waits for its in-flight files and operations.
+/// How long a leaving control node waits for its in-flight tasks and operations.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
-/// The size of the chunks in which a file is read.
-const READ_BYTES: usize = 128 << 10;
+/// The cores that a worker offers to batch items. All workers share one machine.
+const WORKER_CORES: f64 = 1.0;
 
 pub(crate) async fn run(options: NodeOptions) -> Result<(), AnyError> {
     let secret: Secret = std::env::var(SECRET_VARIABLE)?.parse()?;
@@ -60,7 +56,9 @@ async fn run_worker(options: NodeOptions, secret: &Secret, environment: Environm
         .listen(&options.listen)
         .discover(StaticPeers::parse(&options.peers)?)
         .config(config(&options))
+        .resources(Resources::new().cores(WORKER_CORES))
         .job::<Digest>(Digester)
+        .job::<Probe>(Responder)
         .environment(environment);
     let worker = scenarios::register(builder, &options).await?.start().await?;
     notify(&Notice::Ready);
@@ -82,12 +80,11 @@ async fn run_control(
         .discover(StaticPeers::parse(&options.peers)?)
         .expected_controls(options.expected)
         .config(config(&options))
-        .job::<Digest>(Digester)
-        .events::<Digest>(EventReporter)
+        .events::<Probe>(EventReporter)
         .environment(environment)
         .start()
         .await?;
-    // The dashboard connects as an operator.
+    // The dashboard and the workload connect as operators.
     let operators = Server::start(control.clone(), None);
     notify(&Notice::Ready);
     let (workers, watched) = watch::channel(Vec::new());
@@ -103,24 +100,18 @@ async fn run_control(
     if options.drivers.has_topics {
         tokio::spawn(topics::run(control.clone(), plan.subscribe()));
     }
-    let mut ships: JoinSet<()> = JoinSet::new();
+    let mut calls: JoinSet<()> = JoinSet::new();
     let mut lines = BufReader::new(stdin()).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        while ships.try_join_next().is_some() {}
+        while calls.try_join_next().is_some() {}
         match serde_json::from_str(&line)? {
             Order::Workers(names) => {
                 let ids: Result<Vec<NodeId>, _> = names.iter().map(|name| name.parse()).collect();
                 workers.send_replace(ids?);
             }
-            Order::Ship { number, worker, path } => {
-                let control = control.clone();
-                ships.spawn(async move {
-                    let result = ship(&control, &worker, &path).await.map_err(|error| error.to_string());
-                    notify(&Notice::ModuleRan { number, result });
-                });
-            }
+            Order::Emit { worker } => drop(calls.spawn(emit_events(control.clone(), worker))),
             Order::Operate { number, worker, operation } => {
-                ships.spawn(run_operation(control.clone(), number, worker, operation));
+                calls.spawn(run_operation(control.clone(), number, worker, operation));
             }
             Order::Job { count } => apply_job(&control, count).await,
             Order::Topics(changed) => {
@@ -131,8 +122,7 @@ async fn run_control(
                 probing.abort();
                 writes_data.send_replace(false);
                 plan.send_modify(|plan| plan.is_over = true);
-                // The parent resends the files that do not finish in time.
-                let _ = timeout(FINISH_TIMEOUT, async { while ships.join_next().await.is_some() {} }).await;
+                let _ = timeout(FINISH_TIMEOUT, async { while calls.join_next().await.is_some() {} }).await;
                 notify(&Notice::Leaving);
                 break;
             }
@@ -153,30 +143,6 @@ async fn run_operation(control: Control, number: u64, worker: String, operation:
 async fn apply_job(control: &Control, count: u32) {
     let result = jobs::apply(control, count).await.map_err(|error| error.to_string());
     notify(&Notice::JobApplied { result });
-}
-
-/// Starts a task on `worker`, streams the file at `path` to it, and returns the task's output.
-async fn ship(control: &Control, worker: &str, path: &Path) -> Result<Summary, AnyError> {
-    let worker: NodeId = worker.parse()?;
-    let bytes = fs::metadata(path).await?.len();
-    let file = File { name: path.display().to_string(), bytes };
-    let task = control.worker(&worker).start::<Digest>(file).await?;
-    let opened = fs::File::open(path).await?;
-    let chunks = stream::try_unfold(opened, |mut file| async move {
-        let mut chunk = Vec::with_capacity(READ_BYTES);
-        let read = (&mut file).take(READ_BYTES as u64).read_to_end(&mut chunk).await?;
-        Ok::<_, std::io::Error>((read > 0).then_some((Bytes::from(chunk), file)))
-    });
-    let receipt = task.send(chunks).await?;
-    let summary = task.output().await?;
-    if receipt.bytes != summary.bytes {
-        return Err(format!(
-            "the receipt confirms {} bytes, but the task counted {}",
-            receipt.bytes, summary.bytes
-        )
-        .into());
-    }
-    Ok(summary)
 }
 
 async fn report_events(control: Control) {

@@ -1,4 +1,5 @@
-//! The small requests that each control node continuously sends to the workers.
+//! The small requests and tasks that each control node continuously sends to the workers. The tasks are the
+//! source of the events that the demo checks, because batch items emit none.
 //!
 //! Requests are sent at a fixed rate, without waiting for earlier responses. Otherwise one unresponsive
 //! worker would hide the latency of the others, and the requests that were due in the meantime would not be
@@ -6,14 +7,17 @@
 
 use std::time::Duration;
 
-use phalanx::{CallError, CallOptions, Control, NodeId, Ownership, Reason};
+use phalanx::{
+    CallError, CallOptions, Control, EventContext, EventHandler, JobHandler, NodeId, Ownership, Reason,
+    RequestContext, TaskContext, TaskError,
+};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use super::digest::Digest;
 use super::parent::notify;
-use crate::protocol::Notice;
+use crate::AnyError;
+use crate::protocol::{Handled, Notice};
 
 /// The interval between a control node's requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
@@ -24,6 +28,78 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of requests in flight. It is slightly above the number of requests that are sent during
 /// one request timeout.
 const IN_FLIGHT_MAX: usize = 300;
+
+/// The number of events that a task emits.
+const EVENTS_PER_TASK: u64 = 10;
+/// The interval between a task's events.
+const EVENT_INTERVAL: Duration = Duration::from_millis(20);
+
+phalanx::job_class! {
+    /// A request returns its number, and a task emits the given number of events.
+    pub(crate) struct Probe = "probe", version 1 {
+        request: u64 => u64,
+        task: u64 => (),
+        event: u64,
+        error: String,
+    }
+}
+
+/// The workers' handler of `Probe`.
+pub(crate) struct Responder;
+
+impl JobHandler<Probe> for Responder {
+    async fn request(&self, _: RequestContext, number: u64) -> Result<u64, String> {
+        Ok(number)
+    }
+
+    async fn task(&self, cx: TaskContext<Probe>, count: u64) -> Result<(), String> {
+        for number in 0..count {
+            cx.emit(number).await.map_err(|error| error.to_string())?;
+            sleep(EVENT_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+/// The control nodes' event handler. Reports each event to the parent before the event is acknowledged.
+pub(crate) struct EventReporter;
+
+impl EventHandler<Probe> for EventReporter {
+    /// The number of the task's events handled so far, on any control node.
+    type State = u64;
+
+    async fn event(&self, cx: &EventContext, seen: &mut u64, _: u64) {
+        *seen += 1;
+        report_handled(cx, false);
+    }
+
+    async fn gap(&self, cx: &EventContext, _: &mut u64, missing: std::ops::RangeInclusive<u64>) {
+        notify(&Notice::Gap {
+            worker: cx.worker.to_string(),
+            from: *missing.start(),
+            through: *missing.end(),
+        });
+    }
+
+    async fn ended(&self, cx: &EventContext, _: &mut u64, _: Result<(), TaskError<String>>) {
+        report_handled(cx, true);
+    }
+}
+
+fn report_handled(cx: &EventContext, ended: bool) {
+    let (worker, task) = (cx.worker.to_string(), format!("{}/{}", cx.generation, cx.task));
+    notify(&Notice::Handled(Handled { worker, task, sequence: cx.sequence, ended }));
+}
+
+/// Runs a task that emits events on `worker`, and reports its end to the parent.
+pub(crate) async fn emit_events(control: Control, worker: String) {
+    let run = async {
+        let task = control.worker(&worker.parse::<NodeId>()?).start::<Probe>(EVENTS_PER_TASK).await?;
+        Ok::<_, AnyError>(task.output().await?)
+    };
+    let is_done = matches!(timeout(REQUEST_DEADLINE, run).await, Ok(Ok(())));
+    notify(&Notice::Emitted { worker, is_done });
+}
 
 /// The result of one request: its latency in microseconds, or the target worker and the error.
 type ProbeResult = Result<u64, (NodeId, CallError<String>)>;
@@ -66,7 +142,7 @@ pub(crate) async fn probe_workers(control: Control, workers: watch::Receiver<Vec
 async fn probe(control: Control, worker: NodeId, number: u64) -> ProbeResult {
     let options = CallOptions { deadline: REQUEST_DEADLINE, ..CallOptions::default() };
     let begun = Instant::now();
-    match control.worker(&worker).with(options).request::<Digest>(number).await {
+    match control.worker(&worker).with(options).request::<Probe>(number).await {
         Ok(answer) if answer == number => {
             Ok(u64::try_from((Instant::now() - begun).as_micros()).unwrap_or(u64::MAX))
         }

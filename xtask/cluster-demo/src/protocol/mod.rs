@@ -10,7 +10,6 @@ mod summary;
 mod topics;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use phalanx::NodeStatus;
 use serde::{Deserialize, Serialize};
@@ -25,7 +24,7 @@ pub(crate) use modules::{FUNCTION, MODULE};
 pub(crate) use modules::{ModuleOperation, ModuleOutcome, Signed, VERSIONS};
 pub(crate) use operation::{Operation, Outcome};
 pub(crate) use start::{DockerAccess, Drivers, NodeOptions, SECRET_VARIABLE, Tcp};
-pub(crate) use summary::{Counter, Summary};
+pub(crate) use summary::{Digest, Summary};
 pub(crate) use topics::{PublishPlan, Published, Run, TopicsNotice, extend};
 
 /// A command from the parent to a control node.
@@ -34,8 +33,8 @@ pub(crate) enum Order {
     /// Sets the list of workers. The node reports their owners and sends them a steady stream of small
     /// requests.
     Workers(Vec<String>),
-    /// Sends the file at `path` to a new task on `worker`.
-    Ship { number: u64, worker: String, path: PathBuf },
+    /// Runs a task on `worker` that emits events.
+    Emit { worker: String },
     /// Runs a WebAssembly or container operation on `worker`.
     Operate { number: u64, worker: String, operation: Operation },
     /// Applies the demo's job with `count` instances.
@@ -65,8 +64,8 @@ pub(crate) enum Notice {
     /// The sender's view of ownership: the control node that should now host each worker, the number of ring
     /// partitions per control node, and the partitions that have moved since the last such notice.
     Owners { acting: BTreeMap<String, String>, shares: BTreeMap<String, usize>, moves: Moves },
-    /// The result of sending a file to a worker.
-    ModuleRan { number: u64, result: Result<Summary, String> },
+    /// The task of `Order::Emit` on `worker` has returned its output, or the call has failed.
+    Emitted { worker: String, is_done: bool },
     /// The control node that sends this notice has handled a task's event or the end of a task.
     Handled(Handled),
     /// A range of a task's events was lost because the worker's outbox was full.

@@ -1,4 +1,4 @@
-//! Operations: the work other than sending files that a control node runs on a worker. The WebAssembly and
+//! Operations: the calls of the optional scenarios that a control node runs on a worker. The WebAssembly and
 //! container scenarios each have their own kind.
 
 use serde::{Deserialize, Serialize};

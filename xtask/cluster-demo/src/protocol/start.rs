@@ -20,9 +20,8 @@ pub(crate) enum Tcp {
     WebSocket,
 }
 
-/// The command-line arguments of a node process. The secret is passed in the environment instead, which other
-/// users cannot read.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The settings of a node process, which it gets as one JSON argument.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeOptions {
     pub(crate) is_control: bool,
     pub(crate) name: String,
@@ -53,26 +52,4 @@ pub(crate) struct Drivers {
 pub(crate) struct DockerAccess {
     pub(crate) socket: PathBuf,
     pub(crate) label: String,
-}
-
-impl NodeOptions {
-    /// Parses the arguments that the parent passes after `node`.
-    pub(crate) fn parse(arguments: &[String]) -> Result<Self, String> {
-        match arguments {
-            [role, name, listen, peers, expected, store, tcp, drivers] => Ok(Self {
-                is_control: role == "control",
-                name: name.clone(),
-                listen: listen.clone(),
-                peers: peers.clone(),
-                expected: expected
-                    .parse()
-                    .map_err(|error| format!("invalid expected number of control nodes: {error}"))?,
-                store: store.into(),
-                tcp: serde_json::from_str(tcp).map_err(|error| format!("invalid TCP setting: {error}"))?,
-                drivers: serde_json::from_str(drivers)
-                    .map_err(|error| format!("invalid driver settings: {error}"))?,
-            }),
-            _ => Err("`node` is an internal command that only the demo itself runs".to_owned()),
-        }
-    }
 }

@@ -1,6 +1,15 @@
 //! The summary of a file's content. Workers compute it, and the parent checks it against its own.
 
+use std::ffi::OsString;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
 use serde::{Deserialize, Serialize};
+
+phalanx::job_class! {
+    /// The class of the batch items. An item is a file's path, because all nodes share this machine's disk.
+    pub(crate) struct Digest = "digest", version 1 { task: OsString => Summary, error: String }
+}
 
 /// The size, line count, word count and hash of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -11,10 +20,28 @@ pub(crate) struct Summary {
     pub(crate) blake3: String,
 }
 
-/// Computes a file's `Summary` incrementally from chunks. Workers use it, and so does the demo's main process
-/// to compute the expected results.
+impl Summary {
+    /// Reads the file at `path` in chunks, and returns its summary.
+    pub(crate) fn of_file(path: &Path) -> std::io::Result<Self> {
+        let (mut file, mut counter) = (std::fs::File::open(path)?, Counter::default());
+        let mut buffer = vec![0; 1 << 16];
+        loop {
+            match file.read(&mut buffer)? {
+                0 => return Ok(counter.summary()),
+                read => counter.add(&buffer[..read]),
+            }
+        }
+    }
+
+    /// Runs `of_file` on a blocking thread.
+    pub(crate) async fn read(path: PathBuf) -> std::io::Result<Self> {
+        tokio::task::spawn_blocking(move || Self::of_file(&path)).await?
+    }
+}
+
+/// Computes a `Summary` incrementally.
 #[derive(Default)]
-pub(crate) struct Counter {
+struct Counter {
     hasher: blake3::Hasher,
     lines: u64,
     words: u64,
@@ -22,7 +49,7 @@ pub(crate) struct Counter {
 }
 
 impl Counter {
-    pub(crate) fn add(&mut self, bytes: &[u8]) {
+    fn add(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
         for byte in bytes {
             self.lines += u64::from(*byte == b'\n');
@@ -32,13 +59,9 @@ impl Counter {
         }
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
-        self.hasher.count()
-    }
-
-    pub(crate) fn summary(&self) -> Summary {
+    fn summary(&self) -> Summary {
         let blake3 = self.hasher.finalize().to_hex().to_string();
-        Summary { bytes: self.bytes(), lines: self.lines, words: self.words, blake3 }
+        Summary { bytes: self.hasher.count(), lines: self.lines, words: self.words, blake3 }
     }
 }
 

@@ -165,7 +165,12 @@ pub(crate) struct Findings {
     pub(crate) docker: Option<ContainersReport>,
     /// The number of processes that exited unexpectedly.
     pub(crate) ended_by_themselves: u64,
+    /// The peak sum of the processes' resident set sizes, which counts a shared page once per process.
     pub(crate) rss_bytes_max: u64,
+    /// The peak sum of the processes' proportional set sizes, which counts a shared page once.
+    pub(crate) pss_bytes_max: u64,
+    /// The reason why no batch results were arriving at the end of a headless run.
+    pub(crate) batch_stalled: Option<String>,
     /// Whether the script ran to completion.
     pub(crate) script_done: bool,
 }
@@ -280,6 +285,7 @@ impl Report {
             return failures;
         }
         must(self.verified, "every file yields the correct result");
+        must(findings.batch_stalled.is_none(), "the batches survive every fault");
         must(self.requests > 0, "requests are answered");
         for scenario in &options.scenarios {
             match scenario {

@@ -1,38 +1,34 @@
 //! The workload's input files, and their expected summaries.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::protocol::{Counter, Summary};
+use crate::protocol::Summary;
 
 /// An input file, with the summary that the parent computed for it.
 #[derive(Debug, Clone)]
 pub(crate) struct Expected {
     pub(crate) path: PathBuf,
     pub(crate) summary: Summary,
+    /// Whether a worker has returned the correct result.
+    pub(super) is_verified: bool,
+}
+
+impl Expected {
+    /// Reads the file again, and returns whether it has changed.
+    pub(super) async fn reload(&mut self) -> bool {
+        let Ok(summary) = Summary::read(self.path.clone()).await else { return false };
+        std::mem::replace(&mut self.summary, summary) != self.summary
+    }
 }
 
 /// Lists the input files in `directory`, and computes their summaries.
 pub(crate) fn load(directory: &Path) -> std::io::Result<Vec<Expected>> {
     let mut expected = Vec::new();
     for path in list(directory)? {
-        expected.push(Expected { summary: summary(&path)?, path });
+        expected.push(Expected { summary: Summary::of_file(&path)?, path, is_verified: false });
     }
     Ok(expected)
-}
-
-/// Reads the file at `path`, and returns its summary.
-pub(crate) fn summary(path: &Path) -> std::io::Result<Summary> {
-    let mut file = std::fs::File::open(path)?;
-    let mut counter = Counter::default();
-    let mut buffer = vec![0; 1 << 16];
-    loop {
-        match file.read(&mut buffer)? {
-            0 => return Ok(counter.summary()),
-            read => counter.add(&buffer[..read]),
-        }
-    }
 }
 
 /// Returns the sorted paths of the files that git tracks in `directory`. If there are none, returns all files

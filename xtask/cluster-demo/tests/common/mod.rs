@@ -43,6 +43,7 @@ pub(crate) fn assert_passed((output, report): &(Output, Value)) {
     assert!(output.status.success(), "{stdout}\n{stderr}");
     assert_eq!(report["verified"], true, "{stdout}");
     assert_eq!(report["files"], 41, "{stdout}");
+    assert!(report["events"].as_u64() > Some(0) && report["passes"].as_u64() > Some(0), "{stdout}");
     for key in ["mismatches", "duplicates", "gaps", "orphans"] {
         assert_eq!(report[key], 0, "{key}: {stdout}\n{stderr}");
     }

@@ -44,6 +44,10 @@ pub(crate) struct ClusterState {
     pub(crate) reasons: BTreeMap<String, u64>,
     /// The number of failed requests to live workers, by the control node that sent them.
     pub(crate) failed_by: BTreeMap<String, u64>,
+    /// The control nodes that wait for a task that emits events.
+    pub(crate) emitting: BTreeSet<String>,
+    /// The number of those tasks that have returned their output, by worker.
+    emitted: BTreeMap<String, usize>,
     ready: BTreeSet<String>,
     boots: BTreeMap<String, BTreeSet<String>>,
     alive: BTreeMap<String, BTreeSet<String>>,
@@ -71,6 +75,8 @@ impl ClusterState {
             tally: Tally::default(),
             reasons: BTreeMap::new(),
             failed_by: BTreeMap::new(),
+            emitting: BTreeSet::new(),
+            emitted: BTreeMap::new(),
             ready: BTreeSet::new(),
             boots: BTreeMap::new(),
             alive: BTreeMap::new(),
@@ -141,14 +147,11 @@ impl ClusterState {
                 }
             }
             Notice::Leaving => drop(self.leaving.insert(node.to_owned(), now)),
-            Notice::Gap { .. }
-            | Notice::ModuleRan { .. }
-            | Notice::Done { .. }
-            | Notice::JobApplied { .. }
-            | Notice::Job(_)
-            | Notice::Topics(_)
-            | Notice::Data(_)
-            | Notice::Complained { .. } => {}
+            Notice::Emitted { worker, is_done } => {
+                self.emitting.remove(node);
+                *self.emitted.entry(worker).or_default() += usize::from(is_done);
+            }
+            _ => {}
         }
     }
 
@@ -179,6 +182,7 @@ impl ClusterState {
     pub(crate) fn control_gone(&mut self, control: &str) {
         self.controls.remove(control);
         self.unavailable.remove(control);
+        self.emitting.remove(control);
         self.alive.remove(control);
         self.active.remove(control);
         self.acting.remove(control);
@@ -209,6 +213,12 @@ mod tests;
 // Queries on the cluster state: which node hosts a worker, what the control nodes agree on, and whether the
 // cluster has settled.
 impl ClusterState {
+    /// Returns the number of events and task ends that were never handled, for tasks on live workers.
+    pub(crate) fn missing_events(&self) -> u64 {
+        let done: usize = self.workers.iter().filter_map(|worker| self.emitted.get(worker)).sum();
+        self.tally.missing(&self.workers) + done.saturating_sub(self.tally.ended(&self.workers)) as u64
+    }
+
     /// Returns the workers that `control` reports hosting.
     pub(crate) fn hosted_by(&self, control: &str) -> BTreeSet<String> {
         let hosted = |worker: &&String| self.hosts.get(*worker).is_some_and(|hosts| hosts.contains(control));

@@ -39,12 +39,13 @@ pub(crate) struct Dashboard {
     pub(crate) link: String,
     pressed: mpsc::Receiver<Action>,
     controls: watch::Sender<Vec<Address>>,
+    pub(crate) connector: Arc<Connector>,
     recorder: Arc<Recorder>,
     running: [AbortHandle; 2],
 }
 
 /// Connects operator clients to a live control node.
-struct Connector {
+pub(crate) struct Connector {
     secret: Secret,
     addresses: watch::Receiver<Vec<Address>>,
     last: Mutex<Option<Client>>,
@@ -64,8 +65,9 @@ impl Dashboard {
         let (press, pressed) = mpsc::channel(PRESSED_MAX);
         let (controls, addresses) = watch::channel(parse_addresses(controls));
         let connector = Arc::new(Connector { secret: secret.clone(), addresses, last: Mutex::default() });
+        let shared = connector.clone();
         let web = Web::through(move || {
-            let connector = connector.clone();
+            let connector = shared.clone();
             Box::pin(async move { connector.client().await })
         });
         let (access_token, user) =
@@ -78,7 +80,7 @@ impl Dashboard {
         let recorder = Arc::new(recorder);
         let serving = tokio::spawn(server.serve(router.merge(buttons))).abort_handle();
         let sampling = tokio::spawn(sample(recorder.clone())).abort_handle();
-        Ok(Self { link, pressed, controls, recorder, running: [serving, sampling] })
+        Ok(Self { link, pressed, controls, connector, recorder, running: [serving, sampling] })
     }
 
     /// Spawns a task that records the dashboard's current state.
@@ -133,7 +135,7 @@ fn parse_addresses(addresses: &[String]) -> Vec<Address> {
 }
 
 impl Connector {
-    async fn client(&self) -> Result<Client, ApiError> {
+    pub(crate) async fn client(&self) -> Result<Client, ApiError> {
         let mut last = self.last.lock().await;
         if let Some(known) = &*last
             && let Ok(client) = known.another().await

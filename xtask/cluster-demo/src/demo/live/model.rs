@@ -56,14 +56,15 @@ impl Model {
     pub(super) fn of(demo: &Demo) -> Self {
         let seconds = &demo.cluster.samples.seconds;
         let lines = &demo.journal.lines;
+        let work = demo.work.borrow().clone();
         Self {
             elapsed: demo.elapsed(),
             controls: control_rows(demo),
             workers: worker_rows(demo),
             shares: demo.cluster.shares(),
-            tasks_running: demo.work.in_flight().count(),
-            files_done: demo.work.done_on.values().sum(),
-            bytes_done: demo.work.bytes,
+            tasks_running: work.running.values().sum::<u32>() as usize,
+            files_done: work.done,
+            bytes_done: work.bytes,
             mismatches: demo.wrong_results(),
             scenario_summary: demo.summary(),
             seconds: seconds.iter().skip(seconds.len().saturating_sub(SECONDS_SHOWN_MAX)).cloned().collect(),
@@ -111,16 +112,13 @@ fn control_rows(demo: &Demo) -> Vec<ControlRow> {
 
 fn worker_rows(demo: &Demo) -> Vec<WorkerRow> {
     let cluster = &demo.cluster;
-    let mut tasks: BTreeMap<&str, usize> = BTreeMap::new();
-    for transfer in demo.work.in_flight() {
-        *tasks.entry(&transfer.worker).or_default() += 1;
-    }
+    let work = demo.work.borrow();
     let row = |name: &str, state: String| WorkerRow {
         name: name.to_owned(),
         process: demo.processes.id(name),
         state,
         owner: cluster.host(name).cloned(),
-        tasks: tasks.get(name).copied().unwrap_or(0),
+        tasks: work.running.get(name).map_or(0, |count| *count as usize),
     };
     let status_of =
         |name: &str| cluster.status(name).map_or("starting".to_owned(), |status| status.to_string());

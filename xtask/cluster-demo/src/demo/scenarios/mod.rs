@@ -62,7 +62,7 @@ impl Demo {
     pub(crate) fn wrong_results(&self) -> u64 {
         let modules = self.operations.modules.as_ref().map_or(0, |modules| modules.report.wrong);
         let containers = self.operations.containers.as_ref().map_or(0, |containers| containers.report.wrong);
-        self.work.mismatches + modules + containers
+        self.work.borrow().mismatches + modules + containers
     }
 
     /// Returns a short progress summary of the optional scenarios for the live view.
