@@ -191,7 +191,8 @@ async fn paused_queue_starts_nothing_and_adds_each_key_once() {
     until("the items succeed", async || queue.progress().await.unwrap().succeeded == 2).await;
     assert_eq!(queue.progress().await.unwrap().state, BatchState::Running);
     queue.close().await.unwrap();
-    queue.add_once("key", [Step::Gated(0)]).await.unwrap();
+    assert_eq!(queue.add_once("key", [Step::Gated(0)]).await, Ok(false));
+    assert_refused(queue.add_once("key", [Step::Echo(2)]).await, BatchErrorKind::Conflict, "other items");
     assert_refused(queue.add([Step::Echo(2)]).await, BatchErrorKind::Conflict, "closed");
     queue.retry().await.unwrap();
     assert_eq!(outputs(&queue).await, echoes(0..2));
@@ -348,7 +349,7 @@ async fn contents_need_the_class_and_changes_need_the_owner() {
     let end = &results[0].end;
     assert_eq!((end.output.size(), end.log.size(), &*end.failure.as_ref().unwrap().message), (0, 0, ""));
 
-    let add = Request::Add { id, key: 1, items: Items::List(Vec::new()) };
+    let add = Request::Add { id, key: 1, items: Items::List(Vec::new()), is_last: true };
     for request in [add, Request::PutChunk(id, Bytes::new()), Request::Change(id, Change::Remove)] {
         assert_refused(ada.call(request).await, BatchErrorKind::Denied, "only its owner");
     }

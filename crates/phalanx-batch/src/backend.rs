@@ -52,10 +52,13 @@ pub enum Request {
     Add {
         /// The batch.
         id: BatchId,
-        /// The idempotency key of these items.
+        /// The idempotency key of these items. A key that was used for other items is a conflict.
         key: u128,
         /// The items.
         items: Items,
+        /// Whether the input ends with these items. A repetition must agree, which detects a longer or
+        /// shorter input.
+        is_last: bool,
     },
     /// Changes a batch. Returns `Done`.
     Change(BatchId, Change),
@@ -135,8 +138,13 @@ pub enum Response {
     Done,
     /// The batch is acceptable, with these caveats.
     Warnings(Vec<String>),
-    /// The index of the first added item.
-    Added(u64),
+    /// The items are in the batch.
+    Added {
+        /// The index of the first item.
+        first: u64,
+        /// Whether an earlier request with the same key had added them.
+        is_repeated: bool,
+    },
     /// A chunk.
     Chunk(Bytes),
     /// Some batches.

@@ -35,6 +35,8 @@ pub struct Spec {
     pub template: Bytes,
     /// The names of the items' values, if their source has any.
     pub columns: Vec<String>,
+    /// The number of values that every item must have, if the template depends on it.
+    pub values: Option<usize>,
     /// The resources of each item.
     pub needs: Resources,
     /// The selector of the workers, or an empty string for all.
@@ -64,6 +66,7 @@ impl Spec {
             class,
             template: Bytes::new(),
             columns: Vec::new(),
+            values: None,
             needs: Resources::new().cores(1.0),
             selector: String::new(),
             retries: 0,
@@ -175,12 +178,21 @@ pub struct Activity {
     pub scheduler: NodeId,
     /// The number of running items on each worker that has any.
     pub running: BTreeMap<NodeId, u32>,
-    /// The reasons why items wait, as sentences.
-    pub waiting: Vec<String>,
+    /// The reasons why items wait.
+    pub waiting: Vec<WaitReason>,
     /// The recent rate of results.
     pub items_per_second: f64,
     /// The number of items that wait only for resources.
     pub unplaced: u64,
+}
+
+/// A reason why items wait.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitReason {
+    /// The reason, as a sentence.
+    pub text: String,
+    /// Whether the cause is a fault. Otherwise the wait is part of normal scheduling.
+    pub is_stalled: bool,
 }
 
 /// The state of a batch.

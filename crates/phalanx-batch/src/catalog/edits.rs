@@ -161,32 +161,45 @@ impl Catalog {
         Ok(())
     }
 
-    /// Appends items unless `key` has been used, and returns the index of the first one.
-    pub(crate) async fn add(&self, id: BatchId, key: u128, items: &Items) -> Result<u64, BatchError> {
+    /// Appends items unless `key` has added them. Returns the index of the first one, and whether it had.
+    pub(crate) async fn add(
+        &self,
+        id: BatchId,
+        key: u128,
+        items: &Items,
+        is_last: bool,
+    ) -> Result<(u64, bool), BatchError> {
         let key = format!("{}{key:032x}", child_key(id, ADDED));
-        self.edit(id, || self.prepare_add(id, &key, items)).await
+        let hash = *blake3::hash(&encode(&(items, is_last))).as_bytes();
+        self.edit(id, || self.prepare_add(id, &key, items, hash)).await
     }
 
-    async fn prepare_add(&self, id: BatchId, key: &str, items: &Items) -> Edit<u64> {
+    async fn prepare_add(&self, id: BatchId, key: &str, items: &Items, hash: [u8; 32]) -> Edit<(u64, bool)> {
         let stored = self.get(id)?;
-        if let Some(first) = self.value(key.to_owned()).await? {
-            return Ok((None, first));
+        match self.value::<(u64, [u8; 32])>(key.to_owned()).await? {
+            Some((first, known)) if known == hash => return Ok((None, (first, true))),
+            Some(_) => {
+                return Err(BatchError::conflict(format!(
+                    "this key has already added other items to batch {}; use a new key for new input",
+                    stored.root.spec.name
+                )));
+            }
+            None => stored.entry.check_accepts_items()?,
         }
-        stored.entry.check_accepts_items()?;
         let first = stored.settings.items;
         let total = total_items(first, items)?;
         if total == first {
-            return Ok((None, first));
+            return Ok((None, (first, false)));
         }
         self.check_space(FIXED_BYTES)?;
         let items = self.place(id, &stored, encode(items), &mut self.page_space(&stored)).await?;
         let page = encode(&ItemPage { first, items });
-        let bytes = stored.settings.bytes + page.len() as u64 + 2 * KEY_BYTES;
+        let bytes = stored.settings.bytes + (page.len() + hash.len()) as u64 + 2 * KEY_BYTES;
         let transaction = self
             .write_settings(id, &stored, Settings { items: total, bytes, ..stored.settings })
             .put(numbered_key(id, ITEMS, total - 1), page)
-            .put(key, encode(&first));
-        Ok((Some(transaction), first))
+            .put(key, encode(&(first, hash)));
+        Ok((Some(transaction), (first, false)))
     }
 
     pub(crate) async fn change(&self, id: BatchId, change: Change) -> Result<(), BatchError> {

@@ -6,7 +6,7 @@
 //! | `batch/ID\0s` | the [`Settings`], which operators change |
 //! | `batch/ID\0p` | the [`Recorded`] progress, which the scheduler changes |
 //! | `batch/ID\0i INDEX` | an [`ItemPage`], under the index of its last item |
-//! | `batch/ID\0a KEY` | the index of the first item that was added with this idempotency key |
+//! | `batch/ID\0a KEY` | the first index and the hash of the items that were added with this idempotency key |
 //! | `batch/ID\0r NUMBER` | a [`ResultPage`] |
 //! | `batch/ID\0c` | the scheduler's checkpoint, and the first page that it does not cover |
 //! | `claim/batch/ID` | the name of the scheduler's node. The revision is its epoch |

@@ -113,7 +113,7 @@ async fn restore_leaves_live_batches_alone_and_returns_removed_ones() {
     let (state, removed, successor) = (&catalog.0.state, BatchId(2), BatchId(3));
     create(&catalog, removed, "twin", None).await.unwrap();
     let (snapshot, _) = state.read_snapshot(state.start_save("test").await.unwrap()).await.unwrap();
-    assert_eq!(catalog.add(ID, 1, &range(5)).await, Ok(10));
+    assert_eq!(catalog.add(ID, 1, &range(5), true).await, Ok((10, false)));
     create(&catalog, successor, "twin", Some(Start { is_open: false })).await.unwrap();
     let epoch = catalog.claim(ID).await.unwrap().epoch;
 
@@ -128,6 +128,20 @@ async fn restore_leaves_live_batches_alone_and_returns_removed_ones() {
     assert_eq!(catalog.select(|entry| entry.header.spec.name == "twin").len(), 2);
     catalog.change(removed, Change::Remove).await.unwrap();
     assert_eq!(create(&catalog, removed, "twin", None).await.unwrap_err().kind(), BatchErrorKind::Conflict);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn key_is_refused_for_other_longer_or_shorter_input() {
+    let (_node, catalog) = start().await;
+    for (key, first, is_last) in [(1, 10, false), (2, 15, true)] {
+        for is_repeated in [false, true] {
+            assert_eq!(catalog.add(ID, key, &range(5), is_last).await, Ok((first, is_repeated)));
+        }
+        for (count, is_last) in [(6, is_last), (0, is_last), (5, !is_last)] {
+            let error = catalog.add(ID, key, &range(count), is_last).await.unwrap_err();
+            assert_eq!(error.kind(), BatchErrorKind::Conflict);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,7 +163,7 @@ async fn batches_expire_after_whole_hours_without_a_change() {
     catalog.change(cancelled, Change::Cancel).await.unwrap();
     for hour in 0..=7 * 24 {
         if hour == 10 {
-            catalog.add(abandoned, 1, &range(1)).await.unwrap();
+            catalog.add(abandoned, 1, &range(1), true).await.unwrap();
         }
         // Two nodes that wait through the same hour count it once.
         catalog.count_hour(catalog.count_hour(ready(()))).await.unwrap();

@@ -152,16 +152,20 @@ impl<C: JobClass> Batch<C> {
         &self,
         items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
     ) -> Result<(), BatchError> {
-        self.add_pages(&self.random_key(), Pages::new(Box::new(items.into_iter()))).await
+        self.add_pages(&self.random_key(), Pages::new(Box::new(items.into_iter()))).await.map(drop)
     }
 
-    /// Like [`add`](Self::add), with an idempotency key. Calls with the same key must pass the same items, which are
-    /// added once, whichever processes make the calls.
+    /// Like [`add`](Self::add), with an idempotency key. The items are added once, whichever processes make the calls.
+    ///
+    /// Returns `false` if all items were already added. That includes an attempt of this call whose response was lost.
+    ///
+    /// # Errors
+    /// Returns [`BatchErrorKind::Conflict`] if the key was used for other items.
     pub async fn add_once<'a>(
         &self,
         key: &str,
         items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
-    ) -> Result<(), BatchError> {
+    ) -> Result<bool, BatchError> {
         self.add_pages(key.as_bytes(), Pages::new(Box::new(items.into_iter()))).await
     }
 
@@ -169,14 +173,18 @@ impl<C: JobClass> Batch<C> {
         self.batches.entropy.bits128().to_le_bytes()
     }
 
-    pub(super) async fn add_pages(&self, key: &[u8], mut pages: Pages<'_, C>) -> Result<(), BatchError> {
-        let mut keys = blake3::Hasher::new().update(key).finalize_xof();
+    pub(super) async fn add_pages(&self, key: &[u8], mut pages: Pages<'_, C>) -> Result<bool, BatchError> {
+        let (mut keys, mut is_new) = (blake3::Hasher::new().update(key).finalize_xof(), false);
         loop {
             let ((items, is_last), mut key) = (pages.next()?, [0; 16]);
             keys.fill(&mut key);
-            self.batches.call(Request::Add { id: self.id, key: u128::from_le_bytes(key), items }).await?;
+            let request = Request::Add { id: self.id, key: u128::from_le_bytes(key), items, is_last };
+            let Response::Added { is_repeated, .. } = self.batches.call(request).await? else {
+                return Err(unexpected());
+            };
+            is_new |= !is_repeated;
             if is_last {
-                return Ok(());
+                return Ok(is_new);
             }
         }
     }

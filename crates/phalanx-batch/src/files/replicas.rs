@@ -296,8 +296,9 @@ impl Replicas {
         }
         let mut warnings = Vec::new();
         if members.iter().all(|member| self.volatile.borrow().contains(&member.node)) {
-            warnings
-                .push("no control node has a data directory, so the batch's files are kept in memory".into());
+            let warning = "no control node has a data directory, so the whole batch, with its results and files, \
+                           is lost when they restart";
+            warnings.push(warning.into());
         }
         let usable = nodes.iter().filter(|node| !failures.has_bad_disk(node)).count();
         if usable < members.len().min(REPLICAS) {

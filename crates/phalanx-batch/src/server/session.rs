@@ -39,10 +39,12 @@ impl Session {
             Request::Create { id, spec, items, start } => {
                 Box::pin(self.create(id, &spec, &items, start)).await
             }
-            Request::Add { id, key, items } => {
-                check_items(&items)?;
-                self.may_submit(&self.own_batch(id).await?.entry.header.spec)?;
-                catalog.add(id, key, &items).await.map(Response::Added)
+            Request::Add { id, key, items, is_last } => {
+                let stored = self.own_batch(id).await?;
+                self.may_submit(&stored.entry.header.spec)?;
+                check_items(&stored.entry.header.spec, &items)?;
+                let (first, is_repeated) = catalog.add(id, key, &items, is_last).await?;
+                Ok(Response::Added { first, is_repeated })
             }
             Request::Change(id, change) => {
                 match self.own_batch(id).await {
@@ -128,7 +130,7 @@ impl Session {
         start: Option<Start>,
     ) -> Result<Response, BatchError> {
         let (catalog, owner) = (&self.parts.catalog, self.principal.name());
-        check_items(items)?;
+        check_items(spec, items)?;
         self.admit(spec).await?;
         let checked = match catalog.exists(id, spec, owner)? {
             true => Ok(Vec::new()),

@@ -51,9 +51,23 @@ pub(super) fn check_spec(spec: &Spec) -> Result<(), BatchError> {
     Ok(())
 }
 
-pub(super) fn check_items(items: &Items) -> Result<(), BatchError> {
-    if let Items::List(items) = items {
-        items.iter().try_for_each(|item| check_size("an item", encoded_len(item), ITEM_BYTES_MAX))?;
+pub(super) fn check_items(spec: &Spec, items: &Items) -> Result<(), BatchError> {
+    let check_values = |count: usize| {
+        let expected = spec.values.unwrap_or(count);
+        require(
+            count == expected,
+            format_args!(
+                "the number of values in an item is {count}, but this batch takes {expected}; to set the number \
+                 for an empty queue, name its columns when you submit it"
+            ),
+        )
+    };
+    match items {
+        Items::Range { .. } => check_values(1)?,
+        Items::List(items) => items.iter().try_for_each(|item| {
+            check_values(item.values.len())?;
+            check_size("an item", encoded_len(item), ITEM_BYTES_MAX)
+        })?,
     }
     check_size("the items of one request", encoded_len(items), PAGE_BYTES_MAX)
 }

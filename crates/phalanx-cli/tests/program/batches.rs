@@ -62,8 +62,18 @@ fn files_are_shipped_and_their_results_collected() {
 
     let printed = batch(&env, "run --each photos -k", &["cat"]).exits_with(0);
     assert!(printed.out == files.iter().map(|(_, text)| text.as_str()).collect::<String>());
-    let same = batch(&env, "run --out same --stdout {/}.txt", &["sh", "-c", "echo", ":::", "a/x", "b/x"]);
+    let options = "run --name same --out same --stdout {/}.txt";
+    let same = batch(&env, options, &["sh", "-c", "echo $0", ":::", "a/x", "b/x"]);
     assert!(same.exits_with(1).err.contains("has a file of the same name"));
+    for (item, text) in [(1, "a/x\n"), (2, "b/x\n")] {
+        batch(&env, &format!("get same one --item {item}"), &[]).exits_with(0);
+        assert_eq!(fs::read_to_string(env.path("one/x.txt")).unwrap(), text);
+    }
+    let nothing = batch(&env, "run --range 1..1 --out none", &["sh", "-c", "true"]);
+    assert!(
+        nothing.err.contains("uses none of them") && nothing.err.contains("no item wrote"),
+        "{nothing:?}"
+    );
 }
 
 #[test]
@@ -125,6 +135,12 @@ fn bad_input_leaves_no_batch() {
         ("run --range 1..2 --out late", &["cat", "{out}"], 2, "cannot write to the directory late"),
         ("run --range 1..2 --out x --stdout same", &["cat"], 2, "differs between items"),
         ("run --range 1..2", &["cat", "{2}"], 2, "refers to no value"),
+        ("run --range 1..2 --memory 2000", &["cat"], 2, "needs a unit"),
+        ("run --range 1..2 --needs cores=2 --cores 1", &["cat"], 2, "given twice"),
+        ("run --range 1..2 --upload late --cwd /", &["cat"], 2, "cannot be used with"),
+        ("run --range 1..2 --columns a,b", &["cat"], 2, "each item has 1 value"),
+        ("run", &["cat", ":::", "a", ":::+", "b"], 2, "not supported"),
+        ("run --dry-run --stdout {}.txt", &["cat", ":::", "http://a"], 2, "item 1 would fail"),
         ("run --range 1..2 --cores 100000", &["cat"], 1, "cores"),
         ("run --range 1..2", &["forbidden"], 1, "forbidden"),
         ("run --range 1..2 --dry-run", &["forbidden"], 1, "forbidden"),
@@ -141,6 +157,34 @@ fn dry_run_needs_no_cluster() {
     let run = batch(&env, "run --dry-run", &["convert", "{1}", "{out}-{2}", ":::", "it's", "\n", ":::", "x"]);
     assert!(run.err.contains("not checked against a cluster"), "{run:?}");
     assert_eq!(run.exits_with(0).out, "convert 'it'\\''s' ./out/1-x\nconvert $'\\n' ./out/2-x\n");
+}
+
+#[test]
+fn queue_accepts_only_items_that_match_its_columns_and_keys() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
+    for (name, text) in [("swapped", "b,a\n2,1\n"), ("wide", "a,b,c\n1,2,3\n"), ("other", "a,b\n3,4\n")] {
+        fs::write(env.path(name), text).unwrap();
+    }
+    // Neither command may read its standard input.
+    let with_input = |options, command: &[&str]| {
+        env.start(&arguments(options, command), File::open(env.path("wide")).unwrap().into()).wait()
+    };
+    let command = ["sh", "-c", "echo $0 $1", "{a}", "{b}"];
+    with_input("run --name q --open --detach --columns a,b", &command).exits_with(0);
+    for (options, is_accepted, expected) in [
+        ("add q --csv swapped --key k", true, "added 1 item"),
+        ("add q --csv swapped --key k", true, "already added 1 item"),
+        ("add q --csv other --key k", false, "use a new key"),
+        ("add q --csv wide", false, "the input has the columns"),
+        ("add q one", false, "this batch takes 2"),
+    ] {
+        let output = batch(&env, options, &[]);
+        let text = if is_accepted { &output.out } else { &output.err };
+        assert!((output.code == 0) == is_accepted && text.contains(expected), "{options}: {output:?}");
+    }
+    with_input("add q --close", &[]).exits_with(0);
+    assert_eq!(batch(&env, "logs q --follow", &[]).exits_with(0).out, "1 2\n");
 }
 
 /// Starts a foreground run of a queue, and waits for the output of its first item.

@@ -21,6 +21,9 @@ async fn one_process_serves_many_items_until_released() {
     let end = batch.run("echo note >&2; echo $$").await;
     assert_eq!([batch.text(&end.output).await, batch.text(&end.log).await], [&pid, "note\n"]);
     assert_eq!(failure(&batch.run("a\nb").await).0, Cause::NotStarted);
+    let mut ambiguous = batch.item("echo\ta");
+    ambiguous.item.values.push("b".into());
+    assert!(failure(&batch.attempt(ambiguous).await).1.contains("contains a tab"));
     assert_eq!(batch.run("echo").await.log.size(), 0);
     let other = ItemRun { devices: vec![("GPU".into(), "1".into())], ..batch.item("echo $GPU") };
     assert_eq!(batch.text(&batch.attempt(other).await.output).await, "1\n");

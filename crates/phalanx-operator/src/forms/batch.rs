@@ -15,6 +15,33 @@ const TRANSFORMS: [(&str, Transform); 5] = [
     ("", Transform::Whole),
 ];
 
+/// The size limit of an item's values. The rest of an item's limit is for their encoding.
+pub const ITEM_TEXT_BYTES_MAX: usize = 127 << 10;
+
+/// The values of a batch's items, to which placeholders refer.
+#[derive(Debug, Clone, Copy)]
+pub struct Values<'a> {
+    /// The number of values of each item.
+    pub count: usize,
+    /// Their names, if they have any.
+    pub columns: &'a [String],
+    /// Whether the first items are files that are sent to the workers.
+    pub has_files: bool,
+    /// Whether further items can be added.
+    pub is_open: bool,
+}
+
+impl Values<'_> {
+    /// Returns whether a name that is no column was probably meant as one.
+    fn resembles_column(self, name: &str) -> bool {
+        let is_plain = name.starts_with(|first: char| first.is_alphabetic() || first == '_')
+            && name.chars().all(|letter| letter.is_alphanumeric() || matches!(letter, '_' | '-'));
+        let is_awk = matches!(name, "print" | "next" | "nextfile" | "exit" | "getline");
+        (self.is_open || !self.columns.is_empty()) && is_plain && !is_awk
+            || self.columns.iter().any(|column| column.eq_ignore_ascii_case(name))
+    }
+}
+
 /// The meaning of the text between two braces.
 enum Placeholder {
     /// All values of the item.
@@ -22,18 +49,21 @@ enum Placeholder {
     /// The value at this position, counted from 1.
     Position(u64, Transform),
     Other(Piece),
+    UnknownColumn,
+    /// The slot number of GNU parallel.
+    Slot,
 }
 
 /// Returns the placeholder that `text` starts with, and its length with the braces.
-fn placeholder(text: &[u8], columns: &[String], values: usize) -> Option<(Placeholder, usize)> {
+fn placeholder(text: &[u8], values: Values<'_>) -> Option<(Placeholder, usize)> {
     let text = text.strip_prefix(b"{")?;
     let end = text.iter().position(|byte| matches!(byte, b'{' | b'}')).filter(|end| text[*end] == b'}')?;
     let name = std::str::from_utf8(&text[..end]).ok()?;
     let resolve = |base: &str, transform| {
         let is_number = base.bytes().all(|byte| byte.is_ascii_digit());
         let number = is_number.then(|| base.parse().unwrap_or(u64::MAX));
-        let column = columns.iter().position(|column| column == base).map(|at| at as u64 + 1);
-        let in_range = number.filter(|number| (1..=values as u64).contains(number));
+        let column = values.columns.iter().position(|column| column == base).map(|at| at as u64 + 1);
+        let in_range = number.filter(|number| (1..=values.count as u64).contains(number));
         Some(match (base, in_range.or(column).or(number), transform) {
             ("", ..) => Placeholder::All(transform),
             ("#", _, Transform::Whole) => Placeholder::Other(Piece::Number),
@@ -43,6 +73,8 @@ fn placeholder(text: &[u8], columns: &[String], values: usize) -> Option<(Placeh
             ("out", _, Transform::Whole | Transform::NoExtension) => {
                 Placeholder::Other(Piece::Out(transform))
             }
+            ("%", _, Transform::Whole) => Placeholder::Slot,
+            _ if values.resembles_column(base) => Placeholder::UnknownColumn,
             _ => return None,
         })
     };
@@ -52,26 +84,26 @@ fn placeholder(text: &[u8], columns: &[String], values: usize) -> Option<(Placeh
     Some((found, end + 2))
 }
 
-/// Parses one argument of a command whose items have `values` values, which `columns` may name.
+/// Parses one argument of a command.
 ///
 /// Braces that are no placeholder stay literal, and so does `${NAME}`. Doubled braces escape a placeholder: `{{}}`
 /// is a literal `{}`. A column hides `{in}`, `{out}` or `{outdir}` if it has that name. `{}` joins several values
 /// with spaces.
 ///
 /// # Errors
-/// Returns a usage error for a position that the items do not have.
-pub fn parse_word(text: &[u8], columns: &[String], values: usize) -> Result<Word, ApiError> {
+/// Returns a usage error for a position or a column that the items do not have.
+pub fn parse_word(text: &[u8], values: Values<'_>) -> Result<Word, ApiError> {
     let (mut pieces, mut literal, mut at) = (Vec::new(), Vec::new(), 0);
     while at < text.len() {
         let rest = &text[at..];
         let is_variable = text[..at].ends_with(b"$") && !rest.starts_with(b"{}");
-        let inner = rest.strip_prefix(b"{").and_then(|inner| placeholder(inner, columns, values));
+        let inner = rest.strip_prefix(b"{").and_then(|inner| placeholder(inner, values));
         if let Some((_, length)) = inner.filter(|(_, length)| rest.get(1 + length) == Some(&b'}')) {
             literal.extend_from_slice(&rest[1..=length]);
             at += length + 2;
-        } else if let Some((found, length)) = placeholder(rest, columns, values).filter(|_| !is_variable) {
+        } else if let Some((found, length)) = placeholder(rest, values).filter(|_| !is_variable) {
             pieces.extend((!literal.is_empty()).then(|| Piece::Text(std::mem::take(&mut literal).into())));
-            pieces.extend(expand(found, values).ok_or_else(|| no_such_value(&rest[..length], values))?);
+            pieces.extend(expand(found, values).map_err(|problem| invalid(&rest[..length], &problem))?);
             at += length;
         } else {
             literal.push(text[at]);
@@ -82,49 +114,107 @@ pub fn parse_word(text: &[u8], columns: &[String], values: usize) -> Result<Word
     Ok(Word(pieces))
 }
 
-fn expand(placeholder: Placeholder, values: usize) -> Option<Vec<Piece>> {
+fn expand(
+    placeholder: Placeholder,
+    Values { count, columns, is_open, .. }: Values<'_>,
+) -> Result<Vec<Piece>, String> {
+    let hint =
+        if is_open && columns.is_empty() { "; a queue can name its values with --columns" } else { "" };
     match placeholder {
-        Placeholder::All(transform) => {
+        Placeholder::All(transform) if count > 0 => {
             let spaced = |at| [Piece::Text(Bytes::from_static(b" ")), Piece::Value(at, transform)];
-            (values > 0).then(|| (0..values as u32).flat_map(spaced).skip(1).collect())
+            Ok((0..count as u32).flat_map(spaced).skip(1).collect())
         }
-        Placeholder::Position(position, transform) => (1..=values as u64)
-            .contains(&position)
-            .then(|| vec![Piece::Value(position as u32 - 1, transform)]),
-        Placeholder::Other(piece) => Some(vec![piece]),
+        Placeholder::Position(position, transform) if (1..=count as u64).contains(&position) => {
+            Ok(vec![Piece::Value(position as u32 - 1, transform)])
+        }
+        Placeholder::Other(piece) => Ok(vec![piece]),
+        Placeholder::All(_) | Placeholder::Position(..) => {
+            Err(format!("refers to no value: each item has {count}, and positions count from 1{hint}"))
+        }
+        Placeholder::UnknownColumn if columns.is_empty() => Err(format!("names no column{hint}")),
+        Placeholder::UnknownColumn => Err(format!("names no column: the columns are {columns:?}")),
+        Placeholder::Slot => {
+            Err("is not supported: use {#} for the item's number, or --gpu for a device".into())
+        }
     }
 }
 
-fn no_such_value(placeholder: &[u8], values: usize) -> ApiError {
+fn invalid(placeholder: &[u8], problem: &str) -> ApiError {
     let placeholder = String::from_utf8_lossy(placeholder);
-    ApiError::usage(format!(
-        "{placeholder} refers to no value: each item has {values}, and positions count from 1; write \
-         {{{placeholder}}} for the literal text"
-    ))
+    ApiError::usage(format!("{placeholder} {problem}; write {{{placeholder}}} for the literal text"))
+}
+
+/// Returns the script of a command that starts with `sh -c` or the like.
+fn shell_script(words: &[Word]) -> Option<&Word> {
+    fn text(word: &Word) -> &[u8] {
+        if let [Piece::Text(text)] = &word.0[..] { text } else { b"" }
+    }
+    let (mut words, mut has_script) = (words.iter(), false);
+    let program = text(words.next()?).rsplit(|byte| *byte == b'/').next()?;
+    if !matches!(program, b"sh" | b"bash" | b"dash" | b"zsh" | b"ash" | b"ksh") {
+        return None;
+    }
+    loop {
+        let word = words.next()?;
+        match text(word) {
+            [b'-', b'-', ..] => {}
+            [b'-' | b'+', flags @ ..] => {
+                has_script |= flags.contains(&b'c');
+                // As in `-euo pipefail`, this option has an argument.
+                if flags.iter().any(|flag| flag.eq_ignore_ascii_case(&b'o')) {
+                    words.next();
+                }
+            }
+            _ => return has_script.then_some(word),
+        }
+    }
+}
+
+/// Refuses a command that lets a shell interpret an item's text, also behind a wrapper such as `env` or `nice`.
+fn check_shell(words: &[Word]) -> Result<(), ApiError> {
+    let scripts = (0..words.len()).filter_map(|at| shell_script(&words[at..]));
+    let is_item_text = |piece: &Piece| matches!(piece, Piece::Value(..) | Piece::In | Piece::Out(_));
+    if scripts.flat_map(|script| &script.0).any(is_item_text) {
+        return Err(ApiError::usage(
+            "a placeholder in a shell script would run the item's text as code: pass it as an argument, as in \
+             sh -c 'echo \"$1\"' sh {}, or write {{}} for literal braces",
+        ));
+    }
+    Ok(())
 }
 
 /// Parses a program and its arguments. A word that is only `{}`, or one of its transforms, becomes one argument
 /// for each value. If no placeholder is used, the values are appended, unless the process is pooled.
 ///
 /// # Errors
-/// Returns a usage error for an empty command, an invalid word, or a placeholder in a pooled command.
+/// Returns a usage error for an empty command, an invalid word, or a placeholder in a pooled command or a shell
+/// script.
 pub fn parse_command(
     words: &[impl AsRef<[u8]>],
-    columns: &[String],
-    values: usize,
+    values: Values<'_>,
     is_pooled: bool,
 ) -> Result<Vec<Word>, ApiError> {
     if words.first().is_none_or(|program| program.as_ref().is_empty()) {
         return Err(ApiError::usage("the command is empty: give a program and its arguments"));
     }
-    let each = |transform| (0..values as u32).map(move |at| Word(vec![Piece::Value(at, transform)]));
+    if let [line] = words
+        && line.as_ref().contains(&b' ')
+        && line.as_ref().iter().any(|byte| b"|&;<>".contains(byte))
+    {
+        return Err(ApiError::usage(
+            "the command is one word with shell operators, but no shell is involved: start one, as in \
+             sh -c 'cat \"$1\" | wc' sh {}",
+        ));
+    }
+    let each = |transform| (0..values.count as u32).map(move |at| Word(vec![Piece::Value(at, transform)]));
     let mut parsed = Vec::new();
     for word in words.iter().map(AsRef::as_ref) {
-        match placeholder(word, columns, values) {
-            Some((Placeholder::All(transform), length)) if length == word.len() && values > 0 => {
+        match placeholder(word, values) {
+            Some((Placeholder::All(transform), length)) if length == word.len() && values.count > 0 => {
                 parsed.extend(each(transform));
             }
-            _ => parsed.push(parse_word(word, columns, values)?),
+            _ => parsed.push(parse_word(word, values)?),
         }
     }
     let has_placeholder =
@@ -137,10 +227,13 @@ pub fn parse_command(
             ));
         }
         // `{in}` is the value itself, unless the item is a shipped file.
-        (false, false) if values == 1 => parsed.push(Word(vec![Piece::In])),
+        (false, false) if values.count == 1 && (values.has_files || values.is_open) => {
+            parsed.push(Word(vec![Piece::In]));
+        }
         (false, false) => parsed.extend(each(Transform::Whole)),
         _ => {}
     }
+    check_shell(&parsed)?;
     Ok(parsed)
 }
 
@@ -202,8 +295,8 @@ mod tests {
     fn arguments(command: &[&str], values: &[&'static str], is_pooled: bool) -> Result<String, String> {
         let columns = ["path", "No."].map(String::from);
         let columns = if values.len() == 2 { &columns[..] } else { &[] };
-        let words =
-            parse_command(command, columns, values.len(), is_pooled).map_err(|error| error.message)?;
+        let shape = Values { count: values.len(), columns, has_files: false, is_open: false };
+        let words = parse_command(command, shape, is_pooled).map_err(|error| error.message)?;
         let item = Item { values: values.iter().map(|value| Bytes::from(*value)).collect(), file: None };
         let expand = |word: &Word| String::from_utf8(word.expand(6, &item, b"/d")).unwrap();
         Ok(words.iter().map(expand).collect::<Vec<_>>().join("|"))
@@ -219,11 +312,11 @@ mod tests {
             ("{path/}{No.}", "b.cx y"),
             ("{in} {out} {out.}.png {outdir}", "a/b.c /d/out/7 /d/out/7.png /d/out"),
             (
-                "{print $1} ${HOME} ${1} ${path} {1,3} {other} {{#} }{",
-                "{print $1} ${HOME} ${1} ${path} {1,3} {other} {7 }{",
+                "{print $1} ${HOME} ${1} ${path} {1,3} {print} {{#} }{",
+                "{print $1} ${HOME} ${1} ${path} {1,3} {print} {7 }{",
             ),
             (r#"{"n":{2},"o":{{}}}"#, r#"{"n":x y,"o":{}}"#),
-            ("a{{3}}{{path}}{{x}}{#}", "a{3}{path}{{x}}7"),
+            ("a{{3}}{{path}}{{x}}{#}", "a{3}{path}{x}7"),
         ] {
             assert_eq!(arguments(&["p", word], &["a/b.c", "x y"], false), Ok(format!("p|{expected}")));
         }
@@ -242,6 +335,35 @@ mod tests {
                 "{word}"
             );
         }
+    }
+
+    #[test]
+    fn unknown_column_is_an_error_if_the_items_can_have_columns() {
+        for word in ["{size}", "a{Path/}", "{no.}"] {
+            let error = arguments(&["p", word], &["a", "b"], false).unwrap_err();
+            assert!(error.contains(r#"the columns are ["path", "No."]"#), "{error}");
+        }
+        assert_eq!(arguments(&["p", "{size}{{x}}"], &["a"], false).unwrap(), "p|{size}{{x}}|a");
+        let queue = Values { count: 1, columns: &[], has_files: false, is_open: true };
+        for word in ["{size}", "{2}"] {
+            assert!(parse_word(word.as_bytes(), queue).unwrap_err().message.contains("--columns"));
+        }
+    }
+
+    #[test]
+    fn text_of_items_never_becomes_a_shell_script() {
+        let parse = |line: &str| arguments(&line.split(',').collect::<Vec<_>>(), &["a"], false);
+        for line in ["sh,-c,echo {}", "sh,-c", "env,/bin/bash,-euo,pipefail,-c,--,cat {in}", "zsh,-lc,>{out}"]
+        {
+            assert!(parse(line).unwrap_err().contains("as code"), "{line}");
+        }
+        for line in
+            ["sh,-c,echo $1,sh,{}", "sh,-c,echo {{}} {#}", "sh,run.sh,-c,{}", "bash,--norc,{}", "wc,-c,{}"]
+        {
+            assert!(parse(line).is_ok(), "{line}");
+        }
+        assert!(parse("echo {} | wc").unwrap_err().contains("no shell is involved"));
+        assert!(parse("echo,{%}").unwrap_err().contains("not supported"));
     }
 
     #[test]

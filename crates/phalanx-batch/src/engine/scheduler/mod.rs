@@ -160,6 +160,7 @@ impl Scheduler {
 
     /// Applies a list of the connected workers. Absence from it means nothing, because it may be incomplete.
     pub(super) fn handle_candidates(&mut self, candidates: Vec<Candidate>) {
+        self.batches.values_mut().for_each(|batch| batch.has_worker_list = true);
         if candidates != self.candidates {
             self.batches.values_mut().for_each(|batch| match_workers(batch, &candidates));
             self.stirred.extend(self.batches.keys());

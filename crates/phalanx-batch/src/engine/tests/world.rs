@@ -201,7 +201,8 @@ impl World {
 
     pub(super) fn waiting(&self, id: BatchId) -> String {
         let (core, _) = self.schedulers.last().unwrap().as_ref().unwrap();
-        core.activity(self.now, id, &boot("c", 1).node).unwrap().waiting.join(" ")
+        let reasons = core.activity(self.now, id, &boot("c", 1).node).unwrap().waiting;
+        reasons.into_iter().map(|reason| reason.text).collect::<Vec<_>>().join(" ")
     }
 
     pub(super) fn running(&self) -> usize {

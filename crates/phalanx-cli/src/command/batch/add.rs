@@ -5,13 +5,12 @@ use std::ffi::OsString;
 use clap::Args;
 use phalanx::{Entropy, SystemEntropy};
 use phalanx_batch::internal::{Change, Items, Request, Spec};
-use phalanx_jobs::items::{Command, Piece};
 use phalanx_operator::api::batches::find;
 use serde_json::json;
 
 use super::connection::Connection;
 use super::progress::Progress;
-use super::source::{LIST, Source, SourceArguments};
+use super::source::{LIST, Source, SourceArguments, check_separators};
 use super::submit::Submission;
 use crate::exit::Failure;
 use crate::output::{FormatArguments, plural, print};
@@ -26,10 +25,11 @@ pub(crate) struct Add {
     batch: String,
     /// The items themselves; ::: separates lists whose combinations are added
     values: Vec<OsString>,
-    /// Idempotency key: repeating the command with the same key and input adds only what is missing
+    /// Idempotency key: repeating the command with the same key and input adds only what is missing;
+    /// other input is refused
     #[arg(long)]
     key: Option<String>,
-    /// Afterwards refuse further items, so that the batch can finish
+    /// Afterwards refuse further items, so that the batch can finish; reads standard input only with --lines -
     #[arg(long)]
     close: bool,
     #[command(flatten)]
@@ -42,16 +42,19 @@ pub(crate) struct Add {
 
 impl Add {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
+        check_separators(&self.values)?;
         if self.values.first().is_some_and(|first| first != LIST) {
             self.values.insert(0, LIST.into());
         }
+        // With a key, the same input must yield the same pages.
+        self.source.is_streamed = self.key.is_none();
         let source = self.source.open(&self.values, self.close)?;
         let connection = Connection::open(&self.target).await?;
         let status = find(&connection.cx, &self.batch).await?;
         let mut submission = Submission::new(&connection, status.id);
         let first = self.add(&mut submission, &status.spec, source).await.map_err(|failure| {
             let added = plural(submission.items, "item");
-            match (submission.items, &self.key) {
+            match (submission.items - self.already_added(&submission), &self.key) {
                 (0, _) => failure,
                 (_, Some(_)) => failure
                     .with_hint(&format!("the first {added} were added; repeat the command to add the rest")),
@@ -63,12 +66,31 @@ impl Add {
         if self.close {
             connection.call(Request::Change(status.id, Change::Close)).await?;
         }
-        let (name, added, first) = (&status.spec.name, submission.items, first.map(|index| index + 1));
-        self.format.print(&json!({"name": name, "first": first, "added": added}), |_| {
-            let numbers = first.map(|first| format!(", starting with item {first}")).unwrap_or_default();
-            let closed = if self.close { "; the batch is closed" } else { "" };
-            print(&format!("added {} to {name}{numbers}{closed}\n", plural(added, "item")))
-        })
+        let (name, first) = (&status.spec.name, first.map(|index| index + 1));
+        let already = self.already_added(&submission);
+        let added = submission.items - already;
+        self.format.print(
+            &json!({"name": name, "first": first, "added": added, "already_added": already}),
+            |_| {
+                let numbers = first.map(|first| format!(", starting with item {first}")).unwrap_or_default();
+                let closed = if self.close { "; the batch is closed" } else { "" };
+                print(&match (added, already) {
+                    (_, 0) => format!("added {} to {name}{numbers}{closed}\n", plural(added, "item")),
+                    (0, _) => {
+                        format!("already added {} to {name}{numbers}{closed}\n", plural(already, "item"))
+                    }
+                    _ => format!(
+                        "added {} to {name}, and {already} were already added{closed}\n",
+                        plural(added, "item")
+                    ),
+                })
+            },
+        )
+    }
+
+    /// Returns the number of items that an earlier command had added. Without a key, a repetition is a retry.
+    fn already_added(&self, submission: &Submission<'_>) -> u64 {
+        if self.key.is_some() { submission.repeated } else { 0 }
     }
 
     /// Adds all items, and returns the index of the first one.
@@ -85,43 +107,46 @@ impl Add {
             .and_then(hash)
             .map_or_else(|| SystemEntropy::new().bits128(), u128::from_le_bytes);
         let (progress, mut first) = (Progress::new(self.format.output), None);
-        while let Some(mut page) = source.pages.next().await? {
-            if let (Some(positions), Items::List(items)) = (positions(spec, &source)?, &mut page) {
+        let (positions, mut next) = (positions(spec, &source.columns)?, source.pages.next().await?);
+        while let Some(mut page) = next.take() {
+            if let (Some(positions), Items::List(items)) = (&positions, &mut page) {
                 for item in items {
                     item.values = positions.iter().filter_map(|at| item.values.get(*at).cloned()).collect();
                 }
             }
-            first = first.or(Some(submission.add(key, page, source.root.as_deref(), &progress).await?));
+            // A key covers the end of the input. A stream must not wait for its next page.
+            if self.key.is_some() {
+                next = source.pages.next().await?;
+            }
+            let root = source.root.as_deref();
+            first = first.or(Some(submission.add(key, page, next.is_none(), root, &progress).await?));
             key = key.wrapping_add(1);
+            if self.key.is_none() {
+                next = source.pages.next().await?;
+            }
         }
         Ok(first)
     }
 }
 
-/// Checks that a source has the values that a batch uses. If both name their columns, returns the
-/// position in the source of each of the batch's columns.
-fn positions(spec: &Spec, source: &Source) -> Result<Option<Vec<usize>>, Failure> {
+/// If the input has the batch's columns in another order, returns the position of each of them in the input.
+fn positions(spec: &Spec, columns: &[String]) -> Result<Option<Vec<usize>>, Failure> {
     let class = &*spec.class.name;
     if !matches!(class, "process" | "docker") {
         return Err(Failure::usage(format!(
             "the items of the class {class} are not text: add them from Rust"
         )));
     }
-    if !spec.columns.is_empty() && !source.columns.is_empty() && spec.columns != source.columns {
-        let position = |name| {
-            let missing = || Failure::usage(format!("the input lacks the batch's column {name:?}"));
-            source.columns.iter().position(|column| column == name).ok_or_else(missing)
-        };
-        return spec.columns.iter().map(position).collect::<Result<_, _>>().map(Some);
+    if spec.columns.is_empty() || columns.is_empty() || spec.columns == columns {
+        return Ok(None);
     }
-    let command: Command = postcard::from_bytes(&spec.template).unwrap_or_default();
-    let words = command.words.iter().chain(command.environment.values()).chain(&command.stdout_file);
-    let used = |piece: &Piece| if let Piece::Value(at, _) = piece { *at as usize + 1 } else { 0 };
-    match words.flat_map(|word| &word.0).map(used).fold(spec.columns.len(), usize::max) {
-        needed if needed <= source.width => Ok(None),
-        needed => Err(Failure::usage(format!(
-            "each item has {}, but the batch uses {needed}",
-            plural(source.width, "value")
-        ))),
+    let position = |name| columns.iter().position(|column| column == name);
+    let positions: Vec<usize> = spec.columns.iter().filter_map(position).collect();
+    if spec.columns.len() == columns.len() && (0..columns.len()).all(|at| positions.contains(&at)) {
+        return Ok(Some(positions));
     }
+    Err(Failure::usage(format!(
+        "the input has the columns {columns:?}, but the batch has {:?}",
+        spec.columns
+    )))
 }

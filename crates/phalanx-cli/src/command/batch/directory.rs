@@ -50,6 +50,11 @@ impl Directory {
         Ok(Self { root: open().map_err(unusable)?, owners: RefCell::default(), totals: Cell::default() })
     }
 
+    /// Returns whether no item has had a file to save.
+    pub(super) fn is_unused(&self) -> bool {
+        self.owners.borrow().is_empty()
+    }
+
     /// Reserves a path for the item at `index`. Fails if the path is invalid or belongs to another item.
     fn claim(&self, index: u64, path: &[u8]) -> io::Result<()> {
         if path.contains(&0)
@@ -62,8 +67,10 @@ impl Directory {
         match *self.owners.borrow_mut().entry(key).or_insert(index) {
             owner if owner == index => Ok(()),
             owner => Err(io::Error::other(format!(
-                "item {} has a file of the same name; use {{out}} or {{#}} to make names unique",
-                owner + 1
+                "item {} has a file of the same name; fetch this one with `phalanx batch get BATCH OTHER_DIR \
+                 --item {}`, or use {{out}} or {{#}} to make names unique",
+                owner + 1,
+                index + 1
             ))),
         }
     }

@@ -38,6 +38,9 @@ pub(super) async fn print(command: &Command, mut source: Source, format: Format)
                 let path = root.join(OsStr::from_bytes(name));
                 File::open(&path).map_err(|error| Failure::usage(unreadable(&path, &error)))?;
             }
+            if let Some(name) = &command.stdout_file {
+                check_file_name(count, &name.expand(count, &item, b""))?;
+            }
             match format {
                 Format::Table => print_while_read(&line(command, count, &item))?,
                 Format::Json => {
@@ -51,6 +54,20 @@ pub(super) async fn print(command: &Command, mut source: Source, format: Format)
         }
     }
     Ok(count)
+}
+
+/// Checks the name of an item's `--stdout` file, by the rules of the workers.
+fn check_file_name(index: u64, path: &[u8]) -> Result<(), Failure> {
+    let path = path.strip_prefix(b"./").unwrap_or(path);
+    let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && name.len() <= 255;
+    if path.len() < 4_096 && path.split(|byte| *byte == b'/').all(is_name) {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "item {} would fail, because its --stdout name {} is not a valid relative path; use {{/}} or {{#}}",
+        index + 1,
+        quote(path)
+    )))
 }
 
 fn line(command: &Command, index: u64, item: &Item) -> String {

@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, Cursor, Read};
 
 use phalanx_batch::internal::ITEM_BYTES_MAX;
+use phalanx_operator::forms::batch::ITEM_TEXT_BYTES_MAX;
 
 use crate::size::Size;
 
@@ -10,6 +11,8 @@ use crate::size::Size;
 enum Encoding {
     /// UTF-8, or any other superset of ASCII. The bytes pass through unchanged.
     Bytes,
+    /// Bytes in which NUL ends a line, and line endings are ordinary text.
+    NulSeparated,
     Utf16(fn([u8; 2]) -> u16),
 }
 
@@ -23,17 +26,23 @@ pub(super) struct Lines {
 }
 
 impl Lines {
-    /// Detects the encoding by the rules of [`phalanx_base::saved_text`], which needs the whole file.
-    pub(super) fn new(mut input: impl BufRead + Send + 'static) -> io::Result<Self> {
+    /// Detects UTF-16 only by its byte order mark, because without one it resembles NUL-separated text.
+    pub(super) fn new(mut input: impl BufRead + Send + 'static, is_nul_separated: bool) -> io::Result<Self> {
         let mut start = Vec::new();
         input.by_ref().take(2).read_to_end(&mut start)?;
         let encoding = match start[..] {
-            [0xff, 0xfe] | [1..0x80, 0] => Encoding::Utf16(u16::from_le_bytes),
-            [0xfe, 0xff] | [0, 1..0x80] => Encoding::Utf16(u16::from_be_bytes),
+            _ if is_nul_separated => Encoding::NulSeparated,
+            [0xff, 0xfe] => Encoding::Utf16(u16::from_le_bytes),
+            [0xfe, 0xff] => Encoding::Utf16(u16::from_be_bytes),
             _ => Encoding::Bytes,
         };
         let input = Box::new(Cursor::new(start).chain(input));
         Ok(Self { input, encoding, is_after_return: false, number: 0 })
+    }
+
+    /// Returns whether a line stands for no item. Between NUL bytes, whitespace is a valid file name.
+    pub(super) fn is_blank(&self, line: &[u8]) -> bool {
+        line.is_empty() || !matches!(self.encoding, Encoding::NulSeparated) && line.trim_ascii().is_empty()
     }
 
     /// Returns the next line, or an error that names it.
@@ -50,7 +59,7 @@ impl Lines {
     }
 
     fn decode(&mut self) -> io::Result<Option<Vec<u8>>> {
-        let mut units = Vec::new();
+        let (mut units, has_lines) = (Vec::new(), !matches!(self.encoding, Encoding::NulSeparated));
         loop {
             let Some(unit) = self.unit()? else {
                 if units.is_empty() {
@@ -60,15 +69,20 @@ impl Lines {
             };
             let was_after_return = std::mem::replace(&mut self.is_after_return, unit == 0x0d);
             match unit {
-                0x0a if was_after_return => {}
-                0x0a | 0x0d => break,
-                0 => return Err(io::Error::other("contains a NUL byte, so the input is not text")),
+                0x0a if has_lines && was_after_return => {}
+                0x0a | 0x0d if has_lines => break,
+                0 if has_lines => {
+                    return Err(io::Error::other(
+                        "contains a NUL byte: use --null if it separates items, or save the file as UTF-8",
+                    ));
+                }
+                0 => break,
                 _ if units.len() == ITEM_BYTES_MAX => return Err(io::Error::other(too_large())),
                 _ => units.push(unit),
             }
         }
         Ok(Some(match self.encoding {
-            Encoding::Bytes => units.iter().map(|unit| *unit as u8).collect(),
+            Encoding::Bytes | Encoding::NulSeparated => units.iter().map(|unit| *unit as u8).collect(),
             Encoding::Utf16(_) => String::from_utf16(&units).map_err(|_| not_utf16())?.into_bytes(),
         }))
     }
@@ -77,7 +91,7 @@ impl Lines {
         let mut bytes = self.input.by_ref().bytes();
         let Some(first) = bytes.next().transpose()? else { return Ok(None) };
         Ok(Some(match self.encoding {
-            Encoding::Bytes => first.into(),
+            Encoding::Bytes | Encoding::NulSeparated => first.into(),
             Encoding::Utf16(to_unit) => to_unit([first, bytes.next().ok_or_else(not_utf16)??]),
         }))
     }
@@ -91,6 +105,6 @@ fn not_utf16() -> io::Error {
 pub(super) fn too_large() -> String {
     format!(
         "an item may have at most {}; pass larger inputs as files with --each",
-        Size(ITEM_BYTES_MAX as u64)
+        Size(ITEM_TEXT_BYTES_MAX as u64)
     )
 }

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use phalanx_batch::internal::{BatchState, Status};
 use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::batches::BatchView;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::Connection;
 use super::views::counts;
@@ -20,6 +20,22 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time without a status after which the control node is reported as unresponsive.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long items must wait without any result before the reason is shown.
+const STALL_TIME: Duration = Duration::from_secs(3);
+
+/// The start of the current wait, and the number of results at that time.
+#[derive(Default)]
+struct Stall(Option<(Instant, u64)>);
+
+impl Stall {
+    /// Returns `reason` if the batch has waited for [`STALL_TIME`] without progress, and otherwise no text.
+    fn filter(&mut self, now: Instant, results: u64, reason: String) -> String {
+        let since = self.0.filter(|(_, before)| *before == results).map_or(now, |(since, _)| since);
+        self.0 = (!reason.is_empty()).then_some((since, results));
+        if now - since >= STALL_TIME { reason } else { String::new() }
+    }
+}
 
 /// A progress bar, which appears with its first update and is cleared on drop.
 pub(super) struct Progress(ProgressBar);
@@ -62,7 +78,7 @@ impl Progress {
 
     /// Updates the bar until the batch is finished, and returns its last status.
     pub(super) async fn watch(&self, connection: &Connection, id: BatchId) -> Result<Status, Failure> {
-        let mut reported = String::new();
+        let (mut reported, mut stall) = (String::new(), Stall::default());
         let mut report = |reason: String| {
             if reason != reported && !reason.is_empty() && self.0.is_hidden() {
                 errln!("phalanx: {}", escape::line(&reason));
@@ -85,9 +101,10 @@ impl Progress {
                 return Ok(status);
             }
             let batch = BatchView::from(&status);
-            let reason = wait_reason(&batch);
+            let results = batch.succeeded + batch.failed;
+            let reason = stall.filter(Instant::now(), results, wait_reason(&batch));
             self.0.set_length(status.items.max(1));
-            self.0.set_position(status.totals.succeeded + status.totals.failed);
+            self.0.set_position(results);
             self.0.set_prefix(escape::line(&reason).into_owned());
             let template =
                 if reason.is_empty() { "[{bar:20}] {wide_msg}" } else { "[{bar:20}] {wide_msg}\n{prefix}" };
@@ -111,6 +128,22 @@ fn wait_reason(batch: &BatchView) -> String {
         "paused" => format!("paused: continue with `phalanx batch resume {}`", batch.name),
         "submitting" => "waiting: the batch is still being submitted".to_owned(),
         _ if batch.waiting.is_empty() => String::new(),
-        _ => format!("waiting: {}", batch.waiting.join("; ")),
+        _ => format!("waiting: {}", batch.waiting.join(" ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reason_is_shown_only_after_a_wait_without_progress() {
+        let (mut stall, start) = (Stall::default(), Instant::now());
+        let steps =
+            [(0, 0, "a"), (2, 0, "b"), (3, 0, "c"), (4, 1, "d"), (6, 1, ""), (8, 1, "e"), (11, 1, "f")];
+        let shown = steps.map(|(seconds, results, reason)| {
+            stall.filter(start + Duration::from_secs(seconds), results, reason.to_owned())
+        });
+        assert_eq!(shown.concat(), "cf");
     }
 }

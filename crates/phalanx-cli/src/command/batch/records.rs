@@ -19,7 +19,7 @@ pub(super) type Rows = Box<dyn FnMut() -> Result<Option<Row>, String> + Send>;
 fn next_filled(lines: &mut Lines) -> Result<Option<Vec<u8>>, String> {
     loop {
         match lines.read()? {
-            Some(line) if line.trim_ascii().is_empty() => {}
+            Some(line) if lines.is_blank(&line) => {}
             line => return Ok(line),
         }
     }
@@ -51,8 +51,18 @@ pub(super) fn json_lines(mut lines: Lines) -> Result<(Vec<String>, Rows), String
         let missing = |key| format!("lacks the key {key:?}, which the first line has");
         keys.iter().map(|key| text_of(fields.get(key).ok_or_else(|| missing(key))?)).collect()
     };
+    let mut is_lone_array = first.as_ref().is_some_and(|line| line.trim_ascii().starts_with(b"["));
     let rows = move || {
-        let line = if first.is_some() { first.take() } else { next_filled(&mut lines)? };
+        let is_first = first.is_some();
+        let line = if is_first { first.take() } else { next_filled(&mut lines)? };
+        if is_lone_array && line.is_none() {
+            return Err(
+                "is one JSON array: put each element on a line with `jq -c '.[]'`, or use --lines to \
+                        pass the array as one item"
+                    .to_owned(),
+            );
+        }
+        is_lone_array &= is_first;
         let number = lines.number;
         let row = line.map(|line| Ok((number, values(&line)?)));
         row.transpose().map_err(|error: String| format!("line {number}: {error}"))

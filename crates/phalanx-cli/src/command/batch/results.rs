@@ -109,13 +109,32 @@ pub(super) fn check_downloads(errors: u64) -> Result<(), Failure> {
     }
 }
 
-/// Reports what was saved in a directory.
-pub(super) fn report_files(directory: &Directory, path: &std::path::Path) {
+/// Reports what was saved in a directory. Given the status of a finished batch, explains why nothing was.
+pub(super) fn report_files(directory: &Directory, path: &std::path::Path, status: Option<&Status>) {
     let Totals { files, bytes, unchanged } = directory.totals.get();
     let unchanged =
         if unchanged > 0 { format!(", of which {unchanged} were already there") } else { String::new() };
     let path = quote(path.as_os_str().as_encoded_bytes());
     errln!("saved {} ({}) in {path}{unchanged}", plural(files, "file"), Size(bytes));
+    match status.filter(|status| directory.is_unused() && status.state.is_finished()) {
+        Some(status) if status.totals.succeeded == 0 => errln!("no item has succeeded, so none has files"),
+        Some(status) => errln!(
+            "no item wrote a file to {{out}} or {{outdir}}, and other files are not kept; print the items' \
+             output with `phalanx batch logs {}`",
+            status.spec.name
+        ),
+        None => {}
+    }
+}
+
+/// Returns the filter for the item with this number.
+fn item_filter(status: &Status, item: u64) -> Result<Filter, Failure> {
+    let (name, count) = (&status.spec.name, status.items);
+    if (1..=count).contains(&item) {
+        return Ok(Filter::Item(item - 1));
+    }
+    let message = format!("batch {name} has no item {item}: it has {count}, which are numbered from 1");
+    Err(Failure::new(Exit::NotFound, message))
 }
 
 #[derive(Debug, Args)]
@@ -150,13 +169,7 @@ impl Logs {
         let connection = Connection::open(&self.target).await?;
         let status = find(&connection.cx, &self.batch).await?;
         let filter = match self.item {
-            Some(item) if (1..=status.items).contains(&item) => Filter::Item(item - 1),
-            Some(item) => {
-                let (name, count) = (&status.spec.name, status.items);
-                let message =
-                    format!("batch {name} has no item {item}: it has {count}, which are numbered from 1");
-                return Err(Failure::new(Exit::NotFound, message));
-            }
+            Some(item) => item_filter(&status, item)?,
             None if self.failed => Filter::Failed,
             None => Filter::Final,
         };
@@ -183,6 +196,9 @@ pub(crate) struct Get {
     /// Destination directory, which is created if necessary
     #[arg(value_name = "DIR")]
     directory: PathBuf,
+    /// Only the files of the item with this number, counted from 1
+    #[arg(long, value_name = "NUMBER", conflicts_with = "follow")]
+    item: Option<u64>,
     /// Keep downloading until the batch has finished; exit with 1 unless all items succeeded
     #[arg(short, long)]
     follow: bool,
@@ -196,23 +212,21 @@ impl Get {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let connection = Connection::open(&self.target).await?;
         let status = find(&connection.cx, &self.batch).await?;
+        let filter = self.item.map_or(Ok(Filter::Final), |item| item_filter(&status, item))?;
         let (directory, progress) = (Directory::open(&self.directory)?, Progress::new(self.format.output));
         let mut reader =
-            Reader { directory: Some(&directory), ..Reader::new(&connection, status.id, &progress) };
+            Reader { filter, directory: Some(&directory), ..Reader::new(&connection, status.id, &progress) };
         let status = if self.follow { reader.follow().await? } else { reader.read(Some(&status)).await? };
         let (errors, name) = (reader.errors, &status.spec.name);
         drop(progress);
-        let (Totals { files, bytes, unchanged }, is_done) =
-            (directory.totals.get(), status.state == BatchState::Succeeded);
+        let Totals { files, bytes, unchanged } = directory.totals.get();
+        let is_done = status.state == BatchState::Succeeded || self.item.is_some() && !directory.is_unused();
         let complete = is_done && errors == 0;
         let view = json!({
             "name": name, "files": files, "bytes": bytes, "unchanged": unchanged, "complete": complete,
         });
         self.format.print(&view, |_| {
-            report_files(&directory, &self.directory);
-            if files == 0 && complete {
-                errln!("the items wrote no files; print their output with `phalanx batch logs {name}`");
-            }
+            report_files(&directory, &self.directory, self.item.is_none().then_some(&status));
             Ok(())
         })?;
         if !is_done && !self.follow {

@@ -13,7 +13,7 @@ use phalanx_jobs::items::{BatchId, Command, Piece, Pool};
 use phalanx_jobs::wire::ClassId;
 use phalanx_operator::api::batches::BatchView;
 use phalanx_operator::forms::TimeSpan;
-use phalanx_operator::forms::batch::{parse_command, parse_word};
+use phalanx_operator::forms::batch::{Values, parse_command, parse_word};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::timeout;
@@ -24,7 +24,7 @@ use super::dry_run;
 use super::follow::{Printer, Reader};
 use super::progress::Progress;
 use super::results::{check_downloads, report_files, summarize};
-use super::source::{LIST, Source, SourceArguments};
+use super::source::{LIST, Source, SourceArguments, check_separators};
 use super::submit::{Submission, Upload, hash_uploads, no_items};
 use super::views::quote;
 use crate::command::interrupts::Interrupts;
@@ -56,9 +56,12 @@ pub(crate) struct Run {
     /// Print the batch's name and exit once the cluster has accepted it
     #[arg(short, long)]
     detach: bool,
-    /// Keep the batch open as a queue for `phalanx batch add`
+    /// Keep the batch open as a queue for `phalanx batch add`; reads standard input only with --lines -
     #[arg(long)]
     open: bool,
+    /// Names of the items' values, such as url,depth; an empty queue needs them for several values
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with_all = ["csv", "jsonl"])]
+    columns: Vec<String>,
     /// Print the command of each item and check the batch, but run nothing
     #[arg(long)]
     dry_run: bool,
@@ -86,7 +89,7 @@ pub(crate) struct Run {
 #[command(next_help_heading = "Program")]
 struct ProgramArguments {
     /// Copy a file or directory into the working directory of every item; can be repeated
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", conflicts_with = "cwd")]
     upload: Vec<PathBuf>,
     /// Collect each item's standard output as a file of this name, such as '{}.gz'
     #[arg(long, value_name = "NAME", conflicts_with = "pool")]
@@ -120,13 +123,13 @@ struct SchedulingArguments {
     #[arg(long, value_name = "NUMBER", value_parser = amount_of("cores"))]
     cores: Option<Resources>,
     /// Memory for each item, such as 2GiB
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = parse_memory)]
     memory: Option<Size>,
     /// GPUs for each item, such as 0.5
     #[arg(long, value_name = "NUMBER", value_parser = amount_of("gpu"))]
     gpu: Option<Resources>,
     /// Other resources for each item, such as licence=1; can be repeated
-    #[arg(long, value_name = "NAME=AMOUNT")]
+    #[arg(long, value_name = "NAME=AMOUNT", value_parser = parse_needs)]
     needs: Vec<Resources>,
     /// Label selector that workers must match, such as 'zone=a && !spot'
     #[arg(long = "where", value_name = "SELECTOR")]
@@ -159,11 +162,31 @@ fn amount_of(name: &'static str) -> impl Fn(&str) -> Result<Resources, Resources
     move |text| format!("{name}={text}").parse()
 }
 
+/// Refuses an amount of memory without a unit, which means megabytes in Slurm.
+fn check_unit(amount: &str) -> Result<(), String> {
+    match amount.trim().parse::<f64>() {
+        Ok(number) if number > 0.0 => Err(format!("memory needs a unit, such as {number}MiB")),
+        _ => Ok(()),
+    }
+}
+
+fn parse_memory(text: &str) -> Result<Size, String> {
+    check_unit(text)?;
+    text.parse::<Size>().map_err(|error| error.to_string())
+}
+
+fn parse_needs(text: &str) -> Result<Resources, String> {
+    text.split(',').filter_map(|need| need.trim().strip_prefix("memory=")).try_for_each(check_unit)?;
+    text.parse::<Resources>().map_err(|error| error.to_string())
+}
+
 impl ProgramArguments {
     /// Builds the template, without its uploads.
-    fn command(&self, words: &[OsString], source: &Source) -> Result<Command, Failure> {
+    fn command(&self, words: &[OsString], source: &Source, is_open: bool) -> Result<Command, Failure> {
+        let (count, has_files) = (source.width, source.root.is_some());
+        let values = Values { count, columns: &source.columns, has_files, is_open };
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        let word = |text: &[u8]| parse_word(text, &source.columns, source.width);
+        let word = |text: &[u8]| parse_word(text, values);
         let variable = |text: &String| match text.split_once('=') {
             Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), word(value.as_bytes())?)),
             _ => Err(Failure::usage(format!("invalid environment variable {text:?}: use --env NAME=VALUE"))),
@@ -171,7 +194,7 @@ impl ProgramArguments {
         let command = Command {
             words: match words.is_empty() && self.image.is_some() {
                 true => Vec::new(),
-                false => parse_command(&words, &source.columns, source.width, self.pool.is_some())?,
+                false => parse_command(&words, values, self.pool.is_some())?,
             },
             environment: self.env.iter().map(variable).collect::<Result<_, _>>()?,
             directory: self.cwd.clone(),
@@ -192,12 +215,12 @@ impl ProgramArguments {
                 "--stdout needs a relative name that differs between items, such as '{}.gz' or '{#}.txt'",
             ));
         }
-        if source.root.is_some() && command.pool.is_some() {
+        if has_files && command.pool.is_some() {
             return Err(Failure::usage(
                 "a pooled process cannot receive files: add --no-copy to pass their paths",
             ));
         }
-        if source.root.is_some() && !pieces(&command).any(|piece| *piece == Piece::In) {
+        if has_files && !pieces(&command).any(|piece| *piece == Piece::In) {
             errln!("phalanx: warning: the command does not use {{in}}, the file's path on the worker");
         }
         Ok(command)
@@ -209,11 +232,15 @@ fn pieces(command: &Command) -> impl Iterator<Item = &Piece> {
 }
 
 impl SchedulingArguments {
-    fn spec(&self, name: String, command: &Command, columns: Vec<String>) -> Result<Spec, Failure> {
+    fn spec(&self, name: String, command: &Command, source: &Source) -> Result<Spec, Failure> {
         let class = if command.image.is_some() { "docker" } else { "process" };
         let defaults = Spec::new(name, ClassId { name: class.into(), version: 1 });
         let memory = self.memory.map(|size| Resources::new().memory(size.0));
         let needs = self.needs.iter().chain(&self.cores).chain(&self.gpu).chain(&memory);
+        let names: Vec<&str> = needs.clone().flat_map(Resources::iter).map(|(name, _)| name).collect();
+        if let Some((_, name)) = names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
+            return Err(Failure::usage(format!("the amount of {name} is given twice: remove one")));
+        }
         let needs = needs.fold(defaults.needs.clone(), Resources::with_all);
         needs.check().map_err(Failure::usage)?;
         let template = postcard::to_extend(command, Vec::new()).map_err(Failure::usage)?;
@@ -226,7 +253,8 @@ impl SchedulingArguments {
         }
         Ok(Spec {
             template: template.into(),
-            columns,
+            columns: source.columns.clone(),
+            values: Some(source.width),
             needs,
             selector: self.selector.as_ref().map(Selector::to_string).unwrap_or_default(),
             retries: self.retries,
@@ -242,21 +270,23 @@ impl SchedulingArguments {
 }
 
 impl Run {
-    pub(super) async fn run(self) -> Result<(), Failure> {
+    pub(super) async fn run(mut self) -> Result<(), Failure> {
+        check_separators(&self.command)?;
+        self.source.output.clone_from(&self.out);
         let end = self.command.iter().position(|word| word == LIST).unwrap_or(self.command.len());
         let (words, lists) = self.command.split_at(end);
-        let source = self.source.open(lists, self.open)?;
-        let mut command = self.program.command(words, &source)?;
+        let source = self.open_source(lists)?;
+        let mut command = self.program.command(words, &source, self.open)?;
         self.check_out(&command)?;
         let uploads = hash_uploads(&self.program.upload).await?;
         command.uploads = uploads.iter().map(|upload| upload.1.clone()).collect();
         let id = BatchId(SystemEntropy::new().bits64());
         let name = self.name.clone().unwrap_or_else(|| format!("batch-{:08x}", id.0 >> 32));
-        let spec = self.scheduling.spec(name.clone(), &command, source.columns.clone())?;
+        let spec = self.scheduling.spec(name.clone(), &command, &source)?;
         if self.dry_run {
-            let checked = dry_run::check(&self.target, spec).await;
+            dry_run::check(&self.target, spec).await?;
             let count = dry_run::print(&command, source, self.format.output).await?;
-            return if count == 0 && !self.open { Err(no_items()) } else { checked };
+            return if count == 0 && !self.open { Err(no_items()) } else { Ok(()) };
         }
         let connection = Connection::open(&self.target).await?;
         let directory = self.out.as_deref().map(Directory::open).transpose()?;
@@ -275,6 +305,20 @@ impl Run {
         })
     }
 
+    /// Opens the source, and names its values with `--columns`.
+    fn open_source(&self, lists: &[OsString]) -> Result<Source, Failure> {
+        let (source, width) = (self.source.open(lists, self.open)?, self.columns.len());
+        let is_empty_queue = self.open && lists.is_empty() && !self.source.is_given();
+        if width == 0 {
+            Ok(source)
+        } else if width == source.width || is_empty_queue {
+            Ok(Source { columns: self.columns.clone(), width, ..source })
+        } else {
+            let (names, values) = (plural(width as u64, "name"), plural(source.width as u64, "value"));
+            Err(Failure::usage(format!("--columns has {names}, but each item has {values}")))
+        }
+    }
+
     /// Checks that the items' files have a destination.
     fn check_out(&self, command: &Command) -> Result<(), Failure> {
         let is_output = |piece: &Piece| matches!(piece, Piece::Out(_) | Piece::OutDirectory);
@@ -286,6 +330,13 @@ impl Run {
             (None, false) if writes_files && !self.dry_run => Err(Failure::usage(
                 "the items write files: add --out DIR to save them, or --detach to get them later",
             )),
+            (Some(_), false) if !writes_files => {
+                errln!(
+                    "phalanx: warning: --out saves only files that items write to {{out}} or {{outdir}}, or \
+                     that --stdout names, and the command uses none of them"
+                );
+                Ok(())
+            }
             _ => Ok(()),
         }
     }
@@ -359,7 +410,7 @@ impl Run {
         };
         match (format, directory.zip(self.out.as_deref())) {
             (Format::Json, _) => print_json_line(&json!({"batch": BatchView::from(&status)}))?,
-            (Format::Table, Some((directory, path))) => report_files(directory, path),
+            (Format::Table, Some((directory, path))) => report_files(directory, path, Some(&status)),
             (Format::Table, None) => {}
         }
         summarize(connection, &status, format).await.and(check_downloads(errors))

@@ -5,13 +5,16 @@ use std::fs::{self, File, FileType};
 use std::io::{self, BufReader, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
 use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX};
 use phalanx_jobs::items::{Content, INLINE_BYTES_MAX, Item};
-use phalanx_operator::forms::batch::parse_range;
+use phalanx_operator::forms::batch::{ITEM_TEXT_BYTES_MAX, parse_range};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::lines::{Lines, too_large};
 use super::records::{self, Rows};
@@ -23,6 +26,12 @@ pub(super) const LIST: &str = ":::";
 
 /// The number of pages that are read ahead of the upload.
 const PAGES_AHEAD: usize = 2;
+
+/// The longest time for which an item of a stream waits for its page to fill.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The number of items of a stream that are read ahead of their page.
+const ITEMS_AHEAD: usize = 64;
 
 /// The options that select the items
 #[derive(Debug, Default, Args)]
@@ -37,15 +46,24 @@ pub(super) struct SourceArguments {
     /// Pass absolute paths instead of sending the files, for workers that share this file system
     #[arg(long, requires = "each")]
     no_copy: bool,
-    /// One item for each line of a file [default: standard input]
+    /// One item for each line of a file, or of standard input with -
     #[arg(long, value_name = "FILE", group = "source")]
     lines: Option<PathBuf>,
+    /// Lines end with a NUL byte instead of a newline, as `find -print0` writes them
+    #[arg(short = '0', long, conflicts_with_all = ["range", "each", "csv", "jsonl"])]
+    null: bool,
     /// One item for each row of a CSV file, whose first row names the columns
     #[arg(long, value_name = "FILE", group = "source")]
     csv: Option<PathBuf>,
     /// One item for each line of a JSON Lines file
     #[arg(long, value_name = "FILE", group = "source")]
     jsonl: Option<PathBuf>,
+    /// The output directory, which `--each` must skip.
+    #[arg(skip)]
+    pub(super) output: Option<PathBuf>,
+    /// Whether a partial page of text is sent when the input is slow.
+    #[arg(skip)]
+    pub(super) is_streamed: bool,
 }
 
 /// Items that have not been read yet.
@@ -59,19 +77,32 @@ pub(super) struct Source {
     pub(super) pages: Pages,
 }
 
-/// Pages of items that each fit into one request. The same input always yields the same pages.
+/// Pages of items that each fit into one request. Unless it is streamed, the same input yields the same pages.
 pub(super) struct Pages(mpsc::Receiver<Result<Option<Items>, String>>);
 
 type ItemIterator = Box<dyn Iterator<Item = Result<Item, String>> + Send>;
 
+/// Refuses the separators of GNU parallel that would otherwise become arguments or items.
+pub(super) fn check_separators(words: &[OsString]) -> Result<(), Failure> {
+    let problem = words.iter().find_map(|word| match word.to_str()? {
+        ":::+" | "::::+" => {
+            Some("linked lists (:::+) are not supported: put the pairs into a file for --csv")
+        }
+        "::::" => Some(":::: is not supported: use --lines FILE"),
+        _ => None,
+    });
+    problem.map_or(Ok(()), |problem| Err(Failure::usage(problem)))
+}
+
 impl SourceArguments {
-    fn is_given(&self) -> bool {
+    pub(super) fn is_given(&self) -> bool {
         self.range.is_some()
+            || self.null
             || [&self.each, &self.lines, &self.csv, &self.jsonl].iter().any(|path| path.is_some())
     }
 
     /// Opens the source. `lists` is the end of the command line, from its first `:::`. If `may_be_absent` is
-    /// set, a terminal on standard input means no items.
+    /// set, standard input is not the default, and no source means no items.
     pub(super) fn open(&self, lists: &[OsString], may_be_absent: bool) -> Result<Source, Failure> {
         let source = |width, pages| Source { columns: Vec::new(), width, root: None, pages };
         if !lists.is_empty() {
@@ -90,13 +121,13 @@ impl SourceArguments {
         if let Some(directory) = &self.each {
             let root = std::path::absolute(directory)
                 .map_err(|error| Failure::usage(unreadable(directory, &error)))?;
-            let pages = Pages::of(files(root.clone(), self.no_copy).map_err(Failure::usage)?)?;
+            let pages = Pages::of(self.files(root.clone()).map_err(Failure::usage)?)?;
             return Ok(Source { root: (!self.no_copy).then_some(root), ..source(1, pages) });
         }
+        if !self.is_given() && may_be_absent {
+            return Ok(source(1, Pages::spawn(std::iter::empty())?));
+        }
         if !self.is_given() && io::stdin().is_terminal() {
-            if may_be_absent {
-                return Ok(source(1, Pages::spawn(std::iter::empty())?));
-            }
             return Err(Failure::usage(
                 "no items: use --range, --each, --lines, --csv, --jsonl or :::, or pipe lines in",
             ));
@@ -104,13 +135,30 @@ impl SourceArguments {
         self.open_text()
     }
 
+    fn files(&self, root: PathBuf) -> Result<ItemIterator, String> {
+        let (mut walk, no_copy) = (Walk::new(root.clone())?, self.no_copy);
+        if let (Ok(root), Some(Ok(output))) =
+            (root.canonicalize(), self.output.as_ref().map(fs::canonicalize))
+        {
+            if root == output {
+                return Err("--out is the directory of --each, so results would replace their inputs".into());
+            }
+            walk.skipped = output.strip_prefix(root).ok().map(Path::to_owned);
+        }
+        Ok(Box::new(walk.map(move |path| {
+            let (path, file) =
+                if no_copy { (root.join(path?), None) } else { (path?, Some(Content::default())) };
+            Ok(Item { values: vec![path.into_os_string().into_vec().into()], file })
+        })))
+    }
+
     fn open_text(&self) -> Result<Source, Failure> {
         let path = self.lines.as_ref().or(self.csv.as_ref()).or(self.jsonl.as_ref());
         let path = path.filter(|path| path.as_os_str() != "-");
         let name = path.map_or("standard input".to_owned(), |path| path.display().to_string());
         let lines = match path {
-            Some(path) => File::open(path).and_then(|file| Lines::new(BufReader::new(file))),
-            None => Lines::new(BufReader::new(io::stdin())),
+            Some(path) => File::open(path).and_then(|file| Lines::new(BufReader::new(file), self.null)),
+            None => Lines::new(BufReader::new(io::stdin()), self.null),
         };
         let lines = lines.map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
         let opened = match (&self.csv, &self.jsonl) {
@@ -119,12 +167,9 @@ impl SourceArguments {
             _ => Ok((Vec::new(), records::plain(lines))),
         };
         let (columns, rows) = opened.map_err(|error| Failure::usage(format!("{name}: {error}")))?;
-        Ok(Source {
-            width: columns.len().max(1),
-            columns,
-            root: None,
-            pages: Pages::of(items_of(name, rows))?,
-        })
+        let items = items_of(name, rows);
+        let pages = if self.is_streamed { Pages::streamed(items) } else { Pages::of(items) }?;
+        Ok(Source { width: columns.len().max(1), columns, root: None, pages })
     }
 }
 
@@ -148,13 +193,6 @@ fn product(lists: Vec<Vec<Bytes>>) -> Result<ItemIterator, Failure> {
     })))
 }
 
-fn files(root: PathBuf, no_copy: bool) -> Result<ItemIterator, String> {
-    Ok(Box::new(Walk::new(root.clone())?.map(move |path| {
-        let (path, file) = if no_copy { (root.join(path?), None) } else { (path?, Some(Content::default())) };
-        Ok(Item { values: vec![path.into_os_string().into_vec().into()], file })
-    })))
-}
-
 /// Returns an upper bound of an item's encoded size, once its file is filled in.
 fn encoded_size(item: &Item) -> usize {
     let file = if item.file.is_some() { INLINE_BYTES_MAX + 8 } else { 0 };
@@ -162,21 +200,52 @@ fn encoded_size(item: &Item) -> usize {
 }
 
 fn checked(item: Item) -> Result<Item, String> {
-    if encoded_size(&item) <= ITEM_BYTES_MAX { Ok(item) } else { Err(too_large()) }
+    let text_bytes: usize = item.values.iter().map(Bytes::len).sum();
+    if text_bytes <= ITEM_TEXT_BYTES_MAX && encoded_size(&item) <= ITEM_BYTES_MAX {
+        Ok(item)
+    } else {
+        Err(too_large())
+    }
 }
 
 impl Pages {
     fn of(items: ItemIterator) -> io::Result<Self> {
+        Self::split(items.map(Some))
+    }
+
+    /// Like [`of`](Self::of), but also ends a page after each [`FLUSH_INTERVAL`].
+    fn streamed(items: ItemIterator) -> io::Result<Self> {
+        let (sender, receiver) = sync_channel(ITEMS_AHEAD);
+        let read = move || items.map(Some).chain([None]).all(|item| sender.send(item).is_ok());
+        std::thread::Builder::new().spawn(read)?;
+        let mut flushed = Instant::now();
+        Self::split(std::iter::from_fn(move || {
+            let left = FLUSH_INTERVAL.checked_sub(Instant::now() - flushed);
+            match left.map(|left| receiver.recv_timeout(left)) {
+                Some(Ok(item)) => item.map(Some),
+                Some(Err(RecvTimeoutError::Disconnected)) => Some(Some(Err("cannot read the items".into()))),
+                Some(Err(RecvTimeoutError::Timeout)) | None => {
+                    flushed = Instant::now();
+                    Some(None)
+                }
+            }
+        }))
+    }
+
+    /// Fills pages with items. `None` ends a page early.
+    fn split(items: impl Iterator<Item = Option<Result<Item, String>>> + Send + 'static) -> io::Result<Self> {
         let mut items = items.fuse().peekable();
         Self::spawn(std::iter::from_fn(move || {
             let (mut page, mut bytes) = (Vec::new(), 8);
             while let Some(item) = items.next_if(|item| {
-                bytes += item.as_ref().map_or(0, encoded_size);
+                bytes += item.iter().flatten().map(encoded_size).sum::<usize>();
                 bytes <= PAGE_BYTES_MAX
             }) {
                 match item {
-                    Ok(item) => page.push(item),
-                    Err(error) => return Some(Err(error)),
+                    Some(Ok(item)) => page.push(item),
+                    Some(Err(error)) => return Some(Err(error)),
+                    None if page.is_empty() => {}
+                    None => break,
                 }
             }
             (!page.is_empty()).then_some(Ok(Items::List(page)))
@@ -208,11 +277,13 @@ pub(super) struct Walk {
     root: PathBuf,
     /// The entries to visit, with the next one at the end.
     stack: Vec<(PathBuf, FileType)>,
+    /// A directory that is not entered.
+    skipped: Option<PathBuf>,
 }
 
 impl Walk {
     pub(super) fn new(root: PathBuf) -> Result<Self, String> {
-        let mut walk = Self { root, stack: Vec::new() };
+        let mut walk = Self { root, stack: Vec::new(), skipped: None };
         walk.enter(Path::new(""))?;
         Ok(walk)
     }
@@ -239,7 +310,9 @@ impl Iterator for Walk {
             } else if !kind.is_dir() {
                 let kind = if kind.is_symlink() { "a symbolic link" } else { "not a regular file" };
                 errln!("phalanx: skipping {}, which is {kind}", escape::line(&path.to_string_lossy()));
-            } else if let Err(error) = self.enter(&path) {
+            } else if self.skipped.as_ref() != Some(&path)
+                && let Err(error) = self.enter(&path)
+            {
                 return Some(Err(error));
             }
         }
@@ -275,7 +348,8 @@ mod tests {
         fs::write(&file, text).unwrap();
         let path = |name| (format == name).then(|| file.path().to_owned());
         let arguments = SourceArguments {
-            lines: path("lines"),
+            lines: path("lines").or(path("null")),
+            null: format == "null",
             csv: path("csv"),
             jsonl: path("jsonl"),
             ..Default::default()
@@ -290,13 +364,15 @@ mod tests {
                 let text = format!("{mark}Zürich 🦀\n\n \n $(x) \n007").replace('\n', end);
                 let wide =
                     |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
-                for bytes in [text.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
+                let encodings = [text.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)];
+                for bytes in encodings.into_iter().take(if mark.is_empty() { 1 } else { 3 }) {
                     assert_eq!(parse("lines", &bytes).await.unwrap(), ["", "Zürich 🦀", " $(x) ", "007"]);
                 }
             }
         }
         assert_eq!(parse("lines", b"Z\xfcrich\n").await.unwrap(), ["", r"Z\xfcrich"]);
         assert_eq!(parse("lines", "1").await.unwrap(), ["", "1"]);
+        assert_eq!(parse("null", "1\0 \0\0a\r\nb\0").await.unwrap(), ["", "1", " ", r"a\r\nb"]);
     }
 
     #[tokio::test]
@@ -321,6 +397,7 @@ mod tests {
             ["a|b", r"x\ty|1.10", "[1, null]|12345678901234567890123"]
         );
         assert_eq!(parse("jsonl", "1e3\n\"a\"").await.unwrap(), ["", "1e3", "a"]);
+        assert_eq!(parse("jsonl", "[1]\n[2]").await.unwrap(), ["", "[1]", "[2]"]);
     }
 
     #[tokio::test]
@@ -330,7 +407,10 @@ mod tests {
         for (format, text, expected) in [
             ("lines", &b"ab\n\nc\0"[..], "line 3: contains a NUL byte"),
             ("lines", b"\xff\xfea\0\n\0b", "line 2: is not valid UTF-16"),
-            ("lines", long.as_bytes(), "line 2: an item may have at most 128.0 KiB"),
+            ("lines", long.as_bytes(), "line 2: an item may have at most 127.0 KiB"),
+            ("lines", &long.as_bytes()[..(128 << 10) + 1], "line 2: an item may have at most 127.0 KiB"),
+            ("lines", b"1\x002\x003\0", "use --null"),
+            ("jsonl", b"[{\"a\":1},{\"a\":2}]\n", "is one JSON array"),
             ("csv", b"sep=,\na,b\n\"1\n\",2\n\n3\n", "line 6: has 1 fields, but the header has 2"),
             ("csv", b"a,b\n1,\"2\n3,4\n", "line 2: a quote is not closed"),
             ("csv", unclosed.as_bytes(), "line 2: a quote is not closed"),
@@ -348,6 +428,16 @@ mod tests {
     async fn long_input_is_split_into_pages_without_loss() {
         let lines: Vec<String> = (0..3_000).map(|number| format!("{number:0200}")).collect();
         assert!(parse("lines", lines.join("\n")).await.unwrap()[1..] == lines);
+    }
+
+    #[tokio::test]
+    async fn stream_yields_a_page_before_it_ends() {
+        let (sender, receiver) = sync_channel(1);
+        let mut pages = Pages::streamed(Box::new(receiver.into_iter())).unwrap();
+        sender.send(Ok(Item::default())).unwrap();
+        assert_eq!(pages.next().await.unwrap().unwrap().count(), 1);
+        drop(sender);
+        assert_eq!(pages.next().await.unwrap(), None);
     }
 
     #[tokio::test]
@@ -369,5 +459,8 @@ mod tests {
             |no_copy| SourceArguments { each: Some(root.path().to_owned()), no_copy, ..Default::default() };
         assert_eq!(read(each(false), &[]).await.unwrap(), ["", "a", "b/1", r"b/\xff", "c"]);
         assert_eq!(Path::new(&read(each(true), &[]).await.unwrap()[1]), root.path().join("a"));
+        let saving = |name| SourceArguments { output: Some(root.path().join(name)), ..each(false) };
+        assert_eq!(read(saving("loop/b"), &[]).await.unwrap(), ["", "a", "c"]);
+        assert!(read(saving("."), &[]).await.unwrap_err().contains("replace their inputs"));
     }
 }

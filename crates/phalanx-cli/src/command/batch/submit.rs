@@ -90,11 +90,13 @@ pub(super) struct Submission<'a> {
     pub(super) is_created: bool,
     /// The number of items that the cluster has acknowledged.
     pub(super) items: u64,
+    /// The number of those that were already added with the same key.
+    pub(super) repeated: u64,
 }
 
 impl<'a> Submission<'a> {
     pub(super) fn new(connection: &'a Connection, id: BatchId) -> Self {
-        Self { connection, id, is_created: false, items: 0 }
+        Self { connection, id, is_created: false, items: 0, repeated: 0 }
     }
 
     /// Creates and starts the batch. No item runs unless all of them are stored.
@@ -129,7 +131,7 @@ impl<'a> Submission<'a> {
         stream::iter(stored).map(send).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
         let (mut page, mut following) = (first, second);
         while let Some(items) = page {
-            self.add(self.items.into(), items, source.root.as_deref(), progress).await?;
+            self.add(self.items.into(), items, following.is_none(), source.root.as_deref(), progress).await?;
             page = following.take();
             if page.is_some() {
                 following = source.pages.next().await?;
@@ -154,6 +156,7 @@ impl<'a> Submission<'a> {
         &mut self,
         key: u128,
         mut items: Items,
+        is_last: bool,
         root: Option<&Path>,
         progress: &Progress,
     ) -> Result<u64, Failure> {
@@ -172,12 +175,13 @@ impl<'a> Submission<'a> {
             files.buffer_unordered(CONCURRENCY).map_ok(count).try_collect::<()>().await?;
         }
         let count = items.count();
-        let Response::Added(first) =
-            self.connection.persist(Request::Add { id: self.id, key, items }).await?
+        let Response::Added { first, is_repeated } =
+            self.connection.persist(Request::Add { id: self.id, key, items, is_last }).await?
         else {
             return Err(unexpected());
         };
         self.items += count;
+        self.repeated += if is_repeated { count } else { 0 };
         progress.note(&format!("submitted {}", plural(self.items, "item")));
         Ok(first)
     }

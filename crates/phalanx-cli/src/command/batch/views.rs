@@ -20,6 +20,9 @@ pub(super) fn counts(batch: &BatchView) -> String {
     let mut parts = vec![format!("{} of {} succeeded", batch.succeeded, plural(batch.items, "item"))];
     parts.extend((batch.failed > 0).then(|| format!("{} failed", batch.failed)));
     parts.extend(batch.running.filter(|count| *count > 0).map(|count| format!("{count} running")));
+    if batch.state == "failed" && batch.max_failures.is_some_and(|max| batch.failed >= max) {
+        parts.push("stopped by --max-failures".to_owned());
+    }
     if let (Some(rate), Some(seconds @ 1..)) = (batch.items_per_second, batch.eta_seconds) {
         parts.push(format!("{rate:.1}/s, ETA {}", rounded(seconds as f64)));
     }

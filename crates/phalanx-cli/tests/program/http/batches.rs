@@ -27,10 +27,13 @@ fn queue_is_submitted_filled_and_read() {
     let submit = json!({"name": "pad", "command": command, "range": "3..4", "open": true});
     assert_eq!(post("v1/batch", &submit).json_with(200)["items"], 2);
     post("v1/batch", &submit).json_with(409);
-    for _ in 0..2 {
+    for already_added in [0, 2] {
         let added = post("v1/batch/add", &json!({"name": "pad", "items": ["600000", "0"], "key": "k"}));
-        assert_eq!(added.json_with(200)["first"], 3);
+        let added = added.json_with(200);
+        assert_eq!((&added["first"], &added["already_added"]), (&json!(3), &json!(already_added)));
     }
+    post("v1/batch/add", &json!({"name": "pad", "items": ["1"], "key": "k"})).json_with(409);
+    post("v1/batch/add", &json!({"name": "pad", "items": [["1", "2"]]})).json_with(400);
     site.post("v1/batch/close?name=pad").json_with(200);
     let batch = site.get("v1/batch/wait?name=pad").json_with(200);
     assert_eq!((&batch["state"], &batch["items"]), (&json!("failed"), &json!(4)), "{batch}");

@@ -40,6 +40,11 @@ impl Exchange {
             Pool::Lines if values.iter().any(|value| value.contains(&b'\n')) => {
                 return Err(not_started("the item contains a newline: use frames instead of lines"));
             }
+            Pool::Lines if values.len() > 1 && values.iter().any(|value| value.contains(&b'\t')) => {
+                return Err(not_started(
+                    "one of the item's values contains a tab: use frames instead of lines",
+                ));
+            }
             Pool::Lines => [&values.join(&b'\t')[..], b"\n"].concat(),
             Pool::Frames => {
                 let mut body = [&number.to_be_bytes()[..], &run.attempt.to_be_bytes()].concat();

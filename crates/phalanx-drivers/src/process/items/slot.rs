@@ -187,9 +187,14 @@ impl Slot {
                 Ok(None) if Some(alarm) == deadline => {
                     self.send(&Request::Terminate).await;
                     // The item has failed, whatever it does in its grace period.
-                    attempt.exchange = None;
+                    let is_pooled = attempt.exchange.take().is_some();
                     let _ = self.pump(&mut attempt, Instant::now() + GRACE).await;
-                    break ItemFailure::timeout(attempt.timeout.unwrap_or_default());
+                    let mut failure = ItemFailure::timeout(attempt.timeout.unwrap_or_default());
+                    if is_pooled {
+                        failure.message +=
+                            "; check that the pooled process flushes its output after each result";
+                    }
+                    break failure;
                 }
                 Ok(None) => {}
             }

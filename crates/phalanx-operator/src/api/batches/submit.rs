@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 use phalanx::OperatorRole::Run;
 use phalanx::{Batches, Entropy, SystemEntropy};
 use phalanx_batch::internal::{self as batch, Change, ITEM_BYTES_MAX, Items, Request, Response, Start};
-use phalanx_jobs::items::{BatchId, Command, Item, Piece, Pool};
+use phalanx_jobs::items::{BatchId, Command, Item, Pool};
 use phalanx_jobs::wire::ClassId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::views::command_of;
 use super::{find, unexpected};
 use crate::api::{ApiOperation, Context, Spec, Text};
-use crate::forms::batch::{parse_command, parse_range, parse_word};
+use crate::forms::batch::{ITEM_TEXT_BYTES_MAX, Values, parse_command, parse_range, parse_word};
 use crate::forms::{ApiError, Size, TimeSpan};
 
 /// An upper bound on the encoded size of a length or a tag.
@@ -48,15 +47,16 @@ fn pages(range: Option<&str>, items: Vec<ItemValues>) -> Result<(Vec<Items>, Opt
             ItemValues::One(value) => vec![value],
             ItemValues::Many(values) => values,
         };
-        let bytes = values.iter().map(|value| value.len() + OVERHEAD_BYTES).sum::<usize>() + OVERHEAD_BYTES;
+        let text_bytes: usize = values.iter().map(String::len).sum();
+        let bytes = text_bytes + (values.len() + 1) * OVERHEAD_BYTES;
         let (count, first) = (values.len(), *width.get_or_insert(values.len()));
         if count != first {
             return Err(ApiError::usage(format!(
                 "items: item {number} has {count} values, but item 1 has {first}"
             )));
         }
-        if bytes > ITEM_BYTES_MAX {
-            let limit = Size(ITEM_BYTES_MAX as u64);
+        if text_bytes > ITEM_TEXT_BYTES_MAX || bytes > ITEM_BYTES_MAX {
+            let limit = Size(ITEM_TEXT_BYTES_MAX as u64);
             return Err(ApiError::usage(format!(
                 "items: item {number} exceeds {limit}: pass a path instead"
             )));
@@ -72,16 +72,18 @@ fn pages(range: Option<&str>, items: Vec<ItemValues>) -> Result<(Vec<Items>, Opt
     Ok((pages, width))
 }
 
-/// Appends pages of items under keys that follow `key`. Returns the index of the first item.
-async fn add(batches: &Batches, id: BatchId, key: u128, pages: Vec<Items>) -> Result<Option<u64>, ApiError> {
-    let mut first = None;
+/// Appends pages of items under keys that follow `key`. Returns the index of the first item, and the number of
+/// items that were already added.
+async fn add(batches: &Batches, id: BatchId, key: u128, pages: Vec<Items>) -> Result<(u64, u64), ApiError> {
+    let (mut start, mut repeated, end) = (None, 0, pages.len() as u128);
     for (offset, items) in (0..).zip(pages) {
-        match batches.call(Request::Add { id, key: key.wrapping_add(offset), items }).await? {
-            Response::Added(index) => first = first.or(Some(index)),
-            _ => return Err(unexpected()),
-        }
+        let (key, count, is_last) = (key.wrapping_add(offset), items.count(), offset + 1 == end);
+        let response = batches.call(Request::Add { id, key, items, is_last }).await?;
+        let Response::Added { first, is_repeated } = response else { return Err(unexpected()) };
+        start = start.or(Some(first));
+        repeated += if is_repeated { count } else { 0 };
     }
-    Ok(first)
+    Ok((start.ok_or_else(unexpected)?, repeated))
 }
 
 /// Submit a batch that runs a command once for each item. Responds when the batch is durable.
@@ -97,7 +99,7 @@ pub struct SubmitBatch {
     /// The items as a list. All have the same number of values.
     #[serde(default)]
     pub items: Vec<ItemValues>,
-    /// The names of the items' values, for placeholders.
+    /// The names of the items' values, for placeholders. A queue without items takes one value for each.
     #[serde(default)]
     pub columns: Vec<String>,
     /// Keep the batch open for the route `batch/add`, until it is closed.
@@ -155,11 +157,11 @@ impl SubmitBatch {
         }
         let class =
             ClassId { name: if self.image.is_some() { "docker" } else { "process" }.into(), version: 1 };
-        let variable = |(name, value): (String, String)| {
-            parse_word(value.as_bytes(), &self.columns, values).map(|word| (name, word))
-        };
+        let shape = Values { count: values, columns: &self.columns, has_files: false, is_open: self.open };
+        let variable =
+            |(name, value): (String, String)| parse_word(value.as_bytes(), shape).map(|word| (name, word));
         let command = Command {
-            words: parse_command(&self.command, &self.columns, values, self.pool.is_some())?,
+            words: parse_command(&self.command, shape, self.pool.is_some())?,
             environment: self.env.into_iter().map(variable).collect::<Result<_, _>>()?,
             directory: self.dir,
             pool: self.pool.map(|pool| match pool {
@@ -180,6 +182,7 @@ impl SubmitBatch {
         Ok(batch::Spec {
             template: postcard::to_extend(&command, Vec::new()).map_err(ApiError::usage)?.into(),
             columns: self.columns,
+            values: Some(values),
             selector: self.selector.unwrap_or_default(),
             retries: self.retries,
             timeout: self.timeout.map(|Text(span)| span.0),
@@ -236,15 +239,18 @@ pub struct AddBatchItems {
     #[serde(default)]
     pub items: Vec<ItemValues>,
     /// An idempotency key. A repeated request with the same key adds nothing, or completes a partial one.
+    /// Other items under the same key are a conflict.
     pub key: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct AddedItems {
     pub name: String,
-    /// The number of the first added item, counted from 1.
+    /// The number of the request's first item, counted from 1.
     pub first: u64,
     pub added: u64,
+    /// The items that an earlier request with the same key had added.
+    pub already_added: u64,
 }
 
 impl ApiOperation for AddBatchItems {
@@ -253,7 +259,7 @@ impl ApiOperation for AddBatchItems {
 
     async fn run(self, cx: &Context) -> Result<AddedItems, ApiError> {
         let (pages, values) = pages(self.range.as_deref(), self.items)?;
-        let values = values.ok_or_else(|| ApiError::usage("nothing to add: give range or items"))?;
+        values.ok_or_else(|| ApiError::usage("nothing to add: give range or items"))?;
         let batch::Status { id, spec, .. } = find(cx, &self.name).await?;
         if !matches!(&*spec.class.name, "process" | "docker") {
             let class = &spec.class.name;
@@ -261,19 +267,13 @@ impl ApiOperation for AddBatchItems {
                 "the items of class {class} are not text: add them from Rust"
             )));
         }
-        let command = command_of(&spec).unwrap_or_default();
-        let pieces = command.words.iter().chain(command.environment.values()).flat_map(|word| &word.0);
-        let used = pieces.map(|piece| if let Piece::Value(at, _) = piece { *at as usize + 1 } else { 0 });
-        let needed = used.fold(spec.columns.len(), usize::max);
-        if values < needed {
-            return Err(ApiError::usage(format!(
-                "items: each has {values} values, but the batch uses {needed}"
-            )));
-        }
         let hash = |key: String| blake3::hash(key.as_bytes()).as_bytes().first_chunk().copied();
-        let key = self.key.and_then(hash).map_or_else(|| SystemEntropy::new().bits128(), u128::from_le_bytes);
-        let added = pages.iter().map(Items::count).sum();
-        let first = add(&cx.batches(), id, key, pages).await?.ok_or_else(unexpected)?;
-        Ok(AddedItems { name: spec.name, first: first + 1, added })
+        let key = self.key.and_then(hash).map(u128::from_le_bytes);
+        let count: u64 = pages.iter().map(Items::count).sum();
+        let (first, repeated) =
+            add(&cx.batches(), id, key.unwrap_or_else(|| SystemEntropy::new().bits128()), pages).await?;
+        // Without a key, a repetition is this request's own retry.
+        let already_added = if key.is_some() { repeated } else { 0 };
+        Ok(AddedItems { name: spec.name, first: first + 1, added: count - already_added, already_added })
     }
 }

@@ -48,6 +48,10 @@ pub struct BatchView {
     pub workers: BTreeMap<String, u32>,
     /// The reasons why items wait.
     pub waiting: Vec<String>,
+    /// Whether one of the reasons is a fault, rather than a part of normal scheduling.
+    pub stalled: bool,
+    /// The items that could start if a worker had the resources, or null if the scheduler did not respond.
+    pub unplaced: Option<u64>,
     /// The failed items by cause.
     pub failures: Vec<FailureView>,
     /// The program and its arguments. Null in a list, for a job class in Rust, and without permission to run the
@@ -104,9 +108,10 @@ impl From<&Status> for BatchView {
         let is_known = activity.is_some() || state.is_finished() || *state == BatchState::Submitting;
         let rate = activity.map(|activity| activity.items_per_second);
         let is_advancing = |rate: &f64| *rate > 0.0 && *state == BatchState::Running && !status.is_stale;
-        let mut waiting = activity.map_or_else(Vec::new, |activity| activity.waiting.clone());
+        let reasons = activity.map_or(&[][..], |activity| &activity.waiting);
+        let mut waiting: Vec<String> = reasons.iter().map(|reason| reason.text.clone()).collect();
         if !is_known {
-            waiting.push("The scheduler did not respond, so the running items are unknown.".to_owned());
+            waiting.push("No scheduler has reported yet, so the running items are unknown.".to_owned());
         }
         let words =
             |command: Command| command.words.iter().map(|word| show_word(word, &spec.columns)).collect();
@@ -132,6 +137,8 @@ impl From<&Status> for BatchView {
             scheduler: activity.map(|activity| activity.scheduler.to_string()),
             workers,
             waiting,
+            stalled: !is_known || reasons.iter().any(|reason| reason.is_stalled),
+            unplaced: activity.map(|activity| activity.unplaced).or(is_known.then_some(0)),
             failures: totals.failures.iter().map(FailureView::from).collect(),
             command: command_of(spec).map(words),
             columns: spec.columns.clone(),
@@ -148,16 +155,16 @@ impl From<&Status> for BatchView {
     }
 }
 
-/// Returns the batches that have items left but neither run nor finish any, with the reasons. A retry's backoff
-/// ends by itself, and so does the wait for resources while another batch runs items.
+/// Returns the batches that have items left but neither run nor finish any, with the reasons. The wait for
+/// resources counts only if no batch runs items, because then it may not end by itself.
 pub(in crate::api) fn stalled_batches(batches: &[BatchView]) -> BTreeMap<String, String> {
     let is_busy = |batch: &BatchView| batch.running.is_some_and(|running| running > 0);
     let is_any_busy = batches.iter().any(is_busy);
-    let is_temporary =
-        |why: &String| why.contains("retry backoff") || is_any_busy && why.contains("are in use");
+    let is_starved =
+        |batch: &BatchView| !is_any_busy && batch.unplaced > Some(0) && !batch.waiting.is_empty();
     let stalled = batches.iter().filter(|batch| {
         let is_idle = !is_busy(batch) && batch.eta_seconds.is_none();
-        batch.state == "running" && batch.remaining > 0 && is_idle && !batch.waiting.iter().all(is_temporary)
+        batch.state == "running" && batch.remaining > 0 && is_idle && (batch.stalled || is_starved(batch))
     });
     stalled.map(|batch| (batch.name.clone(), batch.waiting.join(" "))).collect()
 }

@@ -5,12 +5,20 @@ use std::collections::BTreeMap;
 use phalanx_base::NodeId;
 use tokio::time::Instant;
 
-use super::Batch;
+use super::{Batch, Post};
 use crate::catalog::Phase;
-use crate::model::Activity;
+use crate::model::{Activity, WaitReason};
 
 /// The limit on the workers that one reason names, and on the reasons that workers give.
 const NAMES_MAX: usize = 5;
+
+fn stalled(text: String) -> WaitReason {
+    WaitReason { text, is_stalled: true }
+}
+
+fn normal(text: String) -> WaitReason {
+    WaitReason { text, is_stalled: false }
+}
 
 impl Batch {
     pub(in crate::engine::scheduler) fn activity(
@@ -25,7 +33,7 @@ impl Batch {
                 + self.due_retries(now).count() as u64;
         let unplaced = unplaced.min(self.allowance());
         let mut waiting = self.batch_reasons(now, unplaced);
-        waiting.extend(self.worker_reasons(may_replace));
+        waiting.extend(self.worker_reasons(may_replace).into_iter().map(stalled));
         Activity {
             scheduler,
             running: busy.map(|(worker, post)| (worker.clone(), post.running.len() as u32)).collect(),
@@ -35,30 +43,47 @@ impl Batch {
         }
     }
 
-    fn batch_reasons(&self, now: Instant, unplaced: u64) -> Vec<String> {
+    /// Returns whether the usable workers have all reported, and have no resources for further items.
+    fn are_workers_full(&self) -> bool {
+        let usable = || self.posts.values().filter(|post| post.is_usable());
+        usable().any(|post| post.has_seen_demand)
+            && usable().all(|post| post.generation.is_some() && post.wanted == 0)
+    }
+
+    fn batch_reasons(&self, now: Instant, unplaced: u64) -> Vec<WaitReason> {
         let (spec, mut reasons) = (&self.header.spec, Vec::new());
-        reasons.extend(self.commit_error.iter().map(|error| format!("Results cannot be recorded: {error}.")));
-        reasons.extend(self.load_error.iter().map(|error| format!("Items cannot be read: {error}.")));
+        let errors =
+            [("Results cannot be recorded", &self.commit_error), ("Items cannot be read", &self.load_error)];
+        for (problem, error) in errors {
+            reasons.extend(error.iter().map(|error| stalled(format!("{problem}: {error}."))));
+        }
         if self.header.phase == Phase::Paused {
-            reasons.push("The batch is paused.".to_owned());
+            reasons.push(normal("The batch is paused.".to_owned()));
         } else if let Some(max) =
             spec.max_running.filter(|max| self.held >= u64::from(*max) && self.pool.len() > 0)
         {
-            reasons.push(format!("The batch has reached its limit of {max} running items (max-running)."));
+            reasons.push(normal(format!(
+                "The batch has reached its limit of {max} running items (max-running)."
+            )));
         }
         let backing_off = self.pool.retries.iter().filter(|(due, _)| *due > now).count();
         if backing_off > 0 {
-            reasons.push(format!("Failed items wait for the end of their retry backoff: {backing_off}."));
+            reasons.push(normal(format!(
+                "Failed items wait for the end of their retry backoff: {backing_off}."
+            )));
         }
-        if unplaced > 0 && self.posts.values().any(|post| post.is_usable()) {
-            reasons.push(format!("The workers' resources are in use; each item needs {}.", spec.needs));
-        } else if unplaced > 0 && !self.posts.values().any(|post| post.is_eligible && !post.is_silent) {
+        let is_connected = |post: &Post| post.is_eligible && !post.is_silent;
+        if unplaced > 0 && self.are_workers_full() {
+            reasons
+                .push(normal(format!("The workers' resources are in use; each item needs {}.", spec.needs)));
+        } else if unplaced > 0 && self.has_worker_list && !self.posts.values().any(is_connected) {
             let selector = if spec.selector.is_empty() {
                 String::new()
             } else {
                 format!(" and matches {}", spec.selector)
             };
-            reasons.push(format!("No connected worker has the class {}{selector}.", spec.class.name));
+            reasons
+                .push(stalled(format!("No connected worker has the class {}{selector}.", spec.class.name)));
         }
         reasons
     }

@@ -71,6 +71,8 @@ struct Post {
     has_unsent: bool,
     wanted: u64,
     has_demand: bool,
+    /// Whether the worker knew of waiting items at its last report, so that `wanted` reflects its resources.
+    has_seen_demand: bool,
     received: u64,
     recorded: u64,
     /// The grants for the next order, and their size.
@@ -107,6 +109,8 @@ pub(super) struct Batch {
     /// The item whose page is needed.
     pub(super) missing: Option<u64>,
     pub(super) is_loading: bool,
+    /// Whether a list of the workers has arrived since the batch was added.
+    pub(super) has_worker_list: bool,
     /// Why the last commit failed, until one succeeds.
     pub(super) commit_error: Option<String>,
     pub(super) load_error: Option<String>,
@@ -153,6 +157,7 @@ impl Batch {
             touched: workers.keys().cloned().collect(),
             missing: None,
             is_loading: false,
+            has_worker_list: false,
             commit_error: None,
             load_error: None,
             pages: Pages::default(),
@@ -267,6 +272,7 @@ impl Batch {
         post.generation = Some(boot.generation);
         post.unconfirmed.retain(|(sequence, _)| *sequence > report.applied);
         post.has_demand = if is_confirmed { report.has_demand } else { post.has_demand };
+        post.has_seen_demand = report.has_demand;
         let in_flight: u64 = post.in_flight().map(|indexes| indexes.end - indexes.start).sum();
         post.wanted =
             u64::from(report.wanted).min((QUEUED_MAX + RUNNING_MAX) as u64).saturating_sub(in_flight);
