@@ -1,4 +1,7 @@
 //! A control node's own chunks: one database per batch, and the task that commits puts in groups.
+//!
+//! A damaged database stays in place until its batch is removed. Its intact chunks are copied to a *replacement* in
+//! another directory, which is used from then on.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,11 +14,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_base::Spawn;
 use phalanx_jobs::items::{BatchId, ChunkHash};
+use phalanx_node::Store;
 use phalanx_node::internal::ServiceFiles;
-use redb::{Database, ReadableDatabase, TableDefinition};
+use redb::{Database, ReadableDatabase, StorageBackend, TableDefinition, TableError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
+
+use super::salvage::{PAGE_BYTES, chunks_at};
 
 /// The version of the tables and of [`Record`]. A database of another version is left untouched.
 const FORMAT: u32 = 1;
@@ -39,6 +45,13 @@ const QUEUE_MAX: usize = 64;
 /// The space that chunks leave free for the cluster state, unless a tenth of the disk is less.
 const RESERVE_BYTES: u64 = 1 << 30;
 
+/// The amount of a damaged database that is salvaged in one commit.
+const SALVAGE_BYTES: usize = 16 << 20;
+
+/// The start of the error of a full disk, and the error of a replacement that is damaged too.
+const FULL: &str = "its storage is full";
+const DAMAGED: &str = "its database of the batch is damaged beyond repair";
+
 /// What a node must remember in order to delete a batch's chunks once the batch is gone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -54,6 +67,7 @@ pub(super) struct Record {
 /// The databases of all batches. Its methods block, and its errors are messages for operators.
 pub(super) struct Disk {
     files: ServiceFiles,
+    replacements: ServiceFiles,
     /// The existing databases, each with its record once it has been read. `None` until they have been listed.
     batches: Option<BTreeMap<BatchId, Option<Record>>>,
     /// The open databases, least recently used first.
@@ -62,7 +76,7 @@ pub(super) struct Disk {
     last_error: String,
 }
 
-/// The notifications for the maintenance tasks.
+/// The notifications for the maintenance tasks, and the state that the metrics report.
 #[derive(Clone, Default)]
 pub(super) struct Signals {
     /// The batches of which some node lacks a chunk. Every node is asked to repair them.
@@ -71,11 +85,19 @@ pub(super) struct Signals {
     pub(super) requested: watch::Sender<BTreeSet<BatchId>>,
     /// Changes when a database is created.
     pub(super) created: watch::Sender<()>,
+    /// The batches that a put or the last repair has left with too few copies.
+    pub(super) short: watch::Sender<BTreeSet<BatchId>>,
+    /// The batches whose first database is damaged.
+    pub(super) damaged: watch::Sender<BTreeSet<BatchId>>,
 }
 
 impl Signals {
     pub(super) fn miss(&self, batch: BatchId) {
         self.missed.send_if_modified(|missed| missed.insert(batch));
+    }
+
+    pub(super) fn set_short(&self, batch: BatchId, is_short: bool) {
+        self.short.send_if_modified(|it| if is_short { it.insert(batch) } else { it.remove(&batch) });
     }
 }
 
@@ -101,6 +123,18 @@ fn write_record(database: &Database, record: &Record) -> Result<(), redb::Error>
     Ok(write.commit()?)
 }
 
+fn write_chunks<'a>(database: &Database, new: impl Iterator<Item = &'a [u8]>) -> Result<(), redb::Error> {
+    let write = database.begin_write()?;
+    let (mut chunks, mut hashes) = (write.open_table(CHUNKS)?, write.open_table(HASHES)?);
+    for chunk in new {
+        let hash = blake3::hash(chunk);
+        chunks.insert(hash.as_bytes(), chunk)?;
+        hashes.insert(hash.as_bytes(), ())?;
+    }
+    drop((chunks, hashes));
+    Ok(write.commit()?)
+}
+
 /// Returns the record of a database, after initializing a new one with `initial`.
 fn read_record(database: &Database, initial: &Record) -> Result<Record, redb::Error> {
     let read = database.begin_read()?;
@@ -112,14 +146,18 @@ fn read_record(database: &Database, initial: &Record) -> Result<Record, redb::Er
 }
 
 impl Disk {
-    pub(super) fn new(files: ServiceFiles, signals: Signals) -> Self {
-        Self { files, batches: None, open: VecDeque::new(), signals, last_error: String::new() }
+    pub(super) fn new(store: Arc<dyn Store>, signals: Signals) -> Self {
+        let (files, replacements) =
+            (ServiceFiles::new(store.clone(), "chunks"), ServiceFiles::new(store, "salvaged"));
+        Self { files, replacements, batches: None, open: VecDeque::new(), signals, last_error: String::new() }
     }
 
     pub(super) fn batches(&mut self) -> Result<&mut BTreeMap<BatchId, Option<Record>>, String> {
         if self.batches.is_none() {
-            let numbers = self.files.list().map_err(|error| format!("cannot list the chunks: {error}"))?;
-            self.batches = Some(numbers.into_iter().map(|number| (BatchId(number), None)).collect());
+            let list = |files: &ServiceFiles| files.list().map_err(|it| format!("cannot list the chunks: {it}"));
+            let (numbers, replaced) = (list(&self.files)?, list(&self.replacements)?);
+            self.signals.damaged.send_replace(replaced.iter().copied().map(BatchId).collect());
+            self.batches = Some(numbers.into_iter().chain(replaced).map(|it| (BatchId(it), None)).collect());
         }
         Ok(self.batches.get_or_insert_default())
     }
@@ -133,48 +171,81 @@ impl Disk {
         error
     }
 
-    fn load(&self, batch: BatchId, initial: &Record) -> Result<(Database, Record), redb::Error> {
-        let open = || {
-            let file = self.files.open(batch.0)?;
-            let database = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file)?;
-            read_record(&database, initial).map(|record| (database, record))
-        };
-        match guarded(open) {
-            Err(error) if is_corruption(&error) => {
-                tracing::error!(%batch, %error, "a batch's chunks are corrupt; replacing them from other nodes");
-                self.files.remove(batch.0)?;
-                self.signals.miss(batch);
-                guarded(open)
-            }
-            opened => opened,
+    fn load(&mut self, batch: BatchId, initial: &Record) -> Result<(Database, Record), redb::Error> {
+        let is_damaged = self.signals.damaged.borrow().contains(&batch);
+        let file = if is_damaged { &self.replacements } else { &self.files }.open(batch.0)?;
+        let database = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file)?;
+        // The record is written last, so an interrupted salvage starts again.
+        if is_damaged
+            && matches!(database.begin_read()?.open_table(RECORD), Err(TableError::TableDoesNotExist(_)))
+        {
+            self.salvage(batch, &database)?;
+            let known = self.batches.as_ref().and_then(|batches| batches.get(&batch)?.as_ref());
+            write_record(&database, known.unwrap_or(initial))?;
+            self.signals.created.send_replace(());
+            self.signals.miss(batch);
         }
+        read_record(&database, initial).map(|record| (database, record))
     }
 
-    /// Runs `work` on a batch's database, which is created with `initial` if needed. An error closes the database.
+    /// Copies the intact chunks of a batch's damaged database to its replacement.
+    fn salvage(&mut self, batch: BatchId, replacement: &Database) -> Result<(), redb::Error> {
+        let file = self.files.open(batch.0)?;
+        let len = file.len()?;
+        for start in (0..len).step_by(SALVAGE_BYTES) {
+            let pages = (start..len.min(start + SALVAGE_BYTES as u64)).step_by(PAGE_BYTES);
+            let chunks: Vec<_> = pages.flat_map(|offset| chunks_at(&file, offset, len)).collect();
+            self.check_space(chunks.iter().map(|it| it.len() as u64).sum()).map_err(std::io::Error::other)?;
+            write_chunks(replacement, chunks.iter().map(Vec::as_slice))?;
+        }
+        Ok(())
+    }
+
+    /// Runs `work` on a batch's database, which is created with `initial` if needed, and replaced if it is damaged.
     fn with<T>(
         &mut self,
         batch: BatchId,
         initial: &Record,
-        work: impl FnOnce(&Database) -> Result<T, redb::Error>,
+        work: impl Fn(&Database) -> Result<T, redb::Error>,
     ) -> Result<T, String> {
-        let describe = |error| format!("cannot access the chunks of the batch {batch}: {error}");
+        // A failed creation may leave a file too.
+        if let Entry::Vacant(entry) = self.batches()?.entry(batch) {
+            entry.insert(None);
+            self.signals.created.send_replace(());
+        }
+        loop {
+            let error = match guarded(|| self.attempt(batch, initial, &work)) {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            if !is_corruption(&error) {
+                return Err(self.failed(format!("cannot access the chunks of the batch {batch}: {error}")));
+            }
+            if !self.signals.damaged.send_if_modified(|damaged| damaged.insert(batch)) {
+                return Err(self.failed(DAMAGED.to_owned()));
+            }
+            tracing::error!(%batch, %error, "a batch's database is damaged; salvaging its chunks. Check this disk");
+        }
+    }
+
+    /// Runs `work` once. An error closes the database.
+    fn attempt<T>(
+        &mut self,
+        batch: BatchId,
+        initial: &Record,
+        work: impl FnOnce(&Database) -> Result<T, redb::Error>,
+    ) -> Result<T, redb::Error> {
         let position = self.open.iter().position(|(id, _)| *id == batch);
         let database = match position.and_then(|position| self.open.remove(position)) {
             Some((_, database)) => database,
             None => {
-                // A failed creation may leave a file too.
-                if let Entry::Vacant(entry) = self.batches()?.entry(batch) {
-                    entry.insert(None);
-                    self.signals.created.send_replace(());
-                }
                 self.close(OPEN_MAX - 1);
-                let (database, record) = self.load(batch, initial).map_err(|it| self.failed(describe(it)))?;
-                self.batches()?.insert(batch, Some(record));
+                let (database, record) = self.load(batch, initial)?;
+                self.batches.get_or_insert_default().insert(batch, Some(record));
                 database
             }
         };
-        let done = guarded(move || work(&database).map(|value| (value, database)));
-        let (value, database) = done.map_err(|error| self.failed(describe(error)))?;
+        let value = work(&database)?;
         self.open.push_back((batch, database));
         Ok(value)
     }
@@ -183,7 +254,7 @@ impl Disk {
     fn with_existing<T>(
         &mut self,
         batch: BatchId,
-        work: impl FnOnce(&Database) -> Result<T, redb::Error>,
+        work: impl Fn(&Database) -> Result<T, redb::Error>,
     ) -> Result<Option<T>, String> {
         let exists = self.batches()?.contains_key(&batch);
         exists.then(|| self.with(batch, &Record::default(), work)).transpose()
@@ -204,23 +275,13 @@ impl Disk {
         if available >= reserve + 2 * bytes {
             return Ok(());
         }
-        Err(self.failed(format!("its storage is full, except for a reserve of {} MiB", reserve >> 20)))
+        Err(self.failed(format!("{FULL}, except for a reserve of {} MiB", reserve >> 20)))
     }
 
     fn put(&mut self, batch: BatchId, puts: &[Put]) -> Result<(), String> {
         self.check_space(puts.iter().map(|put| put.chunk.len() as u64).sum())?;
         let initial = Record { group: puts.iter().find_map(|put| put.group), ..Record::default() };
-        self.with(batch, &initial, |database| {
-            let write = database.begin_write()?;
-            let (mut chunks, mut hashes) = (write.open_table(CHUNKS)?, write.open_table(HASHES)?);
-            for Put { chunk, .. } in puts {
-                let hash = blake3::hash(chunk);
-                chunks.insert(hash.as_bytes(), &chunk[..])?;
-                hashes.insert(hash.as_bytes(), ())?;
-            }
-            drop((chunks, hashes));
-            Ok(write.commit()?)
-        })
+        self.with(batch, &initial, |database| write_chunks(database, puts.iter().map(|put| &put.chunk[..])))
     }
 
     /// Returns a verified chunk. A corrupt one is reported as missing from then on, so that repair replaces it.
@@ -231,7 +292,7 @@ impl Disk {
             let chunk = read.open_table(CHUNKS)?.get(&hash)?.map(|it| Bytes::copy_from_slice(it.value()));
             let chunk = chunk.filter(|chunk| blake3::hash(chunk) == hash);
             if chunk.is_none() && read.open_table(HASHES)?.get(&hash)?.is_some() {
-                tracing::error!(%batch, "a chunk is corrupt; replacing it from another node. Check this disk");
+                tracing::error!(%batch, "a chunk is corrupt; repair needs another node's copy. Check this disk");
                 let write = database.begin_write()?;
                 write.open_table(HASHES)?.remove(&hash)?;
                 write.commit()?;
@@ -239,7 +300,7 @@ impl Disk {
             }
             Ok(chunk)
         });
-        found.map(Option::flatten)
+        found.map(Option::flatten).or_else(|error| if error == DAMAGED { Ok(None) } else { Err(error) })
     }
 
     /// Returns up to `count` hashes that follow `after`.
@@ -288,8 +349,10 @@ impl Disk {
 
     pub(super) fn remove(&mut self, batch: BatchId) -> Result<(), String> {
         let _ = catch_unwind(AssertUnwindSafe(|| self.open.retain(|(id, _)| *id != batch)));
-        self.files.remove(batch.0).map_err(|it| self.failed(format!("cannot delete chunks: {it}")))?;
+        let removed = self.files.remove(batch.0).and_then(|()| self.replacements.remove(batch.0));
+        removed.map_err(|it| self.failed(format!("cannot delete chunks: {it}")))?;
         self.batches()?.remove(&batch);
+        self.signals.damaged.send_if_modified(|damaged| damaged.remove(&batch));
         Ok(())
     }
 
@@ -327,6 +390,12 @@ pub(super) enum Failure {
     Disk(String),
     /// The node is stopping or does not respond.
     Unreachable(String),
+}
+
+impl Failure {
+    pub(super) fn is_full(&self) -> bool {
+        matches!(self, Self::Disk(why) if why.contains(FULL))
+    }
 }
 
 /// The queue of the task that owns the [`Disk`]. The files are closed when that task ends.

@@ -99,12 +99,16 @@ async fn repair_once(
     }
     batches.extend(signals.requested.send_replace(BTreeSet::new()));
     let (existing, local) = (cx.batches(), local_batches(replicas).await.unwrap_or_default());
-    batches.retain(|batch| local.contains(batch));
     for batch in batches {
-        let nodes = alive(&replicas.ranked(batch));
+        if !local.contains(&batch) {
+            signals.set_short(batch, false);
+            continue;
+        }
+        let (members, exists) = (replicas.ranked(batch), existing.contains_key(&batch));
         // A node that was down must not spread the chunks of removed batches.
-        if !existing.contains_key(&batch) || !replicas.repair(batch, nodes, REPLICAS, &mut unreachable).await
-        {
+        let is_repaired = exists && replicas.repair(batch, alive(&members), REPLICAS, &mut unreachable).await;
+        signals.set_short(batch, exists && (!is_repaired || replicas.lacks_nodes(&members)));
+        if !is_repaired {
             failed.insert(batch);
         }
     }
@@ -132,7 +136,9 @@ pub(super) async fn collect(
     let mut created = replicas.local.signals.created.subscribe();
     loop {
         let existing = cx.batches();
-        replicas.written.send_modify(|written| written.retain(|batch| existing.contains_key(batch)));
+        for batches in [&replicas.written, &replicas.local.signals.short] {
+            batches.send_modify(|batches| batches.retain(|batch| existing.contains_key(batch)));
+        }
         let is_settled = collect_once(&replicas, cx.as_ref()).await;
         let is_busy = !existing.is_empty();
         let change = async {

@@ -8,9 +8,13 @@
 //! |---|---|
 //! | a replica is down, or its disk is full or failing | the next control node stores the chunk; repair restores three copies |
 //! | too few control nodes are reachable | items wait, and clients retry |
-//! | too few disks have space beyond the reserve of 1 GiB or a tenth | the put fails, and so does its item |
-//! | a chunk or a database is corrupt | the read uses another replica, and repair replaces the copy |
-//! | no control node in the cluster can read a chunk | the get fails as lost, and so does its item |
+//! | too few disks work, or have space beyond the reserve of 1 GiB or a tenth | a client's put fails; items wait, and fail after ten minutes |
+//! | a chunk is corrupt | the read uses another replica, and repair replaces the copy |
+//! | a database is damaged | it is kept until the batch is removed; its intact chunks move to a new one, which repair completes |
+//! | that new database is damaged too | it is kept as well, and the node refuses what it cannot read or write |
+//! | a chunk may be on a node that is down, has left or cannot read its disk | items wait, until the node answers or is removed |
+//! | every control node answers that it lacks a chunk | the get fails as lost, and so does its item |
+//! | chunks have too few copies, or a database is damaged | a metric and `phalanx doctor` report it |
 //! | a control node stops gracefully | it first copies its chunks until two other nodes have them, for up to 45 s |
 //! | the scheduler dies | the worker hands its unanswered requests to the next one |
 //! | a data set has no quorum | items wait |
@@ -23,6 +27,7 @@ mod disk;
 mod maintenance;
 mod objects;
 mod replicas;
+mod salvage;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -40,7 +45,7 @@ use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
 use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing};
 use phalanx_membership::ClusterView;
 use phalanx_node::WallClock;
-use phalanx_node::internal::{ControlContext, Service, ServiceFiles, StopPhase};
+use phalanx_node::internal::{ControlContext, Definition, Families, Service, StopPhase, metric_definitions};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
@@ -66,6 +71,13 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(45);
 /// The minimum interval between warnings that items wait for the storage.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
+metric_definitions! {
+    SHORT "phalanx_batch_files_short" Gauge Control []
+        "Batches whose files had too few copies when this control node last wrote or repaired them."
+    DAMAGED "phalanx_batch_files_damaged" Gauge Control []
+        "Batches whose database of files was found damaged on this control node."
+}
+
 /// A control node's handle to the chunks of all batches. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Files {
@@ -82,7 +94,7 @@ impl Files {
     pub(crate) fn start(cx: &mut ControlContext, data: Arc<dyn phalanx_data::Cluster>) -> Self {
         let (store, spawn): (_, Arc<dyn Spawn>) = (cx.node.environment.store.clone(), cx.node.spawn.clone());
         let (signals, is_durable) = (Signals::default(), store.is_durable());
-        let disk = DiskHandle::start(Disk::new(ServiceFiles::new(store, "chunks"), signals.clone()), &spawn);
+        let disk = DiskHandle::start(Disk::new(store, signals.clone()), &spawn);
         let (server, service) = (Server { disk, signals, is_durable }, cx.control.service.clone());
         cx.class::<ChunksClass>(server.clone());
         let (view, state) = (cx.control.membership.view(), cx.control.state.clone());
@@ -108,7 +120,7 @@ impl Files {
                 view.changed().await.ok()?;
                 let now = view.borrow_and_update().clone();
                 let boots: Vec<_> = now.members.iter().map(|member| member.boot.clone()).collect();
-                let current = Some((members(&now), boots));
+                let current = Some((members(&now), absent(&now), boots));
                 if current != last {
                     return Some(((), (view, current)));
                 }
@@ -200,7 +212,13 @@ impl Files {
         set: Option<String>,
         transfer: Transfer,
     ) -> Result<Bytes, BatchError> {
-        self.transfer(batch, set, transfer).await.inspect_err(|error| {
+        let result = match transfer {
+            Transfer::Put(chunk) if set.is_none() && check_size(chunk.len() as u64).is_ok() => {
+                self.replicas.put_for_item(batch, chunk).await.map(|()| Bytes::new())
+            }
+            transfer => self.transfer(batch, set, transfer).await,
+        };
+        result.inspect_err(|error| {
             if self.warned.borrow().is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
                 self.warned.send_replace(Some(Instant::now()));
                 tracing::warn!(%batch, %error, "cannot transfer a file of an item");
@@ -269,6 +287,17 @@ impl Files {
 }
 
 impl Service for Files {
+    fn metrics(&self) -> &'static [Definition] {
+        DEFINITIONS
+    }
+
+    fn collect<'a>(&'a self, families: &'a mut Families) -> BoxFuture<'a, ()> {
+        let signals = &self.replicas.local.signals;
+        families.count(SHORT, &[], signals.short.borrow().len() as u64);
+        families.count(DAMAGED, &[], signals.damaged.borrow().len() as u64);
+        Box::pin(async {})
+    }
+
     fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if phase == StopPhase::HandOver
@@ -314,6 +343,13 @@ fn members(view: &ClusterView) -> Vec<Member> {
     members
 }
 
+/// Returns the nodes that are gone. The roster also has the removed ones, which are no longer members.
+fn absent(view: &ClusterView) -> Vec<NodeId> {
+    let gone = view.roster.entries().iter().filter(|entry| entry.state == RosterState::Gone);
+    let nodes = gone.map(|entry| entry.node.clone());
+    nodes.filter(|node| *node != view.local.node && view.member(node).is_some()).collect()
+}
+
 struct ControlNodes {
     view: watch::Receiver<Arc<ClusterView>>,
     state: Consensus,
@@ -323,6 +359,10 @@ struct ControlNodes {
 impl Network for ControlNodes {
     fn members(&self) -> Vec<Member> {
         members(&self.view.borrow())
+    }
+
+    fn absent(&self) -> Vec<NodeId> {
+        absent(&self.view.borrow())
     }
 
     fn group(&self) -> Option<u64> {

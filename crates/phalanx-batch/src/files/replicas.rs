@@ -1,6 +1,6 @@
 //! The replication of chunks between control nodes: placement, quorum writes, reads and repair.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use phalanx_jobs::{JobHandler, Nothing, RequestContext};
 use phalanx_node::internal::builtin_class;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::disk::{DiskHandle, Failure, Signals};
 use super::transfer::encode;
@@ -27,6 +27,9 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long a read waits for one node before it also tries the next, and how long a check waits for all.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
+
+/// How long the puts of a batch's items wait for full or failing disks. An item's timeout does not cover transfers.
+pub(super) const DISK_PATIENCE: Duration = Duration::from_secs(600);
 
 /// The number of acknowledged puts that may still wait for their last replica. Repair completes any others.
 const STRAGGLERS_MAX: usize = 32;
@@ -76,6 +79,8 @@ pub(super) struct Member {
 pub(super) trait Network: Send + Sync {
     /// Returns the control nodes, including this one.
     fn members(&self) -> Vec<Member>;
+    /// Returns the control nodes that have left or were evicted, but were not removed. They may return with chunks.
+    fn absent(&self) -> Vec<NodeId>;
     /// Returns the Raft group of this node's replica of the cluster state.
     fn group(&self) -> Option<u64>;
     /// Sends a request of [`ChunksClass`].
@@ -131,6 +136,8 @@ pub(super) struct Replicas {
     pub(super) written: watch::Sender<BTreeSet<BatchId>>,
     /// The nodes that have reported that they keep chunks in memory.
     volatile: watch::Sender<BTreeSet<NodeId>>,
+    /// When the disks first and last refused a put of each batch's items, since they last accepted one.
+    refused: watch::Sender<BTreeMap<BatchId, (Instant, Instant)>>,
     stragglers: Arc<Semaphore>,
 }
 
@@ -160,9 +167,9 @@ type Call = BoxFuture<'static, (NodeId, Result<Reply, Failure>)>;
 
 impl Replicas {
     pub(super) fn new(me: NodeId, local: Server, network: Arc<dyn Network>, spawn: Arc<dyn Spawn>) -> Self {
-        let (written, volatile) = Default::default();
+        let (written, volatile, refused) = Default::default();
         let stragglers = Arc::new(Semaphore::new(STRAGGLERS_MAX));
-        Self { me, local, network, spawn, written, volatile, stragglers }
+        Self { me, local, network, spawn, written, volatile, refused, stragglers }
     }
 
     pub(super) fn call(&self, node: &NodeId, request: &Request) -> Call {
@@ -212,9 +219,41 @@ impl Replicas {
     fn put_error(&self, members: &[Member], failures: &Failures) -> BatchError {
         let (kind, problem) = match self.is_quorum(members, |node| !failures.has_bad_disk(node)) {
             true => (BatchErrorKind::Unavailable, "too few control nodes are reachable"),
-            false => (BatchErrorKind::Storage, "free disk space on the control nodes, or remove old batches"),
+            false if failures.0.iter().any(|(_, failure)| failure.is_full()) => {
+                (BatchErrorKind::Storage, "free disk space on the control nodes, or remove old batches")
+            }
+            false => (BatchErrorKind::Storage, "check the disks of the control nodes"),
         };
         BatchError::new(kind, format_args!("cannot store a batch's files: {problem}{}", failures.describe()))
+    }
+
+    /// Returns whether too few control nodes are alive for each chunk to have all of its copies.
+    pub(super) fn lacks_nodes(&self, members: &[Member]) -> bool {
+        let alive = members.iter().filter(|member| member.is_alive).count();
+        alive < REPLICAS && alive < members.len() + self.network.absent().len()
+    }
+
+    /// Like [`put`](Self::put), but the error of the disks is temporary until it has lasted for [`DISK_PATIENCE`].
+    pub(super) async fn put_for_item(&self, batch: BatchId, chunk: Bytes) -> Result<(), BatchError> {
+        let error = match self.put(batch, chunk).await {
+            Err(error) if error.kind() == BatchErrorKind::Storage => error,
+            Err(error) => return Err(error),
+            Ok(()) => {
+                self.refused.send_if_modified(|refused| refused.remove(&batch).is_some());
+                return Ok(());
+            }
+        };
+        let (now, mut waited) = (Instant::now(), Duration::ZERO);
+        self.refused.send_modify(|refused| {
+            refused.retain(|_, (_, last)| now - *last < DISK_PATIENCE);
+            let (first, last) = refused.entry(batch).or_insert((now, now));
+            (*last, waited) = (now, now - *first);
+        });
+        if waited >= DISK_PATIENCE {
+            return Err(error);
+        }
+        let minutes = DISK_PATIENCE.as_secs() / 60;
+        Err(BatchError::unavailable(format_args!("{error}; items wait for up to {minutes} minutes")))
     }
 
     /// Returns once a quorum has synced the chunk.
@@ -238,6 +277,9 @@ impl Replicas {
             }
         }
         let signals = self.local.signals.clone();
+        if self.lacks_nodes(&members) {
+            signals.set_short(batch, true);
+        }
         if !calls.is_empty() {
             match self.stragglers.clone().try_acquire_owned() {
                 Ok(permit) => self.spawn.spawn(Box::pin(async move {
@@ -255,9 +297,10 @@ impl Replicas {
         Ok(())
     }
 
-    /// Returns a chunk, which the node that stores it has verified.
+    /// Returns a verified chunk. It is lost only if every control node has answered that it lacks it.
     pub(super) async fn get(&self, batch: BatchId, hash: ChunkHash) -> Result<Bytes, BatchError> {
         let (members, request) = (self.ranked(batch), Request::Get(batch, hash));
+        let absent = self.network.absent();
         let mut candidates = alive(&members);
         candidates.sort_by_key(|node| *node != self.me);
         let (mut calls, mut failures) = (FuturesUnordered::new(), Failures::of_dead(&members));
@@ -271,10 +314,11 @@ impl Replicas {
                 Ok(None) => break,
             }
         }
-        let (kind, problem) = match failures.0.iter().all(|(_, failure)| matches!(failure, Failure::Disk(_)))
-        {
-            true => (BatchErrorKind::Storage, "is lost: no control node that is in the cluster can read it"),
-            false => (BatchErrorKind::Unavailable, "is on no reachable control node"),
+        let why = "it is out of the cluster; start it, or run `phalanx remove NODE` if it is gone for good";
+        failures.0.extend(absent.into_iter().map(|node| (node, Failure::Unreachable(why.to_owned()))));
+        let (kind, problem) = match failures.0.is_empty() {
+            true => (BatchErrorKind::Storage, "is lost: no control node has an intact copy"),
+            false => (BatchErrorKind::Unavailable, "is on no available control node"),
         };
         let (hash, details) = (blake3::Hash::from(hash).to_hex(), failures.describe());
         Err(BatchError::new(

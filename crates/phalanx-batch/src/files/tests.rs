@@ -12,7 +12,6 @@ use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::{self, StreamExt};
 use phalanx_base::{NodeId, Spawn, Work};
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, Content};
-use phalanx_node::internal::ServiceFiles;
 use phalanx_node::{FileStore, MemoryStore, Store};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, advance, timeout};
@@ -22,7 +21,7 @@ use super::disk::{Disk, DiskHandle, Signals};
 use super::maintenance::{
     self, CREATION_GRACE_MS, Context, ORPHAN_RETENTION_MS, collect_once, hand_over, local_batches,
 };
-use super::replicas::{Member, Network, Replicas, Server, alive};
+use super::replicas::{DISK_PATIENCE, Member, Network, Replicas, Server, alive};
 use super::transfer::{Transfer, encode};
 use crate::error::{BatchError, BatchErrorKind};
 
@@ -49,6 +48,7 @@ impl Spawn for Inline {
 struct World {
     servers: Mutex<BTreeMap<NodeId, Server>>,
     dead: Mutex<BTreeSet<NodeId>>,
+    absent: Mutex<Vec<NodeId>>,
     /// The nodes that count as alive but never respond.
     hung: Mutex<BTreeSet<NodeId>>,
     group: AtomicU64,
@@ -66,6 +66,10 @@ impl Network for World {
             .keys()
             .map(|it| Member { node: it.clone(), is_alive: !dead.contains(it), is_leaving: false })
             .collect()
+    }
+
+    fn absent(&self) -> Vec<NodeId> {
+        self.absent.lock().unwrap().clone()
     }
 
     fn group(&self) -> Option<u64> {
@@ -108,7 +112,7 @@ impl World {
     /// Starts a node, or replaces the one of that name.
     fn start(self: &Arc<Self>, node: NodeId, store: Arc<dyn Store>, is_durable: bool) -> Arc<Replicas> {
         let (spawn, signals): (Arc<dyn Spawn>, _) = (Arc::new(Inline), Signals::default());
-        let disk = DiskHandle::start(Disk::new(ServiceFiles::new(store, "chunks"), signals.clone()), &spawn);
+        let disk = DiskHandle::start(Disk::new(store, signals.clone()), &spawn);
         let server = Server { disk, signals, is_durable };
         self.servers.lock().unwrap().insert(node.clone(), server.clone());
         Arc::new(Replicas::new(node, server, self.clone(), spawn))
@@ -281,7 +285,7 @@ async fn corrupt_chunk_and_corrupt_database_are_replaced() {
         let at = if is_header { 0 } else { file.windows(32).position(|it| it == &bytes[..32]).unwrap() };
         file[at] ^= 1;
         std::fs::write(&path, file).unwrap();
-        assert!(holders(&nodes[..1], hash).await.is_empty());
+        assert_eq!(holders(&nodes[..1], hash).await.len(), usize::from(is_header));
         assert_eq!(nodes[0].get(BATCH, hash).await.unwrap(), bytes);
         pass(60).await;
         assert_eq!(holders(&nodes, hash).await, [0, 1, 2]);
@@ -294,10 +298,86 @@ async fn corrupt_chunk_and_corrupt_database_are_replaced() {
     assert!(!path.exists());
 }
 
+#[tokio::test(start_paused = true)]
+async fn chunk_is_not_lost_while_a_node_may_return() {
+    let (world, nodes) = cluster(2);
+    world.absent.lock().unwrap().push(NodeId::new("away").unwrap());
+    let error = nodes[0].get(BATCH, [0; 32]).await.unwrap_err();
+    assert!(error.kind() == BatchErrorKind::Unavailable && error.to_string().contains("away"), "{error}");
+    world.absent.lock().unwrap().clear();
+    assert_eq!(kind(nodes[0].get(BATCH, [0; 32]).await), BatchErrorKind::Storage);
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_is_short_of_copies_until_it_is_repaired() {
+    let (world, nodes) = cluster(3);
+    let is_short = || nodes[0].local.signals.short.borrow().contains(&BATCH);
+    world.kill(&nodes[2]);
+    nodes[0].put(BATCH, chunk(1, 10).0).await.unwrap();
+    assert!(is_short());
+    world.maintain(&nodes[0]);
+    pass(5).await;
+    assert!(is_short());
+    world.dead.lock().unwrap().clear();
+    world.maintain(&nodes[0]);
+    assert!(is_short());
+    pass(5).await;
+    assert!(!is_short());
+}
+
+#[tokio::test(start_paused = true)]
+async fn items_wait_for_full_disks_for_a_limited_time() {
+    let (world, nodes) = cluster(2);
+    let put = async || nodes[0].put_for_item(BATCH, chunk(1, 10).0).await;
+    for _ in 0..2 {
+        world.fill_disk(&nodes[1]);
+        for _ in 0..2 {
+            assert_eq!(kind(put().await), BatchErrorKind::Unavailable);
+            advance(DISK_PATIENCE / 2).await;
+        }
+        assert_eq!(kind(put().await), BatchErrorKind::Storage);
+        world.start(nodes[1].me.clone(), memory(), true);
+        put().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_node_keeps_a_damaged_database_and_serves_its_intact_chunks() {
+    let (world, directory) = (Arc::new(World::default()), tempfile::tempdir().unwrap());
+    let store: Arc<dyn Store> = Arc::new(FileStore::open(directory.path().join("node.store")).unwrap());
+    let start = || world.start(NodeId::new("c1").unwrap(), store.clone(), true);
+    let [path, replacement] =
+        ["chunks", "salvaged"].map(|name| directory.path().join(format!("node.store.{name}/{BATCH}")));
+    let (node, chunks) = (start(), [chunk(0, 50_000), chunk(1, 40), chunk(2, 50), chunk(3, CHUNK_BYTES)]);
+    for (bytes, _) in &chunks {
+        node.put(BATCH, bytes.clone()).await.unwrap();
+    }
+    pass(60).await;
+    let mut file = std::fs::read(&path).unwrap();
+    file[0] ^= 1;
+    // Freed pages may hold further copies.
+    while let Some(at) = file.windows(32).position(|it| it == &chunks[0].0[..32]) {
+        file[at] ^= 1;
+    }
+    std::fs::write(&path, &file).unwrap();
+    for node in [node, start()] {
+        assert_eq!(kind(node.get(BATCH, chunks[0].1).await), BatchErrorKind::Storage);
+        for (bytes, hash) in &chunks[1..] {
+            assert!(node.get(BATCH, *hash).await.unwrap() == *bytes);
+        }
+        node.put(BATCH, chunk(4, 10).0).await.unwrap();
+        assert!(node.local.signals.damaged.borrow().contains(&BATCH));
+        pass(60).await;
+    }
+    assert!(std::fs::read(&path).unwrap() == file && replacement.exists());
+    start().local.disk.run(|disk| disk.remove(BATCH)).await.unwrap();
+    assert!(!path.exists() && !replacement.exists());
+}
+
 #[test]
 fn store_without_a_path_keeps_many_batches_across_a_restart() {
     let (store, batches) = (memory(), (0..10).map(BatchId));
-    let open = || Disk::new(ServiceFiles::new(store.clone(), "chunks"), Signals::default());
+    let open = || Disk::new(store.clone(), Signals::default());
     let record = |batch: BatchId| super::disk::Record { group: Some(batch.0), ..Default::default() };
     let mut disk = open();
     batches.clone().for_each(|batch| disk.set_record(batch, record(batch)).unwrap());

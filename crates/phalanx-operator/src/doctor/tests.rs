@@ -44,6 +44,8 @@ fn metrics(version: &str, is_control: bool) -> Vec<MetricFamily> {
         all.push(gauge("phalanx_state_conflicts", &[], 0.0));
         all.push(gauge("phalanx_state_storage_failing", &[], 0.0));
         all.push(gauge("phalanx_state_rivals", &[], 0.0));
+        all.push(gauge("phalanx_batch_files_short", &[], 0.0));
+        all.push(gauge("phalanx_batch_files_damaged", &[], 0.0));
     }
     all
 }
@@ -259,6 +261,14 @@ fn node_job_and_data_problems_are_reported() {
     assert_eq!(fault(unavailable), expected("data-unavailable", &["photos"]));
     let orphaned = |facts: &mut Facts| facts.orphaned_sets.push("films".parse().unwrap());
     assert_eq!(fault(orphaned), expected("data-orphaned", &["films"]));
+}
+
+#[test]
+fn short_and_damaged_files_of_batches_are_reported() {
+    let short = |facts: &mut Facts| set_metric(facts, "c2", "phalanx_batch_files_short", 1.0);
+    assert_eq!(fault(short), expected("batch-files-short", &["c2"]));
+    let damaged = single_finding(|facts| set_metric(facts, "c2", "phalanx_batch_files_damaged", 1.0));
+    assert_eq!((damaged.code.as_str(), damaged.is_past), ("batch-files-damaged", true));
 }
 
 #[test]

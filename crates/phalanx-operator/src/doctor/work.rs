@@ -81,6 +81,30 @@ pub(super) fn stalled_batches(facts: &Facts) -> Vec<Finding> {
     facts.stalled_batches.iter().map(finding).collect()
 }
 
+/// Reports control nodes that hold files of batches with too few copies.
+pub(super) fn short_batch_files(facts: &Facts) -> Vec<Finding> {
+    let nodes = facts.nodes_where("phalanx_batch_files_short", &[], |count| count > 0.0);
+    if nodes.is_empty() {
+        return Vec::new();
+    }
+    let description = format!("Files of batches on {} have too few copies.", name_list(&nodes));
+    let remedy = "Keep these nodes running until repair has finished. Start the missing control nodes, or \
+         remove them with `phalanx remove NODE`, and check that all have disk space.";
+    vec![Finding::new("batch-files-short", nodes, description, remedy)]
+}
+
+/// Reports control nodes that have found a batch's database damaged.
+pub(super) fn damaged_batch_files(facts: &Facts) -> Vec<Finding> {
+    let nodes = facts.nodes_where("phalanx_batch_files_damaged", &[], |count| count > 0.0);
+    if nodes.is_empty() {
+        return Vec::new();
+    }
+    let description = format!("Files of batches were found damaged on {}.", name_list(&nodes));
+    let remedy = "Check the node's disk; its log names the batches. Damaged files are lost unless another \
+         control node has a copy. Removing the batches clears this finding.";
+    vec![Finding::new("batch-files-damaged", nodes, description, remedy).past()]
+}
+
 /// Reports nodes on which handlers block all threads for application code.
 pub(super) fn blocking_handlers(facts: &Facts) -> Vec<Finding> {
     let blocked = facts.nodes_where("phalanx_user_threads_spare", &[], |sum| sum > 0.0);

@@ -103,7 +103,7 @@ pub(super) fn check_downloads(errors: u64) -> Result<(), Failure> {
     match errors {
         0 => Ok(()),
         errors => Err(Failure::failed(format!(
-            "{} failed; the results remain in the cluster for `phalanx batch get` and `phalanx batch logs`",
+            "{} failed; unless the files are lost, try again with `phalanx batch get` or `phalanx batch logs`",
             plural(errors, "download")
         ))),
     }
