@@ -45,6 +45,9 @@ pub(super) const RUNNING_MAX: usize = 1_024;
 /// The limit on a text that a worker sends.
 const TEXT_BYTES_MAX: usize = 512;
 
+/// How the launchers of `phalanx-drivers` begin the message of a [shortage](is_shortage).
+pub(super) const SHORTAGE: &str = "the worker is out of resources: ";
+
 /// A request to a runner.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
@@ -204,13 +207,16 @@ pub(super) fn worker_fault(end: &ItemEnd) -> Option<Cause> {
         .filter(|cause| matches!(cause, Cause::NotStarted | Cause::Storage))
 }
 
+/// Returns whether an item could not start because the worker lacks disk space, descriptors, processes or
+/// memory.
+pub(super) fn is_shortage(failure: &ItemFailure) -> bool {
+    failure.cause == Cause::NotStarted && failure.message.starts_with(SHORTAGE)
+}
+
 /// Enforces the limits on an outcome that a launcher or a worker has returned.
 pub(super) fn bounded(mut end: ItemEnd) -> ItemEnd {
     if let Some(failure) = &mut end.failure {
         failure.message = shortened(std::mem::take(&mut failure.message));
-        if failure.cause == Cause::WorkerLost {
-            failure.cause = Cause::Aborted;
-        }
     }
     if size(&end) > END_BYTES_MAX {
         let message =

@@ -2,7 +2,8 @@
 //! caches.
 //!
 //! Each control node does this for the workers that it hosts, and again for each worker that connects. So it
-//! does not depend on the batch's scheduler, or on the worker being reachable when the batch ends.
+//! does not depend on the batch's scheduler, or on the worker being reachable when the batch ends. A node
+//! that has never had a batch asks only the workers that report tasks, which may be items of a lost state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,6 +18,7 @@ use tokio::time::Instant;
 
 use super::protocol::{Call, call, encode, has_runner};
 use crate::catalog::{Catalog, Entry};
+use crate::error::BatchErrorKind;
 
 /// The minimum interval between sweeps.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -41,11 +43,9 @@ fn endings(entries: &BTreeMap<BatchId, Entry>) -> Endings {
 
 pub(super) async fn run(catalog: Catalog, service: ControlService) {
     let mut entries = catalog.entries();
-    if entries.wait_for(|entries| !entries.is_empty()).await.is_err() {
-        return;
-    }
     let (mut changes, mut known, mut workers) = (service.subscribe(), Endings::new(), BTreeSet::new());
-    let (mut needs_all, mut earliest, mut second) = (false, Instant::now(), None);
+    let (mut needs_all, mut earliest, mut second) = (true, Instant::now(), None);
+    let mut has_had_batches = false;
     entries.mark_changed();
     loop {
         tokio::select! {
@@ -54,7 +54,7 @@ pub(super) async fn run(catalog: Catalog, service: ControlService) {
                 if std::mem::take(&mut needs_all) {
                     workers.extend(service.workers().await.into_iter().map(|info| info.worker));
                 }
-                workers = sweep_all(&catalog, &service, workers).await;
+                workers = sweep_all(&catalog, &service, workers, has_had_batches).await;
                 earliest = Instant::now() + if workers.is_empty() { INTERVAL } else { CALL_TIMEOUT };
             }
             () = until(second) => (needs_all, second) = (true, None),
@@ -63,6 +63,9 @@ pub(super) async fn run(catalog: Catalog, service: ControlService) {
                     return;
                 }
                 let before = std::mem::replace(&mut known, endings(&entries.borrow_and_update()));
+                if !has_had_batches && !known.is_empty() {
+                    (has_had_batches, needs_all) = (true, true);
+                }
                 let mut finished = known.iter().filter(|(_, round)| round.is_some());
                 let has_finished = finished.any(|(id, round)| before.get(id) != Some(round));
                 if has_finished || before.keys().any(|id| !known.contains_key(id)) {
@@ -70,7 +73,13 @@ pub(super) async fn run(catalog: Catalog, service: ControlService) {
                 }
             }
             change = changes.recv() => match change {
-                Ok(WorkerChange::Status { worker, hosted: Some(_), .. }) => _ = workers.insert(worker),
+                Ok(WorkerChange::Status { worker, hosted: Some(_), .. }) => {
+                    workers.insert(worker);
+                    // A worker's count of tasks includes its items only after its first heartbeat.
+                    if !has_had_batches {
+                        second = Some(Instant::now() + SECOND_SWEEP);
+                    }
+                }
                 Ok(_) => {}
                 Err(RecvError::Lagged(_)) => needs_all = true,
                 Err(RecvError::Closed) => return,
@@ -84,20 +93,23 @@ async fn sweep_all(
     catalog: &Catalog,
     service: &ControlService,
     workers: BTreeSet<NodeId>,
+    includes_idle: bool,
 ) -> BTreeSet<NodeId> {
     let sweeps = stream::iter(workers).map(|worker| {
         let (catalog, service) = (catalog.clone(), service.clone());
-        async move { sweep(&catalog, &service, &worker).await.is_none().then_some(worker) }
+        async move { sweep(&catalog, &service, &worker, includes_idle).await.is_none().then_some(worker) }
     });
     sweeps.buffered(CONCURRENCY).collect::<Vec<_>>().await.into_iter().flatten().collect()
 }
 
-async fn sweep(catalog: &Catalog, service: &ControlService, worker: &NodeId) -> Option<()> {
-    if !service
-        .hosted(worker)
-        .await
-        .is_some_and(|node| node.status.runs_requests() && has_runner(&node.classes))
-    {
+async fn sweep(
+    catalog: &Catalog,
+    service: &ControlService,
+    worker: &NodeId,
+    includes_idle: bool,
+) -> Option<()> {
+    let node = service.hosted(worker).await.filter(|node| includes_idle || node.tasks > 0);
+    if !node.is_some_and(|node| node.status.runs_requests() && has_runner(&node.classes)) {
         return Some(());
     }
     let end = |batches| {
@@ -106,13 +118,16 @@ async fn sweep(catalog: &Catalog, service: &ControlService, worker: &NodeId) -> 
     let (batches, entries) = (end(Vec::new()).await?, catalog.entries());
     // A batch that this replica lacks may be a new one.
     let has_missing = batches.iter().any(|(id, _)| !entries.borrow().contains_key(id));
-    let is_current = !has_missing || (catalog.catch_up().await.is_ok() && catalog.is_known());
-    let ended = batches.into_iter().filter_map(|(id, epoch)| match entries.borrow().get(&id) {
+    let is_current = !has_missing || catalog.catch_up().await.is_ok();
+    // A batch that this node cannot decode still exists.
+    let is_gone = |id| catalog.get(id).is_err_and(|error| error.kind() == BatchErrorKind::NotFound);
+    let entry = |id: BatchId| entries.borrow().get(&id).cloned();
+    let ended = batches.into_iter().filter_map(|(id, epoch)| match entry(id) {
         // A retry that this replica has not seen yet has a later epoch than this claim.
         Some(entry) => {
             entry.claim.as_ref().filter(|_| entry.state().is_finished()).map(|(claim, _)| (id, *claim))
         }
-        None => (has_missing && is_current).then_some((id, epoch)),
+        None => (has_missing && is_current && is_gone(id)).then_some((id, epoch)),
     });
     let ended: Vec<_> = ended.collect();
     if !ended.is_empty() {

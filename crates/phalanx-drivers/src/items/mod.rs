@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use phalanx_jobs::items::{Cause, ItemFailure};
+use rustix::io::Errno;
 
 pub(crate) use capture::{Capture, FileQuota};
 pub(crate) use spool::Spool;
@@ -21,8 +22,21 @@ pub(crate) const ITEM_BYTES_MAX: u64 = 64 << 30;
 /// The time between SIGTERM and SIGKILL for an item that has exceeded its timeout.
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
 
+/// The beginning by which the scheduler in `phalanx-batch` recognizes a shortage, and lets the item wait.
+const SHORTAGE: &str = "the worker is out of resources: ";
+
 pub(crate) fn not_started(why: impl std::fmt::Display) -> ItemFailure {
-    ItemFailure::new(Cause::NotStarted, &why.to_string())
+    before_start(ItemFailure::new(Cause::NotStarted, &why.to_string()))
+}
+
+/// Marks a failure before the program's start as a shortage if the worker lacks disk space, descriptors,
+/// processes or memory. The errors of a supervisor and of the Docker daemon arrive only as text.
+pub(crate) fn before_start(failure: ItemFailure) -> ItemFailure {
+    let errors = [Errno::NOSPC, Errno::DQUOT, Errno::MFILE, Errno::NFILE, Errno::AGAIN, Errno::NOMEM];
+    let message = &failure.message;
+    let is_shortage = message.contains("no space left on device")
+        || errors.iter().any(|error| message.contains(&format!("(os error {})", error.raw_os_error())));
+    if is_shortage { ItemFailure::new(Cause::NotStarted, &format!("{SHORTAGE}{message}")) } else { failure }
 }
 
 pub(crate) fn disk_failure(error: impl std::fmt::Display) -> ItemFailure {
@@ -51,4 +65,18 @@ pub(crate) fn unused_name(directory: &Path, prefix: &str) -> String {
 pub(crate) fn last_line(text: &[u8]) -> String {
     let line = text.trim_ascii_end().rsplit(|byte| b"\r\n".contains(byte)).next();
     String::from_utf8_lossy(line.unwrap_or_default()).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lack_of_resources_is_a_shortage() {
+        let full = before_start(disk_failure(io::Error::from(Errno::NOSPC)));
+        assert!(full.cause == Cause::NotStarted && full.message.starts_with(SHORTAGE));
+        assert!(not_started(io::Error::from(Errno::MFILE)).message.starts_with(SHORTAGE));
+        assert!(!not_started(io::Error::from(Errno::NOENT)).message.starts_with(SHORTAGE));
+        assert_eq!(before_start(disk_failure(io::Error::from(Errno::IO))).cause, Cause::Storage);
+    }
 }

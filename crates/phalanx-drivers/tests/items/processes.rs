@@ -116,7 +116,7 @@ async fn no_process_outlives_its_item() {
     let escape = "printf $(setsid sh -c 'echo $$; exec sleep 60 >&-' &)";
     assert!(!is_running(&batch.output(escape).await));
     let end = batch.run(format!("{escape}; kill -9 $PPID; sleep 60")).await;
-    assert!(failure(&end).0 == Cause::Aborted && !is_running(&batch.text(&end.output).await), "{end:?}");
+    assert!(failure(&end).0 == Cause::WorkerLost && !is_running(&batch.text(&end.output).await), "{end:?}");
 
     let file = directory.path().join("pid");
     let pid = || fs::read_to_string(&file).unwrap_or_default();

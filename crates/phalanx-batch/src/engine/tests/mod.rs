@@ -6,7 +6,7 @@ use phalanx_base::Resources;
 use phalanx_jobs::items::{Cause, Content, ItemEnd};
 
 use self::world::{Outcome, World, fail, ms, succeed};
-use super::protocol::Finished;
+use super::protocol::{Finished, SHORTAGE, failure};
 use super::runner::Mode;
 use crate::catalog::Phase;
 
@@ -174,6 +174,44 @@ fn a_faulty_worker_fails_no_item_while_others_work() {
     let mut world = World::new(0, 2, 2.0, |_, _| fail(0, Cause::NotStarted));
     world.submit("ann", 300, |_| {});
     assert!(world.finish() < ms(3_000), "a program that starts nowhere fails quickly");
+}
+
+fn shortage() -> Outcome {
+    Outcome::End(ms(1), failure(Cause::NotStarted, format!("{SHORTAGE}the disk is full")))
+}
+
+#[test]
+fn items_wait_for_the_end_of_a_shortage() {
+    let mut faults = 0..12;
+    let mut world = World::new(0, 1, 2.0, move |_, _| faults.next().map_or(succeed(10), |_| shortage()));
+    let id = world.submit("ann", 8, |_| {});
+    world.run_for(ms(10_000));
+    assert!(world.waiting(id).contains("the disk is full (w0)"), "{}", world.waiting(id));
+    world.finish();
+    let results = &world.batches[&id].results;
+    assert!(results.len() == 8 && results.iter().all(|one| one.attempt == 1 && one.end.failure.is_none()));
+}
+
+#[test]
+fn an_item_that_always_meets_a_shortage_fails_after_an_hour() {
+    let mut world = World::new(0, 1, 1.0, |_, _| shortage());
+    let id = world.submit("ann", 1, |_| {});
+    world.run_for(ms(3_500_000));
+    assert!(world.batches[&id].results.is_empty() && world.starts.len() < 400);
+    world.finish();
+    assert_eq!((world.batches[&id].results.len(), world.batches[&id].progress.totals.failed), (1, 1));
+}
+
+#[test]
+fn a_dead_supervisor_counts_as_a_lost_worker() {
+    let mut world = World::new(0, 1, 2.0, |_, start| match (start.index, start.attempt) {
+        (0, 3) => succeed(10),
+        _ => fail(10, Cause::WorkerLost),
+    });
+    let id = world.submit("ann", 2, |_| {});
+    world.finish();
+    let totals = &world.batches[&id].progress.totals;
+    assert_eq!((world.starts.len(), totals.succeeded, totals.failed), (6, 1, 1));
 }
 
 #[test]

@@ -28,7 +28,7 @@ use super::handler::{STOP_SIGNAL, Shared};
 use super::images;
 use super::policy::Permit;
 use super::run::Run;
-use crate::items::{Capture, GRACE, ITEM_BYTES_MAX, Invocation, Template, not_started};
+use crate::items::{Capture, GRACE, ITEM_BYTES_MAX, Invocation, Template, before_start, not_started};
 use crate::output::Stream;
 
 /// The smallest memory limit that the daemon accepts.
@@ -104,7 +104,8 @@ impl ContainerLauncher {
         permit.limits.memory_bytes = permit.limits.memory_bytes.into_iter().chain(need).min();
         let api = shared.api().await.map_err(not_started)?;
         images::ensure(None, api, &shared.policy, &permit.image, run.pull).await.map_err(not_started)?;
-        let archive = Archive::fetch(&template, &invocation, item, &self.spools).await?;
+        let archive =
+            Archive::fetch(&template, &invocation, item, &self.spools).await.map_err(before_start)?;
 
         let registered = shared.tasks.register_item(shared.container_name());
         let container = &registered.container;
@@ -115,7 +116,7 @@ impl ContainerLauncher {
         // A need is a limit only where the daemon can enforce one.
         created.warnings.retain(|warning| requires_memory_limit || !warning.contains("memory limit"));
         super::handler::check_limits(&created.warnings).map_err(not_started)?;
-        archive.copy_into(api, container).await?;
+        archive.copy_into(api, container).await.map_err(before_start)?;
         let failed = |error| not_started(to_docker_error(error));
         let output = attach(api, container).await.map_err(failed)?;
         api.start_container(container, None::<StartContainerOptions>).await.map_err(failed)?;

@@ -12,7 +12,7 @@ use phalanx_jobs::items::{ChunkStore, ItemFailure, ItemRun, NamedFile};
 
 use super::directory::{Directory, Owner, as_path, backdate};
 use super::site::Site;
-use crate::items::{FileQuota, Invocation, Spool, Template, blocking};
+use crate::items::{FileQuota, Invocation, Spool, Template, blocking, disk_failure};
 
 async fn create(site: &Site, path: &[u8], is_executable: bool, owner: Owner) -> Result<File, ItemFailure> {
     let (directory, path) = (site.directory.clone(), as_path(path).to_owned());
@@ -23,6 +23,16 @@ async fn append(mut file: File, piece: Bytes) -> Result<File, ItemFailure> {
     blocking(move || file.write_all(&piece).map(|()| file)).await
 }
 
+/// Fails if `bytes` exceed the size of the disk, so that the item does not wait for free space.
+fn check_capacity(site: &Site, bytes: u64) -> Result<(), ItemFailure> {
+    let disk = rustix::fs::fstatvfs(&site.directory.0).map_err(disk_failure)?;
+    match disk.f_blocks.saturating_mul(disk.f_frsize) {
+        // Some file systems report no sizes.
+        capacity if capacity == 0 || bytes <= capacity => Ok(()),
+        capacity => Err(disk_failure(format!("they have {bytes} bytes, but the disk holds only {capacity}"))),
+    }
+}
+
 /// Gives a new slot its own copy of the uploads.
 pub(super) async fn stage_uploads(
     site: &Site,
@@ -30,6 +40,8 @@ pub(super) async fn stage_uploads(
     store: &dyn ChunkStore,
     owner: Owner,
 ) -> Result<(), ItemFailure> {
+    let sizes = template.command.uploads.iter().map(|upload| upload.content.size());
+    check_capacity(site, sizes.fold(0, u64::saturating_add))?;
     let (spool, ranges) = template.uploads(store, &site.spools).await?;
     for (upload, range) in template.command.uploads.iter().zip(ranges) {
         let (mut file, mut range) =
@@ -50,6 +62,7 @@ pub(super) async fn stage_input(
     owner: Owner,
 ) -> Result<(), ItemFailure> {
     let (Some(path), Some(content)) = (&invocation.input, &run.item.file) else { return Ok(()) };
+    check_capacity(site, content.size())?;
     let (mut file, mut pieces) = (create(site, path, false, owner).await?, content.stream(&*run.store));
     while let Some(piece) = pieces.try_next().await? {
         file = append(file, piece).await?;

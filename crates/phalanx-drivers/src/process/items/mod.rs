@@ -31,7 +31,7 @@ use self::supervision::{Request, Spawn};
 pub(super) use self::supervision::{exec_limited, run as supervise};
 use super::class::{Exit, Limits, ProcessError, Run};
 use super::policy::{Permit, Policy, SEARCH};
-use crate::items::{Capture, Invocation, Template, blocking, not_started};
+use crate::items::{Capture, Invocation, Template, before_start, blocking, not_started};
 use crate::output::Stream;
 
 /// A slot ends after one to two of these periods without an item.
@@ -163,8 +163,8 @@ impl ProcessLauncher {
             self.permit(template, &template.expand(run, b"")?, Path::new("")).map_err(not_started)?;
         let need = run.needs.get("memory").map(|bytes| bytes as u64).filter(|bytes| *bytes > 0);
         let limits = permit.limits.min(Limits { memory_bytes: need, ..Limits::default() });
-        let site = blocking(move || Site::create(&shared, limits)).await?;
-        files::stage_uploads(&site, template, &*run.store, policy.user).await?;
+        let site = blocking(move || Site::create(&shared, limits)).await.map_err(before_start)?;
+        files::stage_uploads(&site, template, &*run.store, policy.user).await.map_err(before_start)?;
         let resources = policy.rlimits(permit.limits, &site.groups);
         let slot = Slot::start(site, policy, resources, template.command.pool.is_some()).await;
         slot.map(Box::new)
@@ -182,7 +182,7 @@ impl ProcessLauncher {
         let invocation = template.expand(run, slot.site.path.as_os_str().as_bytes())?;
         let mut capture =
             Capture::new(slot.site.spools.clone(), invocation.stdout_file.clone(), policy.item_bytes_max);
-        files::stage_input(&slot.site, &invocation, run, policy.user).await?;
+        files::stage_input(&slot.site, &invocation, run, policy.user).await.map_err(before_start)?;
         let request = self.spawn_request(template, invocation, &slot.site)?;
         slot.send(&request).await;
         let outcome =

@@ -20,7 +20,7 @@ use super::directory::give;
 use super::pool::{Exchange, stray_output};
 use super::site::{Site, reap};
 use super::supervision::{Report, Request, Setup};
-use crate::items::{Capture, GRACE, blocking};
+use crate::items::{Capture, GRACE, blocking, not_started};
 use crate::output::Stream;
 use crate::process::cgroup::was_out_of_memory;
 use crate::process::class::Exit;
@@ -314,9 +314,9 @@ impl Attempt<'_> {
 fn outcome(report: io::Result<Report>) -> Result<Outcome, ItemFailure> {
     match report {
         Ok(Report::Exited { exit, has_files }) => Ok(Outcome::Exited { exit, has_files }),
-        Ok(Report::Failed(why)) => Err(ItemFailure::new(Cause::NotStarted, &why)),
+        Ok(Report::Failed(why)) => Err(not_started(why)),
         Ok(Report::Ready) | Err(_) => Err(ItemFailure::new(
-            Cause::Aborted,
+            Cause::WorkerLost,
             "the item's supervisor process died: check the worker's machine",
         )),
     }

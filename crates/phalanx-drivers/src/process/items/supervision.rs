@@ -144,7 +144,10 @@ pub(in crate::process) fn run() -> i32 {
     std::thread::scope(|scope| {
         let (jobs, queue) = sync_channel(1);
         let (socket, workspace) = (&socket, &workspace);
-        scope.spawn(move || finish_items(&queue, socket, workspace));
+        let finish = move || finish_items(&queue, socket, workspace);
+        if let Err(error) = std::thread::Builder::new().spawn_scoped(scope, finish) {
+            return report(socket, Err(error));
+        }
         report(socket, Ok(Report::Ready));
         let mut current: Option<Arc<Tree>> = None;
         while let Ok(Some(request)) = read(&mut requests) {

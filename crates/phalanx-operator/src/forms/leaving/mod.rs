@@ -59,6 +59,8 @@ pub struct Leaving<L> {
     kind: DrainKind,
     /// Every task seen on the worker, with the job instance that it belongs to.
     seen: BTreeMap<TaskId, Option<Instance>>,
+    /// Whether the worker was seen with batch items and without tasks.
+    had_only_items: bool,
 }
 
 /// The state that a drain keeps between its checks.
@@ -84,8 +86,8 @@ impl<L: Listener> Leaving<L> {
         let options = CallOptions { idempotent: true, patience: RETRY_TIMEOUT, ..CallOptions::default() };
         let calls = client.calls().await?;
         let worker = calls.worker(node).with(options);
-        let mut watch =
-            Self { client, calls, worker, listener, kind: DrainKind::UntilRestart, seen: BTreeMap::new() };
+        let (kind, seen) = (DrainKind::UntilRestart, BTreeMap::new());
+        let mut watch = Self { client, calls, worker, listener, kind, seen, had_only_items: false };
         watch.record_tasks().await?;
         Ok(watch)
     }
@@ -349,6 +351,7 @@ impl<L: Listener> Leaving<L> {
     }
 
     fn report_progress(&mut self, progress: &StopProgress) -> Result<(), ApiError> {
+        self.had_only_items |= progress.tasks > 0 && progress.named.is_empty();
         let node = self.worker.id();
         self.listener.hear(
             &json!(DrainProgress::new(node, progress)),
@@ -378,9 +381,13 @@ impl<L: Listener> Leaving<L> {
             Ok(mut client) => moved(&mut client, self.worker.id(), &seen).await,
             Err(_) => BTreeMap::new(),
         };
+        let had_only_items = self.had_only_items && seen.is_empty();
         let summary = Account::new(seen.into_keys().collect(), &left, &ended).with_moved(moved);
         let node = self.worker.id();
-        let line = format!("{node} has stopped: {}", summary.words());
+        let line = match had_only_items {
+            true => format!("{node} has stopped: it had only batch items, and unfinished ones run again"),
+            false => format!("{node} has stopped: {}", summary.words()),
+        };
         self.listener.hear(&summary.form(node), &[line], true)
     }
 }

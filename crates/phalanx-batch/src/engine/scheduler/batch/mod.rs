@@ -18,8 +18,8 @@ use super::journal::{Checkpoint, Journal};
 use super::pool::{Pages, Pool, backoff};
 use crate::catalog::{Commit, Header, Phase, Progress};
 use crate::engine::protocol::{
-    Finished, Order, PAYLOAD_BYTES, QUEUED_MAX, RUNNING_MAX, Report, Ticket, bounded, failure, shortened,
-    size, worker_fault,
+    Finished, Order, PAYLOAD_BYTES, QUEUED_MAX, RUNNING_MAX, Report, Ticket, bounded, failure, is_shortage,
+    shortened, size, worker_fault,
 };
 use crate::engine::ranges::{Ranges, clip, single};
 use crate::model::{ItemResult, Items};
@@ -41,6 +41,9 @@ const FAULTS_MAX: u32 = 3;
 
 /// The longest interval between two trial items of a faulty worker.
 const FAULT_BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+/// How long a worker's shortage may last before it counts against one item, which may be its cause.
+const SHORTAGE_WAIT: Duration = Duration::from_secs(3_600);
 
 /// The wait for a silent worker of an earlier round, which may have ended long ago.
 const EARLIER_ROUND_WAIT: Duration = Duration::from_secs(3);
@@ -86,6 +89,8 @@ struct Post {
     faults: u32,
     fault: String,
     backoff_until: Option<Instant>,
+    /// Since when every attempt has ended in a shortage.
+    short_since: Option<Instant>,
 }
 
 impl Post {
@@ -357,21 +362,31 @@ impl Batch {
         if live.done.contains(index) || (end.failure.is_some() && is_counted) {
             return;
         }
-        let fault = worker_fault(&end);
+        let (fault, is_short) = (worker_fault(&end), end.failure.as_ref().is_some_and(is_shortage));
         let can_move = fault.is_some() && self.has_healthy_worker_besides(worker);
         post.faults = if fault.is_some() { post.faults.saturating_add(1) } else { 0 };
         post.backoff_until = None;
         // If no worker can start the program, the batch fails quickly. A full disk may be cleaned up.
-        if post.faults >= FAULTS_MAX && (can_move || fault == Some(Cause::Storage)) {
+        if post.faults >= FAULTS_MAX && (can_move || is_short || fault == Some(Cause::Storage)) {
             post.backoff_until = Some(now.at + backoff(post.faults + 1 - FAULTS_MAX).min(FAULT_BACKOFF_MAX));
             post.fault = end.failure.as_ref().map(|failure| failure.message.clone()).unwrap_or_default();
         }
+        // Without a result, the item returns to the pool.
+        if is_short && now.at - *post.short_since.get_or_insert(now.at) < SHORTAGE_WAIT {
+            return;
+        }
+        post.short_since = None;
         let retries = self.header.spec.retries.saturating_add(can_move.into());
+        let is_final = match end.failure.as_ref().map(|failure| failure.cause) {
+            None => true,
+            Some(Cause::WorkerLost) => losses + 1 >= LOSSES_MAX,
+            Some(_) => ticket.attempt.saturating_sub(losses) > retries,
+        };
         self.journal.push(ItemResult {
             index,
             attempt: ticket.attempt,
             round: live.round,
-            is_final: end.failure.is_none() || ticket.attempt.saturating_sub(losses) > retries,
+            is_final,
             worker: worker.clone(),
             started_ms: now.unix_ms.saturating_sub(finished.age_ms),
             duration_us: finished.duration_us,
