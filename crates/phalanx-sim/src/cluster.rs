@@ -41,7 +41,7 @@ const PROXIES_WITHIN: Duration = Duration::from_secs(60);
 const AT_OWNER_WITHIN: Duration = Duration::from_secs(90);
 
 /// Time within which all control nodes must agree on subscriptions and retained messages, counted from when
-/// they agree on the membership.
+/// every node is hosted. They exchange both by calls, which need a host.
 const TOPICS_AGREE_WITHIN: Duration = Duration::from_secs(10);
 
 /// A simulated cluster. Cheap to clone.
@@ -254,10 +254,10 @@ impl Cluster {
 
     /// Checks the liveness properties of topics, workers, storage and jobs. The faults ended at `begin`.
     async fn check_services(&self, begin: Duration) {
+        self.check_hosts_by(begin + PROXIES_WITHIN, false, name::ONE_PROXY).await;
         if let Some(subscribers) = &self.subscribers {
             check_topics(self, subscribers, TOPICS_AGREE_WITHIN).await;
         }
-        self.check_hosts_by(begin + PROXIES_WITHIN, false, name::ONE_PROXY).await;
         if self.is_supervised || self.writes.is_some() {
             wait_for_quorum(self, begin + QUORUM_WITHIN).await;
         }

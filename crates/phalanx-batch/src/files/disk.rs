@@ -154,7 +154,8 @@ impl Disk {
 
     pub(super) fn batches(&mut self) -> Result<&mut BTreeMap<BatchId, Option<Record>>, String> {
         if self.batches.is_none() {
-            let list = |files: &ServiceFiles| files.list().map_err(|it| format!("cannot list the chunks: {it}"));
+            let list =
+                |files: &ServiceFiles| files.list().map_err(|it| format!("cannot list the chunks: {it}"));
             let (numbers, replaced) = (list(&self.files)?, list(&self.replacements)?);
             self.signals.damaged.send_replace(replaced.iter().copied().map(BatchId).collect());
             self.batches = Some(numbers.into_iter().chain(replaced).map(|it| (BatchId(it), None)).collect());

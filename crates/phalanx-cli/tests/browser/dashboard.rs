@@ -92,10 +92,11 @@ fn user_reads_the_log_of_a_failed_item_and_removes_the_batch() {
     browser.evaluate("document.querySelector('main summary').click()");
     browser.wait_for_text(&format!("{MARKUP}\nlast"));
     assert_eq!(browser.unnamed(), [""; 0]);
+    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
+    // The page's last poll can find the batch gone, which the browser logs as an error.
     browser.click("button", "Remove…");
     browser.click("button", "Remove");
     browser.wait_for_text("No batches");
-    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
 }
 
 #[test]

@@ -21,7 +21,10 @@ const OWN_SEQUENCES: [&str; 7] =
     ["\r\u{1b}[K", "\r\u{1b}[2K", "\u{1b}[H\u{1b}[J", "\u{1b}[1m", "\u{1b}[0m", "\u{1b}[4m", "\r\n"];
 
 /// The destructive CLI commands. The test runs them after all other commands, in this order.
-const DESTRUCTIVE: [&str; 11] = [
+const DESTRUCTIVE: [&str; 14] = [
+    "batch retry",
+    "batch cancel",
+    "batch rm",
     "task stop",
     "task kill",
     "kv rm",
@@ -36,7 +39,7 @@ const DESTRUCTIVE: [&str; 11] = [
 ];
 
 /// The placeholders in usage lines that accept any text.
-const FREE_TEXT: [&str; 19] = [
+const FREE_TEXT: [&str; 20] = [
     "ADDRESS",
     "CLIENT",
     "COMMAND",
@@ -54,6 +57,7 @@ const FREE_TEXT: [&str; 19] = [
     "TEXT",
     "TOPIC",
     "VALUE",
+    "VALUES",
     "VERSION",
     "ARG",
 ];
@@ -103,6 +107,7 @@ impl Command {
             "agent" | "config check" | "config show" => &["--config", "hostile.toml"],
             "top" | "topic sub" => &["-n", "1"],
             "ui" => &["--no-open", "--idle", "1s"],
+            "batch run" => &["--range", "1..1"],
             "topic pub" => &["--retain"],
             "data move" => &["--allow", "worker-1"],
             "node drain" | "node stop" => &["--deadline", "1s"],
@@ -147,7 +152,7 @@ fn run(env: &TestEnv, arguments: &[String]) -> (String, String) {
     (out.close(), err.close())
 }
 
-/// Puts hostile text into files, keys, events, topics, labels and logs. Returns the name of a running task
+/// Puts hostile text into files, keys, events, topics, labels, items and logs. Returns the name of a running task
 /// that has printed it.
 fn inject_hostile_text(env: &TestEnv, cluster: &Cluster<'_>) -> String {
     fs::write(env.path("box").join(HOSTILE), HOSTILE).unwrap();
@@ -162,6 +167,8 @@ fn inject_hostile_text(env: &TestEnv, cluster: &Cluster<'_>) -> String {
     cluster.cli(&["publish", HOSTILE, HOSTILE]).exits_with(0);
     cluster.cli(&["topic", "pub", HOSTILE, HOSTILE, "--retain"]).exits_with(0);
     cluster.cli(&["node", "label", "worker-1", &format!("mark={HOSTILE}")]).exits_with(0);
+    let failing = ["sh", "-c", &format!("{print}; exit 3"), "sh", ":::", HOSTILE];
+    env.run(&via_control(&["batch", "run", "--name", "once"], &failing)).exits_with(1);
     let program = ["sh", "-c", &format!("{print}; exec sleep 1000"), "sh", HOSTILE];
     let task = env.run(&via_control(&["task", "run", "worker-1"], &program)).exits_with(0).out;
     let task = task.trim().to_owned();
@@ -178,6 +185,9 @@ fn values(task: &str) -> BTreeMap<&'static str, String> {
         ("NODE", "worker-1".to_owned()),
         ("TASK", task.to_owned()),
         ("JOB", "once".to_owned()),
+        ("BATCH", "once".to_owned()),
+        ("ITEM", "1".to_owned()),
+        ("DIR", "collected".to_owned()),
         ("FILE", "job.toml".to_owned()),
         ("SRC", format!("worker-1:box/{HOSTILE}")),
         ("DST", "copied".to_owned()),
@@ -234,6 +244,8 @@ fn no_command_passes_untrusted_control_characters_to_a_terminal() {
         "task describe",
         "task logs",
         "job describe",
+        "batch describe",
+        "batch logs",
         "events",
         "discover",
         "topic sub",

@@ -31,6 +31,9 @@ fn values() -> BTreeMap<&'static str, String> {
         ("NODE", "absent"),
         ("TASK", "absent/caller@1#7"),
         ("JOB", "absent"),
+        ("BATCH", "absent"),
+        ("ITEM", "1"),
+        ("DIR", "collected"),
         ("SRC", "absent:box/x"),
         ("DST", "copied"),
         ("SET", "absent"),
@@ -48,7 +51,7 @@ fn values() -> BTreeMap<&'static str, String> {
         ("ADDRESS", "127.0.0.1:7000"),
     ];
     let any = ["COMMAND", "CONTAINER", "FUNCTION", "IMAGE", "INPUT", "KEY", "MESSAGE", "MODULE", "NAME"];
-    let more = ["PATH", "PAYLOAD", "PROGRAM", "TEXT", "TOPIC", "VALUE", "VERSION", "ARG"];
+    let more = ["PATH", "PAYLOAD", "PROGRAM", "TEXT", "TOPIC", "VALUE", "VALUES", "VERSION", "ARG"];
     let any = any.into_iter().chain(more).map(|name| (name, "x"));
     specific.into_iter().chain(any).map(|(name, value)| (name, value.to_owned())).collect()
 }
@@ -96,7 +99,8 @@ fn every_command_returns_the_documented_exit_codes() {
 
     let control = env.agent("control-1", &[]);
     control.wait_until_ready();
-    let names = ["<NODE>", "[NODE]", "<TASK>", "<JOB>", "<SRC>", "<SET>", "<SET/NAME>", "<CLIENT>"];
+    let names =
+        ["<NODE>", "[NODE]", "<TASK>", "<JOB>", "<BATCH>", "<SRC>", "<SET>", "<SET/NAME>", "<CLIENT>"];
     let named = |command: &&&Command| {
         names.iter().any(|name| command.usage().contains(name)) && !is_one_of(&ANY_NAME_COMMANDS, command)
     };

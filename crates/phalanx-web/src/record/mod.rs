@@ -73,15 +73,16 @@ impl Recorder {
         for job in responses.list("jobs", None, "name").await {
             responses.save("job", &[("name", &job)]).await;
         }
-        for task in responses.list("tasks", Some("tasks"), "task").await.iter().take(TASKS_MAX) {
-            responses.save("task", &[("task", task)]).await;
-        }
         responses.save("batches", &[]).await;
         let batches = responses.saved.get("batches").and_then(Value::as_array).cloned().unwrap_or_default();
         for (name, id) in batches.iter().filter_map(|batch| batch["name"].as_str().zip(batch["id"].as_str()))
         {
             responses.save("batch", &[("name", name)]).await;
             responses.save("batch/timeline", &[("name", id), ("limit", ROWS)]).await;
+        }
+        // The tasks come last, because they can take until the deadline.
+        for task in responses.list("tasks", Some("tasks"), "task").await.iter().take(TASKS_MAX) {
+            responses.save("task", &[("task", task)]).await;
         }
         Record { unix_ms, responses: responses.saved }
     }
