@@ -161,6 +161,8 @@ async fn full_restart_restores_jobs_and_labels_without_duplicate_tasks() {
             until("the node has the record", async || node.control.labels_of(&last).await.is_some()).await;
         }
     }
+    // The restarted nodes find each other only through their stored rosters.
+    all_are_stored(&nodes).await;
 
     drop(nodes);
     let mut nodes = Vec::new();

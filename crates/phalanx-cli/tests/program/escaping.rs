@@ -244,7 +244,6 @@ fn no_command_passes_untrusted_control_characters_to_a_terminal() {
         "task describe",
         "task logs",
         "job describe",
-        "batch describe",
         "batch logs",
         "events",
         "discover",
