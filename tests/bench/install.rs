@@ -1,4 +1,4 @@
-//! Installs the third-party baseline programs, from Debian packages or with cargo.
+//! Installs the third-party baseline programs, from Debian packages, with cargo or with pip.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -71,4 +71,14 @@ pub(crate) fn cargo_install(name: &str, version: &str) -> Result<PathBuf, Failur
     let error =
         errors.lines().find(|line| line.starts_with("error")).unwrap_or("cargo printed no error message");
     Err(format!("cannot install {name} {version}: {error}").into())
+}
+
+/// Returns the interpreter of a virtual environment that has these packages from PyPI.
+pub(crate) fn pip_install(packages: &[&str]) -> Result<PathBuf, Failure> {
+    let root = Path::new(INSTALL_DIR).join("python");
+    let python = root.join("bin/python");
+    let is_installed = (python.exists()
+        || Command::new("python3").args(["-m", "venv"]).arg(&root).status()?.success())
+        && Command::new(&python).args(["-m", "pip", "install", "--quiet"]).args(packages).status()?.success();
+    if is_installed { Ok(python) } else { Err(format!("cannot install {}", packages.join(", ")).into()) }
 }

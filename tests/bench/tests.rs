@@ -144,6 +144,11 @@ fn values_are_rounded_to_significant_digits() {
     let cpu_at_rest = display(Unit::CpuMicrosecondsPerSecond, 1.2);
     assert_eq!(cpu_at_rest, "row: 1.20 µs of CPU a second, bar reported: reported");
     assert_eq!(display(Unit::PercentOfACore, 15.5), "row: 15.5 % of a core, bar reported: reported");
+    assert_eq!(display(Unit::PercentOfSlots, 97.5), "row: 97.5 % busy, bar reported: reported");
+    assert_eq!(display(Unit::ItemsPerSecond, 9.0), "row: 9.00 items/s, bar reported: reported");
+    assert_eq!(display(Unit::Mebibytes, 97.5), "row: 97.5 MiB, bar reported: reported");
+    let cpu_of_items = display(Unit::CpuMicrosecondsPerItem, 1.2);
+    assert_eq!(cpu_of_items, "row: 1.20 µs of CPU an item, bar reported: reported");
 }
 
 #[test]

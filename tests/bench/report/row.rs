@@ -22,6 +22,10 @@ pub(crate) enum Unit {
     FilesPerSecond,
     /// Records per second.
     RecordsPerSecond,
+    /// Items of a batch per second.
+    ItemsPerSecond,
+    /// The percentage of time in which slots run items.
+    PercentOfSlots,
     /// MiB per second.
     MebibytesPerSecond,
     /// Latency in microseconds. Lower is better, as for all units below.
@@ -30,6 +34,8 @@ pub(crate) enum Unit {
     CpuMicrosecondsPerCall,
     /// CPU microseconds per program start, including the program itself.
     CpuMicrosecondsPerStart,
+    /// CPU microseconds per item of a batch, for all processes together.
+    CpuMicrosecondsPerItem,
     /// CPU microseconds per established link, for both ends together.
     CpuMicrosecondsPerLink,
     /// CPU microseconds per second and worker.
@@ -38,6 +44,8 @@ pub(crate) enum Unit {
     CpuMicrosecondsPerMessage,
     /// Elapsed or CPU time in milliseconds.
     Milliseconds,
+    /// Peak resident memory.
+    Mebibytes,
     /// Kilobytes of memory per worker.
     KilobytesPerWorker,
     /// Kilobytes of memory per MQTT client.
@@ -59,6 +67,10 @@ impl fmt::Display for Unit {
             Self::MessagesPerSecond => "messages/s",
             Self::FilesPerSecond => "files/s",
             Self::RecordsPerSecond => "records/s",
+            Self::ItemsPerSecond => "items/s",
+            Self::PercentOfSlots => "% busy",
+            Self::CpuMicrosecondsPerItem => "µs of CPU an item",
+            Self::Mebibytes => "MiB",
             Self::MebibytesPerSecond => "MiB/s",
             Self::Microseconds => "µs",
             Self::CpuMicrosecondsPerCall => "µs of CPU a call",

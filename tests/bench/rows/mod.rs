@@ -1,5 +1,6 @@
 //! The workloads. Each module measures groups of related rows.
 
+mod batch;
 mod bulk;
 mod calls;
 mod calls_during_bulk;
@@ -62,6 +63,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "data_10k", measure: data::data_10k },
     Group { name: "records_64", measure: records::records_64 },
     Group { name: "state", measure: state::state },
+    Group { name: "batch", measure: batch::batch },
     Group { name: "tasks", measure: tasks::tasks },
     Group { name: "events", measure: tasks::events },
     Group { name: "starts", measure: starts::starts },

@@ -7,6 +7,9 @@ use std::process::ExitCode;
 use crate::Workspace;
 use crate::cargo::{cargo, exec};
 
+/// The groups of rows that run a program, and the package of that program.
+const PROGRAMS: [(&str, &str); 2] = [("no_udp", "cluster-demo"), ("batch", "phalanx-cli")];
+
 /// Builds and runs the benchmark with `arguments`. On Unix this replaces the process, and returns only on
 /// error.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
@@ -14,12 +17,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let here =
         std::env::current_dir().map_err(|error| format!("cannot get the current directory: {error}"))?;
     eprintln!("bench: building in release mode; the first build takes a few minutes");
-    if wants_demo(arguments) {
-        let mut demo = cargo(&root);
-        demo.args(["build", "--release", "--quiet", "--package", "cluster-demo"]);
-        let built = demo.status().map_err(|error| format!("cannot run cargo: {error}"))?;
+    for (_, package) in PROGRAMS.iter().filter(|(group, _)| wants(arguments, group)) {
+        let mut build = cargo(&root);
+        build.args(["build", "--release", "--quiet", "--package", package]);
+        let built = build.status().map_err(|error| format!("cannot run cargo: {error}"))?;
         if !built.success() {
-            return Err("cannot build cluster-demo".to_owned());
+            return Err(format!("cannot build {package}"));
         }
     }
     let mut command = cargo(&root);
@@ -30,13 +33,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     exec(command.arg("--").args(with_absolute_paths(arguments, &here)))
 }
 
-/// Returns whether the arguments select a row that runs the demo.
-fn wants_demo(arguments: &[String]) -> bool {
+/// Returns whether the arguments select a row of `group`.
+fn wants(arguments: &[String], group: &str) -> bool {
     let rows: Vec<&String> = std::iter::zip(arguments, arguments.iter().skip(1))
         .filter(|(option, _)| *option == "--row")
         .map(|(_, row)| row)
         .collect();
-    rows.is_empty() || rows.iter().any(|row| row.starts_with("no_udp") || "no_udp".starts_with(row.as_str()))
+    rows.is_empty() || rows.iter().any(|row| row.starts_with(group) || group.starts_with(row.as_str()))
 }
 
 /// Returns the arguments with their paths made absolute, because cargo runs a benchmark in its package's
@@ -57,7 +60,8 @@ mod tests {
 
     #[test]
     fn demo_is_built_only_for_its_rows() {
-        let wants = |line: &str| wants_demo(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
+        let wants =
+            |line: &str| wants(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>(), "no_udp");
         assert!(wants("--rounds 3") && wants("--row bulk --row no_udp/tls") && wants("--row no"));
         assert!(!wants("--row bulk") && !wants("--rounds 3 --row calls_64"));
     }
