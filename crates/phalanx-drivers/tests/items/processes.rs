@@ -116,7 +116,10 @@ async fn no_process_outlives_its_item() {
     let escape = "printf $(setsid sh -c 'echo $$; exec sleep 60 >&-' &)";
     assert!(!is_running(&batch.output(escape).await));
     let end = batch.run(format!("{escape}; kill -9 $PPID; sleep 60")).await;
-    assert!(failure(&end).0 == Cause::WorkerLost && !is_running(&batch.text(&end.output).await), "{end:?}");
+    assert_eq!(failure(&end).0, Cause::WorkerLost);
+    // An orphan is not the worker's child, so the worker sends SIGKILL but cannot wait for it.
+    let orphan = batch.text(&end.output).await;
+    until("the orphan is killed", || !is_running(&orphan)).await;
 
     let file = directory.path().join("pid");
     let pid = || fs::read_to_string(&file).unwrap_or_default();
