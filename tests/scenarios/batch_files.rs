@@ -29,8 +29,9 @@ async fn add_worker(cluster: &mut Cluster, directory: &std::path::Path) {
 async fn returning_control_node_receives_the_chunks_and_removal_frees_every_disk() {
     let (mut fixture, directory) = (Fixture::start(&["a", "b", "c"]).await, tempfile::tempdir().unwrap());
     fixture.replicated(StateMode::Quorum, 3).await;
-    fixture.crash("c");
+    // Workers are not rebalanced while a control node is down, so the cluster must settle first.
     add_worker(&mut fixture.cluster, directory.path()).await;
+    fixture.crash("c");
     let batch = fixture.control("a").batch::<Noise>(SIZES).submit().await.unwrap();
     assert!(soon("the batch ends", batch.outputs()).await.unwrap() == SIZES.map(noise));
 

@@ -132,6 +132,13 @@ async fn full_restart_restores_jobs_and_labels_without_duplicate_tasks() {
         nodes.push(start(&secret, file, OWN_ADDRESS.parse().unwrap(), peers).await);
     }
     formed(&nodes).await;
+    // Nodes that start apart may form several groups, and a write during their merge has an unknown outcome.
+    for node in &nodes {
+        until("all control nodes vote", async || {
+            node.control.state().status().await.members.iter().filter(|member| member.is_voter).count() == 3
+        })
+        .await;
+    }
     let addresses: Vec<SocketAddr> = nodes.iter().map(|node| node.control.local_addr()).collect();
     let worker =
         Worker::builder(CLUSTER_NAME, secret.worker_credential()).id("stays-w").listen("127.0.0.1:0");
