@@ -24,7 +24,7 @@ pub(crate) fn is_name_character(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
 }
 
-/// What a batch runs, where, and how failures are handled. It never changes.
+/// A batch's immutable settings: its class, placement and failure handling.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     /// The name, which is unique in the cluster.

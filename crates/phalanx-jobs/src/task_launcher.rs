@@ -69,7 +69,7 @@ impl Reports {
 impl TaskLauncher {
     /// Returns the handler's result, or `None` at the timeout.
     async fn call(&self, run: &ItemRun, reports: &mut Reports) -> Option<TaskEnd> {
-        // The senders stay open, because a closed channel tells a handler that the worker is shutting down.
+        // The senders stay open, because a handler treats a closed channel as the worker's shutdown.
         let ((_signals, signals), (_transfers, transfers), (_outgoing, outgoing)) =
             (bounded(1), bounded(1), bounded(1));
         let (answers, sent) = bounded(REPORTS_MAX);

@@ -48,7 +48,7 @@ pub(crate) struct Header {
     pub(crate) round: u32,
 }
 
-/// What operators want a batch to do.
+/// The state of a batch that its operator has requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Phase {
     Submitting,

@@ -177,7 +177,7 @@ impl<'a, C: JobClass> BatchBuilder<'a, C> {
     ///
     /// # Errors
     /// Returns [`BatchError`] if the batch was refused. After [`Unavailable`](crate::BatchErrorKind::Unavailable)
-    /// it may have started, and [`Batches::attach`] then finds it.
+    /// the batch may exist all the same. Use [`Batches::attach`] to check.
     pub async fn submit(self) -> Result<Batch<C>, BatchError> {
         let Self { batches, id, spec, mut pages, start } = self;
         let batch = Batch::new(batches.clone(), id, spec.name.clone());

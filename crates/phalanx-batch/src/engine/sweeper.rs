@@ -1,4 +1,4 @@
-//! Tells runners of the batches that have finished or were removed, so that they stop the items and free the
+//! Notifies runners when a batch has finished or was removed, so that they stop its items and free its
 //! caches.
 //!
 //! Each control node does this for the workers that it hosts, and again for each worker that connects. So it

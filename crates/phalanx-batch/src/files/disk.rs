@@ -52,7 +52,7 @@ const SALVAGE_BYTES: usize = 16 << 20;
 const FULL: &str = "its storage is full";
 const DAMAGED: &str = "its database of the batch is damaged beyond repair";
 
-/// What a node must remember in order to delete a batch's chunks once the batch is gone.
+/// The metadata that a node needs to delete a batch's chunks after the batch has been removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     /// The Raft group to which the batch belongs.

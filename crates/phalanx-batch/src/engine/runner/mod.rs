@@ -39,7 +39,7 @@ const TICK: Duration = Duration::from_millis(250);
 /// The number of ended batches whose late orders are rejected.
 const ENDED_MAX: usize = 256;
 
-/// What the worker's status allows.
+/// The runner's handling of items, which follows from the worker's status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Mode {
     Ready,

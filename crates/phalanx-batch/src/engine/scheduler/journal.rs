@@ -1,8 +1,8 @@
 //! The durable side of a scheduler: the tally of results, its checkpoint, and the queue of commits.
 //!
 //! Grants are not recorded. The checkpoint bounds them instead: only *enlisted* workers get any, and only for
-//! items within a *window* above the highest recorded index. The next scheduler so knows whom to ask, and
-//! which items it can grant without asking.
+//! items within a *window* above the highest recorded index. The next scheduler waits for the reports of those
+//! workers, and grants the items beyond the window at once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

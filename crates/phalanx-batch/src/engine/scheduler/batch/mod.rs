@@ -509,7 +509,7 @@ impl Batch {
         retry.map(|(_, index)| single(index)).or_else(|| self.next_fresh())
     }
 
-    /// Grants a worker what it wants, and tells it whether more is to come.
+    /// Grants the items that a worker has requested, and sets whether its order announces further ones.
     fn serve(&mut self, now: Instant, worker: &NodeId) {
         let mut is_changed = false;
         while self.grant(now, worker).is_some() {
