@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::{Generation, NodeId};
-use phalanx_jobs::items::{BatchId, Cause, END_BYTES_MAX, ItemEnd, ItemFailure};
+use phalanx_jobs::items::{BatchId, Cause, END_BYTES_MAX, ItemEnd, ItemFailure, SHORTAGE};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{CallOptions, ControlService, JobClass};
 use phalanx_node::internal::builtin_class;
@@ -44,9 +44,6 @@ pub(super) const RUNNING_MAX: usize = 1_024;
 
 /// The limit on a text that a worker sends.
 const TEXT_BYTES_MAX: usize = 512;
-
-/// How the launchers of `phalanx-drivers` begin the message of a [shortage](is_shortage).
-pub(super) const SHORTAGE: &str = "the worker is out of resources: ";
 
 /// A request to a runner.
 #[derive(Debug, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use phalanx_jobs::items::{Cause, ItemFailure};
+use phalanx_jobs::items::{Cause, ItemFailure, SHORTAGE};
 use rustix::io::Errno;
 
 pub(crate) use capture::{Capture, FileQuota};
@@ -21,9 +21,6 @@ pub(crate) const ITEM_BYTES_MAX: u64 = 64 << 30;
 
 /// The time between SIGTERM and SIGKILL for an item that has exceeded its timeout.
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
-
-/// The beginning by which the scheduler in `phalanx-batch` recognizes a shortage, and lets the item wait.
-const SHORTAGE: &str = "the worker is out of resources: ";
 
 pub(crate) fn not_started(why: impl std::fmt::Display) -> ItemFailure {
     before_start(ItemFailure::new(Cause::NotStarted, &why.to_string()))

@@ -65,6 +65,9 @@ pub struct ItemEnd {
 /// The size limit of an encoded [`ItemEnd`].
 pub const END_BYTES_MAX: usize = 128 << 10;
 
+/// The prefix of a [`Cause::NotStarted`] message by which the scheduler recognizes a shortage, and lets the item wait.
+pub const SHORTAGE: &str = "the worker is out of resources: ";
+
 /// The reason why an attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ItemFailure {

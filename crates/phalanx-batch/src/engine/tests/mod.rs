@@ -3,10 +3,10 @@
 mod world;
 
 use phalanx_base::Resources;
-use phalanx_jobs::items::{Cause, Content, ItemEnd};
+use phalanx_jobs::items::{Cause, Content, ItemEnd, SHORTAGE};
 
 use self::world::{Outcome, World, fail, ms, succeed};
-use super::protocol::{Finished, SHORTAGE, failure};
+use super::protocol::{Finished, failure};
 use super::runner::Mode;
 use crate::catalog::Phase;
 
