@@ -1,10 +1,42 @@
 # Prometheus alerting rules for Phalanx. Add this file to `rule_files`. docs/reference/metrics.md explains how to scrape
 # a cluster.
 #
-# The rules assume one scrape job per cluster.
+# The rules assume one scrape job per cluster, with a name that starts with `phalanx`. Under another name,
+# PhalanxClusterUnreachable then resolves after a day without metrics.
 groups:
   - name: phalanx
     rules:
+      # The other rules need metrics, and so resolve when scraping fails. These three fire instead. Only control nodes
+      # export phalanx_majority. Its history identifies a cluster whose targets have vanished from service discovery.
+      - alert: PhalanxClusterUnreachable
+        expr: >-
+          (group by (job) (up{job=~"phalanx.*"}) or group by (job) (last_over_time(phalanx_majority[1d])))
+          unless on (job) phalanx_majority
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.job }}: no control node can be scraped, so the other alerts cannot fire."
+          remedy: "Run `phalanx status`. If the cluster is healthy, check the `probe` address on the targets page of Prometheus."
+
+      - alert: PhalanxMetricsAbsent
+        expr: absent(up{job=~"phalanx.*"}) unless on () last_over_time(phalanx_majority[1d])
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Prometheus has no targets for any Phalanx cluster."
+          remedy: "Check that the scrape job exists, and that the control node in its `http_sd_configs` is running."
+
+      - alert: PhalanxNodeUnreachable
+        expr: up == 0 and on (job) phalanx_majority
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped, so its alerts cannot fire."
+          remedy: "Run `phalanx node describe {{ $labels.instance }}`. Restart the node, or remove it from the cluster."
+
       - alert: PhalanxNoMajority
         expr: phalanx_majority == 0
         for: 1m
@@ -108,16 +140,30 @@ groups:
           summary: "Cluster {{ $labels.job }}: more than 1% of calls have an unknown outcome, so the caller cannot tell whether they ran."
           remedy: "Check for lost connections (phalanx_links_lost_total) and for workers that crash or are killed."
 
+      # The two-minute window keeps the brief runs of a crashing job from restarting the ten minutes.
       - alert: PhalanxJobShort
         expr: >
-          sum by (job, name) (phalanx_job_tasks{state=~"running|succeeded"})
-            < sum by (job, name) (phalanx_job_tasks_wanted)
+          max_over_time((
+            sum by (job, name) (phalanx_job_tasks_wanted)
+              - sum by (job, name) (phalanx_job_tasks{state=~"running|succeeded"})
+          )[2m:15s]) > 0
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "Job {{ $labels.name }} has fewer instances than desired: {{ $value }} running or succeeded."
+          summary: "Job {{ $labels.name }} lacks {{ $value }} instance(s)."
           remedy: "Run `phalanx job describe {{ $labels.name }}` to see what the job is waiting for."
+
+      # Restarts can be too quick for a scrape to see an instance missing.
+      - alert: PhalanxJobCrashLooping
+        expr: >-
+          sum by (job, name) (increase(phalanx_job_failures_total[30m])) >= 3
+          and sum by (job, name) (increase(phalanx_job_failures_total[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Job {{ $labels.name }} keeps failing: about {{ $value | printf \"%.0f\" }} times in 30 minutes."
+          remedy: "Run `phalanx job describe {{ $labels.name }}` to see why its attempts ended."
 
       - alert: PhalanxJobNeedsOperator
         expr: sum by (job, status) (phalanx_jobs{status=~"failed|paused"}) > 0
@@ -154,6 +200,59 @@ groups:
         annotations:
           summary: "Data set {{ $labels.set }}: {{ $value }} under-replicated shard(s)."
           remedy: "Run `phalanx data show {{ $labels.set }}` for details. Bring the missing workers back online, or add workers that store data."
+
+      - alert: PhalanxBatchFilesShort
+        expr: sum by (job) (phalanx_batch_files_short) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.job }}: the files of {{ $value }} batch(es) have too few replicas."
+          remedy: "Run `phalanx doctor`. Bring the missing control nodes back online, or free space on their disks."
+
+      - alert: PhalanxTopicMessagesLost
+        expr: sum by (job, reason) (increase(phalanx_topic_messages_lost_total[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.job }}: published messages were lost ({{ $labels.reason }})."
+          remedy: "Check for a failed control node (not_forwarded), a slow subscriber (slow_subscriber), or the limits on retained messages (not_retained)."
+
+      # The excluded reasons are intended: QoS 0 for an offline client, message expiry and access rules.
+      - alert: PhalanxMqttMessagesDropped
+        expr: sum by (job, reason) (increase(phalanx_mqtt_messages_dropped_total{reason!~"away|expired|denied"}[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.job }}: MQTT messages were dropped ({{ $labels.reason }})."
+          remedy: "Run `phalanx mqtt ls` to find clients that are offline or slow, and check the sizes of the messages."
+
+      - alert: PhalanxMqttCannotPersist
+        expr: phalanx_mqtt_cannot_persist > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses MQTT messages for persistent sessions, because it cannot store them."
+          remedy: "Run `phalanx state` to check that the cluster state has a leader and capacity."
+
+      - alert: PhalanxMqttLogNearlyFull
+        expr: max by (job) (phalanx_mqtt_log_bytes / (phalanx_mqtt_log_capacity_bytes > 0)) > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.job }}: stored MQTT messages use {{ $value | humanizePercentage }} of their capacity."
+          remedy: "Run `phalanx mqtt ls` to find persistent sessions that are offline or slow."
+
+      - alert: PhalanxOpenFilesNearLimit
+        expr: process_open_fds / process_max_fds > 0.9 and on (job, instance) phalanx_ready
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit on open files."
+          remedy: "Raise LimitNOFILE in the systemd unit, and restart the agent."
 
       - alert: PhalanxEventsLost
         expr: increase(phalanx_events_lost_total[10m]) > 0
@@ -217,6 +316,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejected a connection from a node with the wrong cluster secret."
           remedy: "Find the peer's address in the log of that control node. Give the peer this cluster's secret, or block it."
+
+      - alert: PhalanxAuditLogFailing
+        expr: phalanx_audit_log_failing > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its audit log."
+          remedy: "Find the cause in the log of that node. The most common cause is a full disk."
 
       - alert: PhalanxStoreErrors
         expr: increase(phalanx_store_errors_total[10m]) > 0

@@ -83,6 +83,7 @@ tests:
   - name: the cluster state fails after ten minutes
     interval: 1m
     input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x30 }
       - { series: 'phalanx_state_mode{job="p",instance="c1",mode="unformed"}', values: 0x30 }
       - { series: 'phalanx_state_has_leader{job="p",instance="c1"}', values: 1x10 0x20 }
       - { series: 'phalanx_state_mode{job="q",instance="c1",mode="unformed"}', values: 1x30 }
@@ -108,6 +109,7 @@ tests:
   - name: a batch item fails after ten minutes
     interval: 1m
     input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x30 }
       - { series: 'phalanx_batch_results_total{job="p",instance="c1",result="succeeded"}', values: 0+100x30 }
       - { series: 'phalanx_batch_results_total{job="p",instance="c1",result="failed"}', values: 0x10 1x20 }
     promql_expr_test:
@@ -120,6 +122,7 @@ tests:
   - name: schedules fail after ten minutes, and one moves to another node
     interval: 1m
     input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x30 }
       - { series: 'phalanx_schedule_runs_total{job="p",instance="c1",name="moved",outcome="failed"}', values: 3x10 stale }
       - { series: 'phalanx_schedule_runs_total{job="p",instance="c2",name="moved",outcome="failed"}', values: _x11 3x20 }
       - { series: 'phalanx_schedule_runs_total{job="p",instance="c1",name="brief",outcome="failed"}', values: 0x10 1x20 }
@@ -135,3 +138,153 @@ tests:
           - { labels: '{alertname="PhalanxScheduledRunFailed",name="brief"}', value: 1 }
           - { labels: '{alertname="PhalanxScheduleMissed",name="a"}', value: 1 }
           - { labels: '{alertname="PhalanxScheduleStopped",name="b"}', value: 1 }
+
+  - name: the scraped control node dies after ten minutes
+    interval: 1m
+    input_series:
+      - { series: 'up{job="phalanx",instance="c1"}', values: 1x10 0x20 }
+      - { series: 'up{job="phalanx",instance="w1"}', values: 1x10 0x20 }
+      - { series: 'phalanx_majority{job="phalanx",instance="c1"}', values: 1x10 stale }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: []
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="PhalanxClusterUnreachable"}', value: 1 }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="PhalanxClusterUnreachable"}', value: 1 }
+
+  - name: one of two clusters vanishes from service discovery
+    interval: 1m
+    input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x60 }
+      - { series: 'phalanx_majority{job="q",instance="c1"}', values: 1x10 stale }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: []
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="PhalanxClusterUnreachable"}', value: 1 }
+
+  - name: nothing was ever discovered, and other exporters are ignored
+    interval: 1m
+    input_series:
+      - { series: 'up{job="node",instance="a"}', values: 0x10 }
+      - { series: 'process_open_fds{job="node",instance="b"}', values: 99x10 }
+      - { series: 'process_max_fds{job="node",instance="b"}', values: 100x10 }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 4m
+        exp_samples: []
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="PhalanxMetricsAbsent"}', value: 1 }
+
+  - name: a worker cannot be scraped
+    interval: 1m
+    input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x60 }
+      - { series: 'up{job="p",instance="c1"}', values: 1x30 }
+      - { series: 'up{job="p",instance="w1"}', values: 1x10 0x20 }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 15m
+        exp_samples: []
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="PhalanxNodeUnreachable"}', value: 1 }
+
+  - name: a job runs for 30 seconds, and then backs off for five minutes
+    interval: 30s
+    input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x60 }
+      - { series: 'phalanx_job_tasks_wanted{job="p",instance="c1",name="web"}', values: 1x60 }
+      - { series: 'phalanx_job_tasks{job="p",instance="c1",name="web",state="running"}', values: 1 0x9 1 0x9 1 0x9 1x27 }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 9m
+        exp_samples: []
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 11m
+        exp_samples:
+          - { labels: '{alertname="PhalanxJobShort"}', value: 1 }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 17m
+        exp_samples:
+          - { labels: '{alertname="PhalanxJobShort"}', value: 1 }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 19m
+        exp_samples: []
+
+  - name: a job crashes twice a minute and restarts at once, and another fails twice
+    interval: 1m
+    input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x60 }
+      - { series: 'phalanx_job_failures_total{job="p",instance="c1",name="web"}', values: 0x9 0+2x10 20x20 }
+      - { series: 'phalanx_job_failures_total{job="p",instance="c1",name="twice"}', values: 0x10 1 2x30 }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: []
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 13m
+        exp_samples:
+          - { labels: '{alertname="PhalanxJobCrashLooping"}', value: 1 }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 31m
+        exp_samples: []
+
+  - name: a job fails for good, batch files lack replicas, and the node runs out of disk space and files
+    interval: 1m
+    input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x60 }
+      - { series: 'phalanx_jobs{job="p",instance="c1",status="failed"}', values: 0x10 1x20 }
+      - { series: 'phalanx_audit_log_failing{job="p",instance="c1"}', values: 0x10 1x20 }
+      - { series: 'phalanx_mqtt_cannot_persist{job="p",instance="c1"}', values: 0x10 1x20 }
+      - { series: 'phalanx_mqtt_log_bytes{job="p",instance="c1"}', values: 90x10 91x20 }
+      - { series: 'phalanx_mqtt_log_capacity_bytes{job="p",instance="c1"}', values: 100x30 }
+      - { series: 'phalanx_batch_files_short{job="p",instance="c1"}', values: 0x10 1x20 }
+      - { series: 'phalanx_ready{job="p",instance="c1"}', values: 1x30 }
+      - { series: 'process_open_fds{job="p",instance="c1"}', values: 90x10 91x20 }
+      - { series: 'process_max_fds{job="p",instance="c1"}', values: 100x30 }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: []
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 21m
+        exp_samples:
+          - { labels: '{alertname="PhalanxAuditLogFailing"}', value: 1 }
+          - { labels: '{alertname="PhalanxBatchFilesShort"}', value: 1 }
+          - { labels: '{alertname="PhalanxJobNeedsOperator"}', value: 1 }
+          - { labels: '{alertname="PhalanxMqttCannotPersist"}', value: 1 }
+          - { labels: '{alertname="PhalanxMqttLogNearlyFull"}', value: 1 }
+          - { labels: '{alertname="PhalanxOpenFilesNearLimit"}', value: 1 }
+
+  - name: messages are lost after ten minutes
+    interval: 1m
+    input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x60 }
+      - { series: 'phalanx_topic_messages_lost_total{job="p",instance="c1",reason="not_forwarded"}', values: 4x10 5x20 }
+      - { series: 'phalanx_mqtt_messages_dropped_total{job="p",instance="c1",reason="queue_full"}', values: 0x10 1x20 }
+      - { series: 'phalanx_mqtt_messages_dropped_total{job="p",instance="c1",reason="away"}', values: 0+9x30 }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: []
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 11m
+        exp_samples:
+          - { labels: '{alertname="PhalanxMqttMessagesDropped"}', value: 1 }
+          - { labels: '{alertname="PhalanxTopicMessagesLost"}', value: 1 }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 22m
+        exp_samples: []

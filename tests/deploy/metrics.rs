@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use crate::files::files;
 
-/// The prefix of all metric names, which distinguishes them from PromQL functions, labels and keywords.
-const PREFIX: &str = "phalanx_";
+/// The prefixes of metric names, which distinguish them from PromQL functions, labels and keywords.
+const PREFIXES: [&str; 2] = ["phalanx_", "process_"];
 
 /// Returns the series names of a metric family.
 fn series(family: &MetricFamily) -> Vec<String> {
@@ -24,7 +24,7 @@ fn series(family: &MetricFamily) -> Vec<String> {
 /// Returns the metric names that occur in `text`.
 fn names(text: &str) -> BTreeSet<&str> {
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    text.split(|c: char| !is_name_char(c)).filter(|token| token.starts_with(PREFIX)).collect()
+    text.split(|c: char| !is_name_char(c)).filter(|token| PREFIXES.iter().any(|prefix| token.starts_with(prefix))).collect()
 }
 
 #[tokio::test]
@@ -41,6 +41,14 @@ async fn alerts_and_dashboards_use_only_exported_metrics() {
         assert!(named.len() >= 10, "{}: {named:?}", file.display());
         let unknown: Vec<&&str> = named.iter().filter(|name| !exported.contains(**name)).collect();
         assert!(unknown.is_empty(), "{}: {unknown:?}", file.display());
+    }
+}
+
+#[test]
+fn each_alert_has_a_test_case() {
+    let (rules, cases) = (include_str!("../../deploy/prometheus/alerts.yaml"), include_str!("alerts.yaml"));
+    for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+        assert!(cases.contains(&format!("alertname=\"{alert}\"")), "add a case for {alert} to alerts.yaml");
     }
 }
 

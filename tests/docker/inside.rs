@@ -1,5 +1,7 @@
 //! Running commands in a container, and reading its resource usage.
 
+use std::time::Duration;
+
 use phalanx::CallError;
 use phalanx_drivers::docker::{DockerError, EXEC_OUTPUT_BYTES_MAX, Exec};
 use tests::soon;
@@ -52,6 +54,10 @@ async fn exec_and_stats_work_on_a_running_container() {
     let stats = soon("the stats arrive", container.stats()).await.unwrap();
     assert!(stats.cpu_ns > 0 && stats.processes > 0, "{stats:?}");
     assert!((1..=64 << 20).contains(&stats.memory_bytes) && stats.memory_bytes_max == 64 << 20, "{stats:?}");
+    let (worker, tasks) = (fixture.worker(), [container.task().id().clone()]);
+    let measured = async || worker.task_usage(&tasks).await.unwrap().into_values().next();
+    let usage = test_kit::poll_async(Duration::from_secs(60), "the task is measured", measured).await.unwrap();
+    assert!((1..=64 << 20).contains(&usage.memory_bytes), "{usage:?}");
 
     // The page cache must not count as used memory, so that the value matches `docker stats`.
     let writes = command("head -c 30000000 /dev/zero > /tmp/file");

@@ -35,5 +35,7 @@ pub mod process;
 mod task_variables;
 #[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
 mod timeout;
+#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+mod usage;
 #[cfg(feature = "wasm")]
 pub mod wasm;

@@ -45,6 +45,7 @@ mod started_calls;
 mod task_launcher;
 mod task_logs;
 mod task_queries;
+mod task_usage;
 mod tasks;
 mod transfer;
 mod transmit;
@@ -140,4 +141,5 @@ pub mod internal {
     pub use crate::context::Lease;
     pub use crate::extensions::{EXTENSIONS_BYTES_MAX, Extension, ExtensionError, Extensions};
     pub use crate::ledger::{Ledger, Reservation};
+    pub use crate::task_usage::TaskUsage;
 }

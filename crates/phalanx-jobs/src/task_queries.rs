@@ -13,6 +13,7 @@ use crate::exit_status::TaskEnding;
 use crate::ledger::ResourceUsage;
 use crate::outcome::truncate_to;
 use crate::program_exit::ProgramExit;
+use crate::task_usage::TaskUsage;
 use crate::wire::{Instance, TaskId};
 
 /// The built-in job class for [`TaskQuestion`] queries.
@@ -84,6 +85,9 @@ pub enum TaskQuestion {
     GrantLeases { from: Option<WorkerTime>, attempts: Vec<Instance> },
     /// Gets the worker's total and reserved resources.
     Resources,
+    /// Gets the CPU and memory usage of these tasks.
+    #[doc(hidden)]
+    Usage(Vec<TaskId>),
 }
 
 /// The reply to a [`TaskQuestion`]. The variant order defines the wire format, so add new variants at the
@@ -119,6 +123,9 @@ pub enum TaskAnswer {
     Time(WorkerTime),
     /// The reply to [`TaskQuestion::Resources`].
     Resources(ResourceUsage),
+    /// The reply to [`TaskQuestion::Usage`], for those of the tasks that are running and have been measured.
+    #[doc(hidden)]
+    Usage(Vec<(TaskId, TaskUsage)>),
 }
 
 /// The maximum size in bytes of the command line that a worker records for a task. This fits a typical
@@ -201,6 +208,11 @@ mod tests {
         let query = TaskQuestion::GrantLeases { from: Some(time), attempts };
         assert_eq!(postcard::to_stdvec(&query).unwrap(), [6, 1, 7, 9, 1, 1, b'j', 1, b'i', 2]);
         assert_eq!(postcard::to_stdvec(&TaskAnswer::Time(time)).unwrap(), [6, 7, 9]);
+        let query = TaskQuestion::Usage(vec![task.clone()]);
+        assert_eq!(postcard::to_stdvec(&query).unwrap(), [8, 1, 1, b'c', 7, 0xac, 0x02]);
+        let usage = TaskUsage { cpu_ms: 3, millicores: Some(4), memory_bytes: 5 };
+        let answer = TaskAnswer::Usage(vec![(task.clone(), usage)]);
+        assert_eq!(postcard::to_stdvec(&answer).unwrap(), [8, 1, 1, b'c', 7, 0xac, 0x02, 3, 1, 4, 5]);
         let query = TaskQuestion::Notes { ended: true, after: None };
         assert_eq!(postcard::to_stdvec(&query).unwrap(), [2, 1, 0]);
         let status = TaskEnding::new(&EndSummary::Done, Some(ProgramExit::Signal(9)), None);

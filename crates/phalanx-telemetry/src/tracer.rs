@@ -16,7 +16,7 @@ pub(crate) const SCOPE: &str = "phalanx";
 ///
 /// An application span becomes the parent of a call if it is in the current OpenTelemetry context. For
 /// `tracing` spans, that requires the `tracing-opentelemetry` layer. In the same way, spans created in a
-/// handler become children of its call's span.
+/// handler become children of its call's span. The W3C `tracestate` and baggage are not sent to other nodes.
 #[derive(Debug, Clone)]
 pub struct OpenTelemetry<T>(T);
 

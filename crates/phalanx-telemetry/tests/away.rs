@@ -49,9 +49,9 @@ async fn collector(answer: Option<&'static str>) -> u16 {
             if let Some(answer) = answer {
                 let _ = stream.read(&mut [0; 4096]).await;
                 let _ = stream.write_all(answer.as_bytes()).await;
-            } else {
-                open.push(stream);
             }
+            // Closing a socket with unread data would reset the connection.
+            open.push(stream);
         }
     });
     port
@@ -69,6 +69,17 @@ async fn rejected_spans_are_dropped_and_counted() {
             .unwrap();
         otlp.close(Duration::from_secs(1)).await;
     }
+}
+
+#[tokio::test]
+async fn partial_rejections_are_counted_and_a_timeout_of_zero_is_unlimited() {
+    // The body is `partial_success { rejected_spans: 2 }`.
+    let answer = "HTTP/1.1 200 OK\r\ncontent-length: 4\r\nconnection: close\r\n\r\n\x0a\x02\x08\x02";
+    let more = [("OTEL_EXPORTER_OTLP_TIMEOUT", "0"), ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")];
+    let otlp = start(collector(Some(answer)).await, &more);
+    emit_spans(&otlp, 3);
+    poll_async(Duration::from_secs(20), "the export ends", async || otlp.dropped() > 0).await.unwrap();
+    assert_eq!(otlp.dropped(), 2);
 }
 
 #[tokio::test]

@@ -201,6 +201,26 @@ fn program_runs_as_a_task_with_a_log() {
 }
 
 #[test]
+fn usage_includes_descendants_and_is_unknown_after_the_end() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    // An orphan in its own session holds 8 MB, and the main process is idle.
+    let holder = "a=$(head -c 8000000 /dev/zero | tr -c a a); sleep 1000; echo $a";
+    let program = ["sh", "-c", "(setsid sh -c \"$0\" &); exec sleep 1000", holder];
+    let task = env.run(&via_control(&["task", "run", "worker-1"], &program)).exits_with(0).out;
+    let task = task.trim();
+    eventually("the orphan is measured", || {
+        let usage = cluster.cli(&["task", "ls", "-o", "json"]).json()["tasks"][0]["usage"].take();
+        (usage["memory_bytes"].as_u64()? > 8_000_000 && usage["cpu_percent"].is_number()).then_some(())
+    });
+    eventually("the description has the usage", || {
+        cluster.cli(&["task", "describe", task]).out.contains("\nmemory ").then_some(())
+    });
+    cluster.cli(&["task", "kill", task]).exits_with(0);
+    assert_eq!(cluster.cli(&["task", "describe", task, "-o", "json"]).json()["usage"], Value::Null);
+}
+
+#[test]
 fn task_is_written_to_signaled_described_and_stopped() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);

@@ -56,15 +56,15 @@ impl Server {
         serde_json::from_str::<Value>(body).expect(body)["data"].clone()
     }
 
-    /// Returns the sorted names of the targets that are up, and a description of the others.
-    fn targets(&self) -> (Vec<String>, String) {
+    /// Returns the sorted names of the targets that are up.
+    fn targets(&self) -> Vec<String> {
         let targets = self.query("/api/v1/targets");
         let active = targets["activeTargets"].as_array().unwrap().iter();
-        let (up, down): (Vec<&Value>, Vec<&Value>) = active.partition(|target| target["health"] == "up");
+        let up = active.filter(|target| target["health"] == "up");
         let mut names: Vec<String> =
-            up.iter().map(|target| target["labels"]["instance"].as_str().unwrap().to_owned()).collect();
+            up.map(|target| target["labels"]["instance"].as_str().unwrap().to_owned()).collect();
         names.sort();
-        (names, format!("{down:?}"))
+        names
     }
 
     fn firing(&self) -> Vec<String> {
@@ -75,7 +75,7 @@ impl Server {
 }
 
 #[test]
-fn a_killed_worker_fires_its_alert() {
+fn killed_nodes_fire_their_alerts() {
     let env = TestEnv::new();
     let control = env.agent("control-1", &["--probe", "127.0.0.1:0"]);
     control.wait_until_ready();
@@ -84,14 +84,17 @@ fn a_killed_worker_fires_its_alert() {
     let worker = env.agent("worker-1", &credential);
     worker.wait_until_ready();
     let server = Server::start(&env, &probe_address(&control));
-    let mut seen = Default::default();
     eventually("the control node and the worker behind it are scraped", || {
-        seen = server.targets();
-        (seen.0 == ["control-1", "worker-1"]).then_some(())
+        (server.targets() == ["control-1", "worker-1"]).then_some(())
     });
-    assert_eq!(server.firing(), [""; 0], "{seen:?}");
+    // Without their delays, the alerts about absent metrics fire until the first scrape.
+    eventually("no alert fires", || server.firing().is_empty().then_some(()));
     worker.signal(Signal::KILL);
     eventually("the alert fires", || {
         server.firing().iter().any(|alert| alert == "PhalanxWorkersMissing").then_some(())
+    });
+    control.signal(Signal::KILL);
+    eventually("the loss of all metrics fires an alert", || {
+        server.firing().iter().any(|alert| alert == "PhalanxClusterUnreachable").then_some(())
     });
 }

@@ -73,6 +73,23 @@ fn sighup_reloads_files_and_lists_settings_that_need_a_restart() {
     agent.wait().exits_with(0);
 }
 
+#[test]
+fn reload_explains_that_a_systemd_credential_is_not_renewed() {
+    let env = TestEnv::new();
+    write_certificate(&env);
+    fs::create_dir(env.path("credentials")).unwrap();
+    fs::copy(env.path("k.pem"), env.path("credentials/mqtt-key")).unwrap();
+    configure(&env, "mqtt-tls = \"127.0.0.1:0\"\nmqtt-certificate = \"c.pem\"\n");
+    let systemd = ["sh", "-c", r#"exec env CREDENTIALS_DIRECTORY="$PWD/credentials" "$0" "$@" 2>a.log"#];
+    let mut agent = env.start_wrapped(&systemd, &AGENT_ARGS, Stdio::null());
+    wait_until_ready(&env);
+    write_certificate(&env);
+    agent.signal(Signal::HUP);
+    for text in ["a reload cannot renew mqtt-key", "does not belong to the certificate"] {
+        eventually(text, || fs::read_to_string(env.path("a.log")).unwrap().contains(text).then_some(()));
+    }
+}
+
 /// Opens a pseudoterminal. Returns the master, which hangs up the terminal when dropped, and the slave as a
 /// program's input.
 fn open_terminal() -> (OwnedFd, Stdio) {

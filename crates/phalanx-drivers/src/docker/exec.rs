@@ -17,6 +17,7 @@ use super::create::variables;
 use super::daemon::{is_not_found, is_not_running, to_docker_error};
 use super::error::DockerError;
 use super::policy::{check_names, check_strings};
+use crate::usage::Sample;
 
 /// The maximum combined size of a command's stdout and stderr in bytes: half the size limit of a response.
 pub const EXEC_OUTPUT_BYTES_MAX: usize = 512 << 10;
@@ -103,6 +104,13 @@ pub(super) async fn stats(api: &Api, container: &str) -> Result<Stats, DockerErr
     let options = StatsOptionsBuilder::new().stream(false).one_shot(true).build();
     let response = Box::pin(api.stats(container, Some(options))).next().await;
     response.ok_or(DockerError::NotRunning)?.map(to_stats).map_err(not_running)
+}
+
+/// Measures a container for the task list. Returns `None` if the daemon has no numbers for it.
+pub(super) async fn sample(api: &Api, container: &str) -> Option<Sample> {
+    // The daemon reports zeros for a stopped container, and without the memory controller.
+    let stats = stats(api, container).await.ok().filter(|stats| stats.memory_bytes > 0)?;
+    Some(Sample { cpu: Duration::from_nanos(stats.cpu_ns), memory_bytes: stats.memory_bytes })
 }
 
 fn to_stats(response: ContainerStatsResponse) -> Stats {

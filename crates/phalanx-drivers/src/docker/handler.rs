@@ -34,6 +34,7 @@ use crate::explain::explained;
 use crate::options::RunOptions;
 use crate::output::OUT_OF_MEMORY;
 use crate::task_variables;
+use crate::usage::reporter;
 
 /// The daemon's default stop signal, used if the image specifies none.
 pub(super) const STOP_SIGNAL: &str = "SIGTERM";
@@ -276,7 +277,11 @@ impl Shared {
         } else {
             running
         };
-        let (ended, unhealthy) = Box::pin(with_health_check(checks, running.run())).await;
+        let (ended, unhealthy) = tokio::select! {
+            biased;
+            never = reporter(cx, || exec::sample(api, &registered.container)) => match never {},
+            ended = Box::pin(with_health_check(checks, running.run())) => ended,
+        };
         let Ended { mut finished, stop_requested, has_timed_out } = ended?;
         let failure = time_limit.filter(|_| has_timed_out).map(crate::timeout::reason).or(unhealthy);
         if failure.is_none() {

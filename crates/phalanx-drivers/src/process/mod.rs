@@ -45,6 +45,7 @@ mod supervisor;
 mod task_dir;
 mod terminal;
 mod tree;
+mod usage;
 
 pub use class::{
     ARGUMENT_BYTES_MAX, ARGUMENTS_BYTES_MAX, ARGUMENTS_MAX, Chunk, Exit, Finished, Follow, Gap, InForce,

@@ -19,7 +19,9 @@ use super::health_check::{HealthCheckFuture, HealthChecker};
 use super::protocol::{Ended, Report, Request, SupervisorStatus};
 use super::supervisor::SupervisorHandle;
 use super::terminal::END_OF_INPUT;
+use super::usage::sample;
 use crate::output::TICKS_PER_SECOND;
+use crate::usage::{Reporter, reporter};
 
 /// How long before a task's stop deadline its program is killed. Leaves time to receive the exit status, so
 /// that the task still has an output.
@@ -70,6 +72,8 @@ pub(super) struct Monitor<'a> {
     checking: Option<HealthCheckFuture>,
     /// The reason why the program was stopped, if it failed its health check.
     unhealthy: Option<String>,
+    /// Reports the program's CPU and memory usage while it runs.
+    measuring: Option<Reporter<'a>>,
 }
 
 /// The event that woke the task's loop.
@@ -112,6 +116,7 @@ impl<'a> Monitor<'a> {
             checks: None,
             checking: None,
             unhealthy: None,
+            measuring: None,
         }
     }
 
@@ -179,6 +184,8 @@ impl<'a> Monitor<'a> {
                 Wakeup::Report(Ok(Report::Ended(ended))) => {
                     self.emitter.emit_skipped().await?;
                     self.emitter.note_ended(&ended);
+                    self.measuring = None;
+                    self.cx.note_usage(None);
                     // The task continues until its output has been read, but it accepts no more input.
                     (self.stdin, self.ended, self.checking) = (Stdin::Closed, Some(ended), None);
                 }
@@ -210,6 +217,7 @@ impl<'a> Monitor<'a> {
             return Err(ProcessError::CannotStart(OLD_SUPERVISOR.to_owned()));
         }
         self.supervised.update_deadlines(self.cx).await;
+        self.measure(pid);
         let pid = u32::try_from(pid).unwrap_or_default();
         self.emitter.emit(Said::Started { pid, folder: directory, in_force }).await?;
         self.request_environment().await;
@@ -223,8 +231,14 @@ impl<'a> Monitor<'a> {
         if must_kill {
             self.send(&Request::Kill).await;
         }
+        self.measure(status.pid);
         self.emitter.emit(Said::Kept { pid: u32::try_from(status.pid).ok(), from }).await?;
         self.emitter.catch_up(&directory, from, status.end).await
+    }
+
+    fn measure(&mut self, pid: i32) {
+        let (cx, pid) = (self.cx, u64::try_from(pid).unwrap_or_default());
+        self.measuring = Some(reporter(cx, move || async move { cx.blocking(move || sample(pid)).await.ok()? }));
     }
 
     async fn wait_for_wakeup(&mut self) -> Wakeup {
@@ -257,8 +271,15 @@ impl<'a> Monitor<'a> {
                 None => pending().await,
             }
         };
+        let measuring = async {
+            match &mut self.measuring {
+                Some(measuring) => measuring.await,
+                None => pending().await,
+            }
+        };
         tokio::select! {
             biased;
+            never = measuring => match never {},
             signal = self.cx.recv() => Wakeup::Signal(signal),
             () = self.cx.deadlines_changed(), if !has_ended => Wakeup::Deadlines,
             () = kill => Wakeup::Kill,

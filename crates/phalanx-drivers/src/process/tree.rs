@@ -4,7 +4,6 @@
 //! reaped, and reaped only after its group was killed. Until the leader is reaped, no other process can have
 //! its ID.
 
-use std::fs;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -16,6 +15,8 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, kill_process, kill_process_group, wait, waitid,
 };
+
+use super::usage::children;
 
 /// The maximum number of scans for processes that have left the program's process group. This many scans take
 /// ten seconds. Processes that keep forking for longer cannot be stopped by signals.
@@ -85,7 +86,7 @@ impl Tree {
 /// has left the group. Returns whether all are gone.
 pub(super) fn sweep() -> bool {
     for _ in 0..SWEEPS_MAX {
-        for child in children() {
+        for child in children("self").into_iter().filter_map(|pid| Pid::from_raw(pid.try_into().ok()?)) {
             let _ = kill_process(child, Signal::KILL);
         }
         loop {
@@ -99,15 +100,4 @@ pub(super) fn sweep() -> bool {
         sleep(SWEEP_INTERVAL);
     }
     false
-}
-
-/// Returns the children of all threads of this process.
-fn children() -> Vec<Pid> {
-    let Ok(threads) = fs::read_dir("/proc/self/task") else { return Vec::new() };
-    let mut children = Vec::new();
-    for thread in threads.flatten() {
-        let text = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
-        children.extend(text.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)));
-    }
-    children
 }

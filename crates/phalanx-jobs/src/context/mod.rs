@@ -28,6 +28,7 @@ use crate::outcome::{Outcome, Reason, TaskEnd};
 use crate::program_exit::ProgramExit;
 use crate::session::LinkNumber;
 use crate::spans::Scope;
+use crate::task_usage::TaskUsage;
 use crate::wire::{CallId, TaskId};
 
 /// A message from a handler or one of its transfers to the worker's I/O driver.
@@ -52,6 +53,7 @@ pub(crate) enum FromUser {
     EndExtensions(TaskId, Extensions),
     /// The result of a task's latest health check.
     Health(TaskId, bool),
+    Usage(TaskId, Option<TaskUsage>),
     TaskEnd(TaskId, TaskEnd),
     Outlives(TaskId, bool),
     Stopping(TaskId),

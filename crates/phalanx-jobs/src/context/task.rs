@@ -20,6 +20,7 @@ use crate::program_exit::ProgramExit;
 use crate::spans::Scope;
 use crate::task_logs::lines_of;
 use crate::task_queries::truncate_command_line;
+use crate::task_usage::TaskUsage;
 use crate::transfer::{OutgoingTransfer, Transfer};
 use crate::wire::{CallId, Instance, OnDisconnect, TaskId};
 
@@ -390,6 +391,13 @@ impl<C: JobClass> TaskContext<C> {
     pub async fn note_health(&self, is_healthy: bool) {
         // Ignore the error: a worker that is shutting down discards the report.
         let _ = self.to_driver.send(FromUser::Health(self.task.clone(), is_healthy)).await;
+    }
+
+    /// Reports the task's CPU and memory usage, or that it is no longer known. Call this periodically: the
+    /// report is dropped if the worker's inbox is full.
+    #[doc(hidden)]
+    pub fn note_usage(&self, usage: Option<TaskUsage>) {
+        let _ = self.to_driver.try_send(FromUser::Usage(self.task.clone(), usage));
     }
 
     /// Waits for the next incoming transfer. Returns `None` when the worker shuts down. Cancellation safe.

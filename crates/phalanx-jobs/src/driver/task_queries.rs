@@ -1,6 +1,7 @@
 //! Both sides of [`TaskQuestions`] and [`HealthQuestions`]: the worker's handlers, and the [`WorkerHandle`]
 //! methods that send the queries.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
@@ -22,8 +23,12 @@ use crate::program_exit::ProgramExit;
 use crate::task_queries::{
     HealthQuestions, NOTES_PAGE_BYTES_MAX, TaskAnswer, TaskNote, TaskQuestion, TaskQuestions,
 };
+use crate::task_usage::TaskUsage;
 use crate::wire::{Instance, TaskId};
 use crate::worker::WorkerCore;
+
+/// The maximum number of tasks in one [`TaskQuestion::Usage`].
+const USAGE_TASKS_MAX: usize = 512;
 
 /// A task or health query for the worker's driver, with the channel for its reply.
 pub(super) enum PendingQuery {
@@ -97,6 +102,10 @@ fn answer_task_query(core: &mut WorkerCore, query: &TaskQuestion) -> TaskAnswer 
             TaskAnswer::Time(core.handle_lease_grant(now(), *from, attempts))
         }
         TaskQuestion::Resources => TaskAnswer::Resources(core.ledger().usage()),
+        TaskQuestion::Usage(tasks) => {
+            let usage = |task: &TaskId| Some((task.clone(), core.task_usage(task)?));
+            TaskAnswer::Usage(tasks.iter().take(USAGE_TASKS_MAX).filter_map(usage).collect())
+        }
         TaskQuestion::Exit(task) => TaskAnswer::Exit(core.task_exit(task)),
         TaskQuestion::Note(task) => TaskAnswer::Note(core.task_note(task)),
         TaskQuestion::Notes { ended, after } => {
@@ -156,6 +165,26 @@ impl WorkerHandle {
             Err(error) if is_unsupported(&error) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the CPU and memory usage of those of `tasks` that are running and have been measured. A worker
+    /// older than 0.1.13 reports none.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    #[doc(hidden)]
+    pub async fn task_usage(&self, tasks: &[TaskId]) -> Result<BTreeMap<TaskId, TaskUsage>, OperationError> {
+        let mut all = BTreeMap::new();
+        for page in tasks.chunks(USAGE_TASKS_MAX) {
+            match self.request::<TaskQuestions>(TaskQuestion::Usage(page.to_vec())).await {
+                Ok(TaskAnswer::Usage(usage)) => all.extend(usage),
+                Ok(_) => return Err(UNEXPECTED),
+                Err(error) if is_unsupported(&error) => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(all)
     }
 
     /// Sets the time that a task gets to stop when its worker shuts down or its timeout expires. Idempotent. Succeeds without effect

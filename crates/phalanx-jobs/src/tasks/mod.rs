@@ -24,6 +24,7 @@ use crate::outcome::{Cap, Reason, TaskEnd};
 use crate::program_exit::ProgramExit;
 use crate::task_logs::TaskLogs;
 use crate::task_queries::TaskNote;
+use crate::task_usage::TaskUsage;
 use crate::wire::{CallId, ClassId, CommandStream, Instance, OnDisconnect, TaskId};
 
 pub use self::ended::{END_HEARD_MAX, ENDED_OUTPUT_BYTES_MAX, ENDED_TASKS_MAX};
@@ -117,6 +118,7 @@ impl TaskTable {
             lease: None,
             is_stopping: false,
             is_healthy: None,
+            usage: None,
             stop_at: None,
             stop_grace: None,
             streams: BTreeMap::new(),
@@ -579,6 +581,16 @@ impl TaskTable {
         }
     }
 
+    pub(crate) fn note_usage(&mut self, task: &TaskId, usage: Option<TaskUsage>) {
+        if let Some(running) = self.running.get_mut(task) {
+            running.usage = usage;
+        }
+    }
+
+    pub(crate) fn usage(&self, task: &TaskId) -> Option<TaskUsage> {
+        self.running.get(task)?.usage
+    }
+
     /// Returns the result of a running task's latest health check.
     #[must_use]
     pub fn health(&self, task: &TaskId) -> Option<bool> {
@@ -646,6 +658,7 @@ struct RunningTask {
     is_stopping: bool,
     /// The result of the task's latest health check.
     is_healthy: Option<bool>,
+    usage: Option<TaskUsage>,
     /// When the worker will kill the stopping task.
     stop_at: Option<Instant>,
     /// The `stop-grace` of the task's job, once the job's supervisor has sent it.

@@ -11,6 +11,7 @@ use crate::extensions::Extensions;
 use crate::operations::{EndedTask, STOPPING_NAMED_MAX, StopProgress, StoppingTask, TaskDetails, TaskInfo};
 use crate::program_exit::ProgramExit;
 use crate::task_queries::TaskNote;
+use crate::task_usage::TaskUsage;
 use crate::wire::{ClassId, TaskId};
 
 impl WorkerCore {
@@ -129,6 +130,16 @@ impl WorkerCore {
     #[must_use]
     pub fn task_health(&self, task: &TaskId) -> Option<bool> {
         self.tasks.health(task)
+    }
+
+    /// Records the latest measurement of a running task.
+    pub(crate) fn handle_task_usage(&mut self, task: &TaskId, usage: Option<TaskUsage>) {
+        self.tasks.note_usage(task, usage);
+    }
+
+    /// Returns the latest measurement of a running task.
+    pub(crate) fn task_usage(&self, task: &TaskId) -> Option<TaskUsage> {
+        self.tasks.usage(task)
     }
 
     /// Returns the program and exit status of a running or retained finished task.

@@ -9,10 +9,13 @@ use prometheus_client::metrics::MetricType;
 use super::{MetricFamily, MetricKind, MetricValue, NodeMetrics};
 
 /// Allows passing the metrics to `Registry::register_collector`. Each scrape calls
-/// [`read_blocking`](NodeMetrics::read_blocking).
+/// [`read_blocking`](NodeMetrics::read_blocking). The `process_*` metrics are omitted, because they would collide
+/// with those of the application, or of another node in the same process.
 impl Collector for NodeMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        self.read_blocking().iter().try_for_each(|family| encode_family(&mut encoder, family))
+        let families = self.read_blocking();
+        let mut own = families.iter().filter(|family| !family.name.starts_with("process_"));
+        own.try_for_each(|family| encode_family(&mut encoder, family))
     }
 }
 
@@ -110,6 +113,6 @@ mod tests {
         registry.register_collector(Box::new(control.metrics()));
         let mut scraped = String::new();
         text::encode(&mut scraped, &registry).unwrap();
-        assert!(scraped.contains("\nphalanx_majority 1"), "{scraped}");
+        assert!(scraped.contains("\nphalanx_majority 1") && !scraped.contains("\nprocess_"), "{scraped}");
     }
 }

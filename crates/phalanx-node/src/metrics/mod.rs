@@ -10,6 +10,8 @@ mod common;
 mod control_node;
 mod families;
 mod names;
+#[cfg(target_os = "linux")]
+mod process;
 mod remote;
 mod text;
 
@@ -57,6 +59,11 @@ impl NodeMetrics {
         let worker = node.worker.counts().await;
         let mut families = Families::new(node.metric_definitions(), worker);
         common::collect_node(&mut families, &node, node.is_ready());
+        // A node without a meter, such as a simulated one, does not look at its machine.
+        #[cfg(target_os = "linux")]
+        if node.environment.meter.is_some() {
+            process::collect(&mut families);
+        }
         common::collect_worker(&mut families);
         common::collect_links(&mut families, &node, &node.discovery.borrow().clone());
         if let Some(control) = &node.control {

@@ -15,6 +15,15 @@ crate::metric_definitions! {
     THREADS_SPARE "phalanx_user_threads_spare" Gauge All [] "Extra threads that are running because handlers block the regular ones."
     WORK_WAITING "phalanx_user_work_waiting" Gauge All [] "Handler invocations that are waiting for a thread."
 
+    // The standard metrics of a process, under the names that all Prometheus client libraries use.
+    PROCESS_CPU "process_cpu_seconds_total" Counter All [] "The user and system CPU time of the node's process."
+    PROCESS_RESIDENT_MEMORY "process_resident_memory_bytes" Gauge All [] "The resident memory of the node's process."
+    PROCESS_VIRTUAL_MEMORY "process_virtual_memory_bytes" Gauge All [] "The virtual memory of the node's process."
+    PROCESS_OPEN_FDS "process_open_fds" Gauge All [] "Open file descriptors."
+    PROCESS_MAX_FDS "process_max_fds" Gauge All [] "The limit on open file descriptors."
+    PROCESS_THREADS "process_threads" Gauge All [] "Threads in the node's process."
+    PROCESS_START_TIME "process_start_time_seconds" Gauge All [] "The start time of the node's process, in seconds since the Unix epoch."
+
     // Requests and tasks.
     HANDLERS "phalanx_handler_duration_seconds" Histogram All ["class"] "The duration of request handlers."
     TASKS "phalanx_tasks" Gauge All ["state"] "Tasks on this node that have not ended."
@@ -96,4 +105,6 @@ crate::metric_definitions! {
     // Operators.
     OPERATORS "phalanx_operators" Gauge All [] "Connected operators."
     OPERATOR_ACTIONS "phalanx_operator_actions_total" Counter All ["action" "result"] "Changes requested by operators, by action and result."
+    AUDIT_WRITE_ERRORS "phalanx_audit_write_errors_total" Counter All [] "Entries that could not be written to the audit log."
+    AUDIT_LOG_FAILING "phalanx_audit_log_failing" Gauge All [] "1 if the latest write to the audit log has failed."
 }

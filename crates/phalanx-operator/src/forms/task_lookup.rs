@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 use phalanx::{CallOptions, NodeId, OperationError, TaskId, TaskNote, WorkerHandle};
@@ -46,7 +46,11 @@ pub fn query_workers(
 
 async fn rows_of(worker: &WorkerHandle, all: bool) -> Result<Vec<Row>, OperationError> {
     let mut rows: Vec<Row> = worker.tasks().await?.into_iter().map(Row::from).collect();
-    let mut notes = worker.task_notes(false).await?;
+    let running: Vec<TaskId> = rows.iter().map(|row| row.task.clone()).collect();
+    let (notes, usage) = join(worker.task_notes(false), worker.task_usage(&running)).await;
+    // The list is useful without usage, which a gateway older than 0.1.13 reveals only to administrators.
+    let (mut notes, mut usage) = (notes?, usage.unwrap_or_default());
+    rows.iter_mut().for_each(|row| row.usage = usage.remove(&row.task));
     if all {
         let ended = worker.ended_tasks().await?.into_iter().map(Row::from);
         // A task that ended between the two requests is in both replies.

@@ -1,6 +1,7 @@
 //! The rows of a task list, for running tasks and for finished ones that are still on record.
 
 use phalanx::{ClassId, EndSummary, EndedTask, ProgramExit, TaskEnding, TaskId, TaskInfo, TaskNote};
+use phalanx_jobs::internal::TaskUsage;
 
 use super::exit_status::{Ending, UNJUDGED};
 
@@ -19,6 +20,8 @@ pub struct Row {
     pub program: Vec<String>,
     /// The task's exit status and the milliseconds since it ended, or `None` while it runs.
     pub ended: Option<(Ending, u64)>,
+    /// The CPU and memory usage of a running task, if known.
+    pub usage: Option<TaskUsage>,
 }
 
 impl Row {
@@ -54,7 +57,7 @@ impl From<TaskInfo> for Row {
     fn from(info: TaskInfo) -> Self {
         let instance = info.instance.map(|instance| instance.to_string());
         let (state, program) = (info.state.as_str(), Vec::new());
-        Self { task: info.task, class: info.class, state, instance, program, ended: None }
+        Self { task: info.task, class: info.class, state, instance, program, ended: None, usage: None }
     }
 }
 
@@ -68,6 +71,7 @@ impl From<EndedTask> for Row {
             instance: task.instance.map(|instance| instance.to_string()),
             program: Vec::new(),
             ended: Some((status, task.ended_ms_ago)),
+            usage: None,
         }
     }
 }

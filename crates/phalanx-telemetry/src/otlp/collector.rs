@@ -8,12 +8,14 @@ use opentelemetry_sdk::trace::{SpanData, SpanExporter as _};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
+use super::client::{LastReply, Reply};
 use super::queue::Dropped;
 
 pub(super) struct Collector {
     pub(super) exporter: SpanExporter,
     /// The collector's URL, for log messages.
     pub(super) endpoint: String,
+    pub(super) last_reply: LastReply,
     pub(super) batch_max: usize,
     /// How long a span waits for its batch to fill.
     pub(super) delay: Duration,
@@ -29,6 +31,8 @@ struct LogState {
     dropped: u64,
     /// Whether an outage was logged and has not ended yet.
     is_outage: bool,
+    /// Whether a partial rejection was logged.
+    has_rejected: bool,
 }
 
 impl Collector {
@@ -76,19 +80,26 @@ impl Collector {
         }
         let spans = batch.len();
         let result = self.exporter.export(batch).await;
-        if result.is_err() {
-            self.dropped.add(spans);
-        }
+        let Reply { rejected, message } = self.last_reply.replace(Reply::default());
+        self.dropped.add(if result.is_err() { spans } else { rejected.min(spans) });
         let (collector, dropped) = (&self.endpoint, self.dropped.count());
         match result {
             Err(error) if !logged.is_outage => {
-                tracing::warn!(collector, %error, dropped, "cannot export spans to the collector; dropping them until it recovers");
+                let error = if message.is_empty() { error.to_string() } else { message };
+                tracing::warn!(collector, error, dropped, "cannot export spans to the collector; dropping them until it recovers");
                 logged.is_outage = true;
             }
             Err(_) => {}
             Ok(()) if logged.is_outage => {
                 tracing::info!(collector, dropped, "the collector accepts spans again");
-                *logged = LogState { dropped, is_outage: false };
+                (logged.dropped, logged.is_outage) = (dropped, false);
+            }
+            Ok(()) if rejected > 0 || !message.is_empty() => {
+                if !logged.has_rejected {
+                    let reason = message;
+                    tracing::warn!(collector, rejected, reason, "the collector rejected spans, or warned about them");
+                }
+                (logged.dropped, logged.has_rejected) = (dropped, true);
             }
             Ok(()) if dropped > 0 && logged.dropped == 0 => {
                 tracing::warn!(

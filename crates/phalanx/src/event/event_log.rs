@@ -4,14 +4,14 @@
 //! All subscribers share one ring buffer instead of having a queue each. This bounds memory however slow they
 //! are, and lets a subscriber that reconnects catch up.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use phalanx_base::Generation;
 use phalanx_membership::MemberEvent;
 use phalanx_node::WallClock;
 use phalanx_node::internal::EventSink;
-use phalanx_supervision::{InstanceState, JobEvent};
+use phalanx_supervision::{InstanceState, JobEvent, JobName};
 use tokio::sync::watch;
 
 use super::events::{ClusterEvent, ClusterEvents, NumberedEvent};
@@ -28,6 +28,9 @@ const PAYLOAD_BYTES_MAX: usize = 8 << 20;
 /// after a restart only if the node averaged more than this many events per millisecond. Until the year 2255,
 /// the numbers stay below 2^53, up to which JSON numbers are exact.
 const NUMBERS_PER_MS: u64 = 1_000;
+
+/// The maximum number of jobs with a failure count. Then all counts restart, which forgets removed jobs.
+const FAILED_JOBS_MAX: usize = 10_000;
 
 /// The log of a node's latest events. Cheap to clone.
 #[derive(Clone)]
@@ -51,7 +54,7 @@ struct Ring {
 }
 
 /// Counters of selected events since the node started, for metrics.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct EventCounts {
     /// How often a control node was suspected of failure.
     pub(crate) suspicions: u64,
@@ -59,6 +62,8 @@ pub(crate) struct EventCounts {
     pub(crate) redelivered: u64,
     /// The number of attempts of job instances that were started.
     pub(crate) attempts: u64,
+    /// The number of failed attempts of each job.
+    pub(crate) failures: BTreeMap<JobName, u64>,
 }
 
 impl EventCounts {
@@ -68,6 +73,12 @@ impl EventCounts {
             ClusterEvent::Redelivered { count } => self.redelivered += count,
             ClusterEvent::Job(JobEvent::InstanceChanged { to: InstanceState::Starting, .. }) => {
                 self.attempts += 1;
+            }
+            ClusterEvent::Job(JobEvent::InstanceChanged { tag, to: InstanceState::Failed, .. }) => {
+                if self.failures.len() >= FAILED_JOBS_MAX {
+                    self.failures.clear();
+                }
+                *self.failures.entry(tag.job.clone()).or_default() += 1;
             }
             _ => {}
         }
@@ -123,7 +134,7 @@ impl EventLog {
 
     /// Returns the event counters.
     pub(crate) fn counts(&self) -> EventCounts {
-        self.ring().counts
+        self.ring().counts.clone()
     }
 
     /// Marks the log as closed, so that subscribers end after the last event.

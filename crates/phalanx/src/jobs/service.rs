@@ -38,6 +38,8 @@ metric_definitions! {
         "The desired number of instances of each supervised job. For a per-node job, this is the number \
          of matching nodes."
     JOB_ATTEMPTS "phalanx_job_attempts_total" Counter Control [] "Attempts started for job instances."
+    JOB_FAILURES "phalanx_job_failures_total" Counter Control ["name"]
+        "Attempts of each job that failed while this control node supervised it."
 }
 
 #[doc(hidden)]
@@ -49,7 +51,8 @@ impl Service for Jobs {
     /// Reports only the jobs that this node supervises, so that each job is counted once in the cluster.
     fn collect<'a>(&'a self, families: &'a mut Families) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            families.count(JOB_ATTEMPTS, &[], self.0.log.counts().attempts);
+            let counts = self.0.log.counts();
+            families.count(JOB_ATTEMPTS, &[], counts.attempts);
             let mut jobs = self.list().await;
             jobs.retain(|job| self.0.owned.is_assigned(&job.spec.name));
             let mut states = Vec::new();
@@ -63,7 +66,8 @@ impl Service for Jobs {
                     states.iter().filter(|own| **own == state).count() as u64,
                 );
             }
-            for (name, sums) in summed(&jobs) {
+            for (name, sums) in summed(&jobs, &counts.failures) {
+                families.count(JOB_FAILURES, &[name], sums.failures);
                 families.count(JOB_TASKS_WANTED, &[name], sums.wanted);
                 for (state, count) in sums.states {
                     families.count(JOB_TASKS, &[name, &state.to_string()], count);
@@ -91,6 +95,7 @@ const JOB_STATES: [JobState; 11] = [
 /// the name `other`.
 struct Instances {
     wanted: u64,
+    failures: u64,
     states: Vec<(InstanceState, u64)>,
 }
 
@@ -107,14 +112,15 @@ const STATES: [InstanceState; 9] = [
     InstanceState::Unknown,
 ];
 
-fn summed(jobs: &[Job]) -> BTreeMap<&str, Instances> {
+fn summed<'a>(jobs: &'a [Job], failures: &BTreeMap<JobName, u64>) -> BTreeMap<&'a str, Instances> {
     let mut sums: BTreeMap<&str, Instances> = BTreeMap::new();
     for (number, job) in jobs.iter().enumerate() {
         let name = if number < JOBS_MAX { job.spec.name.as_str() } else { "other" };
-        let none = || Instances { wanted: 0, states: STATES.map(|state| (state, 0)).to_vec() };
+        let none = || Instances { wanted: 0, failures: 0, states: STATES.map(|state| (state, 0)).to_vec() };
         let sum = sums.entry(name).or_insert_with(none);
         let per_node = || job.instances.iter().filter(|record| record.is_wanted(&job.spec)).count() as u64;
         sum.wanted += job.desired().map_or_else(per_node, u64::from);
+        sum.failures += failures.get(&job.spec.name).unwrap_or(&0);
         for (state, count) in &mut sum.states {
             *count += job.instances.iter().filter(|instance| instance.state == *state).count() as u64;
         }

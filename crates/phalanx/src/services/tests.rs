@@ -30,7 +30,7 @@ async fn definitions_follow_prometheus_conventions() {
     assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "metric names must be unique");
     for family in definitions {
         let name = family.name;
-        assert!(name.starts_with("phalanx_") && !name.contains("__"), "{name}");
+        assert!((name.starts_with("phalanx_") || name.starts_with("process_")) && !name.contains("__"), "{name}");
         assert_eq!(name.ends_with("_total"), family.kind == MetricKind::Counter, "{name}");
         assert!(family.kind != MetricKind::Histogram || name.ends_with("_seconds"), "{name}");
         // A quote would need different escaping in the Prometheus and OpenMetrics formats.
@@ -118,6 +118,8 @@ async fn nodes_export_all_families_from_the_start_and_count_each_call_once() {
     assert_eq!(sum(&of_control, "phalanx_workers", &["ready"]), 2.0);
     assert_eq!(sum(&of_control, "phalanx_links", &["quic", "worker"]), 1.0);
     assert_eq!(sum(&of_control, "phalanx_ready", &[]), 1.0);
+    assert!(sum(&of_control, "process_open_fds", &[]) < sum(&of_control, "process_max_fds", &[]));
+    assert!(sum(&of_control, "process_resident_memory_bytes", &[]) > 1e6);
     // Fetch over the link, as for a scraper that cannot reach the worker.
     let of_worker = timeout(TIMEOUT, control.metrics_of(worker.id())).await.unwrap().unwrap();
     assert_eq!(sum(&of_worker, "phalanx_handler_duration_seconds", &["double"]), 1.0);

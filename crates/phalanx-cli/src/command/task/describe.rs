@@ -10,6 +10,7 @@ use phalanx_operator::forms::TaskName;
 use crate::exit::Failure;
 use crate::output::task::command_line;
 use crate::output::{FormatArguments, attempt_name, escape, print};
+use crate::size::Size;
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -40,6 +41,11 @@ fn text(TaskDescription { task, running_ms, log }: &TaskDescription) -> String {
     ];
     if !task.program.is_empty() {
         lines.insert(2, format!("program   {}", command_line(&task.program)));
+    }
+    if let Some(usage) = task.usage {
+        let rate = usage.cpu_percent.map(|cpu| format!("{cpu:.1}% of one core, ")).unwrap_or_default();
+        lines.push(format!("cpu       {rate}{} in total", seconds(usage.cpu_ms)));
+        lines.push(format!("memory    {}", Size(usage.memory_bytes)));
     }
     lines.extend(task.instance.as_ref().map(|instance| format!("instance  {}", attempt_name(instance))));
     lines.extend(task.end.as_ref().map(|end| format!("result    {end}")));

@@ -225,6 +225,7 @@ impl Driver {
             FromUser::Program(task, program) => self.core.handle_program(&task, program),
             FromUser::ExitReason(task, why) => self.core.handle_why(&task, why),
             FromUser::EndExtensions(task, extensions) => self.core.handle_end_extensions(&task, extensions),
+            FromUser::Usage(task, usage) => self.core.handle_task_usage(&task, usage),
             FromUser::Health(task, is_healthy) => self.core.handle_health(&task, is_healthy),
             FromUser::Stopping(task) => self.core.handle_stopping(&task),
             FromUser::TransferEnd { link, is_incoming, bytes } => {

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 pub use self::list::{ListTasks, TaskList};
 pub use self::placement::{ExplainPlacement, PlacementExplanation, WaitingJob, WorkerVerdict};
-pub use self::views::{ProgramExitView, TaskDescription, TaskView};
+pub use self::views::{ProgramExitView, TaskDescription, TaskUsageView, TaskView};
 use super::{ApiOperation, Context, Entry, Spec, Text};
 use crate::forms::{ApiError, Code, Ending, TaskName, TimeSpan, find, shown};
 
@@ -71,8 +71,12 @@ impl ApiOperation for DescribeTask {
                 format!("{} has no task {}, or no longer has a record of it", worker.id(), self.task);
             return Err(ApiError::new(Code::NotFound, message));
         };
+        cx.warn_if_output_hidden(&details.class.name);
         let (program, status) = program_and_status(&worker, &details).await;
-        Ok(TaskDescription::new(worker.id(), details, program, status))
+        let usage = worker.task_usage(std::slice::from_ref(&task)).await.unwrap_or_default().remove(&task);
+        let mut description = TaskDescription::new(worker.id(), details, program, status);
+        description.task.usage = usage.map(Into::into);
+        Ok(description)
     }
 }
 

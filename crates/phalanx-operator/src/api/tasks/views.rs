@@ -1,6 +1,7 @@
 //! The JSON views of tasks.
 
 use phalanx::{NodeId, ProgramExit, TaskDetails};
+use phalanx_jobs::internal::TaskUsage;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,25 @@ pub struct TaskView {
     pub ended_ms_ago: Option<u64>,
     #[serde(flatten)]
     pub exit: ProgramExitView,
+    /// The task's CPU and memory usage. Null if unknown, such as for a task that has just started or has ended.
+    pub usage: Option<TaskUsageView>,
+}
+
+/// The latest measurement of a program and its descendants, or of a container. Updated every five seconds.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, JsonSchema)]
+pub struct TaskUsageView {
+    /// The CPU usage since the previous measurement, where 100 is one core. Null if unknown.
+    pub cpu_percent: Option<f64>,
+    /// The total user and system CPU time.
+    pub cpu_ms: u64,
+    /// The resident memory.
+    pub memory_bytes: u64,
+}
+
+impl From<TaskUsage> for TaskUsageView {
+    fn from(TaskUsage { cpu_ms, millicores, memory_bytes }: TaskUsage) -> Self {
+        Self { cpu_percent: millicores.map(|millicores| f64::from(millicores) / 10.0), cpu_ms, memory_bytes }
+    }
 }
 
 /// A program's exit code or signal. All are null if none was reported.
@@ -37,7 +57,7 @@ pub struct TaskDescription {
     #[serde(flatten)]
     pub task: TaskView,
     pub running_ms: u64,
-    /// The last lines of the task's log.
+    /// The last lines of the task's log. Empty without permission to read it.
     pub log: Vec<String>,
 }
 
@@ -55,6 +75,7 @@ impl TaskView {
             exit: Ending::exit_form(status.as_ref()),
             end: status.map(|status| status.words),
             ended_ms_ago,
+            usage: row.usage.map(Into::into),
         }
     }
 }
@@ -85,6 +106,7 @@ impl TaskDescription {
             instance: instance.map(|instance| instance.to_string()),
             program,
             ended: status.map(|status| (status, 0)),
+            usage: None,
         };
         Self { task: TaskView { ended_ms_ago, ..TaskView::new(worker, row) }, running_ms, log }
     }

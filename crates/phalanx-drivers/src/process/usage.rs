@@ -1,0 +1,88 @@
+//! Reads the CPU time and memory of a program and its descendants from `/proc`.
+//!
+//! The supervisor is a subreaper, so its descendants are exactly the program's processes, including daemons.
+//! A cgroup would be cheaper to read, but only a program with limits has one.
+
+use std::fs;
+use std::time::Duration;
+
+use rustix::param::{clock_ticks_per_second, page_size};
+
+use crate::usage::Sample;
+
+/// The maximum number of processes that are read for one sample. The usage of a larger tree is unknown.
+const PROCESSES_MAX: usize = 4_096;
+
+/// The fields of `/proc/PID/stat` that a sample needs. See proc_pid_stat(5).
+#[derive(Debug, PartialEq, Eq)]
+struct Stat {
+    parent: u64,
+    own_ticks: u64,
+    /// The CPU time of the children that the process has waited for.
+    reaped_ticks: u64,
+    resident_pages: u64,
+}
+
+impl Stat {
+    fn read(pid: u64) -> Option<Self> {
+        Self::parse(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/stat")).ok()?))
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        // Field 2 is the process name in parentheses, which may contain any character.
+        let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
+        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+        Some(Self {
+            parent: field(4)?,
+            own_ticks: field(14)? + field(15)?,
+            reaped_ticks: field(16)? + field(17)?,
+            resident_pages: field(24)?,
+        })
+    }
+}
+
+/// Measures the program whose main process is `leader`. Returns `None` if `/proc` does not show it. Blocks.
+pub(super) fn sample(leader: u64) -> Option<Sample> {
+    let supervisor = Stat::read(leader)?.parent;
+    let (mut ticks, mut pages) = (Stat::read(supervisor)?.reaped_ticks, 0);
+    let mut waiting = children(supervisor);
+    if !waiting.contains(&leader) {
+        return None;
+    }
+    for _ in 0..=PROCESSES_MAX {
+        let Some(pid) = waiting.pop() else {
+            let cpu = Duration::from_millis((ticks * 1_000).checked_div(clock_ticks_per_second())?);
+            return Some(Sample { cpu, memory_bytes: pages * page_size() as u64 });
+        };
+        // A parent is read before its children, so a process that is reaped meanwhile never counts twice.
+        if let Some(stat) = Stat::read(pid) {
+            ticks += stat.own_ticks + stat.reaped_ticks;
+            pages += stat.resident_pages;
+            waiting.extend(children(pid));
+        }
+    }
+    None
+}
+
+/// Returns the children of all threads of a process.
+pub(super) fn children(pid: impl std::fmt::Display) -> Vec<u64> {
+    let mut children = Vec::new();
+    for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+        let text = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        children.extend(text.split_whitespace().filter_map(|pid| pid.parse::<u64>().ok()));
+    }
+    children
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn process_name_does_not_shift_the_fields() {
+        let text = "9 (a) R 1 (b) S 7 9 9 0 -1 4194304 90 0 0 0 11 12 13 14 20 0 1 0 555 8192 33 1844";
+        let stat = Stat { parent: 7, own_ticks: 23, reaped_ticks: 27, resident_pages: 33 };
+        assert_eq!(Stat::parse(text), Some(stat));
+        assert_eq!(Stat::parse("9 (a) S 7"), None);
+    }
+}
