@@ -192,10 +192,11 @@ impl fmt::Display for WireRule {
 }
 
 impl WireRule {
-    /// Converts an access rule to its wire format. Returns `None` if the format cannot express which clients
-    /// or workers the rule applies to.
+    /// Converts an access rule to its wire format. Returns `None` if it is a denial, or if the format cannot
+    /// express which clients or workers it applies to.
     pub(crate) fn from_rule(rule: &Rule) -> Option<Self> {
         let who = match rule.who() {
+            _ if rule.is_denial() => return None,
             Who::Anyone => WireSubject::Anyone,
             Who::Client(id) => WireSubject::Client(id.clone()),
             Who::User(name) => WireSubject::User(name.clone()),

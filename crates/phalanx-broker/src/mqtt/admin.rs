@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use phalanx_mqtt::{ClientInfo, Rule};
+use phalanx_mqtt::{ClientInfo, Rule, Who};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::rules::{RuleChangeError, RuleTable};
-use super::{Holder, Input, Mqtt, MqttError, Passwords, listen};
+use super::{Holder, Input, Mqtt, MqttAccount, MqttError, Passwords, listen};
 use crate::Topics;
 
 /// The maximum number of clients per page.
@@ -19,8 +19,8 @@ const PAGE_MAX: usize = 1_000;
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl Topics {
-    /// Starts a listener for MQTT 3.1.1 and 5 clients that runs until this control node stops. Returns its
-    /// local address. A node can have several listeners.
+    /// Starts a listener for MQTT 3.1, 3.1.1 and 5 clients that runs until this control node stops. Returns
+    /// its local address. A node can have several listeners.
     ///
     /// If [access rules](Self::rules) apply, the listener first fetches them from the other control nodes,
     /// which takes at most five seconds.
@@ -40,6 +40,19 @@ impl Topics {
         listen(self.0.context(), self.0.clone(), &mqtt).await
     }
 
+    /// Like [`listen_mqtt`](Self::listen_mqtt), but accepts clients from `network`. For the simulator, whose
+    /// nodes have no TCP. It is unsupported, and may change in any release.
+    #[doc(hidden)]
+    pub async fn listen_mqtt_on(
+        &self,
+        network: std::sync::Arc<dyn phalanx_transport::Network>,
+        mqtt: Mqtt,
+    ) -> Result<SocketAddr, MqttError> {
+        let mut context = self.0.context().clone();
+        context.environment.network = network;
+        listen(&context, self.0.clone(), &mqtt).await
+    }
+
     /// Returns one page of this node's MQTT clients, sorted by ID and starting after `after`. An empty page
     /// marks the end.
     pub async fn mqtt_clients(&self, after: Option<&str>) -> Vec<ClientInfo> {
@@ -53,7 +66,7 @@ impl Topics {
     }
 
     /// Disconnects an MQTT client of this node and discards its queued messages. Returns whether the client
-    /// existed. The client can reconnect; [revoke](Self::revoke) a rule to keep it from its topics.
+    /// existed. The client can reconnect; [revoke](Self::revoke_mqtt) it to keep it out.
     pub async fn kick_mqtt_client(&self, id: &str) -> bool {
         self.query(|reply| Input::Kick(id.to_owned(), reply)).await
     }
@@ -67,8 +80,9 @@ impl Topics {
     }
 
     /// Returns the password for an MQTT user. It admits all of the user's clients, with the access that the
-    /// rules for this [user](phalanx_mqtt::Who::User) allow. Their IDs must start with the user name and a
-    /// colon, as in `anna:phone`, or be assigned by the server. User names cannot contain a colon.
+    /// rules for this [user](phalanx_mqtt::Who::User) allow. The cluster knows each under an ID that starts
+    /// with the user name and a colon, as in `anna:phone`, and adds that prefix if it is missing. User names
+    /// cannot contain a colon.
     #[must_use]
     pub fn mqtt_user_password(&self, user: &str) -> String {
         Passwords::new(&*self.0.context().seal).derive(Holder::User(user))
@@ -91,7 +105,16 @@ impl Topics {
     /// # Errors
     /// Returns [`RuleChangeError`] if the rule cannot be committed, for example without a quorum.
     pub async fn allow(&self, rule: &Rule) -> Result<(), RuleChangeError> {
-        self.rule_table().allow(rule).await
+        self.add_rules(std::slice::from_ref(rule)).await
+    }
+
+    /// Adds several access rules, the [denials](Rule::deny) first.
+    ///
+    /// # Errors
+    /// Returns [`RuleChangeError`] without a quorum, or for a denial while a control node runs 0.1.12 or
+    /// earlier. Some rules may have been added, and the call can be repeated.
+    pub async fn add_rules(&self, rules: &[Rule]) -> Result<(), RuleChangeError> {
+        self.rule_table().add(rules).await
     }
 
     /// Removes a rule identical to one added with [`allow`](Self::allow), and returns whether it existed.
@@ -101,6 +124,54 @@ impl Topics {
     /// Returns [`RuleChangeError`] if the removal cannot be committed, for example without a quorum.
     pub async fn revoke(&self, rule: &Rule) -> Result<bool, RuleChangeError> {
         self.rule_table().revoke(rule).await
+    }
+
+    /// Stores accounts, with which MQTT clients authenticate as users. An account replaces that of the same
+    /// user. If its hash differs, the clients that used the old one are disconnected.
+    ///
+    /// # Errors
+    /// Returns [`RuleChangeError`] without a quorum, or while a control node runs 0.1.12 or earlier. Some
+    /// accounts may have been stored, and the call can be repeated.
+    pub async fn put_mqtt_accounts(&self, accounts: &[MqttAccount]) -> Result<(), RuleChangeError> {
+        self.rule_table().put_accounts(accounts).await
+    }
+
+    /// Returns this node's copy of the stored accounts, sorted by user name.
+    #[must_use]
+    pub fn mqtt_accounts(&self) -> Vec<MqttAccount> {
+        self.rule_table().accounts()
+    }
+
+    /// Removes a stored account, and disconnects the clients that used it. Returns whether it existed.
+    ///
+    /// # Errors
+    /// Returns [`RuleChangeError`] if the removal cannot be committed, for example without a quorum.
+    pub async fn remove_mqtt_account(&self, user: &str) -> Result<bool, RuleChangeError> {
+        self.rule_table().remove_account(user).await
+    }
+
+    /// Revokes a [client](Who::Client) or a [user](Who::User), whatever credential it has. All control nodes
+    /// disconnect it, discard its sessions and wills, and refuse it from now on.
+    ///
+    /// # Errors
+    /// Returns [`RuleChangeError`] for another [`Who`], without a quorum, or while a control node runs 0.1.12
+    /// or earlier.
+    pub async fn revoke_mqtt(&self, who: &Who) -> Result<(), RuleChangeError> {
+        self.rule_table().set_revoked(who, true).await.map(drop)
+    }
+
+    /// Lifts a [revocation](Self::revoke_mqtt). Returns whether it existed.
+    ///
+    /// # Errors
+    /// Returns [`RuleChangeError`] if the change cannot be committed, for example without a quorum.
+    pub async fn reinstate_mqtt(&self, who: &Who) -> Result<bool, RuleChangeError> {
+        self.rule_table().set_revoked(who, false).await
+    }
+
+    /// Returns this node's copy of the revoked clients and users, sorted.
+    #[must_use]
+    pub fn mqtt_revocations(&self) -> Vec<Who> {
+        self.rule_table().revoked()
     }
 
     fn rule_table(&self) -> RuleTable {

@@ -71,7 +71,14 @@ fn certified(provider: &TlsProvider, certificate: &[u8], key: &[u8]) -> Result<A
     let chain = certificates(certificate).map_err(invalid(CERTIFICATE))?;
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| invalid(KEY)(error.to_string()))?;
     let certified = CertifiedKey::from_der(chain, key, &provider.provider());
-    certified.map(Arc::new).map_err(|error| invalid(KEY)(error.to_string()))
+    certified.map(Arc::new).map_err(|error| {
+        invalid(KEY)(match error {
+            rustls::Error::InconsistentKeys(_) => {
+                "it does not belong to the certificate; replace the certificate and the key together".to_owned()
+            }
+            other => other.to_string(),
+        })
+    })
 }
 
 /// Builds the TLS server configuration.
@@ -123,8 +130,53 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     }
 }
 
-/// Returns the DNS names in a client's certificate, excluding wildcard names.
-pub(super) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
-    let Ok(parsed) = webpki::EndEntityCert::try_from(certificate) else { return Vec::new() };
-    parsed.valid_dns_names().filter(|name| !name.contains('*')).map(str::to_owned).collect()
+/// The names in a client's certificate.
+#[derive(Debug, Default)]
+pub(super) struct Names {
+    /// The DNS names, including wildcard names.
+    pub(super) dns: Vec<String>,
+    /// The common name of the subject, if it has exactly one.
+    pub(super) common: Option<String>,
+}
+
+impl Names {
+    pub(super) fn of(certificate: &CertificateDer<'_>) -> Self {
+        let Ok(parsed) = webpki::EndEntityCert::try_from(certificate) else { return Self::default() };
+        let dns = parsed.valid_dns_names().map(str::to_owned).collect();
+        Self { dns, common: common_name(parsed.subject()) }
+    }
+
+    /// Returns whether the certificate authenticates this client ID. As with a server's certificate, the
+    /// common name counts only if there is no DNS name.
+    pub(super) fn has_client(&self, id: &str) -> bool {
+        match self.dns[..] {
+            [] => self.common.as_deref() == Some(id),
+            _ => !id.contains('*') && self.dns.iter().any(|name| name == id),
+        }
+    }
+}
+
+/// Returns the only common name in a DER subject, which is a list of sets of pairs of a type and a value.
+fn common_name(subject: &[u8]) -> Option<String> {
+    const COMMON_NAME: (u8, &[u8]) = (0x06, &[0x55, 0x04, 0x03]);
+    let pairs = der_items(subject).flat_map(|(_, set)| der_items(set)).map(|(_, pair)| der_items(pair));
+    let mut names = pairs.filter_map(|mut pair| (pair.next()? == COMMON_NAME).then(|| pair.next())?);
+    // The tags of UTF8String, PrintableString, TeletexString and IA5String.
+    let (Some((0x0C | 0x13 | 0x14 | 0x16, name)), None) = (names.next(), names.next()) else { return None };
+    let name = str::from_utf8(name).ok()?;
+    (!name.is_empty() && !name.contains(char::is_control)).then(|| name.to_owned())
+}
+
+/// Iterates over the tags and contents of consecutive DER items.
+fn der_items(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    std::iter::from_fn(move || {
+        let (tag, length, rest) = match bytes {
+            [tag, length @ 0..=0x7F, rest @ ..] | [tag, 0x81, length, rest @ ..] => (*tag, u16::from(*length), rest),
+            [tag, 0x82, high, low, rest @ ..] => (*tag, u16::from_be_bytes([*high, *low]), rest),
+            _ => return None,
+        };
+        let (contents, rest) = rest.split_at_checked(length.into())?;
+        bytes = rest;
+        Some((tag, contents))
+    })
 }

@@ -1,5 +1,7 @@
 //! One MQTT client's connection: authenticates the client, then forwards its packets to the service.
 
+use std::fmt::Display;
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,16 +9,17 @@ use std::time::Duration;
 
 use phalanx_mqtt::{Clients, Connect, ConnectionId, Packet, Peer, Refused};
 use phalanx_transport::ByteStream;
-use rustls::pki_types::CertificateDer;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use super::auth::AuthMethod;
+use super::accounts::Login;
+use super::auth::{AuthMethod, Denial};
 use super::broker::Input;
-use super::certificate;
+use super::certificate::Names;
 use super::incoming::{Incoming, ReadError};
+use super::proxy::{self, TrustedProxy};
 use super::slots::{ConnectionSlots, HandshakeSlot};
 use super::web::Web;
 use super::writers::Writer;
@@ -28,8 +31,20 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a refused client may take to read the refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
+const HASHERS_BUSY: Denial = (Refused::Busy, "refused a client because too many passwords wait to be verified");
+const NO_SLOT: Denial = (Refused::Busy, "refused a client because the open-file limit is reached");
+const NOT_LOCAL: Denial =
+    (Refused::NotAuthorized, "refused a client from another machine on a listener without authentication");
+const NO_HEADER: &str = "refused a connection from a trusted proxy that sent no valid PROXY header";
+const NO_TLS: &str = "refused a client whose TLS handshake failed";
+const NO_WEBSOCKET: &str = "refused a client on the WebSocket port";
+const NO_CONNECT: &str = "refused a client that did not start with a valid CONNECT packet";
+const TIMED_OUT: &str = "refused a client that sent no CONNECT packet within 10 seconds";
+
 /// The settings and state that all connections of a listener share.
 pub(super) struct Acceptor {
+    /// The addresses whose connections start with a PROXY header.
+    pub(super) proxies: Vec<TrustedProxy>,
     pub(super) tls: Option<TlsAcceptor>,
     pub(super) web: Option<Web>,
     pub(super) auth: AuthMethod,
@@ -53,27 +68,31 @@ impl Acceptor {
             // A newer client has taken the handshake slot.
             _ = &mut handshake_slot => return,
         };
-        drop(handshake_slot);
-        let Ok(Ok(Handshake { mut incoming, mut writer, connect, names })) = handshake else { return };
-        let identity = self.auth.identity(&connect, &names).inspect_err(|_| {
-            tracing::info!(%address, client = %connect.client_id.escape_debug(), "refused an MQTT client that failed authentication");
-        });
-        let admission =
-            identity.and_then(|identity| Ok((identity, self.slots.try_admit().ok_or(Refused::Busy)?)));
+        let Handshake { mut incoming, mut writer, mut connect, names, address, is_proxied } = match handshake {
+            Ok(Ok(handshake)) => handshake,
+            Ok(Err(_)) => return,
+            Err(_) => return self.report(TIMED_OUT, address, &"").await,
+        };
+        let context = self.inbox.context();
+        let is_foreign = is_proxied && !address.ip().to_canonical().is_loopback();
+        // The handshake slot also bounds the clients that wait for a password hash.
+        let identity = tokio::select! {
+            biased;
+            () = async {}, if is_foreign && matches!(self.auth, AuthMethod::None) => Err(NOT_LOCAL),
+            identity = Box::pin(self.auth.authenticate(context, &mut connect, &names)) => identity,
+            _ = &mut handshake_slot => Err(HASHERS_BUSY),
+        };
+        drop((handshake_slot, names));
+        let admission = identity.and_then(|identity| Ok((identity, self.slots.try_admit().ok_or(NO_SLOT)?)));
         // The slot is held until the connection closes.
-        let (identity, _slot) = match admission {
+        let ((identity, login), _slot) = match admission {
             Ok(admission) => admission,
-            Err(refused) => {
-                let refusal = Clients::refusal(&connect, refused);
-                let _ = timeout(REFUSAL_TIMEOUT, async {
-                    writer.write_all(&refusal).await?;
-                    writer.shutdown().await
-                })
-                .await;
-                return;
-            }
+            Err(denial) => return Box::pin(self.refuse(&mut writer, &connect, address, denial)).await,
         };
         incoming.accepted();
+        if !matches!(self.auth, AuthMethod::Worker(_)) {
+            incoming.restrict(&context.mqtt_limits);
+        }
         let ((alive, mut closed), (admitted, is_admitted)) = (oneshot::channel(), oneshot::channel());
         let from = Peer { address, identity };
         let opened = Input::Opened { connection, from, connect, writer, admitted, alive };
@@ -85,7 +104,40 @@ impl Acceptor {
             _ = &mut closed => return incoming.drain().await,
             _ = is_admitted => {}
         }
-        self.forward(connection, incoming, closed).await;
+        tokio::select! {
+            biased;
+            () = logged_out(login) => drop(self.inbox.send(Input::Lost(connection).into()).await),
+            () = self.forward(connection, incoming, closed) => {}
+        }
+    }
+
+    /// Logs the refusal of a client that has sent CONNECT, and sends it a CONNACK.
+    async fn refuse(&self, writer: &mut Writer, connect: &Connect, address: SocketAddr, denial: Denial) {
+        let ((refused, reason), client) = (denial, connect.client_id.clone());
+        let user: String = connect.user.as_deref().unwrap_or("-").chars().take(64).collect();
+        let detail = format!("{address}, user {user}");
+        let _ = self.inbox.send(Input::Refused { reason, client, detail }.into()).await;
+        let refusal = Clients::refusal(connect, refused);
+        let _ = timeout(REFUSAL_TIMEOUT, async {
+            writer.write_all(&refusal).await?;
+            writer.shutdown().await
+        })
+        .await;
+    }
+
+    /// Logs the refusal of a client whose ID is not known.
+    async fn report(&self, reason: &'static str, address: SocketAddr, detail: &(dyn Display + Sync)) {
+        let (client, detail) = (address.ip().to_string(), detail.to_string());
+        let _ = self.inbox.send(Input::Refused { reason, client, detail }.into()).await;
+    }
+
+    /// Logs a failed step of the handshake, unless the client merely closed the connection, as a health check
+    /// does.
+    async fn check<T>(&self, step: io::Result<T>, reason: &'static str, address: SocketAddr) -> io::Result<T> {
+        if let Some(error) = step.as_ref().err().filter(|error| error.kind() == io::ErrorKind::InvalidData) {
+            self.report(reason, address, error).await;
+        }
+        step
     }
 
     /// Forwards a client's packets to the service until the connection closes.
@@ -117,29 +169,31 @@ impl Acceptor {
         }
     }
 
-    /// Performs the TLS and WebSocket handshakes if configured, and reads the CONNECT packet.
-    async fn handshake(&self, stream: Box<dyn ByteStream>, address: SocketAddr) -> io::Result<Handshake> {
-        let mut names = Vec::new();
+    /// Reads the PROXY header and performs the TLS and WebSocket handshakes if configured, and reads the
+    /// CONNECT packet.
+    async fn handshake(&self, mut stream: Box<dyn ByteStream>, mut address: SocketAddr) -> io::Result<Handshake> {
+        let is_proxied = self.proxies.iter().any(|proxy| proxy.contains(address.ip()));
+        if is_proxied {
+            address = self.check(proxy::read_header(&mut stream).await, NO_HEADER, address).await?.unwrap_or(address);
+        }
+        let mut names = Names::default();
         let stream: Box<dyn ByteStream> = match &self.tls {
             None => stream,
             Some(acceptor) => {
-                let stream = acceptor.accept(stream).await?;
+                let stream = self.check(acceptor.accept(stream).await, NO_TLS, address).await?;
                 let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-                names = certificates
-                    .first()
-                    .map(|leaf: &CertificateDer<'_>| certificate::names(leaf))
-                    .unwrap_or_default();
+                names = certificates.first().map(Names::of).unwrap_or_default();
                 Box::new(stream)
             }
         };
         let stream = match &self.web {
             None => stream,
-            Some(web) => web.accept(stream, address).await?,
+            Some(web) => self.check(web.accept(stream).await, NO_WEBSOCKET, address).await?,
         };
         let (reader, mut writer) = tokio::io::split(stream);
         let mut incoming = Incoming::new(reader);
         match incoming.first().await {
-            Ok(Packet::Connect(connect)) => Ok(Handshake { incoming, writer, connect, names }),
+            Ok(Packet::Connect(connect)) => Ok(Handshake { incoming, writer, connect, names, address, is_proxied }),
             // The decoder rejects any other first packet.
             Ok(_) => Err(io::ErrorKind::InvalidData.into()),
             Err(ReadError::Lost) => {
@@ -148,6 +202,7 @@ impl Acceptor {
                 Err(io::ErrorKind::UnexpectedEof.into())
             }
             Err(ReadError::Malformed(malformed)) => {
+                self.report(NO_CONNECT, address, &malformed.what).await;
                 writer.write_all(&malformed.last_words()).await?;
                 writer.shutdown().await?;
                 Err(io::ErrorKind::InvalidData.into())
@@ -161,6 +216,16 @@ struct Handshake {
     incoming: Incoming,
     writer: Writer,
     connect: Box<Connect>,
-    /// The DNS names in the client's certificate.
-    names: Vec<String>,
+    names: Names,
+    /// The client's address. If the client `is_proxied`, it comes from the PROXY header.
+    address: SocketAddr,
+    is_proxied: bool,
+}
+
+/// Waits until a client's stored account is removed or gets another password, or forever if it has none.
+async fn logged_out(login: Option<Login>) {
+    match login {
+        Some(login) => login.ended().await,
+        None => pending().await,
+    }
 }

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Poll, ready};
 
 use bytes::BytesMut;
-use phalanx_mqtt::{Decoder, Malformed, Packet};
+use phalanx_mqtt::{ClientSettings, Decoder, Malformed, Packet};
 use phalanx_transport::ByteStream;
 use tokio::io::{AsyncRead, ReadBuf, ReadHalf};
 use tokio::time::{Duration, Instant, timeout};
@@ -71,6 +71,11 @@ impl Incoming {
     /// Marks the client as authenticated, so that further packets can be decoded.
     pub(super) fn accepted(&mut self) {
         self.decoder.accepted();
+    }
+
+    /// Applies the configured limits on the size of packets and the levels of topics.
+    pub(super) fn restrict(&mut self, limits: &ClientSettings) {
+        self.decoder.restrict(limits.packet_bytes_max, limits.levels_max);
     }
 
     /// Waits for packets and returns those that have arrived. An empty list means that a large packet is

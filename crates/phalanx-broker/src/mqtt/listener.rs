@@ -32,13 +32,14 @@ pub(super) async fn listen(
     let tcp = context.environment.network.tcp().ok_or(MqttError::NoTcp)?;
     let auth = match (settings.is_open, settings.wants_certificates()) {
         (true, _) => AuthMethod::None,
+        (false, true) if settings.has_certificate_users => AuthMethod::CertificateUser,
         (false, true) => AuthMethod::Certificate,
         (false, false) => AuthMethod::Password(context.seal.clone()),
     };
     let has_rules = !settings.is_open;
     let slots = ConnectionSlots::global();
-    let acceptor =
-        Arc::new(Acceptor { tls: tls.map(TlsAcceptor::from), web: settings.web(), auth, slots, inbox });
+    let (tls, proxies) = (tls.map(TlsAcceptor::from), settings.proxies.clone());
+    let acceptor = Arc::new(Acceptor { proxies, tls, web: settings.web(), auth, slots, inbox });
     let (sender, receiver) = oneshot::channel();
     let (spawn, listen) = (context.spawn.clone(), settings.listen);
     // Bind on the topics thread, so that new connections wake that thread.
@@ -50,6 +51,8 @@ pub(super) async fn listen(
         // Fall back to the requested address if the network does not report one.
         let address = listener.local_addr().unwrap_or(listen);
         if sender.send(Ok(address)).is_ok() {
+            // Stored sessions expire, and their wills are published, even if no client connects.
+            acceptor.inbox.start();
             if has_rules {
                 // Load the access rules before accepting, or early clients would be wrongly denied. Until the
                 // rules are loaded, clients wait in the listen backlog.

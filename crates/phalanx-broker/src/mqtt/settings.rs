@@ -8,6 +8,7 @@ use phalanx_transport::TlsProvider;
 use rustls::ServerConfig;
 
 use super::certificate::{self, MqttCertificate};
+use super::proxy::TrustedProxy;
 use super::web::{Web, WebOrigin};
 
 /// The settings of a control node's MQTT listener. By default, clients connect over TCP and each needs a
@@ -18,6 +19,8 @@ pub struct Mqtt {
     pub(super) listen: SocketAddr,
     pub(super) is_open: bool,
     pub(super) tls: Option<Tls>,
+    pub(super) has_certificate_users: bool,
+    pub(super) proxies: Vec<TrustedProxy>,
     is_web: bool,
     origins: Vec<WebOrigin>,
 }
@@ -72,7 +75,7 @@ pub enum MqttError {
 impl Mqtt {
     /// Creates settings for plain TCP. All traffic, including passwords, is unencrypted.
     pub fn tcp(listen: SocketAddr) -> Self {
-        Self { listen, is_open: false, tls: None, is_web: false, origins: Vec::new() }
+        Self { listen, is_open: false, tls: None, has_certificate_users: false, proxies: Vec::new(), is_web: false, origins: Vec::new() }
     }
 
     /// Creates settings for TLS, with a certificate chain and its private key in PEM.
@@ -88,11 +91,27 @@ impl Mqtt {
     }
 
     /// Authenticates clients with certificates from these CAs (in PEM) instead of passwords. A client's ID
-    /// must be one of the DNS names in its certificate. Has no effect without TLS.
+    /// must be one of the DNS names in its certificate, or the common name if there are none. Has no effect
+    /// without TLS.
     pub fn client_authorities(mut self, authorities: impl Into<Vec<u8>>) -> Self {
         if let Some(tls) = &mut self.tls {
             tls.clients = Some(authorities.into());
         }
+        self
+    }
+
+    /// Takes the common name in a [client's certificate](Self::client_authorities) as its user name, like
+    /// mosquitto's `use_identity_as_username`. The client can then choose its ID, as any user's client can.
+    pub fn certificate_users(mut self) -> Self {
+        self.has_certificate_users = true;
+        self
+    }
+
+    /// Requires connections from `proxy` to start with a header of the PROXY protocol, version 1 or 2, and
+    /// takes the client's address from it. Clients from other addresses connect directly, and may not send a
+    /// header.
+    pub fn trust_proxy(mut self, proxy: TrustedProxy) -> Self {
+        self.proxies.push(proxy);
         self
     }
 

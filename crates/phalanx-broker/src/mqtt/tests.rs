@@ -15,13 +15,14 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::tests::{Control, cluster, setup};
-use crate::{Mqtt, MqttError, Topic};
+use crate::{Mqtt, MqttAccount, MqttError, Topic};
 
 /// A timeout that is long enough for any step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const ACCEPTED: u8 = 0;
 const BAD_CREDENTIALS: u8 = 4;
+const NOT_AUTHORIZED: u8 = 5;
 
 pub(super) async fn control() -> Control {
     let secret = Secret::generate(&SystemEntropy::new());
@@ -159,7 +160,69 @@ async fn user_rules_apply_only_to_authenticated_users() {
         assert_eq!(client.connect(id, Some(password)).await, ACCEPTED);
         assert_eq!(client.subscribe("plant/heat").await, code, "{id}");
     }
-    assert_eq!(Device::tcp(address).await.connect("device", Some(&anna)).await, BAD_CREDENTIALS);
+    // A user cannot take over the ID or the topics of another client.
+    let (mut real, mut namesake) = (Device::tcp(address).await, Device::tcp(address).await);
+    assert_eq!(real.connect("device", Some(&device)).await, ACCEPTED);
+    assert_eq!(namesake.connect("device", Some(&anna)).await, ACCEPTED);
+    assert_eq!(namesake.subscribe("clients/device/#").await, 0x80);
+    assert_eq!(namesake.subscribe("clients/anna:device/#").await, 0);
+    assert_eq!(real.subscribe("clients/device/#").await, 0);
+}
+
+#[tokio::test]
+async fn stored_account_admits_clients_until_it_is_removed_or_revoked() {
+    let control = control().await;
+    let topics = control.topics();
+    let address = topics.listen_mqtt(Mqtt::tcp(loopback())).await.unwrap();
+    let connected = async || {
+        let mut device = Device::tcp(address).await;
+        assert_eq!(device.connect("phone", Some("secret")).await, ACCEPTED);
+        device
+    };
+    let is_closed = async |mut device: Device| {
+        timeout(TIMEOUT, device.0.read(&mut [0; 8])).await.unwrap().unwrap_or(0) == 0
+    };
+    let accounts = [MqttAccount::new("anna", super::hash::tests::HASHES[2]).unwrap()];
+    topics.put_mqtt_accounts(&accounts).await.unwrap();
+    assert_eq!(Device::tcp(address).await.connect("phone", Some("wrong")).await, BAD_CREDENTIALS);
+    let mut device = connected().await;
+    topics.put_mqtt_accounts(&accounts).await.unwrap();
+    assert_eq!(device.subscribe("clients/anna:phone").await, 0, "a repeated import disconnects nobody");
+    assert!(topics.remove_mqtt_account("anna").await.unwrap() && is_closed(device).await);
+    assert_eq!(Device::tcp(address).await.connect("phone", Some("secret")).await, BAD_CREDENTIALS);
+
+    topics.put_mqtt_accounts(&accounts).await.unwrap();
+    let device = connected().await;
+    topics.revoke_mqtt(&Who::User("anna".to_owned())).await.unwrap();
+    assert!(is_closed(device).await);
+    assert_eq!(Device::tcp(address).await.connect("tablet", Some("secret")).await, NOT_AUTHORIZED);
+}
+
+#[tokio::test]
+async fn only_trusted_proxies_give_the_address() {
+    let control = control().await;
+    let topics = control.topics();
+    for (proxy, is_trusted) in [("127.0.0.0/8", true), ("10.0.0.1", false)] {
+        let mqtt = Mqtt::tcp(loopback()).trust_proxy(proxy.parse().unwrap());
+        let mut device = Device::tcp(topics.listen_mqtt(mqtt).await.unwrap()).await;
+        device.0.write_all(b"PROXY TCP4 10.0.0.7 10.0.0.1 4711 1883\r\n").await.unwrap();
+        if is_trusted {
+            assert_eq!(device.connect("a", Some(&topics.mqtt_password("a"))).await, ACCEPTED);
+            let (address, _) = topics.mqtt_client("a").await.unwrap().connection.unwrap();
+            assert_eq!(address.to_string(), "10.0.0.7:4711");
+        } else {
+            assert_eq!(timeout(TIMEOUT, device.0.read(&mut [0; 8])).await.unwrap().unwrap_or(0), 0);
+        }
+    }
+}
+
+#[test]
+fn common_name_is_read_from_the_subject() {
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::OrganizationName, "o".repeat(300));
+    params.distinguished_name.push(rcgen::DnType::CommonName, "Küche 7");
+    let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    assert!(super::certificate::Names::of(certificate.der()).has_client("Küche 7"));
 }
 
 #[tokio::test]

@@ -132,7 +132,7 @@ impl WorkerClients {
         self.connections.insert(client, Inbound { pipe: writer, credit });
         let (inbox, slots) = (self.inbox.clone(), SLOTS.clone());
         let (connection, slot) = (inbox.next_connection(), slots.begin_handshake().await);
-        let acceptor = Arc::new(Acceptor { tls: None, web: None, auth, slots, inbox });
+        let acceptor = Arc::new(Acceptor { proxies: Vec::new(), tls: None, web: None, auth, slots, inbox });
         let serving = acceptor.serve(connection, Box::new(theirs), self.address, slot);
         self.inbox.context().spawn.spawn_topics(Box::pin(serving));
         Some(())

@@ -1,23 +1,13 @@
 //! Sets up a control node's MQTT listeners from the agent's configuration.
 
-use std::fmt::Display;
-use std::fs::File;
-use std::io::Read;
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 
 use phalanx::{Control, Mqtt, MqttCertificate, MqttError};
 use zeroize::Zeroizing;
 
+use super::pem::{read, read_key};
 use crate::config::{MqttSettings, MqttTlsSettings};
 use crate::exit::Failure;
-
-/// Size limit of a PEM file, enough for thousands of certificates.
-const PEM_BYTES_MAX: u64 = 4 << 20;
-
-/// The file mode bit that makes a file world-readable.
-const OTHERS_READ: u32 = 0o004;
 
 /// An MQTT listener, with the configuration key that defines it.
 struct Listener {
@@ -62,8 +52,11 @@ impl Listeners {
                 mqtt: over_websocket(files.listen(address)),
             }));
         }
-        for Listener { key, address, .. } in &listeners {
-            let free = TcpListener::bind(address);
+        for Listener { key, address, mqtt } in &mut listeners {
+            if settings.proxy_listeners.iter().any(|name| name == key) {
+                *mqtt = settings.proxies.iter().copied().fold(mqtt.clone(), Mqtt::trust_proxy);
+            }
+            let free = TcpListener::bind(*address);
             free.map_err(|error| Failure::failed(format!("{key}: cannot listen on {address}: {error}")))?;
         }
         Ok(Self(listeners))
@@ -117,94 +110,24 @@ struct TlsFiles {
     certificate: Vec<u8>,
     key: Zeroizing<Vec<u8>>,
     client_authorities: Option<Vec<u8>>,
+    has_certificate_users: bool,
 }
 
 impl TlsFiles {
     fn read(tls: &MqttTlsSettings) -> Result<Self, Failure> {
         let certificate = read("mqtt-certificate", &tls.certificate)?;
-        let key = Zeroizing::new(read("mqtt-key", &tls.key)?);
-        if std::fs::metadata(&tls.key).is_ok_and(|file| file.permissions().mode() & OTHERS_READ != 0) {
-            tracing::warn!("mqtt-key: {} is world-readable: run chmod 600 on it", tls.key.display());
-        }
+        let key = read_key("mqtt-key", &tls.key)?;
         let authorities = tls.client_authorities.as_deref();
         let client_authorities = authorities.map(|path| read("mqtt-client-authorities", path)).transpose()?;
-        Ok(Self { certificate, key, client_authorities })
+        Ok(Self { certificate, key, client_authorities, has_certificate_users: tls.has_certificate_users })
     }
 
     fn listen(&self, address: SocketAddr) -> Mqtt {
         let mqtt = Mqtt::tls(address, &*self.certificate, &**self.key);
+        let mqtt = if self.has_certificate_users { mqtt.certificate_users() } else { mqtt };
         match &self.client_authorities {
             Some(authorities) => mqtt.client_authorities(&**authorities),
             None => mqtt,
         }
-    }
-}
-
-/// Reads and normalizes a PEM file. `key` is the configuration key to name in errors.
-fn read(key: &str, path: &Path) -> Result<Vec<u8>, Failure> {
-    let invalid = |message: &dyn Display| Failure::usage(format!("{key}: {}: {message}", path.display()));
-    let mut bytes = Zeroizing::new(Vec::new());
-    let file = File::open(path).map_err(|error| invalid(&error))?;
-    file.take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| invalid(&error))?;
-    if bytes.len() as u64 > PEM_BYTES_MAX {
-        return Err(invalid(&"too large for a PEM file"));
-    }
-    let pem = normalize_pem(&bytes);
-    if !pem.starts_with(b"-----BEGIN ") && !pem.windows(12).any(|bytes| bytes == b"\n-----BEGIN ") {
-        return Err(invalid(&"not a PEM file (no -----BEGIN line): convert it with openssl"));
-    }
-    Ok(pem)
-}
-
-/// Normalizes PEM text that an editor, a mail client or Windows has altered. Returns UTF-8 without a byte
-/// order mark, indentation or blank lines.
-fn normalize_pem(bytes: &[u8]) -> Vec<u8> {
-    let wide = |unit: fn([u8; 2]) -> u16, bytes: &[u8]| {
-        let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        let letters = char::decode_utf16(units).map(|letter| letter.unwrap_or(char::REPLACEMENT_CHARACTER));
-        Zeroizing::new(letters.collect::<String>().into_bytes())
-    };
-    let bytes = match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(u16::from_le_bytes, rest),
-        [0xfe, 0xff, rest @ ..] => wide(u16::from_be_bytes, rest),
-        [0xef, 0xbb, 0xbf, rest @ ..] => Zeroizing::new(rest.to_vec()),
-        bytes => Zeroizing::new(bytes.to_vec()),
-    };
-    let lines = bytes.split(|byte| matches!(byte, b'\n' | b'\r')).map(<[u8]>::trim_ascii);
-    lines.filter(|line| !line.is_empty()).flat_map(|line| [line, b"\n"].concat()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pem_is_normalized_from_any_encoding() {
-        const PEM: &str = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n";
-        let windows = PEM.replace('\n', "\r\n");
-        let wide = |unit: fn(u16) -> [u8; 2]| {
-            "\u{feff}".encode_utf16().chain(windows.encode_utf16()).flat_map(unit).collect()
-        };
-        let saved: [Vec<u8>; 5] = [
-            format!("\u{feff}{windows}").into_bytes(),
-            wide(u16::to_le_bytes),
-            wide(u16::to_be_bytes),
-            PEM.replace('\n', "\n    ").into_bytes(),
-            PEM.into(),
-        ];
-        for saved in saved {
-            assert_eq!(normalize_pem(&saved), PEM.as_bytes(), "{}", saved.escape_ascii());
-        }
-    }
-
-    #[test]
-    fn non_pem_file_error_names_the_key() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("c.der");
-        std::fs::write(&path, [0x30, 0x82]).unwrap();
-        let message = read("mqtt-certificate", &path).unwrap_err().to_string();
-        assert!(message.starts_with("mqtt-certificate: ") && message.contains("openssl"), "{message}");
-        std::fs::write(&path, "Subject: CN=a\n-----BEGIN CERTIFICATE-----\n").unwrap();
-        assert!(read("mqtt-certificate", &path).is_ok(), "openssl writes text before the PEM block");
     }
 }

@@ -3,12 +3,16 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use phalanx::{Role, WebOrigin};
+use phalanx::{MqttLimits, Role, TrustedProxy, WebOrigin};
 
 use super::settings::Reader;
+use crate::size::Size;
 
-/// The MQTT configuration keys, none of which is valid on a worker.
-const KEYS: [&str; 9] = [
+/// The keys that define listeners.
+const LISTENERS: [&str; 4] = ["mqtt", "mqtt-tls", "mqtt-websocket", "mqtt-websocket-tls"];
+
+/// The MQTT configuration keys that are not valid on a worker.
+const KEYS: [&str; 11] = [
     "mqtt",
     "mqtt-open",
     "mqtt-tls",
@@ -18,6 +22,8 @@ const KEYS: [&str; 9] = [
     "mqtt-certificate",
     "mqtt-key",
     "mqtt-client-authorities",
+    "mqtt-proxy-listeners",
+    "mqtt-proxy-addresses",
 ];
 
 /// Settings of the MQTT listeners. By default there are none.
@@ -30,6 +36,10 @@ pub(crate) struct Mqtt {
     pub(crate) tls: Option<MqttTls>,
     /// The web origins that may connect over WebSocket.
     pub(crate) origins: Vec<WebOrigin>,
+    /// The keys of the listeners that accept the PROXY protocol from `proxies`.
+    pub(crate) proxy_listeners: Vec<String>,
+    pub(crate) proxies: Vec<TrustedProxy>,
+    pub(crate) limits: MqttLimits,
 }
 
 /// The addresses of a TCP listener and a WebSocket listener for MQTT.
@@ -47,6 +57,8 @@ pub(crate) struct MqttTls {
     pub(crate) key: PathBuf,
     /// The file with the certificate authorities for client certificates, if those are used.
     pub(crate) client_authorities: Option<PathBuf>,
+    /// Whether the common name in a client's certificate is its user name.
+    pub(crate) has_certificate_users: bool,
 }
 
 pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Mqtt {
@@ -55,6 +67,9 @@ pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Mqtt {
         is_open: reader.one_or("mqtt-open", false),
         tls: tls(reader),
         origins: reader.all("mqtt-websocket-origins"),
+        proxy_listeners: reader.all("mqtt-proxy-listeners"),
+        proxies: reader.all("mqtt-proxy-addresses"),
+        limits: limits(reader),
     };
     if role != Role::Control {
         let is_given =
@@ -88,7 +103,51 @@ pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Mqtt {
             "mqtt-websocket-origins: requires a WebSocket listener: set mqtt-websocket, such as 0.0.0.0:8083";
         reader.add_error("mqtt-websocket-origins", message.to_owned());
     }
+    check_proxies(reader, &mqtt);
+    if reader.one_or("mqtt-certificate-users", false) && reader.layers.given("mqtt-client-authorities").is_none() {
+        let message = "mqtt-certificate-users: requires client certificates: set mqtt-client-authorities";
+        reader.add_error("mqtt-certificate-users", message.to_owned());
+    }
     mqtt
+}
+
+fn check_proxies(reader: &mut Reader<'_>, mqtt: &Mqtt) {
+    let keys = ["mqtt-proxy-listeners", "mqtt-proxy-addresses"];
+    for [key, other] in [keys, [keys[1], keys[0]]] {
+        if reader.layers.given(key).is_some() && reader.layers.given(other).is_none() {
+            reader.add_error(key, format!("{key}: the PROXY protocol needs listeners and addresses: set {other}"));
+        }
+    }
+    for name in &mqtt.proxy_listeners {
+        if !LISTENERS.contains(&name.as_str()) || reader.layers.given(name).is_none() {
+            let names = LISTENERS.join(", ");
+            reader.add_error(keys[0], format!("{}: {name:?} is not a configured listener among {names}", keys[0]));
+        }
+    }
+}
+
+fn limits(reader: &mut Reader<'_>) -> MqttLimits {
+    let mut limits = MqttLimits::default();
+    let mut window = usize::from(limits.window);
+    let (packet_bytes_max, levels_max) = (limits.packet_bytes_max, limits.levels_max);
+    for (key, limit, range) in [
+        ("mqtt-subscriptions-max", &mut limits.subscriptions_max, 1..=1_000_000),
+        ("mqtt-wildcard-patterns-max", &mut limits.shapes_max, 0..=1_024),
+        ("mqtt-queue-messages-max", &mut limits.queue_messages_max, 1..=100_000_000),
+        ("mqtt-queue-bytes-max", &mut limits.queue_bytes_max, 1_024..=2 << 30),
+        ("mqtt-packet-bytes-max", &mut limits.packet_bytes_max, 128..=packet_bytes_max),
+        ("mqtt-levels-max", &mut limits.levels_max, 1..=levels_max),
+        ("mqtt-in-flight-max", &mut window, 1..=16_384),
+    ] {
+        let value = if key.contains("bytes") { reader.one(key).map(|Size(bytes)| bytes) } else { reader.one(key) };
+        match value.map(|value| usize::try_from(value).unwrap_or(usize::MAX)) {
+            Some(value) if range.contains(&value) => *limit = value,
+            Some(_) => reader.add_error(key, format!("{key}: use a value from {} to {}", range.start(), range.end())),
+            None => {}
+        }
+    }
+    limits.window = u16::try_from(window).unwrap_or(u16::MAX);
+    limits
 }
 
 fn tls(reader: &mut Reader<'_>) -> Option<MqttTls> {
@@ -115,6 +174,7 @@ fn tls(reader: &mut Reader<'_>) -> Option<MqttTls> {
         certificate: needed(certificate, "a certificate"),
         key: needed(key, "the private key of its certificate"),
         client_authorities: client_authorities.1,
+        has_certificate_users: reader.one_or("mqtt-certificate-users", false),
     })
 }
 
@@ -140,6 +200,9 @@ mod tests {
         let read = |values: &[(&str, &str)]| read_as(Role::Control, values);
         let none = read(&[]).unwrap();
         assert!(none.plain == Listen::default() && none.tls.is_none() && !none.is_open);
+        assert_eq!(none.limits, MqttLimits::default());
+        let limits = read(&[("mqtt-queue-bytes-max", "1MiB"), ("mqtt-in-flight-max", "100")]).unwrap().limits;
+        assert_eq!((limits.queue_bytes_max, limits.window), (1 << 20, 100));
         for key in ["mqtt", "mqtt-websocket"] {
             let open = read(&[(key, "127.0.0.1:1883"), ("mqtt-open", "true")]).unwrap();
             assert!(open.is_open && open.plain.tcp.xor(open.plain.websocket).is_some());
@@ -172,6 +235,10 @@ mod tests {
                 "TLS needs a certificate: set mqtt-certificate",
             ),
             (&[("mqtt-tls", "0.0.0.0:8883"), ("mqtt-certificate", "c.pem")], "set mqtt-key"),
+            (&[("mqtt-levels-max", "33")], "mqtt-levels-max: use a value from 1 to 32"),
+            (&[("mqtt-proxy-addresses", "10.0.0.0/8")], "set mqtt-proxy-listeners"),
+            (&[("mqtt-proxy-listeners", "mqtt-tls")], "is not a configured listener"),
+            (&[("mqtt-certificate-users", "true")], "set mqtt-client-authorities"),
             (&[("mqtt", "1883")], "mqtt = \"1883\": "),
             (
                 &[("mqtt", "127.0.0.1:1"), ("mqtt-websocket", "0.0.0.0:1"), ("mqtt-open", "true")],

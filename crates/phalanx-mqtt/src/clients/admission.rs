@@ -14,6 +14,7 @@ use super::migration::PendingConnection;
 use super::replies::Replies;
 use super::settings::{KEEP_ALIVE_MAX, TOPIC_ALIASES_MAX};
 use super::{Clients, ConnectionId, Output, Peer};
+use crate::WorkerClient;
 use crate::access::Identity;
 use crate::codec::{ConnAck, Connect, PACKET_BYTES_MAX, Reason, Version, connack, refusal};
 
@@ -55,7 +56,7 @@ impl Clients {
         from: Peer,
         mut connect: Connect,
     ) {
-        if let Some(reason) = self.refusal_reason(&connect, &from) {
+        if let Some(reason) = self.check_connect(now, &connect, &from) {
             self.closing.push_back(Output::Close(connection, refuse(&connect, reason)));
             return;
         }
@@ -89,7 +90,7 @@ impl Clients {
         takeovers: Option<Takeovers>,
     ) {
         // Check again, because the state may have changed during the migration.
-        if let Some(reason) = self.refusal_reason(&pending.connect, &pending.from) {
+        if let Some(reason) = self.check_connect(now, &pending.connect, &pending.from) {
             self.closing.push_back(Output::Close(pending.connection, refuse(&pending.connect, reason)));
             return;
         }
@@ -103,6 +104,10 @@ impl Clients {
         // CONNACK has no reason code for a takeover.
         let text = "a newer connection has this client ID: give each client a unique ID";
         refusal(&mut out, pending.connect.version, Reason::SERVER_BUSY, Some(text));
+        if pending.connect.maximum_packet_size.is_some_and(|bytes_max| out.len() > bytes_max as usize) {
+            out.clear();
+            refusal(&mut out, pending.connect.version, Reason::SERVER_BUSY, None);
+        }
         self.closing.push_back(Output::Close(pending.connection, out.freeze()));
     }
 
@@ -129,6 +134,9 @@ impl Clients {
         {
             self.end_session(now, exchange, subscriber);
         }
+        if self.needs_record(&connect) {
+            return self.begin_takeover(now, exchange, PendingConnection { connection, from, connect }, ack, streak);
+        }
         let subscriber = match self.registry.find(&connect.client_id) {
             Some(subscriber) => {
                 ack.session_present = true;
@@ -141,6 +149,9 @@ impl Clients {
         };
         if let Some(client) = self.registry.get_mut(subscriber) {
             client.takeover_streak = streak;
+        }
+        for (filter, _) in exchange.subscriptions(subscriber) {
+            self.sys.subscribe(now, subscriber, filter);
         }
         self.attach(now, connection, subscriber, from, connect, ack);
     }
@@ -161,31 +172,59 @@ impl Clients {
         Some(takeovers)
     }
 
-    /// Returns the reason code with which a CONNECT must be refused, if any.
-    fn refusal_reason(&self, connect: &Connect, from: &Peer) -> Option<Reason> {
+    /// Disconnects the clients that the [rules](Self::set_rules) have revoked, and discards their sessions.
+    /// Their wills are not published.
+    pub fn evict_revoked(&mut self, now: Now, exchange: &mut Exchange) {
+        if !self.access.rules.has_revoked() {
+            return;
+        }
+        self.end_revoked_durable();
+        let rules = &self.access.rules;
+        let revoked = self.registry.after(None).filter(|it| rules.is_revoked(&it.id, &it.identity));
+        for subscriber in revoked.map(|client| client.subscriber).collect::<Vec<_>>() {
+            self.close(now, exchange, subscriber, Reason::NOT_AUTHORIZED);
+            self.end_session(now, exchange, subscriber);
+        }
+    }
+
+    /// Returns the reason code with which a CONNECT must be refused, if any, and reports the refusal.
+    fn check_connect(&mut self, now: Now, connect: &Connect, from: &Peer) -> Option<Reason> {
+        let (reason, text) = self.refusal_reason(connect, from)?;
+        let detail = match &connect.will {
+            Some(will) => format!("{}, will topic {}", from.address, will.topic),
+            None => from.address.to_string(),
+        };
+        self.refusals.record(now, text, &connect.client_id, &detail);
+        Some(reason)
+    }
+
+    fn refusal_reason(&self, connect: &Connect, from: &Peer) -> Option<(Reason, &'static str)> {
+        if self.access.rules.is_revoked(&connect.client_id, &from.identity) {
+            return Some((Reason::NOT_AUTHORIZED, "refused a client that has been revoked"));
+        }
         if self.shutdown.is_some() {
-            return Some(Reason::SERVER_SHUTTING_DOWN);
+            return Some((Reason::SERVER_SHUTTING_DOWN, "refused a client because this node is stopping"));
         }
         if connect.authentication_method.is_some() {
-            return Some(Reason::BAD_AUTHENTICATION_METHOD);
+            return Some((Reason::BAD_AUTHENTICATION_METHOD, "refused a client that needs AUTH packets"));
         }
         if connect.client_id.is_empty() && connect.version == Version::V311 && !connect.clean_start {
-            return Some(Reason::CLIENT_ID_NOT_VALID);
+            return Some((Reason::CLIENT_ID_NOT_VALID, "refused a persistent session without a client ID"));
         }
         if self.registry.len() >= self.settings.clients_max
             && self.registry.find(&connect.client_id).is_none()
         {
-            return Some(Reason::SERVER_BUSY);
+            return Some((Reason::SERVER_BUSY, "refused a client because this node has too many sessions"));
         }
         let will = connect.will.as_ref()?;
         let permit = self.access.rules.permit(&connect.client_id, &from.identity);
-        (!permit.may_publish(&will.topic)).then_some(Reason::NOT_AUTHORIZED)
+        let text = "refused a client whose will the access rules do not allow; see `phalanx topic rules`";
+        (!permit.may_publish(&will.topic)).then_some((Reason::NOT_AUTHORIZED, text))
     }
 
     /// Generates an unused client ID that cannot be guessed from other IDs.
     fn new_id(&mut self, identity: &Identity) -> String {
-        // Add the user name as a prefix. A client that authenticated only as a user can reconnect only with
-        // an ID that has this prefix.
+        // Add the user name as a prefix. The listener adds it to the ID of each client of a user.
         let owner = identity.user.as_ref().filter(|_| !identity.is_open);
         let prefix = owner.map_or_else(|| "auto-".to_owned(), |user| format!("{user}:"));
         loop {
@@ -203,17 +242,18 @@ impl Clients {
     }
 
     /// Adds the server's limits to a CONNACK.
-    fn with_limits(&self, ack: ConnAck) -> ConnAck {
+    fn with_limits(&self, id: &str, ack: ConnAck) -> ConnAck {
+        let packet_bytes_max = if WorkerClient::is_reserved(id) { usize::MAX } else { self.settings.packet_bytes_max };
         ConnAck {
             receive_maximum: self.settings.window,
-            maximum_packet_size: PACKET_BYTES_MAX as u32,
+            maximum_packet_size: packet_bytes_max.min(PACKET_BYTES_MAX) as u32,
             topic_alias_maximum: TOPIC_ALIASES_MAX,
             ..ack
         }
     }
 
     /// Attaches a connection to a session and queues the CONNACK.
-    fn attach(
+    pub(super) fn attach(
         &mut self,
         now: Now,
         connection: ConnectionId,
@@ -222,7 +262,7 @@ impl Clients {
         connect: Connect,
         ack: ConnAck,
     ) {
-        let mut ack = self.with_limits(ack);
+        let mut ack = self.with_limits(&connect.client_id, ack);
         let Some(client) = self.registry.get_mut(subscriber) else { return };
         client.since_unix_ms = now.unix_ms;
         client.identify(from.identity, &self.access);
@@ -241,6 +281,7 @@ impl Clients {
         let mut out = BytesMut::new();
         connack(&mut out, connect.version, &ack);
         client.will = connect.will;
+        self.wills.handle_connect(client);
         (client.will_at, client.ends_at, client.grace_until) = (None, None, None);
         client.connection = Some(Connection {
             id: connection,

@@ -2,6 +2,14 @@
 
 use std::time::Duration;
 
+use phalanx_topics::LEVELS_MAX;
+
+use crate::WorkerClient;
+use crate::codec::PACKET_BYTES_MAX;
+
+/// The size in bytes of the queue of a worker's subscriber, unless MQTT clients have a smaller one.
+const WORKER_QUEUE_BYTES_MAX: usize = 4 << 20;
+
 /// The maximum size in bytes of a chunk of small packets. A single message may be larger.
 pub(super) const CHUNK_BYTES_MAX: usize = 64 << 10;
 
@@ -47,6 +55,19 @@ pub struct ClientSettings {
     pub shapes_max: usize,
     /// The maximum time that the session of an offline client is kept.
     pub session_expiry_max: Duration,
+    /// The maximum size in bytes of a packet from an accepted client. The default, 1,020 KiB, cannot be
+    /// raised.
+    pub packet_bytes_max: usize,
+    /// The maximum number of levels in a client's topics and filters. The default, 32, cannot be raised.
+    pub levels_max: usize,
+}
+
+impl ClientSettings {
+    /// Returns the maximum total size in bytes of the messages queued for the client with this ID.
+    pub(super) fn queue_bytes_for(&self, id: &str) -> usize {
+        let limit = if WorkerClient::is_reserved(id) { WORKER_QUEUE_BYTES_MAX } else { usize::MAX };
+        self.queue_bytes_max.min(limit)
+    }
 }
 
 impl Default for ClientSettings {
@@ -55,10 +76,12 @@ impl Default for ClientSettings {
             clients_max: 1_000_000,
             window: 32,
             queue_messages_max: 1_000,
-            queue_bytes_max: 4 << 20,
-            subscriptions_max: 1_000,
-            shapes_max: 8,
+            queue_bytes_max: 64 << 20,
+            subscriptions_max: 50_000,
+            shapes_max: 32,
             session_expiry_max: Duration::from_secs(7 * 24 * 60 * 60),
+            packet_bytes_max: PACKET_BYTES_MAX,
+            levels_max: LEVELS_MAX,
         }
     }
 }

@@ -5,11 +5,20 @@ use phalanx_topics::{Exchange, Filter, Now, RetainedPlace, SubscriberId, Subscri
 use super::Clients;
 use super::client::{Client, PendingSubAck};
 use super::late_retained::SeenRetained;
+use super::refusals::Refusals;
 use super::replies::{ReplyKind, Waiter};
 use super::retained::Cursor;
 use super::settings::{ClientSettings, FILTERS_WAITING_MAX};
 use crate::access::Readable;
 use crate::codec::{Reason, RetainHandling, Subscribe, Unsubscribe, Wanted, unsuback};
+
+const INVALID: &str = "refused a subscription with an invalid filter or packet ID, or with too many levels";
+const DENIED: &str = "refused a subscription that the access rules do not allow; see `phalanx topic rules`";
+const TOO_MANY: &str = "refused a subscription because the client has too many; raise mqtt-subscriptions-max";
+const NO_SPACE: &str = "refused a subscription because the persistent session has no space left to store it";
+const TOO_MANY_GROUPS: &str = "refused a shared subscription because the cluster has too many groups";
+const TOO_MANY_SHAPES: &str =
+    "refused a subscription with a further wildcard pattern; raise mqtt-wildcard-patterns-max";
 
 impl Clients {
     pub(super) fn subscribe(
@@ -31,9 +40,8 @@ impl Clients {
         for wanted in subscribe.filters {
             let Wanted { filter, qos, no_local, retain_as_published, retain_handling } = wanted;
             let filter = if is_id_in_use { Err(Reason::PACKET_ID_IN_USE) } else { filter };
-            let settings = &self.settings;
-            let (filter, readable) = match filter.and_then(|filter| client.grant(exchange, settings, filter))
-            {
+            let granted = client.grant(now, exchange, &self.settings, &mut self.refusals, filter);
+            let (filter, readable) = match granted {
                 Ok(granted) => granted,
                 Err(reason) => {
                     self.counters.denied += u64::from(reason == Reason::NOT_AUTHORIZED);
@@ -41,6 +49,7 @@ impl Clients {
                     continue;
                 }
             };
+            self.sys.subscribe(now, subscriber, &filter);
             client.record_coverage(&readable);
             let id = subscribe.subscription_id;
             let options = Subscription { qos, id, no_local, retain_as_published };
@@ -106,25 +115,39 @@ impl Client {
     /// topics the client may read.
     fn grant(
         &mut self,
+        now: Now,
         exchange: &Exchange,
         settings: &ClientSettings,
-        filter: Filter,
+        refusals: &mut Refusals,
+        filter: Result<Filter, Reason>,
     ) -> Result<(Filter, Readable), Reason> {
+        let filter = filter.inspect_err(|_| refusals.record(now, INVALID, &self.id, &""))?;
+        let mut refuse = |reason: Reason, text: &'static str, id: &str| {
+            refusals.record(now, text, id, &filter);
+            Err(reason)
+        };
         let readable = self.reads(&filter);
         if readable == Readable::Nothing {
-            return Err(Reason::NOT_AUTHORIZED);
+            return refuse(Reason::NOT_AUTHORIZED, DENIED, &self.id);
         }
         let is_full = self.subscriptions >= settings.subscriptions_max;
-        if is_full && exchange.subscription(self.subscriber, &filter).is_none()
-            || !exchange.has_room_for(&filter)
+        if is_full && exchange.subscription(self.subscriber, &filter).is_none() {
+            return refuse(Reason::QUOTA_EXCEEDED, TOO_MANY, &self.id);
+        }
+        if let Some(state) = &mut self.durable
+            && exchange.subscription(self.subscriber, &filter).is_none()
+            && !state.reserve(&filter)
         {
-            return Err(Reason::QUOTA_EXCEEDED);
+            return refuse(Reason::QUOTA_EXCEEDED, NO_SPACE, &self.id);
+        }
+        if !exchange.has_room_for(&filter) {
+            return refuse(Reason::QUOTA_EXCEEDED, TOO_MANY_GROUPS, &self.id);
         }
         if exchange.is_new_shape(&filter) {
             // Filter shapes (sets of `+` positions) that are no longer in use do not count against the quota.
             self.shapes.retain(|introduced| !exchange.is_new_shape(introduced));
             if self.shapes.len() >= settings.shapes_max {
-                return Err(Reason::QUOTA_EXCEEDED);
+                return refuse(Reason::QUOTA_EXCEEDED, TOO_MANY_SHAPES, &self.id);
             }
             self.shapes.push(filter.clone());
         }

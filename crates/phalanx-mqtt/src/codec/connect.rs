@@ -11,24 +11,33 @@ use super::{Connect, Reason, Version, Will};
 /// The maximum length of a client ID in bytes. It is limited because the ID must fit into topic names.
 const CLIENT_ID_BYTES_MAX: usize = 512;
 
+/// The deviations of a client from MQTT 3.1.1.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Dialect {
+    /// Whether the client speaks MQTT 3.1, which has the same packets.
+    pub(super) is_v31: bool,
+    /// Whether the client is a bridge. Bridges set the highest bit of the protocol level.
+    pub(super) is_bridge: bool,
+}
+
 /// Reads the protocol name and level of a CONNECT packet, even if the rest of the packet has not arrived yet.
 /// If the client's MQTT version is unsupported, the inner `Err` holds the MQTT version to use for the
 /// refusal.
-pub(super) fn version(reader: &mut Reader<'_>) -> Parsed<Result<Version, Version>> {
+pub(super) fn version(reader: &mut Reader<'_>) -> Parsed<Result<(Version, Dialect), Version>> {
     let (name, level) = (reader.binary()?, reader.u8()?);
+    let dialect = Dialect { is_v31: name == b"MQIsdp", is_bridge: level & 0x80 != 0 };
     match (name, level) {
-        (b"MQTT", 4) => Ok(Ok(Version::V311)),
-        (b"MQTT", 5) => Ok(Ok(Version::V5)),
-        // Older clients understand a 3.1.1 refusal, and newer ones an MQTT 5 refusal. Mosquitto bridges set
-        // the highest bit, and retry without it when they are refused.
-        (b"MQIsdp", _) | (b"MQTT", 0..4 | 0x84) => Ok(Err(Version::V311)),
+        (b"MQTT", 4 | 0x84) | (b"MQIsdp", 3 | 0x83) => Ok(Ok((Version::V311, dialect))),
+        (b"MQTT", 5) => Ok(Ok((Version::V5, dialect))),
+        // Older clients understand a 3.1.1 refusal, and newer ones an MQTT 5 refusal.
+        (b"MQIsdp", _) | (b"MQTT", 0..4 | 0x83) => Ok(Err(Version::V311)),
         (b"MQTT", _) => Ok(Err(Version::V5)),
         _ => malformed("the protocol name in CONNECT is not MQTT"),
     }
 }
 
 /// Reads the rest of a CONNECT, after its protocol level.
-pub(super) fn read(version: Version, reader: &mut Reader<'_>) -> Parsed<Connect> {
+pub(super) fn read(version: Version, dialect: Dialect, reader: &mut Reader<'_>) -> Parsed<Connect> {
     let flags = reader.u8()?;
     if flags & 1 != 0 {
         return malformed("the reserved flag in CONNECT is set");
@@ -53,25 +62,25 @@ pub(super) fn read(version: Version, reader: &mut Reader<'_>) -> Parsed<Connect>
         read_properties(&mut connect, reader)?;
     }
     let client_id = reader.text()?;
-    if client_id.len() > CLIENT_ID_BYTES_MAX {
-        return Err(Fault {
-            reason: Reason::CLIENT_ID_NOT_VALID,
-            what: "the client ID is longer than 512 bytes",
-        });
+    if client_id.len() > CLIENT_ID_BYTES_MAX || client_id.is_empty() && dialect.is_v31 {
+        let what = "the client ID is longer than 512 bytes, or is empty in MQTT 3.1";
+        return Err(Fault { reason: Reason::CLIENT_ID_NOT_VALID, what });
     }
     client_id.clone_into(&mut connect.client_id);
     if flags & 0x04 != 0 {
         connect.will = Some(read_will(version, flags, reader)?);
-    } else if flags & 0x38 != 0 {
+    } else if flags & 0x38 != 0 && !dialect.is_v31 {
         return malformed("Will QoS or Will Retain is set without the Will Flag");
     }
     let (has_user, has_password) = (flags & 0x80 != 0, flags & 0x40 != 0);
-    if has_user {
+    // In MQTT 3.1, the packet may end before a field whose flag is set.
+    let is_omitted = |reader: &Reader<'_>| dialect.is_v31 && reader.is_empty();
+    if has_user && !is_omitted(reader) {
         connect.user = Some(reader.text()?.to_owned());
-    } else if has_password && version == Version::V311 {
+    } else if has_password && !has_user && version == Version::V311 {
         return malformed("CONNECT has a password but no user name");
     }
-    if has_password {
+    if has_password && !is_omitted(reader) {
         connect.password = Some(Bytes::copy_from_slice(reader.binary()?));
     }
     Ok(connect)

@@ -3,8 +3,9 @@
 use std::mem;
 
 use bytes::{Buf, Bytes, BytesMut};
-use phalanx_topics::{MESSAGE_BYTES_MAX, TopicName};
+use phalanx_topics::{LEVELS_MAX, MESSAGE_BYTES_MAX, TopicName};
 
+use super::connect::Dialect;
 use super::malformed::{Fault, Parsed, forbidden, malformed};
 use super::reader::{self, Reader};
 use super::{Ack, Disconnect, Malformed, Packet, Reason, Version, connect, properties, publish, subscribe};
@@ -29,7 +30,11 @@ const REASON_STRING_BYTES_MIN: u32 = 256;
 #[derive(Debug, Default)]
 pub struct Decoder {
     version: Option<Version>,
+    dialect: Dialect,
     is_accepted: bool,
+    /// The limits that are lower than those of the codec.
+    packet_bytes_max: Option<usize>,
+    levels_max: Option<usize>,
     allows_reason_string: bool,
     /// The topic of the client's last PUBLISH, cached to avoid parsing it again.
     last_topic: Option<TopicName>,
@@ -45,6 +50,12 @@ impl Decoder {
     /// Records that the client has been accepted, which raises the packet size limit.
     pub fn accepted(&mut self) {
         self.is_accepted = true;
+    }
+
+    /// Lowers the maximum packet size and the maximum number of topic levels for an accepted client.
+    pub fn restrict(&mut self, packet_bytes_max: usize, levels_max: usize) {
+        self.packet_bytes_max = Some(packet_bytes_max);
+        self.levels_max = (levels_max < LEVELS_MAX).then_some(levels_max);
     }
 
     /// Removes the next packet from the front of `bytes`. Returns `None` if more bytes are needed.
@@ -86,11 +97,15 @@ impl Decoder {
         };
         if first >> 4 == 3 {
             let mut publish = publish::read(version, first, &mut self.last_topic, &mut reader)?;
+            if publish.topic.as_ref().is_some_and(|topic| self.is_too_deep(topic.as_str())) {
+                let what = "the topic has more levels than the server allows";
+                return Err(Fault { reason: Reason::TOPIC_NOT_VALID, what });
+            }
             let length = reader.len();
             publish.payload = take_payload(bytes, total, length);
             return Ok(Some(Packet::Publish(publish)));
         }
-        let packet = read_control_packet(version, first, &mut reader)?;
+        let packet = self.control_packet(version, first, &mut reader)?;
         if !reader.is_empty() {
             return malformed("the packet has trailing bytes");
         }
@@ -98,25 +113,48 @@ impl Decoder {
         Ok(Some(packet))
     }
 
+    fn control_packet(&self, version: Version, first: u8, reader: &mut Reader<'_>) -> Parsed<Packet> {
+        // MQTT 3.1 sets the DUP flag when it resends a PUBREL, SUBSCRIBE or UNSUBSCRIBE.
+        let first = if self.dialect.is_v31 { first & !0x08 } else { first };
+        let mut packet = read_control_packet(version, first, reader)?;
+        let Packet::Subscribe(subscribe) = &mut packet else { return Ok(packet) };
+        for wanted in &mut subscribe.filters {
+            let Ok(filter) = &wanted.filter else { continue };
+            if self.dialect.is_bridge {
+                // Without these options, a bridge would loop its own messages and lose the retain flag.
+                (wanted.no_local, wanted.retain_as_published) = (filter.shared().is_none(), true);
+            }
+            if self.is_too_deep(filter.as_str()) {
+                wanted.filter = Err(Reason::FILTER_NOT_VALID);
+            }
+        }
+        Ok(packet)
+    }
+
+    fn is_too_deep(&self, topics: &str) -> bool {
+        self.levels_max.is_some_and(|max| topics.split('/').count() > max)
+    }
+
     fn limit(&self, first: u8) -> usize {
-        match first >> 4 {
-            _ if !self.is_accepted => CONNECT_BYTES_MAX,
+        let limit = match first >> 4 {
+            _ if !self.is_accepted => return CONNECT_BYTES_MAX,
             3 => PACKET_BYTES_MAX,
             _ => OTHER_BYTES_MAX,
-        }
+        };
+        self.packet_bytes_max.map_or(limit, |max| max.min(limit))
     }
 
     fn connect(&mut self, reader: &mut Reader<'_>) -> Parsed<Packet> {
-        let version = match connect::version(reader)? {
-            Ok(version) => version,
+        let (version, dialect) = match connect::version(reader)? {
+            Ok(protocol) => protocol,
             Err(understood) => {
                 self.version = Some(understood);
-                let what = "this server supports only MQTT 3.1.1 and 5";
+                let what = "this server supports only MQTT 3.1, 3.1.1 and 5";
                 return Err(Fault { reason: Reason::UNSUPPORTED_VERSION, what });
             }
         };
-        self.version = Some(version);
-        let connect = connect::read(version, reader)?;
+        (self.version, self.dialect) = (Some(version), dialect);
+        let connect = connect::read(version, dialect, reader)?;
         if !reader.is_empty() {
             return malformed("the packet has trailing bytes");
         }

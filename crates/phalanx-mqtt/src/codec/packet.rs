@@ -11,7 +11,7 @@ use super::Reason;
 /// The MQTT protocol version of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Version {
-    /// MQTT 3.1.1.
+    /// MQTT 3.1.1, or MQTT 3.1, which has the same packets.
     V311,
     /// MQTT 5.
     V5,

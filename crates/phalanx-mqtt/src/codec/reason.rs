@@ -19,7 +19,7 @@ impl Reason {
     pub const PROTOCOL_ERROR: Self = Self(0x82);
     /// The packet is valid, but this server will never accept it (Implementation Specific Error).
     pub const NOT_ACCEPTED: Self = Self(0x83);
-    /// The protocol version is neither 3.1.1 nor 5.
+    /// The protocol version is not 3.1, 3.1.1 or 5.
     pub const UNSUPPORTED_VERSION: Self = Self(0x84);
     /// The client ID is not allowed.
     pub const CLIENT_ID_NOT_VALID: Self = Self(0x85);

@@ -77,13 +77,37 @@ fn only_version_5_allows_a_password_without_a_user_name() {
 fn unsupported_versions_are_refused_in_a_format_they_understand() {
     let mut body = BytesMut::new();
     put_text(&mut body, "MQIsdp");
-    body.put_slice(&[3, 2, 0, 60, 0, 1, b'a']);
+    body.put_slice(&[2, 2, 0, 60, 0, 1, b'a']);
     let error = Decoder::new().decode(&mut packet(0x10, &body)).unwrap_err();
     assert_eq!(*error.last_words(), [0x20, 2, 0, 1]);
-    let error = Decoder::new().decode(&mut connect_packet(0x84, 2, &[0, 1, b'a'])).unwrap_err();
-    assert_eq!(*error.last_words(), [0x20, 2, 0, 1], "a Mosquitto bridge");
     let error = Decoder::new().decode(&mut connect_packet(6, 2, &[0, 0, 0])).unwrap_err();
     assert_eq!(*error.last_words(), [0x20, 3, 0, 0x84, 0]);
+}
+
+#[test]
+fn bridges_and_version_31_are_accepted() {
+    for (name, level, first) in [("MQIsdp", 3, 0x8A), ("MQIsdp", 0x83, 0x82), ("MQTT", 0x84, 0x82)] {
+        let (mut body, mut decoder) = (BytesMut::new(), Decoder::new());
+        put_text(&mut body, name);
+        body.put_slice(&[level, 2, 0, 60, 0, 1, b'a']);
+        assert!(matches!(decoder.decode(&mut packet(0x10, &body)), Ok(Some(Packet::Connect(_)))));
+        let subscribe = decoder.decode(&mut packet(first, &[0, 1, 0, 1, b'x', 0]));
+        let Ok(Some(Packet::Subscribe(subscribe))) = subscribe else { panic!("{subscribe:?}") };
+        let wanted = &subscribe.filters[0];
+        assert_eq!([wanted.no_local, wanted.retain_as_published], [level > 0x80; 2]);
+    }
+}
+
+#[test]
+fn lowered_limits_are_enforced() {
+    let mut decoder = Decoder::new();
+    decoder.decode(&mut connect_packet(4, 2, &[0, 1, b'a'])).unwrap();
+    decoder.accepted();
+    decoder.restrict(8, 2);
+    let mut publish = |body: &[u8]| decoder.decode(&mut packet(0x30, body)).err().map(|it| it.reason);
+    assert_eq!(publish(b"\0\x03a/bv"), None);
+    assert_eq!(publish(b"\0\x03a/bvv"), Some(Reason::PACKET_TOO_LARGE));
+    assert_eq!(publish(b"\0\x03a//"), Some(Reason::TOPIC_NOT_VALID));
 }
 
 #[test]

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use phalanx_mqtt::{
-    Action, Connect, ConnectionId, Identity, Packet, Publish, Reason, Rule, Rules, Wanted, Who, Will,
+    Action, Connect, ConnectionId, Identity, Packet, Publish, Reason, Refusal, Rule, Rules, Wanted, Who,
+    Will,
 };
 use phalanx_topics::{Qos, TopicName};
 
@@ -103,4 +104,66 @@ fn rule_changes_take_effect_immediately() {
     set_rules(&mut node, &[(Action::Both, "#")]);
     node.publish(publisher, message("x/1", "v"));
     assert_eq!(node.messages(live).len(), 1);
+}
+
+#[test]
+fn denial_hides_retained_and_live_messages() {
+    let mut node = Node::new();
+    let rule = |filter| Rule::new(Who::Anyone, Action::Both, filter).unwrap();
+    node.clients.set_rules(Arc::new(Rules::new([rule("#"), rule("x/secret").deny()])));
+    let (publisher, client) = (node.join(transient("p")), join(&mut node, transient("a")));
+    for is_live in [false, true] {
+        for topic in ["x/open", "x/secret"] {
+            node.publish(publisher, Publish { retain: true, ..message(topic, topic.to_owned()) });
+        }
+        if !is_live {
+            node.subscribe(client, vec![wanted("x/#", Qos::AtMostOnce)]);
+        }
+        assert_eq!(node.texts(client), ["x/open"]);
+    }
+}
+
+#[test]
+fn revoked_client_loses_its_session_and_cannot_return() {
+    let mut node = Node::new();
+    let (lamp, door) = (join(&mut node, persistent("lamp")), join(&mut node, persistent("door")));
+    node.clients.set_rules(Arc::new(Rules::default().with_revoked([Who::Client("lamp".into())])));
+    node.clients.evict_revoked(node.now, &mut node.exchange);
+    node.pump();
+    assert_eq!((node.seen(lamp), node.seen(door)), (vec![ServerPacket::Disconnect(0x87)], vec![]));
+    assert!(node.clients.find("lamp").is_none());
+    let lamp = node.connect_as(persistent("lamp"), Identity::default());
+    assert!(matches!(node.seen(lamp)[..], [ServerPacket::ConnAck { reason: 0x87, .. }]));
+}
+
+#[test]
+fn refusals_are_reported_once_per_client_and_then_counted() {
+    let mut node = Node::new();
+    for id in ["a", "b"] {
+        let client = join(&mut node, transient(id));
+        (0..5).for_each(|_| node.publish(client, message("x", "v")));
+    }
+    node.advance_secs(61);
+    let reports = std::iter::from_fn(|| node.clients.poll_refusal()).map(|refusal| match refusal {
+        Refusal::First { client, detail, .. } => format!("{client} {detail}"),
+        Refusal::Repeated { count, .. } => count.to_string(),
+        _ => unreachable!(),
+    });
+    assert_eq!(reports.collect::<Vec<_>>(), ["a x", "b x", "8"]);
+}
+
+#[test]
+fn sys_topics_are_updated_only_while_a_client_subscribes() {
+    let mut node = Node::new();
+    let client = node.join(transient("a"));
+    node.subscribe(client, vec![wanted("$SYS/broker/clients/connected", Qos::AtMostOnce)]);
+    node.advance_secs(1);
+    assert_eq!(node.texts(client), ["1"]);
+    let other = node.join(transient("b"));
+    node.advance_secs(10);
+    assert_eq!(node.texts(client), ["2"]);
+    node.lose(client);
+    node.lose(other);
+    node.advance_secs(10);
+    assert_eq!(node.clients.poll_timeout(), None);
 }

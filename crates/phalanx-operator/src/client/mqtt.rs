@@ -15,8 +15,7 @@ impl Client {
         self.password(MqttRequest::Password(id.to_owned())).await
     }
 
-    /// Returns the password of an MQTT user. It authenticates clients whose ID is empty, or starts with the
-    /// user's name and a colon.
+    /// Returns the password of an MQTT user. It authenticates all clients of the user.
     ///
     /// # Errors
     /// Returns an [`AskError`] if the request fails.

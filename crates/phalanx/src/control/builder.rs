@@ -39,6 +39,7 @@ const LISTEN: &str = "0.0.0.0:7000";
 pub struct ControlBuilder {
     setup: Setup,
     options: ControlOptions,
+    mqtt_limits: phalanx_mqtt::ClientSettings,
 }
 
 impl Control {
@@ -47,6 +48,7 @@ impl Control {
         ControlBuilder {
             setup: Setup::new(cluster.into(), secret.into(), LISTEN),
             options: ControlOptions::default(),
+            mqtt_limits: phalanx_mqtt::ClientSettings::default(),
         }
     }
 }
@@ -119,6 +121,14 @@ impl ControlBuilder {
         self
     }
 
+    /// Sets the limits for this node's MQTT clients. Use the same limits on all control nodes.
+    pub fn mqtt_limits(mut self, mut limits: phalanx_mqtt::ClientSettings) -> Self {
+        // MQTT forbids a Receive Maximum or a Maximum Packet Size of 0.
+        (limits.window, limits.packet_bytes_max) = (limits.window.max(1), limits.packet_bytes_max.max(1));
+        self.mqtt_limits = limits;
+        self
+    }
+
     /// Starts the node, which keeps discovering other control nodes for as long as it runs.
     ///
     /// # Errors
@@ -127,7 +137,7 @@ impl ControlBuilder {
         let node = self.setup.prepare(Role::Control).await?;
         let log = EventLog::new(node.boot.generation, node.environment.wall_clock.clone());
         let mut cx = ControlContext::new(node, self.options, log.sink())?;
-        services::start_on_control(&mut cx, log);
+        services::start_on_control(&mut cx, log, self.mqtt_limits);
         Ok(Control { node: cx.run().await })
     }
 }

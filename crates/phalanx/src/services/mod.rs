@@ -8,6 +8,7 @@ pub(crate) mod machines;
 mod tests;
 
 use phalanx_broker::internal::Remote;
+use phalanx_mqtt::ClientSettings;
 use phalanx_node::internal::{ControlContext, NodeContext};
 
 use crate::data::{DataSets, ReplicaMetrics};
@@ -17,12 +18,12 @@ use crate::labels::LabelTable;
 use crate::missing::Missing;
 
 /// Starts the services of a control node.
-pub(crate) fn start_on_control(cx: &mut ControlContext, log: EventLog) {
+pub(crate) fn start_on_control(cx: &mut ControlContext, log: EventLog, mqtt_limits: ClientSettings) {
     cx.add(log.clone());
     LabelTable::start(cx);
     cx.record_table(machines::TABLE);
     Missing::start(cx);
-    phalanx_broker::internal::start(cx);
+    phalanx_broker::internal::start(cx, mqtt_limits);
     cx.add(ReplicaMetrics);
     let data = DataSets::start(cx);
     phalanx_batch::internal::start_on_control(cx, data.cluster());

@@ -5,7 +5,6 @@ mod origin;
 mod tests;
 
 use std::io;
-use std::net::SocketAddr;
 
 use bytes::{Bytes, BytesMut};
 use phalanx_mqtt::{Clients, Decoder, Packet, Refused};
@@ -64,16 +63,19 @@ const FOREIGN: Refusal = Refusal {
 };
 
 impl Web {
-    /// Reads the upgrade request, and either returns the WebSocket stream or sends a refusal.
+    /// Reads the upgrade request, and either returns the WebSocket stream or sends a refusal. The error
+    /// of a refusal that should be logged has the kind `InvalidData`.
     pub(super) async fn accept(
         &self,
         mut stream: Box<dyn ByteStream>,
-        address: SocketAddr,
     ) -> io::Result<Box<dyn ByteStream>> {
         let mut origin = None;
         let refusal = match UpgradeRequest::receive(&mut stream).await {
             Ok(request) => match self.objection(&request) {
-                None => return Ok(Box::new(request.accept(stream, Some(PROTOCOL)).await?)),
+                None => {
+                    let protocol = subprotocol(&request);
+                    return Ok(Box::new(request.accept(stream, protocol).await?));
+                }
                 Some(refusal) => {
                     origin = request.origin;
                     refusal
@@ -81,25 +83,24 @@ impl Web {
             },
             Err(UpgradeError::Lost(error)) => return Err(error),
             Err(UpgradeError::NotHttp(prefix)) => {
-                tracing::info!(%address, "refused a client on the WebSocket port: {}", diagnose(&prefix));
-                return refuse(stream, &answer_without_http(&prefix)).await;
+                refuse(stream, &answer_without_http(&prefix)).await;
+                return Err(io::Error::new(io::ErrorKind::InvalidData, diagnose(&prefix)));
             }
             Err(UpgradeError::Version) => VERSION,
             Err(UpgradeError::TooLong) => TOO_LONG,
             Err(_) => NO_PAGE,
         };
+        refuse(stream, upgrade_refusal(refusal.status, refusal.message).as_bytes()).await;
         // A browser displays the `NO_PAGE` text. For other refusals it shows only the status code, so log
         // them.
-        if refusal != NO_PAGE {
-            let origin = origin.as_deref().unwrap_or_default().escape_debug();
-            tracing::info!(%address, %origin, "refused a WebSocket client: {}", refusal.message.trim_end());
-        }
-        refuse(stream, upgrade_refusal(refusal.status, refusal.message).as_bytes()).await
+        let kind = if refusal == NO_PAGE { io::ErrorKind::PermissionDenied } else { io::ErrorKind::InvalidData };
+        let origin = origin.as_deref().unwrap_or("none");
+        Err(io::Error::new(kind, format!("{} Origin: {origin}", refusal.message.trim_end())))
     }
 
     /// Returns the reason to refuse a WebSocket upgrade request, or `None` if the request is acceptable.
     fn objection(&self, request: &UpgradeRequest) -> Option<Refusal> {
-        if !request.protocols.iter().any(|protocol| protocol == PROTOCOL) {
+        if subprotocol(request).is_none() {
             return Some(NO_PROTOCOL);
         }
         // A request without an origin is not from a browser, so it needs no origin check. Browsers always
@@ -110,6 +111,11 @@ impl Web {
             || is_same_host(origin, host) && (!self.is_open || is_rebinding_safe(host));
         (!is_allowed).then_some(FOREIGN)
     }
+}
+
+/// Selects the subprotocol of a request. Some MQTT 3.1 clients offer only `mqttv3.1`.
+fn subprotocol(request: &UpgradeRequest) -> Option<&'static str> {
+    [PROTOCOL, "mqttv3.1"].into_iter().find(|ours| request.protocols.iter().any(|theirs| theirs == ours))
 }
 
 /// Returns a diagnosis for a client whose first bytes are not HTTP.
@@ -135,7 +141,7 @@ fn answer_without_http(prefix: &[u8]) -> Bytes {
 
 /// Sends the refusal and reads until the client closes. Closing a socket with unread data resets it, which
 /// could discard the refusal.
-async fn refuse(mut stream: Box<dyn ByteStream>, response: &[u8]) -> io::Result<Box<dyn ByteStream>> {
+async fn refuse(mut stream: Box<dyn ByteStream>, response: &[u8]) {
     let closing = async {
         stream.write_all(response).await?;
         stream.shutdown().await?;
@@ -143,5 +149,4 @@ async fn refuse(mut stream: Box<dyn ByteStream>, response: &[u8]) -> io::Result<
     };
     // The connection is closed even if the client does not read the refusal.
     let _ = timeout(REFUSAL_TIMEOUT, closing).await;
-    Err(io::ErrorKind::PermissionDenied.into())
 }

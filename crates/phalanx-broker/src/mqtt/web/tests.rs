@@ -1,5 +1,7 @@
 //! Tests of WebSocket clients, at the byte level.
 
+use std::net::SocketAddr;
+
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::net::TcpStream;
 
@@ -37,7 +39,7 @@ async fn answer(is_open: bool, input: &[u8]) -> String {
     let (mut client, server) = duplex(64 << 10);
     client.write_all(input).await.unwrap();
     client.shutdown().await.unwrap();
-    drop(web.accept(Box::new(server), loopback()).await);
+    drop(web.accept(Box::new(server)).await);
     let mut answer = Vec::new();
     client.read_to_end(&mut answer).await.unwrap();
     String::from_utf8_lossy(&answer).into_owned()
@@ -50,7 +52,7 @@ async fn non_mqtt_request_gets_helpful_refusal() {
         (&b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"[..], "426 Upgrade Required", "There is no page here"),
         (b"POST /mqtt HTTP/1.1\r\nContent-Length: 4\r\n\r\nmore", "426 Upgrade Required", "There is no page"),
         (&request(&[]), "400 Bad Request", "Request the WebSocket subprotocol \"mqtt\""),
-        (&request(&["Sec-WebSocket-Protocol: mqttv3.1"]), "400 Bad Request", "which covers MQTT 3.1.1 and 5"),
+        (&request(&["Sec-WebSocket-Protocol: chat"]), "400 Bad Request", "which covers MQTT 3.1.1 and 5"),
         (&request(&[&long]), "431 Request Header Fields Too Large", "send fewer cookies"),
     ] {
         let answer = answer(true, input).await;

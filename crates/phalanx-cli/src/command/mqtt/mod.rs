@@ -1,13 +1,16 @@
 //! `phalanx mqtt`: lists and manages MQTT clients.
 
+mod access;
 mod clients;
 
 use clap::{Args, Subcommand};
 use phalanx_operator::api::mqtt::{
-    DescribeMqttClient, KickMqttClient, ListMqttClients, ShowMqttPassword, ShowMqttUserPassword, user_name,
+    DescribeMqttClient, KickMqttClient, ListMqttClients, ReinstateMqtt, RevokeMqtt, ShowMqttPassword, ShowMqttUserPassword, user_name,
 };
 use phalanx_operator::api::topics::check_complete;
 
+pub(super) use self::access::Import;
+use self::access::{Account, List, Subject};
 use self::clients::{description, table};
 use crate::exit::Failure;
 use crate::output::{FormatArguments, print, print_table};
@@ -44,6 +47,18 @@ The password is derived from the cluster's secret, so it is always the same and 
 node.
 Example: mosquitto_sub -i lamp-7 -u lamp-7 -P \"$(phalanx mqtt password lamp-7)\" -t 'clients/lamp-7/#'")]
     Password(PasswordArguments),
+    /// Import, list and remove stored accounts
+    #[command(subcommand, after_help = "Example: phalanx mqtt account import /etc/mosquitto/passwd")]
+    Account(Account),
+    /// Disconnect a client or user, delete its sessions, and refuse it from now on
+    #[command(after_help = "Example: phalanx mqtt revoke lamp-7")]
+    Revoke(Subject),
+    /// Admit a revoked client or user again
+    #[command(after_help = "Example: phalanx mqtt reinstate lamp-7")]
+    Reinstate(Subject),
+    /// List the revoked clients and users
+    #[command(after_help = "Example: phalanx mqtt revocations")]
+    Revocations(List),
 }
 
 /// The client or user whose password to print
@@ -52,8 +67,7 @@ struct PasswordArguments {
     /// MQTT client ID
     #[arg(required_unless_present = "user", conflicts_with = "user")]
     client: Option<String>,
-    /// Print this user's password instead. Its clients must use an empty ID, or one that begins with NAME and
-    /// a colon, such as board:hall
+    /// Print this user's password instead. Its clients can have any ID, and are listed as NAME:ID
     #[arg(long, value_name = "NAME", value_parser = user_name)]
     user: Option<String>,
     #[command(flatten)]
@@ -92,6 +106,10 @@ impl Arguments {
             Command::Kick(ClientArguments { client, target, format }) => {
                 format.done(&target.invoke(KickMqttClient { client }).await?)
             }
+            Command::Account(account) => account.run().await,
+            Command::Revoke(subject) => subject.run(RevokeMqtt).await,
+            Command::Reinstate(subject) => subject.run(ReinstateMqtt).await,
+            Command::Revocations(list) => list.revocations().await,
             Command::Password(PasswordArguments { client, user, target, format }) => {
                 let credentials = match user {
                     Some(user) => target.invoke(ShowMqttUserPassword { user }).await?,

@@ -2,13 +2,15 @@
 
 use clap::{Args, Subcommand};
 use phalanx::NodeId;
+use phalanx_operator::api::mqtt::ImportTopicRules;
 use phalanx_operator::api::topics::{
     AllowTopics, ListTopicRules, RevokeTopics, RuleParameters, TopicRuleView,
 };
 use phalanx_operator::api::{ApiOperation, Text};
 
+use crate::command::mqtt::Import;
 use crate::exit::Failure;
-use crate::output::{FormatArguments, Table, print_table};
+use crate::output::{FormatArguments, Table, plural, print_table};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -31,9 +33,21 @@ enum Command {
     /// Allow clients or workers to publish or subscribe to topics
     #[command(after_help = "Example: phalanx topic rules allow 'plant/#' --subscribe --user dashboard")]
     Allow(Change),
+    /// Forbid clients or workers to publish or subscribe to topics, whatever other rules allow
+    #[command(after_help = "Example: phalanx topic rules deny 'plant/keys/#' --user dashboard")]
+    Deny(Change),
+    /// Add the rules in a mosquitto ACL file
+    #[command(after_help = "Example: phalanx topic rules import /etc/mosquitto/acl")]
+    Import(Import),
     /// Remove a rule; the arguments must match the rule as it is listed
     #[command(after_help = "Example: phalanx topic rules revoke 'plant/#' --subscribe --user dashboard")]
-    Revoke(Change),
+    Revoke {
+        #[command(flatten)]
+        change: Change,
+        /// Remove a rule that forbids access
+        #[arg(long)]
+        deny: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -46,7 +60,8 @@ struct List {
 
 #[derive(Debug, Args)]
 struct Change {
-    /// Topic filter; %c stands for the client's ID or the worker's name
+    /// Topic filter; %c stands for the client's ID or the worker's name, %u for the user name, and %i for
+    /// the client's ID without its user's prefix
     filter: String,
     /// Apply only to the client with this ID [default: all clients]
     #[arg(long, value_name = "ID", conflicts_with = "user")]
@@ -77,8 +92,10 @@ impl Rules {
         match self.command {
             None => self.list.run().await,
             Some(Command::Ls(list)) => list.run().await,
-            Some(Command::Allow(change)) => change.run(AllowTopics).await,
-            Some(Command::Revoke(change)) => change.run(RevokeTopics).await,
+            Some(Command::Allow(change)) => change.run(AllowTopics, false).await,
+            Some(Command::Deny(change)) => change.run(AllowTopics, true).await,
+            Some(Command::Import(file)) => file.run(ImportTopicRules {}, |all| plural(all.len(), "rule")).await,
+            Some(Command::Revoke { change, deny }) => change.run(RevokeTopics, deny).await,
         }
     }
 }
@@ -90,10 +107,10 @@ impl List {
 }
 
 impl Change {
-    async fn run<O: ApiOperation>(self, operation: fn(RuleParameters) -> O) -> Result<(), Failure> {
+    async fn run<O: ApiOperation>(self, operation: fn(RuleParameters) -> O, deny: bool) -> Result<(), Failure> {
         let Self { filter, client, user, worker, workers, publish, subscribe, target, format } = self;
         let parameters =
-            RuleParameters { filter, client, user, worker: worker.map(Text), workers, publish, subscribe };
+            RuleParameters { filter, client, user, worker: worker.map(Text), workers, publish, subscribe, deny };
         // Report an invalid rule before connecting.
         parameters.rule()?;
         format.done(&target.invoke(operation(parameters)).await?)
@@ -116,7 +133,8 @@ fn table(rules: &[TopicRuleView]) -> Table {
             (false, true) => "subscribe",
             _ => "publish, subscribe",
         };
-        table.row([subject, permissions.to_owned(), rule.filter.clone()]);
+        let permissions = if rule.deny { format!("deny {permissions}") } else { permissions.to_owned() };
+        table.row([subject, permissions, rule.filter.clone()]);
     }
     table
 }

@@ -1,10 +1,19 @@
 //! Operations on MQTT clients.
 
+mod access;
+mod files;
+
 use phalanx::NodeId;
 use phalanx::OperatorRole::Admin;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::access::{
+    ImportMqttAccounts, ImportTopicRules, ImportedMqttAccounts, ListMqttAccounts, ListMqttRevocations,
+    MQTT_FILE_BYTES_MAX, MqttAccountView, MqttRevocation, MqttSubject, ReinstateMqtt, RemoveMqttAccount,
+    RemovedMqttAccount, RevokeMqtt,
+};
+pub(super) use self::access::{WriteMqttAccounts, WriteTopicRules};
 use super::topics::controls::{Responses, check_complete, sort_and_limit, topics_response};
 use super::{ApiOperation, Context, Entry, Notice, Spec};
 use crate::forms::{ApiError, Code, time};
@@ -18,6 +27,13 @@ pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<KickMqttClient>(),
     Entry::of::<ShowMqttPassword>(),
     Entry::of::<ShowMqttUserPassword>(),
+    Entry::of::<ListMqttAccounts>(),
+    Entry::of::<ImportMqttAccounts>(),
+    Entry::of::<RemoveMqttAccount>(),
+    Entry::of::<ImportTopicRules>(),
+    Entry::of::<ListMqttRevocations>(),
+    Entry::of::<RevokeMqtt>(),
+    Entry::of::<ReinstateMqtt>(),
 ];
 
 /// A client's session on one control node.
@@ -88,7 +104,7 @@ pub struct ListMqttClients {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct MqttClientList {
     pub clients: Vec<MqttClientView>,
-    /// The control nodes that did not respond, so that their clients are not listed.
+    /// The control nodes that are down or did not respond, so that their clients are not listed.
     pub silent: Vec<String>,
 }
 
@@ -100,7 +116,7 @@ impl ApiOperation for ListMqttClients {
     async fn run(self, cx: &Context) -> Result<MqttClientList, ApiError> {
         let responses = Responses::query(cx, |calls, node| self.fetch(calls, node)).await?;
         let responses = responses.skip_unsupported(|text| cx.warn(text))?;
-        let silent = responses.silent();
+        let silent = responses.unreachable(cx).await?;
         let mut clients: Vec<_> = responses.received.into_iter().flat_map(|(_, clients)| clients).collect();
         clients.sort_by(|one, other| one.session.node.cmp(&other.session.node));
         let has_more = sort_and_limit(&mut clients, self.limit, |view| &view.client);
@@ -148,7 +164,7 @@ pub struct DescribeMqttClient {
 pub struct MqttClientDescription {
     pub client: String,
     pub sessions: Vec<MqttSessionView>,
-    /// The control nodes that did not respond, and may have further sessions.
+    /// The control nodes that are down or did not respond, and may have further sessions.
     pub silent: Vec<String>,
 }
 
@@ -161,7 +177,7 @@ impl ApiOperation for DescribeMqttClient {
         let responses =
             Responses::query(cx, |calls, node| async move { calls.mqtt_client_of(&node, id).await });
         let responses = responses.await?.skip_unsupported(|text| cx.warn(text))?;
-        let (silent, received) = (responses.silent(), responses.received.into_iter());
+        let (silent, received) = (responses.unreachable(cx).await?, responses.received.into_iter());
         let sessions: Vec<_> =
             received.filter_map(|(node, client)| Some(MqttClientView::new(&node, client?).session)).collect();
         if sessions.is_empty() {
@@ -249,7 +265,7 @@ impl ApiOperation for ShowMqttPassword {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ShowMqttUserPassword {
-    /// The user's name. The user's clients must have an empty ID, or one that begins with the name and a colon.
+    /// The user's name, without a colon.
     pub user: String,
 }
 

@@ -26,6 +26,9 @@ pub struct TopicRuleView {
     pub workers: bool,
     pub publish: bool,
     pub subscribe: bool,
+    /// Present if the rule forbids its operations, whatever other rules allow.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deny: bool,
     pub filter: String,
 }
 
@@ -44,6 +47,7 @@ impl From<&Rule> for TopicRuleView {
             workers: *rule.who() == Who::AnyWorker,
             publish: rule.action() != Action::Subscribe,
             subscribe: rule.action() != Action::Publish,
+            deny: rule.is_denial(),
             filter: rule.filter().to_owned(),
         }
     }
@@ -54,7 +58,10 @@ impl ApiOperation for ListTopicRules {
     type Response = Vec<TopicRuleView>;
 
     async fn run(self, cx: &Context) -> Result<Vec<TopicRuleView>, ApiError> {
-        let rules = topics_response(cx, cx.client().await?.topic_rules().await).await?;
+        let rules = match cx.is_in_node() {
+            true => cx.control()?.topics().rules().await,
+            false => topics_response(cx, cx.client().await?.topic_rules().await).await?,
+        };
         Ok(rules.iter().map(TopicRuleView::from).collect())
     }
 }
@@ -63,7 +70,8 @@ impl ApiOperation for ListTopicRules {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RuleParameters {
-    /// A topic filter, in which %c stands for the client's ID or the worker's name.
+    /// A topic filter, in which %c stands for the client's ID or the worker's name, %u for the user name, and
+    /// %i for the client's ID without its user's prefix.
     pub filter: String,
     /// Apply only to the client with this ID. By default, the rule applies to all clients.
     pub client: Option<String>,
@@ -80,6 +88,9 @@ pub struct RuleParameters {
     /// Cover only subscribing.
     #[serde(default)]
     pub subscribe: bool,
+    /// Forbid the operations instead, whatever other rules allow.
+    #[serde(default)]
+    pub deny: bool,
 }
 
 impl RuleParameters {
@@ -102,12 +113,15 @@ impl RuleParameters {
             _ => Action::Both,
         };
         Rule::new(who, action, &self.filter)
+            .map(|rule| if self.deny { rule.deny() } else { rule })
             .map_err(|error| ApiError::usage(format!("invalid topic filter {:?}: {error}", self.filter)))
     }
 
     fn subject(&self) -> String {
-        let rule = self.rule().ok().and_then(|rule| WireRule::from_rule(&rule));
-        rule.map_or_else(|| self.filter.clone(), |rule| rule.to_string())
+        let allowing = self.rule().ok().and_then(|it| Rule::new(it.who().clone(), it.action(), it.filter()).ok());
+        let rule = allowing.and_then(|rule| WireRule::from_rule(&rule));
+        let text = rule.map_or_else(|| self.filter.clone(), |rule| rule.to_string());
+        if self.deny { format!("deny {text}") } else { text }
     }
 }
 
@@ -122,7 +136,7 @@ pub struct TopicRuleChange {
     pub revoked: Option<bool>,
 }
 
-/// Allow clients or workers to publish or subscribe to topics.
+/// Allow or forbid clients or workers to publish or subscribe to topics.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AllowTopics(pub RuleParameters);
 
@@ -136,8 +150,13 @@ impl ApiOperation for AllowTopics {
 
     async fn run(self, cx: &Context) -> Result<TopicRuleChange, ApiError> {
         let rule = self.0.rule()?;
-        topics_response(cx, cx.client().await?.allow_topics(&rule).await).await?;
-        Ok(TopicRuleChange { rule: (&rule).into(), allowed: Some(true), revoked: None })
+        // An older node would take the newer placeholders literally.
+        if rule.is_denial() || ["%u", "%i"].iter().any(|name| rule.filter().contains(name)) {
+            cx.control()?.topics().allow(&rule).await.map_err(ApiError::failed)?;
+        } else {
+            topics_response(cx, cx.client().await?.allow_topics(&rule).await).await?;
+        }
+        Ok(TopicRuleChange { rule: (&rule).into(), allowed: Some(!rule.is_denial()), revoked: None })
     }
 }
 
@@ -155,7 +174,11 @@ impl ApiOperation for RevokeTopics {
 
     async fn run(self, cx: &Context) -> Result<TopicRuleChange, ApiError> {
         let rule = self.0.rule()?;
-        if !topics_response(cx, cx.client().await?.revoke_topics(&rule).await).await? {
+        let existed = match rule.is_denial() {
+            true => cx.control()?.topics().revoke(&rule).await.map_err(ApiError::failed)?,
+            false => topics_response(cx, cx.client().await?.revoke_topics(&rule).await).await?,
+        };
+        if !existed {
             return Err(ApiError::new(
                 Code::NotFound,
                 "no such rule: run `phalanx topic rules` to list the rules",
