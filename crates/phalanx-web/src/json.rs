@@ -3,13 +3,18 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use phalanx_operator::forms::ApiError;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 
 /// Parses a body. A repeated key is an error, because a [`Value`] would silently keep only the last one.
-pub(crate) fn parse(body: &[u8]) -> serde_json::Result<Value> {
-    serde_json::from_slice::<UniqueKeys>(body)?;
-    serde_json::from_slice(body)
+pub(crate) fn parse(body: &[u8]) -> Result<Value, ApiError> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    match serde_json::from_slice::<UniqueKeys>(body).and_then(|_| serde_json::from_slice::<Value>(body)) {
+        // serde would read a list as the parameters in the order of their declaration.
+        Ok(value) if !value.is_object() => Err(ApiError::usage("the request body must be a JSON object")),
+        parsed => parsed.map_err(|error| ApiError::usage(format!("the request body is not valid JSON: {error}"))),
+    }
 }
 
 /// Any value in which no object has a key twice.

@@ -3,6 +3,7 @@
 mod api;
 mod assets;
 mod auth;
+mod budget;
 mod connector;
 mod json;
 mod openapi;
@@ -18,6 +19,7 @@ mod server;
 mod shared;
 mod shares;
 mod stream;
+mod tls;
 mod tokens;
 mod upload;
 mod web;
@@ -27,4 +29,5 @@ pub use auth::{bearer, is_same};
 #[doc(hidden)]
 pub use record::{Record, Recorder};
 pub use server::HttpServer;
+pub use tls::HttpCertificate;
 pub use web::Web;

@@ -1,13 +1,15 @@
 //! The OpenAPI 3.1 document, which is generated from the route table.
 
-use phalanx_operator::api::Input;
+use phalanx::OperatorRole;
+use phalanx_operator::api::{Input, Spec};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-use crate::query::{is_required, properties};
+use crate::query::{is_required, is_strict, properties};
 use crate::response::ErrorBody;
 use crate::route::{Media, ROUTES, Route};
+use crate::upload::Limit;
 
 pub(crate) fn document() -> Value {
     let settings = SchemaSettings::default().with(|it| it.definitions_path = "/components/schemas".into());
@@ -47,29 +49,61 @@ fn operation(route: &Route, request: &Value, generator: &mut SchemaGenerator) ->
         }}),
         Media::Download => bytes.clone(),
     };
+    let error = json!({"application/json": {"schema": generator.subschema_for::<ErrorBody>()}});
     let mut operation = json!({
         "operationId": spec.name,
         "summary": description(request),
-        "description": format!("Requires at least the `{}` role.", spec.role),
-        "parameters": if spec.input == Input::Json { Vec::new() } else { parameters(request) },
+        "description": permission(route),
+        "x-role": spec.role.to_string(),
+        "parameters": if spec.input == Input::Json { Vec::new() } else { parameters(spec, request) },
         "responses": {
-            "200": {"description": "The request succeeded.", "content": response},
-            "default": {
-                "description": "The request failed.",
-                "content": {"application/json": {"schema": generator.subschema_for::<ErrorBody>()}},
-            },
+            "200": {"description": "The request succeeded.", "content": response, "headers": headers(request)},
+            "default": {"description": "The request failed.", "content": error},
         },
     });
     if *media == Media::Download {
         add_ranges(&mut operation);
+    }
+    if *media == Media::Events || spec.input != Input::Query {
+        let seconds = json!({"required": true, "schema": {"type": "integer"}});
+        let description = "The server is busy, and nothing was changed.";
+        operation["responses"]["429"] =
+            json!({"description": description, "content": error, "headers": {"Retry-After": seconds}});
     }
     let body = match spec.input {
         Input::Query => return operation,
         Input::Json => json!({"application/json": {"schema": request}}),
         Input::Bytes(_) => bytes,
     };
-    operation["requestBody"] = json!({"required": true, "content": body});
+    // A message or a value may be empty, but a job file may not.
+    let is_required = spec.input == Input::Json || spec.path.starts_with("job");
+    operation["requestBody"] = json!({"required": is_required, "content": body});
+    if let Limit { bytes_max, is_streamed: false } = route.body_limit() {
+        let description = format!("The request body is larger than {bytes_max} bytes.");
+        operation["responses"]["413"] = json!({"description": description, "content": error});
+    }
     operation
+}
+
+/// Describes the permission that the router checks before it runs the route.
+fn permission(route: &Route) -> String {
+    let class = match (route.class, route.spec.role) {
+        (Some(class), _) => format!(", for the job class `{class}`"),
+        (None, OperatorRole::Run) => ", for each job class that the request uses".to_owned(),
+        (None, _) => String::new(),
+    };
+    format!("Requires at least the `{}` role{class}.", route.spec.role)
+}
+
+/// Returns the headers that a successful response may have.
+fn headers(request: &Value) -> Value {
+    let header = |kind, description| json!({"description": description, "schema": {"type": kind}});
+    let mut headers = json!({"Phalanx-Stale": header("boolean", "Present if the result may be out of date.")});
+    if request["properties"].get("after").is_some() {
+        headers["Link"] = header("string", "The query of the next page, if there is one.");
+        headers["Total-Count"] = header("integer", "The number of rows on all pages, if known.");
+    }
+    headers
 }
 
 /// Adds the headers and responses of range requests and conditional requests.
@@ -83,7 +117,7 @@ fn add_ranges(operation: &mut Value) {
     responses["304"] = json!({"description": "The object matches If-None-Match."});
 }
 
-fn parameters(request: &Value) -> Vec<Value> {
+fn parameters(spec: &Spec, request: &Value) -> Vec<Value> {
     let parameter = |(name, schema): (&String, &Value)| {
         let mut schema = schema.clone();
         let description = description(&schema);
@@ -93,7 +127,14 @@ fn parameters(request: &Value) -> Vec<Value> {
         }
         schema.as_object_mut().map(|schema| schema.remove("description"));
         let required = is_required(request, name);
-        json!({"name": name, "in": "query", "description": description, "required": required, "schema": schema})
+        json!({
+            "name": name,
+            "in": "query",
+            "description": description,
+            "required": required,
+            "allowEmptyValue": !required && !is_strict(spec, name),
+            "schema": schema,
+        })
     };
     properties(request).map(parameter).collect()
 }

@@ -3,8 +3,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::extract::Request;
+use axum::http::{HeaderValue, header};
 use phalanx::WebOrigin;
+
+use crate::server::Peer;
 
 /// The other origins whose pages may use the API.
 #[derive(Debug, Clone, Default)]
@@ -40,15 +43,19 @@ impl AllowedOrigins {
 
     /// Checks a request's `Host` and `Origin` headers. Returns the origin if the request is an allowed
     /// cross-origin one.
-    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<Option<HeaderValue>, OriginError> {
+    pub(crate) fn check(&self, request: &Request) -> Result<Option<HeaderValue>, OriginError> {
+        let headers = request.headers();
+        let tls = request.extensions().get::<Peer>().and_then(|peer| peer.tls.as_ref());
         let text = |name| headers.get(name).map(|value: &HeaderValue| value.to_str().unwrap_or_default());
         let host = text(header::HOST).unwrap_or_default();
-        if !is_rebinding_safe(host) && !self.0.iter().any(|allowed| has_host(&allowed.to_string(), host)) {
+        let is_own = is_rebinding_safe(host) || tls.is_some_and(|tls| tls.covers(without_port(host)));
+        if !is_own && !self.0.iter().any(|allowed| has_host(&allowed.to_string(), host)) {
             return Err(OriginError::Host);
         }
         match text(header::ORIGIN) {
             None => Ok(None),
-            Some(origin) if has_host(origin, host) => Ok(None),
+            // A page that the same host serves without TLS is another origin.
+            Some(origin) if has_host(origin, host) && (tls.is_none() || origin.starts_with("https:")) => Ok(None),
             Some(origin) => {
                 let is_allowed = origin.parse::<WebOrigin>().is_ok_and(|origin| self.0.contains(&origin));
                 match is_allowed {
@@ -69,8 +76,11 @@ fn has_host(origin: &str, host: &str) -> bool {
 fn is_rebinding_safe(host: &str) -> bool {
     let is_address =
         host.parse::<SocketAddr>().is_ok() || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
-    is_address || name.eq_ignore_ascii_case("localhost")
+    is_address || without_port(host).eq_ignore_ascii_case("localhost")
+}
+
+fn without_port(host: &str) -> &str {
+    host.rsplit_once(':').map_or(host, |(name, _)| name)
 }
 
 #[cfg(test)]
@@ -79,13 +89,14 @@ mod tests {
     use super::*;
 
     fn check(origins: &[&str], host: &str, origin: Option<&str>) -> Result<bool, OriginError> {
-        let mut headers = HeaderMap::new();
+        let mut request = Request::default();
+        let headers = request.headers_mut();
         headers.insert(header::HOST, host.parse().unwrap());
         if let Some(origin) = origin {
             headers.insert(header::ORIGIN, origin.parse().unwrap());
         }
         let origins = AllowedOrigins::new(origins.iter().map(|allowed| allowed.parse().unwrap()).collect());
-        origins.check(&headers).map(|other| other.is_some())
+        origins.check(&request).map(|other| other.is_some())
     }
 
     #[test]

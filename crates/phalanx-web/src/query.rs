@@ -37,9 +37,7 @@ impl Query {
     /// that has `limit` is always paged.
     pub(crate) fn to_json(&self, spec: &Spec, request: &Value) -> Result<Value, ApiError> {
         let (path, mut parameters) = (spec.path, Map::new());
-        let is_strict = spec.is_change() && !LENIENT.split(' ').any(|lenient| lenient == path);
-        // This condition is newer than its lenient route.
-        let is_strict = |name: &str| is_strict || name == "if_version";
+        let is_strict = |name: &str| is_strict(spec, name);
         for (name, text) in self.0.iter().filter(|(name, text)| is_strict(name) || !text.is_empty()) {
             let Some(schema) = request["properties"].get(name) else {
                 return Err(unknown(name, path, request));
@@ -70,11 +68,22 @@ impl Query {
         Ok(parameters.into())
     }
 
+    /// Returns the values, which name the object of a request in the audit log.
+    pub(crate) fn subject(&self) -> String {
+        self.0.iter().map(|(_, value)| value.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
     /// Returns the encoded query string with one parameter set to a new value.
     pub(crate) fn with(&self, name: &str, value: &str) -> String {
         let others = self.0.iter().filter(|(own, _)| own != name);
         form_urlencoded::Serializer::new(String::new()).extend_pairs(others).append_pair(name, value).finish()
     }
+}
+
+/// Returns whether a route refuses the parameter `name` if it is empty or repeated.
+pub(crate) fn is_strict(spec: &Spec, name: &str) -> bool {
+    // This condition is newer than its lenient route.
+    name == "if_version" || spec.is_change() && !LENIENT.split(' ').any(|lenient| lenient == spec.path)
 }
 
 /// Returns the name and schema of each parameter in the schema `request`.

@@ -6,11 +6,11 @@ use axum::http::{HeaderMap, Method};
 use axum::response::Response;
 use futures_util::stream::BoxStream;
 use phalanx_operator::api::{Context, Notice};
-use phalanx_operator::forms::{ApiError, Code};
+use phalanx_operator::forms::ApiError;
 
 use crate::auth::AuthSession;
 use crate::query::Query;
-use crate::response::Page;
+use crate::response::{Page, too_many_requests};
 use crate::shared::Shared;
 use crate::stream::{Message, send};
 use crate::upload::Upload;
@@ -56,15 +56,12 @@ pub(crate) async fn with_notices<F: Future>(
 }
 
 impl ApiRequest {
-    /// Responds with a server-sent event stream. Fails if the limit of concurrent streams is reached.
+    /// Responds with a server-sent event stream, or with status 429 if the limit of concurrent streams is reached.
+    #[expect(clippy::unnecessary_wraps, reason = "it is the result of an endpoint")]
     pub(crate) fn stream(self, messages: BoxStream<'static, Message>) -> Result<Response, ApiError> {
-        let permit = self.shared.streams.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| {
-            ApiError::new(
-                Code::Unreachable,
-                "too many open streams on this server: close some dashboard tabs",
-            )
-        })?;
-        Ok(send(messages, self.session, permit))
+        Ok(match self.shared.streams.reserve(self.session.user.rights().right(), 1) {
+            Some(permit) => send(messages, self.session, permit),
+            None => too_many_requests("too many open streams on this server: close some dashboard tabs"),
+        })
     }
 }

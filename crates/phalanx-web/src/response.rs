@@ -16,6 +16,22 @@ const TOTAL_COUNT: &str = "total-count";
 /// The response header that is set when too few replicas responded to rule out a newer write.
 pub(crate) const STALE: HeaderName = HeaderName::from_static("phalanx-stale");
 
+/// The failures that the request itself causes, by a phrase of their message. Nodes and workers report them only
+/// as text, and their exit code is released, so only the status tells them from a conflict.
+const REQUEST_FAULTS: [(&str, StatusCode); 11] = [
+    ("instances exceed the limit of", StatusCode::BAD_REQUEST),
+    ("invalid program request: ", StatusCode::BAD_REQUEST),
+    ("invalid key length ", StatusCode::BAD_REQUEST),
+    ("invalid topic filter ", StatusCode::BAD_REQUEST),
+    ("bytes, but must have 1 to ", StatusCode::BAD_REQUEST),
+    ("is not a Phalanx snapshot", StatusCode::BAD_REQUEST),
+    ("the snapshot is truncated", StatusCode::BAD_REQUEST),
+    ("the snapshot is corrupt", StatusCode::BAD_REQUEST),
+    ("the transfer of the snapshot has expired", StatusCode::NOT_FOUND),
+    ("but the broadcast limit is ", StatusCode::PAYLOAD_TOO_LARGE),
+    ("but the worker's limit is ", StatusCode::PAYLOAD_TOO_LARGE),
+];
+
 /// The position of a response in a longer list.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Page {
@@ -61,12 +77,21 @@ pub(crate) fn error_response(error: &ApiError) -> Response {
         Code::Unreachable | Code::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
         Code::Failed => StatusCode::CONFLICT,
     };
-    error_with_status(status, error.code, &error.message)
+    let is_vague = matches!(error.code, Code::Failed | Code::Unreachable);
+    let fault = REQUEST_FAULTS.iter().find(|(phrase, _)| is_vague && error.message.contains(phrase));
+    error_with_status(fault.map_or(status, |(_, status)| *status), error.code, &error.message)
 }
 
 pub(crate) fn error_with_status(status: StatusCode, code: Code, message: &str) -> Response {
     let mut response = json_response(&ErrorBody { error: message.to_owned(), code: code.number() });
     *response.status_mut() = status;
+    response
+}
+
+/// Returns the response to a request that was not attempted because the server is at one of its limits.
+pub(crate) fn too_many_requests(message: &str) -> Response {
+    let mut response = error_with_status(StatusCode::TOO_MANY_REQUESTS, Code::Unreachable, message);
+    response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     response
 }
 

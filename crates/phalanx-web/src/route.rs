@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use phalanx_operator::api::{Entry, Schemas, Spec, operations, parse};
+use phalanx_operator::api::{Entry, Input, Schemas, Spec, operations, parse};
 use phalanx_operator::forms::ApiError;
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
@@ -13,12 +13,18 @@ use serde_json::Value;
 
 use crate::api::ENDPOINTS;
 use crate::request::ApiRequest;
+use crate::upload::Limit;
+
+/// The maximum size of a body that holds a request's parameters.
+const JSON_BYTES_MAX: usize = 1 << 20;
 
 /// A route that is no operation, because it streams or uses the state of the web server. It is declared like
 /// an operation, and the node authorizes each request that it makes.
 pub(crate) trait Endpoint: DeserializeOwned + JsonSchema + Send + 'static {
     const SPEC: Spec;
     const MEDIA: Media;
+    /// The job class that the operator must be allowed to run, if it is the same for every request.
+    const CLASS: Option<&'static str> = None;
     /// The JSON response, or the data of one server-sent event.
     type Response: JsonSchema;
 
@@ -31,7 +37,7 @@ pub(crate) enum Media {
     Json,
     /// The response is a stream of server-sent events.
     Events,
-    /// The response is an object's bytes, and the route also accepts `HEAD`.
+    /// The response is an object's bytes.
     Download,
     /// The request body is an unlimited stream. The size in the route's [`Spec`] is what may be buffered.
     Upload,
@@ -47,6 +53,7 @@ pub(crate) enum Handler {
 pub(crate) struct Route {
     pub(crate) spec: Spec,
     pub(crate) media: Media,
+    pub(crate) class: Option<&'static str>,
     pub(crate) schemas: Schemas,
     pub(crate) handler: Handler,
 }
@@ -56,6 +63,7 @@ impl Route {
         Self {
             spec: E::SPEC,
             media: E::MEDIA,
+            class: E::CLASS,
             schemas: Schemas::of::<E, E::Response>(),
             handler: Handler::Endpoint(|request, parameters| {
                 Box::pin(async move { parse::<E>(parameters)?.respond(request).await })
@@ -63,9 +71,19 @@ impl Route {
         }
     }
 
-    /// Returns whether the route accepts requests with this method.
-    pub(crate) fn accepts(&self, method: &str) -> bool {
-        method == self.spec.method.as_str() || method == "HEAD" && self.media == Media::Download
+    /// Returns the methods that the route accepts.
+    pub(crate) fn methods(&self) -> impl Iterator<Item = &'static str> + use<> {
+        std::iter::once(self.spec.method.as_str()).chain((!self.spec.is_change()).then_some("HEAD"))
+    }
+
+    /// Returns the limit on the request's body.
+    pub(crate) fn body_limit(&self) -> Limit {
+        let bytes_max = match self.spec.input {
+            Input::Query => 0,
+            Input::Json => JSON_BYTES_MAX,
+            Input::Bytes(bytes_max) => bytes_max,
+        };
+        Limit { bytes_max, is_streamed: self.media == Media::Upload }
     }
 }
 
@@ -74,6 +92,7 @@ pub(crate) static ROUTES: LazyLock<Vec<(Route, Value)>> = LazyLock::new(|| {
     let route = |entry: &'static Entry| Route {
         spec: entry.spec,
         media: Media::Json,
+        class: None,
         schemas: entry.schemas,
         handler: Handler::Operation(entry),
     };

@@ -1,11 +1,11 @@
-//! The router, which passes every API request through the origin check, authentication and size limits to its
-//! handler.
+//! The router, which passes every API request through the origin check, authentication, authorization and
+//! size limits to its handler.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, HttpBody, to_bytes};
+use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
@@ -14,8 +14,6 @@ use bytes::Bytes;
 use phalanx_operator::api::Input;
 use phalanx_operator::forms::{ApiError, Code};
 use serde_json::Value;
-use tokio::sync::SemaphorePermit;
-use tokio::time::timeout;
 
 use crate::auth::{AuthSession, bearer};
 use crate::connector::Connector;
@@ -24,24 +22,16 @@ use crate::request::{ApiRequest, with_notices};
 use crate::response::{STALE, empty, error_response, error_with_status, json_response, page_response};
 use crate::route::{Handler, Media, ROUTES, Route, read_route};
 use crate::shared::Shared;
-use crate::upload::Upload;
+use crate::upload::{BodyError, Upload};
 use crate::{assets, json, openapi};
 
 /// The maximum age of the cached node list, unless a route allows more.
 const CACHE_AGE: Duration = Duration::from_secs(1);
 
-/// The maximum size of a body that holds a request's parameters.
-const JSON_BYTES_MAX: usize = 1 << 20;
-
-/// The timeout for reading a request body.
-const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The total memory for request bodies in flight, in MiB. Even read-only users can send bodies.
-pub(crate) const BODIES_MIB_MAX: usize = 256;
-
 /// The response headers that cross-origin pages may read.
-const EXPOSED: HeaderValue =
-    HeaderValue::from_static("link, total-count, etag, accept-ranges, content-range, phalanx-stale");
+const EXPOSED: HeaderValue = HeaderValue::from_static(
+    "link, total-count, etag, accept-ranges, content-range, phalanx-stale, retry-after",
+);
 
 pub(crate) fn router(shared: Arc<Shared>) -> Router {
     Router::new()
@@ -53,14 +43,19 @@ pub(crate) fn router(shared: Arc<Shared>) -> Router {
 
 /// Handles an API request: checks its host and origin, dispatches it, and adds the CORS headers.
 async fn handle(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    let origin = match shared.origins.check(request.headers()) {
+    let origin = match shared.origins.check(&request) {
         Ok(origin) => origin,
         Err(error) => return error_with_status(StatusCode::FORBIDDEN, Code::Denied, error.message()),
     };
+    let has_body = !request.body().is_end_stream();
     let mut response = match (request.method(), &origin) {
         (&Method::OPTIONS, Some(_)) => preflight_response(),
         _ => dispatch(shared, request).await,
     };
+    // A body that was refused may be unread, and the connection then cannot carry another request.
+    if has_body && !response.status().is_success() {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("origin"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -99,16 +94,19 @@ async fn dispatch(shared: Arc<Shared>, request: Request) -> Response {
     };
     let path = parts.uri.path().trim_start_matches("/v1/");
     if path == "openapi.json" {
-        return json_response(&openapi::document());
+        return match parts.method {
+            Method::GET | Method::HEAD => json_response(&openapi::document()),
+            _ => method_not_allowed(path, &parts.method, &["GET", "HEAD"]),
+        };
     }
     let same_path: Vec<_> = ROUTES.iter().filter(|(route, _)| route.spec.path == path).collect();
     if same_path.is_empty() {
         let message = format!("no route v1/{path}: see v1/openapi.json for all routes");
         return error_with_status(StatusCode::NOT_FOUND, Code::NotFound, &message);
     }
-    let Some(route) = same_path.into_iter().find(|(route, _)| route.accepts(parts.method.as_str())) else {
-        let message = format!("v1/{path} does not support {}: see v1/openapi.json", parts.method);
-        return error_with_status(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, &message);
+    let Some(route) = same_path.iter().find(|(route, _)| route.methods().any(|own| parts.method == own)) else {
+        let allowed: Vec<_> = same_path.iter().flat_map(|(route, _)| route.methods()).collect();
+        return method_not_allowed(path, &parts.method, &allowed);
     };
     let query = parts.uri.query().unwrap_or_default().to_owned();
     match run(shared, route, &query, session, Request::from_parts(parts, body)).await {
@@ -117,14 +115,12 @@ async fn dispatch(shared: Arc<Shared>, request: Request) -> Response {
     }
 }
 
-/// Reserves memory for a request body of up to `bytes_max` bytes. Fails if too little is left.
-fn reserve_memory(shared: &Shared, bytes_max: usize) -> Result<Option<SemaphorePermit<'_>>, ApiError> {
-    let mebibytes = u32::try_from(bytes_max.div_ceil(1 << 20)).unwrap_or(u32::MAX);
-    if mebibytes == 0 {
-        return Ok(None);
-    }
-    let full = "too many request bodies are in flight: retry in a moment";
-    shared.bodies.try_acquire_many(mebibytes).map(Some).map_err(|_| ApiError::new(Code::Unreachable, full))
+fn method_not_allowed(path: &str, method: &Method, allowed: &[&str]) -> Response {
+    let allowed = allowed.join(", ");
+    let message = format!("v1/{path} does not support {method}: use one of {allowed}");
+    let mut response = error_with_status(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, &message);
+    response.headers_mut().extend(HeaderValue::try_from(allowed).ok().map(|allowed| (header::ALLOW, allowed)));
+    response
 }
 
 /// Calls a read-only route directly, without an HTTP request.
@@ -152,25 +148,20 @@ async fn run(
         return Err(ApiError::new(Code::Denied, message));
     }
     let query = Query::new(query)?;
-    let (in_query, bytes_max) = match route.spec.input {
-        Input::Query => (schema, 0),
-        Input::Json => (&Value::Null, JSON_BYTES_MAX),
-        Input::Bytes(bytes_max) => (schema, bytes_max),
-    };
+    let cx = shared.connector.context(&session.user).await?.with_cache_age(CACHE_AGE);
+    cx.authorize(&route.spec, route.class, &query.subject())?;
+    let in_query = if route.spec.input == Input::Json { &Value::Null } else { schema };
     let mut parameters = query.to_json(&route.spec, in_query)?;
     let (parts, body) = request.into_parts();
-    let (memory_bytes, upload, body) = match route.media {
-        Media::Upload => (Upload::memory_bytes(&body, bytes_max), Upload::new(body), Body::empty()),
-        _ => (Upload::memory_bytes(&body, bytes_max).min(bytes_max), Upload::default(), body),
+    // `upload` holds the body's memory reservation until the handler returns.
+    let (upload, body) = match receive(&shared, route, &session, body).await {
+        Ok(received) => received,
+        Err(error) => return Ok(error.response()),
     };
-    // Hold the reservation until the handler returns, because the body lives that long.
-    let _reservation = reserve_memory(&shared, memory_bytes)?;
-    let body = read_body(body, bytes_max).await?;
     if route.spec.input == Input::Json {
-        parameters = json::parse(&body)
-            .map_err(|error| ApiError::usage(format!("the request body is not valid JSON: {error}")))?;
+        parameters = json::parse(&body)?;
     }
-    let cx = shared.connector.context(&session.user).await?.with_cache_age(CACHE_AGE).with_body(body);
+    let cx = cx.with_body(body);
     match route.handler {
         Handler::Operation(entry) => {
             let (result, notices) = with_notices(cx, |cx| (entry.invoke)(cx, parameters)).await;
@@ -186,21 +177,23 @@ async fn run(
             Ok(response)
         }
         Handler::Endpoint(respond) => {
-            let (shared, method, headers) = (shared.clone(), parts.method, parts.headers);
-            respond(ApiRequest { shared, cx, query, session, method, headers, upload }, parameters).await
+            let (method, headers) = (parts.method, parts.headers);
+            let request = ApiRequest { shared, cx, query, session, method, headers, upload: upload.clone() };
+            let response = respond(request, parameters).await;
+            upload.error().map_or(response, |error| Ok(error.response()))
         }
     }
 }
 
-async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ApiError> {
-    if bytes_max == 0 {
-        return Ok(Bytes::new());
-    }
-    let too_large = format!("the request body is larger than {bytes_max} bytes");
-    if body.size_hint().lower() > bytes_max as u64 {
-        return Err(ApiError::usage(too_large));
-    }
-    let read = timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await;
-    let read = read.map_err(|_| ApiError::usage("timed out reading the request body"))?;
-    read.map_err(|_| ApiError::usage(format!("{too_large}, or was cut off")))
+/// Reserves memory for a request's body, and reads it unless the route streams it or takes none.
+async fn receive(
+    shared: &Shared,
+    route: &Route,
+    session: &AuthSession,
+    body: Body,
+) -> Result<(Upload, Bytes), BodyError> {
+    let body = if route.spec.input == Input::Query { Body::empty() } else { body };
+    let upload = Upload::new(body, route.body_limit(), &shared.bodies, session.user.rights().right())?;
+    let bytes = if route.media == Media::Upload { Bytes::new() } else { upload.collect().await? };
+    Ok((upload, bytes))
 }

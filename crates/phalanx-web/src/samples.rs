@@ -1,20 +1,21 @@
 //! The metric history of the last hour, for the dashboard's charts. A sample is taken at most every ten
-//! seconds, and only on request, so periods without viewers cost nothing and have no samples.
+//! seconds: on request, and in the background if [`Samples::follow`] runs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use phalanx::{CallOptions, MetricFamily, MetricValue, NodeId, NodeMetrics};
+use phalanx::{CallOptions, MetricFamily, MetricValue, NodeId, NodeMetrics, OperatorRole, Permissions};
 use phalanx_operator::api::{Context, Snapshot};
 use phalanx_operator::forms::ApiError;
-use phalanx_operator::{Liveness, Node};
+use phalanx_operator::{Liveness, Node, Visitor};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::connector::Connector;
 use crate::shares::Shares;
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -22,19 +23,22 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The number of samples that cover one hour.
 const SAMPLES_MAX: usize = 360;
 
-/// The maximum number of nodes for which a separate metric history is kept. The nodes whose history was
-/// requested most recently are the ones kept.
+/// The number of nodes that always have their own series, and the number of others that get one on request.
 const NODES_MAX: usize = 64;
 
 /// The timeout for querying a control node's metrics.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The metrics of the cluster at one point in time.
-#[derive(Debug, Clone, Default)]
+/// The current metrics of the cluster.
 pub(crate) struct Sample {
     pub(crate) all: Point,
     /// The number of ring partitions that each control node owns.
     pub(crate) partitions: BTreeMap<NodeId, u64>,
+}
+
+/// The chart values at one point in time.
+struct Points {
+    all: Point,
     nodes: BTreeMap<NodeId, Point>,
 }
 
@@ -59,12 +63,11 @@ struct Counts {
 
 #[derive(Default)]
 struct History {
-    /// The samples, oldest first. `None` marks an interval in which nobody viewed the dashboard, so no sample
-    /// was taken.
-    samples: VecDeque<Option<Arc<Sample>>>,
+    /// The samples, oldest first. `None` marks an interval in which no sample was taken.
+    samples: VecDeque<Option<Points>>,
     last: Option<(Instant, BTreeMap<NodeId, Counts>)>,
     shares: Shares,
-    /// The nodes that have their own series, least recently requested first.
+    /// The nodes whose series was requested, least recently requested first.
     tracked: VecDeque<NodeId>,
 }
 
@@ -115,31 +118,40 @@ fn rates(before: Counts, now: Counts, seconds: f64) -> (f64, f64) {
 }
 
 impl Samples {
+    /// Takes a sample in every interval. Never returns.
+    pub(crate) async fn follow(&self, connector: &Connector) {
+        let user = Visitor::new("metrics", Permissions::new(OperatorRole::Read));
+        loop {
+            let sampled = timeout(INTERVAL, async {
+                let cx = connector.context(&user).await.ok()?;
+                self.latest(&cx, &*cx.snapshot().await.ok()?).await.ok()?;
+                self.0.lock().await.last.as_ref().map(|(at, _)| *at)
+            });
+            sleep_until(sampled.await.ok().flatten().unwrap_or_else(Instant::now) + INTERVAL).await;
+        }
+    }
+
     /// Returns the latest sample, or takes a new one if that is older than `INTERVAL`.
     pub(crate) async fn latest(&self, cx: &Context, snapshot: &Snapshot) -> Result<Arc<Sample>, ApiError> {
         let mut history = self.0.lock().await;
-        let age = history.last.as_ref().map(|(at, _)| at.elapsed());
-        if let (Some(age), Some(Some(newest))) = (age, history.samples.back())
-            && age < INTERVAL
-        {
-            return Ok(newest.clone());
+        let now = Instant::now();
+        let age = history.last.as_ref().map_or(INTERVAL, |(at, _)| now - *at);
+        if age >= INTERVAL {
+            let counts = query_counts(cx, snapshot).await?;
+            let points = history.points(snapshot, &counts, age);
+            let missed = usize::try_from(age.as_secs() / INTERVAL.as_secs() - 1).unwrap_or(SAMPLES_MAX);
+            history.samples.extend(std::iter::repeat_with(|| None).take(missed.min(SAMPLES_MAX)));
+            history.samples.push_back(Some(points));
+            let excess = history.samples.len().saturating_sub(SAMPLES_MAX);
+            history.samples.drain(..excess);
+            history.last = Some((now, counts));
         }
-        let counts = query_counts(cx, snapshot).await?;
-        let partitions = history.shares.partitions(snapshot.members());
-        let sample = history.sample(snapshot, &counts, partitions);
-        // Mark the intervals since the last sample as missing.
-        let steps = age.map_or(1, |age| age.as_secs() / INTERVAL.as_secs()).max(1);
-        let missed = usize::try_from(steps - 1).unwrap_or(SAMPLES_MAX).min(SAMPLES_MAX);
-        history.samples.extend(std::iter::repeat_n(None, missed));
-        history.samples.push_back(Some(sample.clone()));
-        let excess = history.samples.len().saturating_sub(SAMPLES_MAX);
-        history.samples.drain(..excess);
-        history.last = Some((Instant::now(), counts));
-        Ok(sample)
+        let all = history.samples.back().and_then(|points| Some(points.as_ref()?.all)).unwrap_or_default();
+        Ok(Arc::new(Sample { all, partitions: history.shares.partitions(snapshot.members()) }))
     }
 
-    /// Returns the series of the whole cluster, or of one node. A node's series starts when it is
-    /// first requested.
+    /// Returns the series of the whole cluster, or of one node. Beyond the first `NODES_MAX` nodes, a node's
+    /// series starts when it is first requested.
     pub(crate) async fn history(&self, node: Option<&NodeId>) -> MetricHistory {
         let mut history = self.0.lock().await;
         if let Some(node) = node {
@@ -149,7 +161,7 @@ impl Samples {
                 history.tracked.pop_front();
             }
         }
-        let point = |sample: &Option<Arc<Sample>>| match (sample, node) {
+        let point = |sample: &Option<Points>| match (sample, node) {
             (Some(sample), Some(node)) => sample.nodes.get(node).copied(),
             (Some(sample), None) => Some(sample.all),
             (None, _) => None,
@@ -185,30 +197,26 @@ struct Series {
 }
 
 impl History {
-    fn sample(
-        &self,
-        snapshot: &Snapshot,
-        counts: &BTreeMap<NodeId, Counts>,
-        partitions: BTreeMap<NodeId, u64>,
-    ) -> Arc<Sample> {
+    fn points(&self, snapshot: &Snapshot, counts: &BTreeMap<NodeId, Counts>, age: Duration) -> Points {
         let node_rates: BTreeMap<&NodeId, (f64, f64)> = match &self.last {
             None => BTreeMap::new(),
-            Some((at, before)) => {
-                let seconds = at.elapsed().as_secs_f64().max(1.0);
+            Some((_, before)) => {
+                let seconds = age.as_secs_f64();
                 let known = counts.iter().filter_map(|(node, now)| Some((node, *before.get(node)?, *now)));
                 known.map(|(node, before, now)| (node, rates(before, now, seconds))).collect()
             }
         };
         let all = node_rates.values().copied().reduce(|one, other| (one.0 + other.0, one.1 + other.1));
-        let nodes = self.tracked.iter().filter_map(|name| {
-            let node = snapshot.nodes.nodes.iter().find(|node| node.node == *name)?;
-            Some((
-                name.clone(),
-                Point::from_nodes(std::iter::once(node)).with_calls(node_rates.get(name).copied()),
-            ))
+        let hosted = snapshot.nodes.nodes.iter();
+        let (controls, workers) =
+            hosted.clone().partition::<Vec<_>, _>(|node| counts.contains_key(&node.node));
+        let requested = hosted.filter(|node| self.tracked.contains(&node.node));
+        let nodes = controls.into_iter().chain(workers).take(NODES_MAX).chain(requested).map(|node| {
+            let calls = node_rates.get(&node.node).copied();
+            (node.node.clone(), Point::from_nodes(std::iter::once(node)).with_calls(calls))
         });
         let all = Point::from_nodes(snapshot.nodes.nodes.iter()).with_calls(all);
-        Arc::new(Sample { all, partitions, nodes: nodes.collect() })
+        Points { all, nodes: nodes.collect() }
     }
 }
 

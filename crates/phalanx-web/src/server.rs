@@ -1,8 +1,9 @@
-//! An HTTP server with limits on connections, buffers and slow clients.
+//! An HTTP server with optional TLS, and limits on connections, buffers and slow clients.
 
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -10,16 +11,18 @@ use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, timeout, timeout_at};
+
+use crate::tls::{HttpCertificate, Identity};
 
 /// The maximum number of concurrent connections. A browser opens up to six.
 const CONNECTIONS_MAX: usize = 512;
 
-/// The timeout for reading a request's headers, which also limits the idle time between requests.
+/// The timeout for a TLS handshake and for a request's headers, which also limits the idle time between requests.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The maximum size of a request's headers, and of a connection's write buffer.
@@ -31,15 +34,31 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before accepting again after an accept error.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The client's address, stored in a request's extensions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Peer(pub(crate) SocketAddr);
+/// How long the server discards input after its last response. Closing a socket with unread input resets the
+/// connection, and a client that is still sending a refused body would lose the response.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The first byte of a TLS connection.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// The response to a client that does not use TLS although the server does.
+const USE_HTTPS: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n\
+    {\"code\":2,\"error\":\"this port requires TLS: use https:// in the URL\"}";
+
+/// The client's connection, stored in a request's extensions.
+#[derive(Clone)]
+pub(crate) struct Peer {
+    pub(crate) address: SocketAddr,
+    /// The server's certificate, if the connection uses TLS.
+    pub(crate) tls: Option<Arc<Identity>>,
+}
 
 /// A listening socket for HTTP.
 #[derive(Debug)]
 pub struct HttpServer {
     listener: TcpListener,
     open: watch::Sender<usize>,
+    certificate: Option<HttpCertificate>,
 }
 
 impl HttpServer {
@@ -48,7 +67,13 @@ impl HttpServer {
     /// # Errors
     /// Returns the I/O error if the address cannot be bound.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self { listener: TcpListener::bind(address).await?, open: watch::Sender::new(0) })
+        Ok(Self { listener: TcpListener::bind(address).await?, open: watch::Sender::new(0), certificate: None })
+    }
+
+    /// Serves HTTPS instead of HTTP. The API then also accepts the certificate's names in the `Host` header.
+    #[must_use]
+    pub fn tls(self, certificate: HttpCertificate) -> Self {
+        Self { certificate: Some(certificate), ..self }
     }
 
     /// Returns the address that the server listens on.
@@ -76,8 +101,9 @@ impl HttpServer {
                 biased;
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
                 accepted = self.listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                    Ok((stream, peer)) => {
-                        connections.spawn(serve_connection(stream, router.clone().layer(Extension(Peer(peer)))));
+                    Ok((stream, address)) => {
+                        let tls = self.certificate.as_ref().map(HttpCertificate::current);
+                        connections.spawn(accept(stream, Peer { address, tls }, router.clone()));
                     }
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept an HTTP connection");
@@ -89,16 +115,40 @@ impl HttpServer {
     }
 }
 
-async fn serve_connection(stream: TcpStream, router: Router) {
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(BUFFER_BYTES_MAX);
+async fn accept(stream: TcpStream, peer: Peer, router: Router) {
     // Disable Nagle's algorithm, so that small stream messages are sent at once.
     let _ = stream.set_nodelay(true);
-    let io = TokioIo::new(WriteTimeoutStream { stream, timer: None });
-    if let Err(error) = http.serve_connection(io, TowerToHyperService::new(router)).await {
-        tracing::debug!(%error, "HTTP connection ended");
+    let mut stream = WriteTimeoutStream { stream, timer: None };
+    match serve_connection(&mut stream, peer, router).await {
+        Ok(()) => drop(timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await),
+        Err(error) => tracing::debug!(%error, "HTTP connection ended"),
     }
 }
+
+async fn serve_connection(stream: &mut WriteTimeoutStream, peer: Peer, router: Router) -> io::Result<()> {
+    let deadline = Instant::now() + HEAD_TIMEOUT;
+    let stream: Box<dyn Transport + '_> = match &peer.tls {
+        None => Box::new(stream),
+        Some(tls) => {
+            let mut first = [TLS_HANDSHAKE];
+            timeout_at(deadline, stream.stream.peek(&mut first)).await??;
+            if first != [TLS_HANDSHAKE] {
+                stream.write_all(USE_HTTPS.as_bytes()).await?;
+                return stream.shutdown().await;
+            }
+            Box::new(timeout_at(deadline, tls.acceptor.accept(stream)).await??)
+        }
+    };
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(BUFFER_BYTES_MAX);
+    let service = TowerToHyperService::new(router.layer(Extension(peer)));
+    http.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
+}
+
+/// A connection with or without TLS, so that the HTTP implementation is compiled only once.
+trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
 /// A TCP stream whose writes fail if the client does not read for `WRITE_TIMEOUT`.
 struct WriteTimeoutStream {

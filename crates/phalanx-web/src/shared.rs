@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use phalanx::Certificates;
-use tokio::sync::Semaphore;
 
 use crate::auth::Authenticator;
+use crate::budget::Budget;
 use crate::connector::Connector;
 use crate::origin::AllowedOrigins;
 use crate::samples::Samples;
@@ -18,7 +18,7 @@ pub(crate) struct Shared {
     pub(crate) certificates: Option<Certificates>,
     pub(crate) origins: AllowedOrigins,
     pub(crate) samples: Samples,
-    pub(crate) streams: Arc<Semaphore>,
-    /// The memory budget for request bodies, with one permit per MiB.
-    pub(crate) bodies: Semaphore,
+    pub(crate) streams: Arc<Budget>,
+    /// The memory budget for request bodies, in bytes.
+    pub(crate) bodies: Arc<Budget>,
 }

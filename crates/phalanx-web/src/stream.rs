@@ -11,10 +11,10 @@ use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, unfold};
 use phalanx_operator::forms::ApiError;
 use serde_json::{Value, json};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use crate::auth::AuthSession;
+use crate::budget::Reservation;
 use crate::response::ErrorBody;
 
 /// The interval at which a stream authenticates its client again, and sends a keep-alive if it is idle.
@@ -58,7 +58,7 @@ impl Message {
 pub(crate) fn send(
     messages: BoxStream<'static, Message>,
     session: AuthSession,
-    permit: OwnedSemaphorePermit,
+    permit: Reservation,
 ) -> Response {
     let state = (messages, session, permit, Instant::now() + KEEP_ALIVE_INTERVAL);
     let pieces = unfold(state, |(mut messages, session, permit, mut check_at)| async move {

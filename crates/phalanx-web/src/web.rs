@@ -8,19 +8,26 @@ use futures_util::future::BoxFuture;
 use phalanx::WebOrigin;
 use phalanx_operator::forms::ApiError;
 use phalanx_operator::{Client, Door, Operated, Visitor};
-use tokio::sync::Semaphore;
 
 use crate::auth::Authenticator;
+use crate::budget::Budget;
 use crate::connector::Connector;
 use crate::origin::AllowedOrigins;
 use crate::record::Recorder;
 use crate::routes;
 use crate::samples::Samples;
+use crate::server::HttpServer;
 use crate::shared::Shared;
 use crate::tokens::Tokens;
 
 /// The maximum number of concurrent streams. Each visible dashboard tab has one.
 const STREAMS_MAX: usize = 256;
+
+/// The total memory for request bodies in flight.
+const BODIES_BYTES_MAX: usize = 256 << 20;
+
+/// The size up to which a body is still accepted while large uploads have exhausted their memory.
+const SMALL_BODY_BYTES: usize = 1 << 20;
 
 /// The HTTP API and dashboard of a cluster.
 #[must_use = "does nothing until its router is served"]
@@ -80,9 +87,17 @@ impl Web {
     }
 
     /// Returns the router, with the dashboard at `/` and the API under `/v1`. All URLs in both are relative,
-    /// so the router can be nested.
+    /// so the router can be nested. Its charts have samples only for the time in which a dashboard was open.
     pub fn router(self) -> Router {
         routes::router(self.shared())
+    }
+
+    /// Serves the [`router`](Self::router) until the future is dropped. Meanwhile it samples the cluster's metrics
+    /// every ten seconds, so that the charts have a history when they are first viewed.
+    pub async fn serve(self, server: HttpServer) {
+        let shared = self.shared();
+        let sampling = shared.samples.follow(&shared.connector);
+        futures_util::future::join(server.serve(routes::router(shared.clone())), sampling).await;
     }
 
     /// Like [`router`](Self::router), but also returns a [`Recorder`] that shares its state.
@@ -100,8 +115,8 @@ impl Web {
             certificates,
             origins: AllowedOrigins::new(origins),
             samples: Samples::default(),
-            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
-            bodies: Semaphore::new(routes::BODIES_MIB_MAX),
+            streams: Budget::new(STREAMS_MAX, 1),
+            bodies: Budget::new(BODIES_BYTES_MAX, SMALL_BODY_BYTES),
         })
     }
 }

@@ -69,12 +69,12 @@ struct Finished<'a> {
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let options = parse(arguments)?;
     let workspace = Workspace::load()?;
-    let runs_tests = options.only.is_empty() || options.only.iter().any(|only| only == "test");
+    let runs_tests = options.only.is_empty() || options.only.iter().any(|only| only == "test" || only == "ignored");
     if !options.list && runs_tests && options.scope != Scope::Quick {
         servers::install();
-        python::install(&workspace.target);
+        python::install(&workspace.target, options.scope == Scope::Full);
     }
-    let tools = plan::Tools::find(&workspace);
+    let tools = plan::Tools::find(&workspace, options.scope == Scope::Full);
     let steps = match options.scope {
         Scope::Quick => plan::quick(&changed::packages(&workspace)?, &tools),
         Scope::Standard => plan::steps(&workspace, &tools),

@@ -27,7 +27,7 @@ pub(super) struct Tools {
 
 impl Tools {
     /// Probes for each tool, and for the tests that must be skipped.
-    pub(super) fn find(Workspace { root, target, .. }: &Workspace) -> Self {
+    pub(super) fn find(Workspace { root, target, .. }: &Workspace, is_full: bool) -> Self {
         let cxx = env::var_os("CXX").unwrap_or_else(|| "c++".into());
         Self {
             nextest: succeeds(cargo(root).args(["nextest", "--version"])),
@@ -35,7 +35,7 @@ impl Tools {
             semver_checks: succeeds(cargo(root).args(["semver-checks", "--version"])),
             cxx: succeeds(Process::new(cxx).arg("--version")),
             nemesis_skip_reason: crate::nemesis::missing_prerequisite(),
-            skipped: skipped::find(target),
+            skipped: skipped::find(target, is_full),
         }
     }
 }

@@ -41,10 +41,9 @@ impl fmt::Display for Tests {
 }
 
 /// Returns the tests that cannot run here, because a server or a permission is missing.
-pub(super) fn find(target: &Path) -> Vec<SkippedTests> {
-    deduplicate(
-        servers::without_server().chain(machine::unsupported_tests()).chain(python::without_tool(target)),
-    )
+pub(super) fn find(target: &Path, is_full: bool) -> Vec<SkippedTests> {
+    let without_tool = python::without_tool(target, is_full);
+    deduplicate(servers::without_server().chain(machine::unsupported_tests()).chain(without_tool))
 }
 
 /// Removes repeated entries for the same skipped tests. Each remaining entry has the first reason that was

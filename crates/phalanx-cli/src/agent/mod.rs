@@ -14,6 +14,7 @@ mod memory;
 mod metrics;
 mod mqtt;
 mod node;
+mod pem;
 mod personal;
 mod probe;
 mod provision;
@@ -66,6 +67,7 @@ enum ShutdownReason {
 pub(crate) fn check(settings: &Settings) -> Result<(), Failure> {
     log::filter(&settings.log.filter)?;
     mqtt::check_files(&settings.mqtt)?;
+    http::certificate(settings.http.as_ref())?;
     jobs::check(settings)
 }
 
@@ -81,7 +83,8 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
     let probe = Probe::bind_at(settings.probe).await?;
     let http = Http::bind_at(settings.http.clone()).await?;
     let mqtt = mqtt::Listeners::check(&settings.mqtt)?;
-    let reload = Reload::listen(&settings, source, filter, mqtt.certificates(), secrets.reload_trigger())?;
+    let certificates = (mqtt.certificates(), http.as_ref().and_then(Http::certificate));
+    let reload = Reload::listen(&settings, source, filter, certificates, secrets.reload_trigger())?;
     let (audit, traces) = (audit::open(&settings)?, Traces::open(&settings)?);
     let node = Node::start(&settings, credential, &traces).await?;
     if let Err(failure) = node.open(mqtt).await {

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_web::HttpCertificate;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -18,7 +19,7 @@ use tokio::time::sleep;
 use super::log::Filter;
 use super::mqtt::Certificates;
 use super::secrets::{Fingerprint, fingerprint};
-use super::systemd;
+use super::{http, systemd};
 use crate::config::{Settings, Source};
 use crate::exit::Failure;
 use crate::ignored_signals::is_ignored;
@@ -41,6 +42,7 @@ struct Reloadable {
     source: Source,
     filter: Filter,
     certificates: Certificates,
+    http_certificate: Option<HttpCertificate>,
     /// Triggers a reload of the secret file.
     secrets: Arc<Notify>,
     /// The files that are read only at startup, each with its configuration key and its fingerprint at that
@@ -54,7 +56,7 @@ impl Reload {
         settings: &Settings,
         source: Source,
         filter: Filter,
-        certificates: Certificates,
+        (certificates, http_certificate): (Certificates, Option<HttpCertificate>),
         secrets: Arc<Notify>,
     ) -> Result<Self, Failure> {
         let kind = SignalKind::hangup();
@@ -65,7 +67,7 @@ impl Reload {
         let files = [("mqtt-client-authorities", authorities)];
         let files = files.into_iter().filter_map(|(key, path)| Some((key, path?.clone())));
         let startup_files = files.map(|(key, path)| (key, path.clone(), fingerprint(&path))).collect();
-        let reloadable = Reloadable { source, filter, certificates, secrets, startup_files };
+        let reloadable = Reloadable { source, filter, certificates, http_certificate, secrets, startup_files };
         Ok(Self { hangups, ends_with_terminal, reloadable })
     }
 
@@ -101,6 +103,12 @@ impl Reloadable {
         if let Err(failure) = self.filter.set(&settings.log.filter) {
             tracing::error!("{failure}");
         }
+        for key in self.source.fixed_credentials() {
+            tracing::warn!(
+                "a reload cannot renew {key}, because systemd copies a credential only when the service starts: \
+                 restart the service, or replace LoadCredential= with a file that the service's group can read"
+            );
+        }
         let renewed = self.certificates.renew(&settings.mqtt).unwrap_or_else(|failure| {
             let failure = settings.relative_paths.explain(failure);
             tracing::error!(
@@ -108,6 +116,14 @@ impl Reloadable {
             );
             false
         });
+        match http::renew(self.http_certificate.as_ref(), settings.http.as_ref()) {
+            Ok(true) => tracing::info!("SIGHUP: reloaded the HTTP certificate"),
+            Ok(false) => {}
+            Err(failure) => tracing::error!(
+                "cannot reload the HTTP certificate, so the listener is unchanged: {}",
+                settings.relative_paths.explain(failure)
+            ),
+        }
         let is_new = |(_, path, former): &&(_, PathBuf, Option<Fingerprint>)| fingerprint(path) != *former;
         needs_restart.extend(self.startup_files.iter().filter(is_new).map(|(key, ..)| *key));
         let and_certificate = if renewed { " and the MQTT certificate" } else { "" };

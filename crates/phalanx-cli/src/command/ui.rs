@@ -85,8 +85,7 @@ impl Dashboard {
             Box::pin(async move { connection.client().await })
         });
         let (user, token) = (Visitor::new("ui", Permissions::new(OperatorRole::Admin)), self.token);
-        let router = web.access(move |head| is_same(bearer(head)?, &token).then(|| user.clone())).router();
-        self.server.serve(router).await;
+        web.access(move |head| is_same(bearer(head)?, &token).then(|| user.clone())).serve(self.server).await;
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::drains::Drains;
 use super::operation::{ErasedOperation, ErasedResult, Spec};
 use super::snapshot::NodeCache;
-use super::{ApiOperation, Snapshot, envelope};
+use super::{ApiOperation, Requirement, Snapshot, envelope};
 use crate::caller::Caller;
 use crate::client::Target;
 use crate::forms::{ApiError, Code};
@@ -26,6 +26,7 @@ use crate::{Calls, Client, Operated};
 #[derive(Default)]
 pub struct State {
     pub(super) drains: Drains,
+    pub(super) staged: super::topics::transfer::Staged,
     nodes: NodeCache,
 }
 
@@ -116,6 +117,23 @@ impl Context {
     #[must_use]
     pub fn with_notices(self, receive: impl Fn(Notice) + Send + Sync + 'static) -> Self {
         Self { notices: Arc::new(receive), ..self }
+    }
+
+    /// Checks that the operator has the role of `spec` and may run `class`, so that a server can refuse a request
+    /// before it reads the body. A node in another process is not asked.
+    ///
+    /// # Errors
+    /// Returns [`Code::Denied`], which is audited with `subject`.
+    pub fn authorize(&self, spec: &Spec, class: Option<&str>, subject: &str) -> Result<(), ApiError> {
+        let Target::InProcess(service, caller) = &self.target else { return Ok(()) };
+        let required = class.map_or(Requirement::Role(spec.role), |class| Requirement::Class(class.into()));
+        caller.check(&required).map_err(|failure| {
+            service.audit.record_denied(&match spec.is_change() && !spec.action.is_empty() {
+                true => caller.audit_event(spec.action, subject.to_owned(), false),
+                false => caller.audit_event("ask", spec.name.to_owned(), false),
+            });
+            failure.into()
+        })
     }
 
     /// Invokes an operation. If the node is too old to know it, runs it here on top of the released requests.
@@ -273,6 +291,13 @@ impl Context {
 
     pub(super) fn notify(&self, notice: Notice) {
         (self.notices)(notice);
+    }
+
+    /// Warns if the output of this job class is withheld from the caller, so that it does not seem to be empty.
+    pub(super) fn warn_if_output_hidden(&self, class: &str) {
+        if self.control_and_caller().is_ok_and(|(_, caller)| caller.check_output(class).is_err()) {
+            self.warn(format!("output is hidden: reading it needs the logs role, or permission to run {class}"));
+        }
     }
 
     pub(super) fn warn(&self, text: impl Into<String>) {

@@ -2,8 +2,9 @@
 
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::Response;
+use phalanx::JobClass;
 use phalanx::OperatorRole::Run;
-use phalanx_data::DataSet;
+use phalanx_data::{Copies, DataSet};
 use phalanx_operator::api::data::{DataPath, RemovedObjects, StoredObject};
 use phalanx_operator::api::{Method, Spec, Text};
 use phalanx_operator::forms::{ApiError, Code};
@@ -31,6 +32,7 @@ pub(super) struct DownloadObject {
 impl Endpoint for DownloadObject {
     const SPEC: Spec = Spec::new("download_object", Method::Get, "data/object", Run);
     const MEDIA: Media = Media::Download;
+    const CLASS: Option<&'static str> = Some(Copies::NAME);
     type Response = ();
 
     async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
@@ -51,6 +53,7 @@ impl Endpoint for UploadObject {
     const SPEC: Spec =
         Spec::new("upload_object", Method::Put, "data", Run).with_body(DataSet::STREAM_BUFFER_BYTES);
     const MEDIA: Media = Media::Upload;
+    const CLASS: Option<&'static str> = Some(Copies::NAME);
     type Response = StoredObject;
 
     async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
@@ -75,6 +78,7 @@ pub(super) struct RemoveObject {
 impl Endpoint for RemoveObject {
     const SPEC: Spec = Spec::new("remove_object", Method::Delete, "data", Run);
     const MEDIA: Media = Media::Json;
+    const CLASS: Option<&'static str> = Some(Copies::NAME);
     type Response = RemovedObjects;
 
     async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {

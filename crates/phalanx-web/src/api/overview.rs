@@ -33,6 +33,8 @@ pub(super) struct Overview {
     majority: Option<bool>,
     /// Whether the node has no quorum, so that its jobs and other records may be out of date.
     stale: bool,
+    /// The control nodes that did not respond, so that their workers and tasks are not counted.
+    silent: Vec<String>,
     /// The number of nodes in each state.
     nodes: BTreeMap<String, usize>,
     tasks: u64,
@@ -84,6 +86,7 @@ impl Endpoint for GetOverview {
             version: snapshot.status.version.clone(),
             majority: snapshot.control().map(|control| control.majority),
             stale: notices.is_stale,
+            silent: snapshot.nodes.silent.iter().map(ToString::to_string).collect(),
             nodes: count(snapshot.records().values().filter_map(|records| records.state())),
             tasks: snapshot.nodes.nodes.iter().map(|node| u64::from(node.tasks)).sum(),
             jobs: count(jobs.into_iter().map(|job| job.status)),
@@ -94,8 +97,7 @@ impl Endpoint for GetOverview {
     }
 }
 
-/// Get the metric samples of the last hour, oldest first. Samples are taken only while a client polls this
-/// route or the overview.
+/// Get the metric samples of the last hour, oldest first.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GetMetrics {

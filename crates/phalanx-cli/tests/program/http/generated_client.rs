@@ -9,7 +9,7 @@ use crate::agents::TestEnv;
 use crate::workers::Cluster;
 
 /// Runs a program of the virtual environment that `cargo xtask test` installs, and returns its output.
-fn run(env: &TestEnv, program: &str, arguments: &[&str]) -> String {
+pub(super) fn run_python(env: &TestEnv, program: &str, arguments: &[&str]) -> String {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("python").join("bin").join(program);
     let output = Command::new(&program).args(arguments).current_dir(env.path("")).output();
     let output =
@@ -31,8 +31,8 @@ fn python_client_applies_a_job_and_lists_nodes() {
     // The generator warns about each route or schema that it has to leave out.
     let generate = "generate --path openapi.json --config generator.yml --meta none --output-path phalanx_client \
                     --fail-on-warning";
-    run(&env, "openapi-python-client", &generate.split_whitespace().collect::<Vec<_>>());
+    run_python(&env, "openapi-python-client", &generate.split_whitespace().collect::<Vec<_>>());
     let printed =
-        run(&env, "python", &["operate.py", &format!("http://{}/v1", ui.site.address), &ui.site.token]);
+        run_python(&env, "python", &["operate.py", &format!("http://{}/v1", ui.site.address), &ui.site.token]);
     assert_eq!(printed, "web 1\ncontrol-1 control ready\nworker-1 worker ready\nweb\ncontrol True\n");
 }

@@ -2,6 +2,7 @@
 
 mod batches;
 mod client;
+mod conformance;
 mod data;
 mod drivers;
 mod generated_client;
@@ -11,6 +12,7 @@ mod objects;
 mod protection;
 mod schedules;
 mod tasks;
+mod tls;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -114,6 +116,8 @@ fn responses_match_the_cli_json_output() {
             "{path}"
         );
     }
+    let history = site.get("v1/metrics?node=worker-1").json_with(200);
+    assert!(history["series"]["tasks"].as_array().unwrap().iter().any(Value::is_u64), "{history}");
     assert!(site.get("v1/openapi.json").json_with(200)["paths"]["/nodes"]["get"].is_object());
 }
 

@@ -141,7 +141,9 @@ fn abusive_clients_do_not_exhaust_memory() {
     let (agent, site) = agent(&env);
     let before = memory(&agent);
     let large = site.request("PUT", "v1/job", &["Content-Length: 1073741824"], "");
-    assert_eq!(large.status, 400, "{large:?}");
+    assert_eq!(large.status, 413, "{large:?}");
+    // The client sends all of this body before it reads the response.
+    site.request("PUT", "v1/job", &[], &"#".repeat(16 << 20)).json_with(413);
     let none = site.request("POST", "v1/node/ready?name=control-1", &["Content-Length: 1073741824"], "");
     assert_eq!(none.status, 200, "the body must not be read on a route that takes none");
 
@@ -170,22 +172,41 @@ fn abusive_clients_do_not_exhaust_memory() {
     assert!(grown < 64 << 20, "{grown} bytes");
 }
 
-/// Request bodies in flight share one total size limit. Requests with a read-only token must count toward it
-/// too, because a body is received before its request is authorized.
 #[test]
-fn request_bodies_share_a_total_limit() {
-    const LARGEST: &str = "Content-Length: 33554432";
+fn large_uploads_block_neither_small_bodies_nor_admins() {
     let env = TestEnv::new();
-    let (agent, site) = agent(&env);
-    let reader = Site { token: create_token(&agent, &["board", "--may", "read"]), ..site.clone() };
-    // While there is capacity, this request fails immediately because its body is not a job file.
-    let write = || site.request("PUT", "v1/job", &[], "x").status;
-    // Send twice as many large bodies as fit, because some may be rejected while the request from `write`
-    // takes up part of the limit.
-    let slow: Vec<_> =
-        (0..16).map(|_| reader.send("PUT", "v1/data?name=photos/cat", &[LARGEST], "")).collect();
-    eventually("further bodies are rejected", || (write() == 503).then_some(()));
-    assert_eq!(site.get("v1/status").status, 200, "requests without a body must still succeed");
-    drop(slow);
-    eventually("bodies are accepted again", || (write() != 503).then_some(()));
+    let disk = env.path("disk");
+    let data = ["--drivers.data.folder", disk.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
+    let (agent, admin) = agent_with(&env, &data);
+    agent.cli(&["data", "create", "s", "--copies", "1"]).exits_with(0);
+    let user = |arguments: &[&str]| Site { token: create_token(&agent, arguments), ..admin.clone() };
+    let runner = user(&["night", "--role", "run"]);
+    // The server responds with 100 once it has reserved the memory and reads the body.
+    let begin = |site: &Site| {
+        let headers = ["Content-Length: 33554432", "Expect: 100-continue"];
+        let (mut stream, mut line) = (site.send("PUT", "v1/data?name=s/large", &headers, ""), [0; 12]);
+        stream.read_exact(&mut line).unwrap();
+        (String::from_utf8_lossy(&line[9..]).into_owned(), stream)
+    };
+    assert_eq!(begin(&user(&["board", "--role", "read"])).0, "403");
+    assert_eq!(begin(&user(&["otto", "--role", "run", "--classes", "process"])).0, "403");
+    let uploads: Vec<_> = (0..6).map(|_| begin(&runner)).collect();
+    assert!(uploads.iter().all(|(status, _)| status == "100"), "{uploads:?}");
+    let refused = runner.request("PUT", "v1/data?name=s/large", &["Content-Length: 33554432"], "");
+    assert_eq!((&refused.json_with(429)["code"], refused.header("retry-after")), (&4.into(), Some("1")));
+    runner.request("PUT", "v1/data?name=s/small", &[], "x").json_with(200);
+    assert_eq!(begin(&admin).0, "100");
+    drop(uploads);
+    eventually("the memory is free again", || (begin(&runner).0 == "100").then_some(()));
+}
+
+#[test]
+fn invalid_tokens_do_not_lock_out_a_new_valid_one() {
+    let env = TestEnv::new();
+    let (_agent, site) = agent(&env);
+    for number in 0..100 {
+        let guess = Site { token: format!("{}{number:02}", site.token), ..site.clone() };
+        assert_eq!(guess.get("v1/whoami").status, 401);
+    }
+    assert_eq!(site.get("v1/whoami").status, 200);
 }
