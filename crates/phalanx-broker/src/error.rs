@@ -91,8 +91,9 @@ pub enum TopicPublishError {
         /// The control node whose queue is full.
         node: NodeId,
     },
-    /// The message reached the current subscribers, but could not be retained for later ones.
-    #[error("the message was delivered but not retained: {reason}")]
+    /// The message could not be retained, and was not published. The topic's previous retained message was
+    /// removed, because it is out of date.
+    #[error("the message cannot be retained and was not published: {reason}")]
     #[non_exhaustive]
     NotRetained {
         /// A human-readable explanation.
@@ -105,8 +106,8 @@ pub enum TopicPublishError {
         /// A human-readable explanation.
         reason: String,
     },
-    /// A control node with subscribers did not respond. Some subscribers may have the message, and others may
-    /// still receive it.
+    /// A control node that needs the message did not respond. Some subscribers may have the message, and
+    /// others may still receive it. A retained message may not be replicated.
     #[error(
         "a control node with subscribers did not confirm the message; publish it again if duplicates \
          are acceptable"
@@ -143,6 +144,7 @@ impl From<PublishError> for TopicPublishError {
         match error {
             PublishError::TooLarge { bytes } => Self::TooLarge { bytes },
             PublishError::Full { node } => Self::Full { node },
+            PublishError::NotRetained(error) => Self::NotRetained { reason: error.to_string() },
             error => Self::Refused { reason: error.to_string() },
         }
     }

@@ -38,8 +38,8 @@ impl PublishMessage {
     }
 
     /// Retains the message, so that later subscribers on any control node also receive it, until another
-    /// retained message replaces it or an empty one clears it. A message larger than 60 KiB is delivered but
-    /// not retained, and the publisher gets an error.
+    /// retained message replaces it or an empty one clears it. Unless the QoS is
+    /// [`AtMostOnce`](Qos::AtMostOnce), publishing completes once every live control node has stored it.
     pub fn retain(self) -> Self {
         self.with(|message| message.retain = true)
     }

@@ -8,9 +8,9 @@ use tokio::time::{Duration, Instant};
 /// The name of the retained messages in the node's store.
 const STORE_KEY: &str = "retained";
 
-/// The minimum delay before changes are persisted. It is short enough that a full cluster stop loses little,
-/// and long enough to put little load on the disk.
-const STORE_INTERVAL: Duration = Duration::from_secs(60);
+/// The delay before changes are persisted, so that a burst of them is written at once. With the time for the
+/// write itself, it is the window in which a crash of all nodes loses retained messages.
+const STORE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limit on the rate at which retained messages are persisted. Each write is a full snapshot.
 const BYTES_PER_SECOND: u64 = 1_000_000;

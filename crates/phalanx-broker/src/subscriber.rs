@@ -88,6 +88,13 @@ impl<T> TopicMessage<T> {
         self.message.qos
     }
 
+    /// Returns the time until the message expires, if it has an expiry interval.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expires_in(&self) -> Option<std::time::Duration> {
+        Some(self.message.expires_at?.saturating_duration_since(tokio::time::Instant::now().into_std()))
+    }
+
     /// Returns the MQTT 5 properties that the publisher attached, if any.
     #[must_use]
     pub fn properties(&self) -> Option<&Properties> {

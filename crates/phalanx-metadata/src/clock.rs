@@ -35,6 +35,11 @@ impl HybridClock {
         Self { last: Stamp { unix_ms: 0, counter: 0, writer: node } }
     }
 
+    /// Returns the milliseconds and the counter of the greatest timestamp so far.
+    pub(crate) fn last(&self) -> (u64, u32) {
+        (self.last.unix_ms, self.last.counter)
+    }
+
     /// Returns a new timestamp that is greater than all earlier and all observed ones.
     pub(crate) fn tick(&mut self, unix_ms: u64) -> Stamp {
         let (ms, counter) = match self.last.counter.checked_add(1) {

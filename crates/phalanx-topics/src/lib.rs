@@ -23,6 +23,7 @@ pub use exchange::{Answer, Exchange, ExchangeStatus, PublishError, Question, Rec
 pub use filter::Filter;
 pub use message::{Delivery, MESSAGE_BYTES_MAX, Message, Properties, Qos, SubscriberId, Subscription};
 pub use now::Now;
-pub use retained::{RetainedError, RetainedPlace};
+pub use retained::{Displaced, RetainedError, RetainedPlace, WillTag};
 pub use share::Shared;
+pub use subscriptions::FilterIndex;
 pub use topic::{LEVELS_MAX, TOPIC_BYTES_MAX, TopicError, TopicName};

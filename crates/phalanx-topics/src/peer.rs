@@ -9,6 +9,7 @@ use phalanx_base::{Boot, planted};
 use crate::exchange::{Answer, Receipt};
 use crate::now::Now;
 use crate::outbox::Outbox;
+use crate::retained::Retained;
 use crate::route_sync::{RouteChunk, RouteLog, SyncState};
 use crate::routes::PeerIndex;
 use crate::subscriptions::Subscriptions;
@@ -18,9 +19,12 @@ use crate::wire::{self, RouteUpdate, SyncRequest, WireMessage};
 /// limit of a call between nodes.
 const REQUEST_BYTES_MAX: usize = 960 << 10;
 
-/// The maximum number of retained-message updates queued for a peer. Excess updates are dropped, and the peer
-/// requests them again later.
-const RETAINED_MAX: usize = 8;
+/// The maximum number of retained-message updates queued for a peer. Three of the largest fit in a request.
+const RETAINED_MAX: usize = 3;
+
+/// How often a peer is asked whether it has the retained messages that publishers wait for. Polling matters
+/// only if the peer gets them from a third node.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The delay before retrying after a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
@@ -40,6 +44,13 @@ pub(crate) struct Peer {
     pub(crate) is_supported: bool,
     pub(crate) outbox: Outbox,
     retained: VecDeque<Bytes>,
+    /// The version of this node's retained messages that the peer should confirm.
+    pub(crate) retained_wanted: u64,
+    /// The version of this node's retained messages that has been queued for the peer.
+    retained_queued: u64,
+    /// The version of this node's retained messages that the peer has confirmed.
+    pub(crate) retained_confirmed: u64,
+    confirm_at: Option<Instant>,
     sync_state: SyncState,
     in_flight: Option<InFlight>,
     /// Whether a queued message did not fit into the last request to this peer. If so, the next request
@@ -85,6 +96,10 @@ impl Peer {
             is_supported: true,
             outbox: Outbox::default(),
             retained: VecDeque::new(),
+            retained_wanted: 0,
+            retained_queued: 0,
+            retained_confirmed: 0,
+            confirm_at: None,
             sync_state: SyncState::Unsynced,
             in_flight: None,
             messages_deferred: false,
@@ -134,11 +149,24 @@ impl Peer {
         self.received.message
     }
 
-    /// Queues a retained-message update for the peer, or drops it if the queue is full. The replication
-    /// protocol tolerates the loss.
-    pub(crate) fn push_retained(&mut self, message: Bytes) {
-        if self.retained.len() < RETAINED_MAX {
-            self.retained.push_back(message);
+    /// Returns whether the peer is alive and has yet to confirm retained messages.
+    pub(crate) fn lacks_retained(&self) -> bool {
+        self.is_available() && self.retained_confirmed < self.retained_wanted
+    }
+
+    /// Queues the pending retained-message updates, once the previous ones have been acknowledged. The writes
+    /// made in the meantime thus share one request.
+    pub(crate) fn pull_retained(&mut self, retained: &mut Retained) {
+        if !self.is_available() || self.in_flight.is_some() || !self.retained.is_empty() {
+            return;
+        }
+        let is_awaited = self.lacks_retained();
+        if is_awaited {
+            retained.flush();
+        }
+        self.retained.extend(std::iter::from_fn(|| retained.poll_transmit(&self.boot.node)).take(RETAINED_MAX));
+        if is_awaited && self.retained.len() < RETAINED_MAX {
+            self.retained_queued = retained.version();
         }
     }
 
@@ -149,6 +177,7 @@ impl Peer {
             && self.retry_at.is_none()
             && (!self.outbox.is_empty()
                 || !self.retained.is_empty()
+                || self.lacks_retained() && self.confirm_at.is_none_or(|at| at <= now.at)
                 || self.lacks_routes(log)
                 || self.check_at.is_some_and(|at| at <= now.at))
     }
@@ -196,6 +225,7 @@ impl Peer {
         self.in_flight =
             Some(InFlight { next_state, has_routes: routes.is_some(), retained: retained.len() });
         self.requests_sent += 1;
+        self.confirm_at = Some(now.at + CONFIRM_INTERVAL);
         Some(wire::encode(&SyncRequest {
             from: me.clone(),
             to: self.boot.generation,
@@ -217,19 +247,22 @@ impl Peer {
                 self.is_supported = false;
                 return self.outbox.clear(settle);
             }
-            Answer::Reply(bytes) => wire::decode::<wire::SyncResponse>(bytes),
+            Answer::Reply(bytes) => wire::decode_response(bytes),
             Answer::Failed => None,
         };
         // If another generation of the node responded, it has not processed the request. A membership update
         // will report the restart soon.
-        let Some(response) =
-            response.filter(|response| response.is_known && response.boot == self.boot.generation)
+        let Some((response, replicated)) =
+            response.filter(|(response, _)| response.is_known && response.boot == self.boot.generation)
         else {
             self.retry_at = Some(now.at + RETRY_BACKOFF);
             return;
         };
         self.retry_at = None;
         self.retained.drain(..retained);
+        // Versions up to 0.1.12 do not report what they have applied, so their response must suffice.
+        let sent = self.retained.is_empty().then_some(self.retained_queued);
+        self.retained_confirmed = self.retained_confirmed.max(replicated.or(sent).unwrap_or(0));
         self.sync_state = if response.routes_match { next_state } else { SyncState::Unsynced };
         if has_routes {
             self.check_at = Some(now.at + CHECK_INTERVAL);
@@ -237,12 +270,13 @@ impl Peer {
         self.outbox.acknowledge(response.acked, settle);
     }
 
-    /// Returns when the next retry or route check is due.
+    /// Returns when the next retry or check is due.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         if !self.is_available() || self.in_flight.is_some() {
             return None;
         }
-        self.retry_at.or(self.check_at)
+        let confirm_at = self.confirm_at.filter(|_| self.lacks_retained());
+        self.retry_at.or(self.check_at.into_iter().chain(confirm_at).min())
     }
 }
 

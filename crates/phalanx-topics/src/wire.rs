@@ -163,6 +163,13 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     }
 }
 
+/// Decodes a response, and the version of the requester's retained messages that the responder has. That
+/// version follows the response, where releases up to 0.1.12 neither write nor read it.
+pub(crate) fn decode_response(bytes: &[u8]) -> Option<(SyncResponse, Option<u64>)> {
+    let (response, rest) = postcard::take_from_bytes(bytes.strip_prefix(&[FORMAT_VERSION])?).ok()?;
+    Some((response, postcard::from_bytes(rest).ok()))
+}
+
 #[cfg(test)]
 mod tests {
     use phalanx_base::NodeId;
@@ -209,6 +216,9 @@ mod tests {
         let response =
             SyncResponse { boot: Generation::from_u64(8), is_known: true, routes_match: true, acked: 3 };
         assert_eq!(encode(&response), [1, 8, 1, 1, 3].as_slice());
+        assert_eq!(decode_response(&encode(&response)), Some((response, None)));
+        assert_eq!(decode_response(&encode(&(response, 9_u64))), Some((response, Some(9))));
+        assert_eq!(decode(&encode(&(response, 9_u64))), Some(response));
     }
 
     #[test]

@@ -82,7 +82,10 @@ fn error(publish: &PendingPublish, reason: Reason) -> TopicPublishError {
         Reason::NOT_AUTHORIZED => TopicPublishError::Denied { topic: publish.topic.clone() },
         Reason::PACKET_TOO_LARGE => TopicPublishError::TooLarge { bytes: publish.bytes },
         Reason::QUOTA_EXCEEDED => {
-            refused("the queue for a control node with subscribers is full; retry in a moment")
+            refused(
+                "the cluster has no capacity for the message: a queue between control nodes is full, or the \
+                 limit on retained messages is reached; retry in a moment, or clear unused retained messages",
+            )
         }
         Reason(code) => refused(&format!("the control node rejected the message (MQTT reason {code:#04x})")),
     }

@@ -24,6 +24,9 @@ pub(crate) struct Log {
     /// therefore accounts for all deletions up to this version. Outside a resync, this value is at most
     /// `known`.
     base: u64,
+    /// The latest version at which this replica had caught up with its sender. `known` promises less: a delta
+    /// omits a record whose replacement lies beyond the delta's end.
+    complete: u64,
     watermark: u64,
     records: BTreeMap<Key, (u64, Record)>,
     by_version: BTreeMap<u64, Key>,
@@ -55,6 +58,10 @@ impl Log {
     /// Returns the log version up to which this replica has applied all deletions.
     pub(crate) fn base(&self) -> u64 {
         self.base.max(self.known)
+    }
+
+    pub(crate) fn complete(&self) -> u64 {
+        self.complete
     }
 
     pub(crate) fn watermark(&self) -> u64 {
@@ -202,6 +209,9 @@ impl Log {
             changed.extend(self.put(version, key, record));
         }
         self.known = delta.to;
+        if delta.to == delta.head {
+            self.complete = delta.to;
+        }
         self.watermark = self.watermark.max(delta.watermark);
         if !self.is_resyncing() {
             for version in std::mem::take(&mut self.stale) {

@@ -152,7 +152,7 @@ impl Metadata {
         })
     }
 
-    fn next_for(&mut self, to: &NodeId) -> Option<Body> {
+    pub(super) fn next_for(&mut self, to: &NodeId) -> Option<Body> {
         let target = self.push_target;
         let peer = self.peers.peer(to)?;
         if let Some(request) = peer.pulling_from.take() {

@@ -1,6 +1,7 @@
 //! The metadata core: local reads and writes, messages from other control nodes, and the resulting output.
 
 mod anti_entropy;
+mod confirmation;
 mod maintenance;
 
 use std::cmp::Ordering;

@@ -82,10 +82,12 @@ impl Publishes {
                 return;
             }
             entry.is_sent = true;
-            match &entry.message {
-                // The message fit the server's size limit on an earlier connection, so the result is ignored.
-                Some(message) => drop(link.put(now, message, entry.id, true)),
-                None => ack(&mut link.out, Version::V5, AckKind::PubRel, entry.id, Reason::SUCCESS),
+            // This server may have a lower size limit than the one that the message was first sent to.
+            if entry.message.take_if(|message| !link.put(now, message, entry.id, true)).is_some() {
+                events.push_back(ClientEvent::Unconfirmed(entry.number));
+            }
+            if entry.message.is_none() {
+                ack(&mut link.out, Version::V5, AckKind::PubRel, entry.id, Reason::SUCCESS);
             }
         }
         while link.has_space()

@@ -143,15 +143,26 @@ fn duplicate_publishes_share_one_pending_ack() {
     }
     pair.sync();
     assert_eq!((pair.node.seen(client), pair.arrived), (vec![ServerPacket::PubRec(1, 0)], 1));
-    // Once other nodes have the message, each duplicate is acknowledged. A client whose acknowledgements pile
-    // up behind a pending message is disconnected at the Receive Maximum.
+    // Once other nodes have the message, each duplicate is acknowledged.
     pair.node.publish(client, numbered("far/1", "v", Qos::ExactlyOnce, 1));
     assert_eq!(pair.node.seen(client), [ServerPacket::PubRec(1, 0)]);
+    // Acknowledgements that pile up behind a pending message are limited by the number of packet IDs.
     pair.node.publish(client, numbered("far/1", "v", Qos::AtLeastOnce, 2));
-    for _ in 0..32 {
+    for _ in 0..u16::MAX {
         pair.node.publish(client, numbered("far/1", "v", Qos::ExactlyOnce, 1));
     }
     assert_eq!(pair.node.seen(client), [ServerPacket::Disconnect(0x93)]);
+}
+
+#[test]
+fn delayed_acknowledgements_do_not_disconnect_a_client_that_ignores_receive_maximum() {
+    let mut pair = Pair::new();
+    let client = pair.node.join(transient("a"));
+    for id in 1..=100 {
+        pair.node.publish(client, numbered("far/1", "v", Qos::AtLeastOnce, id));
+    }
+    pair.sync();
+    assert_eq!(pair.node.seen(client), (1..=100).map(|id| ServerPacket::PubAck(id, 0)).collect::<Vec<_>>());
 }
 
 #[test]

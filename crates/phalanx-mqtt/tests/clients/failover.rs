@@ -255,6 +255,14 @@ fn wait_for(cluster: &mut Cluster, device: &mut Device, is_done: impl Fn(&Device
 }
 
 #[test]
+fn session_survives_the_failure_of_the_node_that_a_claim_was_redirected_to() {
+    let hops = vec![(1, 13, true), (0, 32, false), (2, 29, false), (0, 0, false)];
+    let (seed, victim) = (1_003_087_107_396_088_454, (2, 3, 30));
+    run_scenario(&Scenario { seed, loss_percent: 8, hops, victim, end: Termination::Killed, unnoticed: 0 })
+        .unwrap();
+}
+
+#[test]
 fn acknowledged_session_state_survives_an_immediate_node_failure() {
     for seed in 0..60 {
         let mut cluster = Cluster::new(3, seed);

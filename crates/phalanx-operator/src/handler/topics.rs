@@ -79,7 +79,10 @@ fn counters(status: &TopicsStatus) -> BTreeMap<String, u64> {
         ("forwarded", exchange.forwarded),
         ("received", exchange.received),
         ("lost", exchange.lost),
+        ("unconfirmed", exchange.unconfirmed),
         ("missed", status.missed),
+        ("overflowed", status.clients.overflowed),
+        ("oversized", status.clients.oversized),
     ];
     counters.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }

@@ -1,6 +1,8 @@
 //! The message router of one control node: local subscriptions, the routes of other control nodes, and the
 //! messages queued for them.
 
+mod hold;
+mod retain;
 mod status;
 
 use std::cmp::Reverse;
@@ -64,6 +66,15 @@ pub enum PublishError {
         /// The control node whose queue is full.
         node: NodeId,
     },
+    /// A QoS 1 or QoS 2 message has the retain flag, but cannot be stored.
+    #[error(transparent)]
+    NotRetained(RetainedError),
+    /// A durable MQTT session needs the message, but this node cannot write to the cluster state.
+    #[error("cannot store the message for persistent MQTT sessions: retry, and see `phalanx state`")]
+    NotDurable,
+    /// A durable MQTT session needs the message, but the stored messages have reached their size limit.
+    #[error("the queues of persistent MQTT sessions are full: see `phalanx mqtt ls`, or raise the state quota")]
+    LogFull,
 }
 
 /// A request to send to another control node. Pass its outcome to [`Exchange::handle_answer`].
@@ -109,6 +120,8 @@ pub struct Exchange {
     /// Pending subscribe receipts, oldest first, each with the route log position that peers must reach and a
     /// deadline.
     subscribers: VecDeque<(u64, Receipt, Instant)>,
+    /// The receipts of retained messages, oldest first, each with the version that peers must confirm.
+    unconfirmed: VecDeque<(u64, Receipt)>,
     settled: VecDeque<Receipt>,
     not_retained: Option<(TopicName, RetainedError)>,
     receipts: u64,
@@ -137,6 +150,7 @@ impl Exchange {
             nodes_by_index: BTreeMap::new(),
             publishers: BTreeMap::new(),
             subscribers: VecDeque::new(),
+            unconfirmed: VecDeque::new(),
             settled: VecDeque::new(),
             not_retained: None,
             receipts: 0,
@@ -218,12 +232,14 @@ impl Exchange {
     /// Publishes a message: appends the deliveries for local subscribers to `deliveries`, and queues the
     /// message for control nodes with matching routes.
     ///
-    /// The returned receipt is settled once every such node that is alive has the message. Acknowledge the
-    /// publisher then, or immediately if there is no receipt.
+    /// The returned receipt is settled once every such node that is alive has the message. A retained QoS 1
+    /// or QoS 2 message also waits until every live node has stored it. Acknowledge the publisher then, or
+    /// immediately if there is no receipt.
     ///
     /// # Errors
     ///
-    /// Returns [`PublishError`] if the message is too large or the queue to a control node is full.
+    /// Returns [`PublishError`] if the message is too large or cannot be retained, or if the queue to a
+    /// control node is full.
     pub fn publish(
         &mut self,
         now: Now,
@@ -233,6 +249,9 @@ impl Exchange {
     ) -> Result<Option<Receipt>, PublishError> {
         let bytes = message.size();
         if bytes > MESSAGE_BYTES_MAX {
+            if message.retain {
+                self.retained.discard(now, &message.topic);
+            }
             return Err(PublishError::TooLarge { bytes });
         }
         let levels = self.subscriptions.levels(&message.topic);
@@ -246,16 +265,16 @@ impl Exchange {
                 return Err(PublishError::Full { node: peer.boot.node.clone() });
             }
         }
-        if message.retain
-            && let Err(error) = self.retained.set(now, &message)
-        {
-            self.counters.not_retained += 1;
-            self.not_retained = Some((message.topic.clone(), error));
+        if message.retain {
+            self.retain(now, &message)?;
         }
         self.counters.published += 1;
         let message = Arc::new(message);
         self.subscriptions.deliver_at(&levels, from, &message, deliveries);
-        let receipt = self.send(&message, wanted);
+        let mut receipt = self.send(&message, wanted);
+        if message.retain && message.qos > Qos::AtMostOnce {
+            receipt = self.confirm_retained(receipt);
+        }
         Ok(self.share(now, &levels, &message, receipt))
     }
 
@@ -290,7 +309,7 @@ impl Exchange {
 
     /// Returns the next retained message that has been replicated from another node since the last call.
     ///
-    /// A message is replicated a few milliseconds after its publisher gets the acknowledgement. A client that
+    /// A QoS 0 message is replicated a few milliseconds after it was published. A client that
     /// subscribes in that interval gets the message neither live nor from
     /// [`next_retained`](Self::next_retained), so it must be delivered from here.
     pub fn poll_retained(&mut self) -> Option<Arc<Message>> {
@@ -303,7 +322,7 @@ impl Exchange {
     }
 
     /// If any message has failed to be retained since the last call, returns the topic and error of the
-    /// latest one. Current subscribers received that message, but future ones will not.
+    /// latest one. Current subscribers received that message only if it had QoS 0.
     pub fn poll_not_retained(&mut self) -> Option<(TopicName, RetainedError)> {
         self.not_retained.take()
     }
@@ -312,7 +331,7 @@ impl Exchange {
     #[must_use]
     pub fn has_delivered(&self) -> bool {
         let mut takers = self.peers.values().filter(|peer| peer.is_available());
-        takers.all(|peer| peer.outbox.is_empty()) && self.shares.has_delivered()
+        takers.all(|peer| peer.outbox.is_empty() && !peer.lacks_retained()) && self.shares.has_delivered()
     }
 
     /// Returns the next receipt whose message or subscription no longer waits for confirmation from other
@@ -470,19 +489,16 @@ impl Exchange {
                 peer.outbox.release_receipts(|receipt| settle(publishers, settled, receipt));
             }
         }
+        self.settle_retained();
         self.settle_subscribers(now);
     }
 
     /// Returns the next request to send. At most one request per node is in flight.
     pub fn poll_question(&mut self, now: Now) -> Option<Question> {
         self.take_changes();
-        while let Some((to, message)) = self.retained.poll_transmit() {
-            if let Some(peer) = self.peers.get_mut(&to) {
-                peer.push_retained(message);
-            }
-        }
         let (me, log, subscriptions) = (&self.me, &self.log, &self.subscriptions);
         self.peers.values_mut().find_map(|peer| {
+            peer.pull_retained(&mut self.retained);
             let body = peer.next_request(now, me, log, subscriptions)?;
             Some(Question { to: peer.boot.node.clone(), body })
         })
@@ -493,6 +509,7 @@ impl Exchange {
         let Some(peer) = self.peers.get_mut(from) else { return };
         let (publishers, settled) = (&mut self.publishers, &mut self.settled);
         peer.handle_answer(now, answer, |receipt| settle(publishers, settled, receipt));
+        self.settle_retained();
         self.settle_subscribers(now);
     }
 
@@ -548,10 +565,11 @@ impl Exchange {
             }
         }
         let response = SyncResponse { boot, is_known, routes_match, acked: peer.last_received() };
+        let response = wire::encode(&(response, self.retained.replicated_version(&request.from)));
         if self.last_sender.as_ref() != Some(&request.from.node) {
             self.last_sender = Some(request.from.node);
         }
-        Some(wire::encode(&response))
+        Some(response)
     }
 
     /// Ends the wait for each new subscription that all peers have learned of, or whose wait has timed out.
@@ -602,6 +620,7 @@ impl Exchange {
         self.last_epoch += 1;
         self.nodes_by_index.insert(index, boot.node.clone());
         let mut peer = Peer::new(boot.clone(), index, self.last_epoch);
+        peer.retained_wanted = self.unconfirmed.back().map_or(0, |(version, _)| *version);
         if let Some(at) = self.removed_peers.iter().position(|(former, _)| former == boot) {
             peer.received = self.removed_peers.remove(at).map(|(_, received)| received).unwrap_or_default();
         }

@@ -44,9 +44,18 @@ pub struct ExchangeStatus {
     /// The number of QoS 1 and 2 messages dropped because their destination node stopped before receiving
     /// them, or because the queue of a [share group](crate::Shared) overflowed.
     pub lost: u64,
+    /// The part of `lost` that was queued for a node that stopped. Its subscribers may have received those
+    /// messages on another node.
+    pub unconfirmed: u64,
 }
 
 impl Exchange {
+    /// Returns the number of QoS 1 and 2 messages dropped because the queue of a share group overflowed.
+    #[must_use]
+    pub fn group_overflows(&self) -> u64 {
+        self.shares.lost()
+    }
+
     /// Returns a counter that increases whenever a retained message changes on any node. An increase means
     /// that a new snapshot should be persisted.
     #[must_use]
@@ -66,7 +75,7 @@ impl Exchange {
     pub fn status(&self) -> ExchangeStatus {
         let (retained, retained_bytes) = self.retained.size();
         let waiting = self.peers.values().map(|peer| peer.outbox.bytes() as u64);
-        let lost = self.peers.values().map(|peer| peer.outbox.lost());
+        let unconfirmed = self.counters.lost + self.peers.values().map(|peer| peer.outbox.lost()).sum::<u64>();
         ExchangeStatus {
             routes: self.subscriptions.checksum().count,
             routes_of_others: self.peer_checksums().map(|sum| sum.count).sum(),
@@ -79,7 +88,8 @@ impl Exchange {
             published: self.counters.published,
             forwarded: self.counters.forwarded,
             received: self.counters.received,
-            lost: self.counters.lost + lost.sum::<u64>() + self.shares.lost(),
+            lost: unconfirmed + self.shares.lost(),
+            unconfirmed,
         }
     }
 }

@@ -4,6 +4,7 @@
 //! serves filter lookups.
 
 mod index;
+mod parts;
 mod value;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -15,12 +16,11 @@ use index::Index;
 pub use index::RetainedPlace;
 use phalanx_base::{Boot, NodeId};
 use phalanx_metadata::{
-    Key, Limits, Metadata, MetadataConfig, MetadataEvent, RestoreError, Rule, Table, Transmit,
-    VALUE_BYTES_MAX, WriteError,
+    Key, Limits, Metadata, MetadataConfig, MetadataEvent, Order, RestoreError, Rule, Table, WriteError,
 };
 
 use crate::filter::Filter;
-use crate::message::Message;
+use crate::message::{MESSAGE_BYTES_MAX, Message};
 use crate::now::Now;
 use crate::topic::TopicName;
 
@@ -59,14 +59,14 @@ const UPDATES_MAX: usize = 4_096;
 /// The delay before rechecking an expired message that its origin node has not removed yet.
 const EXPIRY_RECHECK_MS: u64 = 60_000;
 
-/// The reason why a message was not retained. The topic keeps its previous retained message.
+/// The reason why a message was not retained. The topic's previous retained message is removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RetainedError {
     /// The message exceeds the size limit for retained messages.
     #[error(
         "the retained message has {bytes} bytes with its topic and properties, but the limit is \
-         {VALUE_BYTES_MAX}: shorten it or publish it without the retain flag"
+         {MESSAGE_BYTES_MAX}: shorten it"
     )]
     TooLarge {
         /// The size of the message, including its topic and properties.
@@ -93,6 +93,40 @@ impl From<WriteError> for RetainedError {
     }
 }
 
+/// Identifies the MQTT connection whose will a retained message is.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WillTag {
+    client: u64,
+    /// When the client connected, in milliseconds since the Unix epoch.
+    pub since_unix_ms: u64,
+}
+
+impl WillTag {
+    #[must_use]
+    pub fn new(client: &str, since_unix_ms: u64) -> Self {
+        let mut hash = [0; 8];
+        blake3::Hasher::new().update(client.as_bytes()).finalize_xof().fill(&mut hash);
+        Self { client: u64::from_le_bytes(hash), since_unix_ms }
+    }
+
+    /// Returns the hash of the client ID.
+    #[must_use]
+    pub fn client(self) -> u64 {
+        self.client
+    }
+}
+
+/// A topic whose retained message has been replaced by a will from another node.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Displaced {
+    pub topic: TopicName,
+    pub will: WillTag,
+    /// The retained message before the will.
+    pub previous: Option<Arc<Message>>,
+}
+
 /// This node's replica of the retained messages.
 #[derive(Debug)]
 pub(crate) struct Retained {
@@ -113,12 +147,17 @@ pub(crate) struct Retained {
     /// The retained messages that recently arrived from other nodes. They are kept for subscribers that
     /// subscribed just before these messages arrived.
     updates: VecDeque<Arc<Message>>,
+    displaced: BTreeMap<Key, Displaced>,
+    sweeper: parts::Sweeper,
 }
 
 #[derive(Debug)]
 struct RetainedEntry {
-    topic: TopicName,
-    value: Bytes,
+    message: Arc<Message>,
+    /// The record under the topic's key: the encoded message, or the manifest of its parts.
+    stored: Bytes,
+    /// The size of the encoded message.
+    bytes: usize,
     check_at_unix_ms: Option<u64>,
 }
 
@@ -140,34 +179,75 @@ impl Retained {
             refused: 0,
             changes: 0,
             updates: VecDeque::new(),
+            displaced: BTreeMap::new(),
+            sweeper: parts::Sweeper::default(),
         }
     }
 
     /// Replaces the retained message of the message's topic. An empty or expired message only removes the
     /// previous one.
     pub(crate) fn set(&mut self, now: Now, message: &Message) -> Result<(), RetainedError> {
-        let key = self.key(&message.topic);
-        if message.payload.is_empty() || message.expires_at.is_some_and(|at| at <= now.at) {
-            self.metadata.remove(now.at, now.unix_ms, &key)?;
-        } else {
-            let value = value::encode(self.cluster_time(now), message);
-            if value.len() > VALUE_BYTES_MAX {
-                return Err(RetainedError::TooLarge { bytes: value.len() });
-            }
-            let previous_len = self.entries.get(&key).map(|kept| kept.value.len());
-            let messages = self.entries.len() + usize::from(previous_len.is_none());
-            let bytes = self.bytes - previous_len.unwrap_or(0) + value.len();
-            let written = self.metadata.status().bytes + value.len();
-            if messages > self.caps.messages || bytes > self.caps.bytes || written > WRITTEN_BYTES_MAX {
-                return Err(RetainedError::Full);
-            }
-            self.metadata.set(now.at, now.unix_ms, &key, value)?;
-        }
+        let written = self.write(now, message);
         let update_count = self.updates.len();
         self.apply_events(now);
         // Local subscribers get this message from the publish itself.
         self.updates.truncate(update_count);
-        Ok(())
+        written
+    }
+
+    fn write(&mut self, now: Now, message: &Message) -> Result<(), RetainedError> {
+        let key = self.key(&message.topic);
+        if message.payload.is_empty() || message.expires_at.is_some_and(|at| at <= now.at) {
+            self.metadata.remove(now.at, now.unix_ms, &key)?;
+            return Ok(());
+        }
+        let value = value::encode(self.cluster_time(now), message);
+        let previous_len = self.entries.get(&key).map(|kept| kept.bytes);
+        let messages = self.entries.len() + usize::from(previous_len.is_none());
+        let bytes = self.bytes - previous_len.unwrap_or(0) + value.len();
+        let written = self.metadata.status().bytes + value.len();
+        if messages > self.caps.messages || bytes > self.caps.bytes || written > WRITTEN_BYTES_MAX {
+            return Err(RetainedError::Full);
+        }
+        Ok(parts::write(&mut self.metadata, now, &key, value)?)
+    }
+
+    /// Removes the retained message of a topic whose new message cannot be stored.
+    pub(crate) fn discard(&mut self, now: Now, topic: &TopicName) {
+        // The caller reports the first failure. This one occurs only if not even a tombstone can be written.
+        let _ = self.set(now, &Message::new(topic.clone(), Bytes::new()));
+    }
+
+    pub(crate) fn tag_will(&mut self, now: Now, topic: &TopicName, tag: WillTag) {
+        self.metadata.set_tag(&self.key(topic), Order(tag.client, tag.since_unix_ms));
+        self.apply_events(now);
+    }
+
+    pub(crate) fn poll_displaced(&mut self) -> Option<Displaced> {
+        self.displaced.pop_first().map(|(_, displaced)| displaced)
+    }
+
+    pub(crate) fn logical_time(&self) -> (u64, u32) {
+        self.metadata.logical_time()
+    }
+
+    pub(crate) fn observe(&mut self, now: Now, time: (u64, u32)) {
+        self.metadata.observe(now.at, now.unix_ms, time);
+    }
+
+    /// Returns the version of this node's latest write.
+    pub(crate) fn version(&self) -> u64 {
+        self.metadata.version()
+    }
+
+    /// Returns the version up to which this node has the writes of `origin`.
+    pub(crate) fn replicated_version(&self, origin: &Boot) -> u64 {
+        self.metadata.replicated_version(origin)
+    }
+
+    /// Ends the batching delay for all writes so far.
+    pub(crate) fn flush(&mut self) {
+        self.metadata.flush();
     }
 
     /// Returns the first message that matches `filter` and follows the topic `after`. Topics are ordered
@@ -241,10 +321,9 @@ impl Retained {
         self.apply_events(now);
     }
 
-    /// Returns the next replication message and its destination. The protocol tolerates its loss.
-    pub(crate) fn poll_transmit(&mut self) -> Option<(NodeId, Bytes)> {
-        let Transmit { to, message } = self.metadata.poll_transmit()?;
-        Some((to, message.encode()))
+    /// Returns the next replication message for a node. The protocol tolerates its loss.
+    pub(crate) fn poll_transmit(&mut self, to: &NodeId) -> Option<Bytes> {
+        self.metadata.poll_transmit_to(to).map(|message| message.encode())
     }
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) must next be called.
@@ -256,6 +335,7 @@ impl Retained {
     /// Runs the replication timers and removes expired messages.
     pub(crate) fn handle_timeout(&mut self, now: Now) {
         self.metadata.handle_timeout(now.at, now.unix_ms);
+        self.sweeper.sweep(&mut self.metadata, now);
         self.apply_events(now);
         if self.expire_at <= now.at {
             self.expire_at = now.at + EXPIRY_INTERVAL;
@@ -298,7 +378,8 @@ impl Retained {
                 MetadataEvent::Changed(key) => self.refresh_entry(now, &key),
                 MetadataEvent::Everything => {
                     let stored = self.metadata.table(&self.table).map(|entry| entry.key);
-                    let keys: BTreeSet<Key> = stored.chain(self.entries.keys()).cloned().collect();
+                    let known = self.entries.keys().chain(&self.sweeper.parts);
+                    let keys: BTreeSet<Key> = stored.chain(known).cloned().collect();
                     keys.iter().for_each(|key| self.refresh_entry(now, key));
                 }
             }
@@ -310,39 +391,63 @@ impl Retained {
     }
 
     fn refresh_entry(&mut self, now: Now, key: &Key) {
-        let value = self.metadata.value(key).map(|entry| entry.value.clone());
-        if let Some(previous) = self.entries.get(key) {
-            if value.as_ref().is_some_and(|value| value.as_ptr_range() == previous.value.as_ptr_range()) {
+        let stored = self.metadata.value(key).map(|entry| entry.value.clone());
+        if let Some((owner, _)) = parts::owner(key) {
+            if stored.is_none() {
+                self.changes += u64::from(self.sweeper.parts.remove(key));
                 return;
             }
-            self.remove_entry(key);
+            self.sweeper.parts.insert(key.clone());
+            // A part can arrive after its manifest if different nodes have adopted them.
+            return self.refresh_entry(now, &owner);
         }
-        self.changes += 1;
-        let Some(value) = value else { return };
-        // A value in a newer format stays in the table but is not served.
-        let Some((message, check_at_unix_ms)) = value::decode(now, &value) else { return };
-        let topic = message.topic.clone();
-        if self.key(&topic) != *key {
+        let before = self.entries.get(key).map(|previous| &previous.stored);
+        if before.zip(stored.as_ref()).is_some_and(|(one, other)| one.as_ptr_range() == other.as_ptr_range()) {
             return;
         }
-        self.bytes += value.len();
-        let message = Arc::new(message);
+        let will = self.metadata.tag(key);
+        let is_different = before != stored.as_ref();
+        self.changes += 1;
+        let previous = self.remove_entry(key);
+        let current = stored.and_then(|stored| self.insert_entry(now, key, stored));
+        let Some(Order(client, since_unix_ms)) = will else {
+            self.displaced.remove(key);
+            return;
+        };
+        if let Some(message) = current.as_ref().or(previous.as_ref()).filter(|_| is_different) {
+            let (topic, will) = (message.topic.clone(), WillTag { client, since_unix_ms });
+            // After several wills in a row, keep the message that the first one replaced.
+            self.displaced.entry(key.clone()).or_insert(Displaced { topic, will, previous }).will = will;
+        }
+    }
+
+    /// Indexes a stored record. A value in a newer format stays in the table but is not served.
+    fn insert_entry(&mut self, now: Now, key: &Key, stored: Bytes) -> Option<Arc<Message>> {
+        let value = parts::read(&self.metadata, key, &stored)?;
+        let (message, check_at_unix_ms) = value::decode(now, &value)?;
+        if self.key(&message.topic) != *key {
+            return None;
+        }
+        let (message, bytes) = (Arc::new(message), value.len());
+        self.bytes += bytes;
         if self.updates.len() == UPDATES_MAX {
             self.updates.pop_front();
         }
         self.updates.push_back(message.clone());
-        self.index.insert(message);
+        self.index.insert(message.clone());
         self.expiry_checks.extend(check_at_unix_ms.map(|unix_ms| (unix_ms, key.clone())));
-        self.entries.insert(key.clone(), RetainedEntry { topic, value, check_at_unix_ms });
+        self.entries.insert(key.clone(), RetainedEntry { message: message.clone(), stored, bytes, check_at_unix_ms });
+        Some(message)
     }
 
-    fn remove_entry(&mut self, key: &Key) {
-        let Some(RetainedEntry { topic, value, check_at_unix_ms }) = self.entries.remove(key) else { return };
-        self.bytes -= value.len();
-        self.index.remove(&topic);
+    fn remove_entry(&mut self, key: &Key) -> Option<Arc<Message>> {
+        let RetainedEntry { message, bytes, check_at_unix_ms, .. } = self.entries.remove(key)?;
+        self.bytes -= bytes;
+        self.index.remove(&message.topic);
         if let Some(unix_ms) = check_at_unix_ms {
             self.expiry_checks.remove(&(unix_ms, key.clone()));
         }
+        Some(message)
     }
 
     /// Removes the expired retained messages that this node wrote itself. Every other message is left to the

@@ -41,9 +41,11 @@ impl Cluster {
             for at in self.gone..self.nodes.len() {
                 self.nodes[at].handle_timeout(self.now);
                 let from = self.nodes[at].me.node.clone();
-                while let Some((to, message)) = self.nodes[at].poll_transmit() {
-                    let to = self.nodes[self.gone..].iter_mut().find(|node| node.me.node == to).unwrap();
-                    to.handle_message(self.now, &from, &message);
+                for to in self.gone..self.nodes.len() {
+                    let node = self.nodes[to].me.node.clone();
+                    while let Some(message) = self.nodes[at].poll_transmit(&node) {
+                        self.nodes[to].handle_message(self.now, &from, &message);
+                    }
                 }
             }
         }
@@ -124,14 +126,10 @@ fn expired_message_is_hidden_and_removed_by_one_node() {
 }
 
 #[test]
-fn message_over_a_limit_is_rejected_and_the_previous_one_stays() {
+fn message_over_a_limit_is_rejected() {
     let mut cluster = Cluster::new(1);
     cluster.set(0, "a", "x");
     let (node, now) = (&mut cluster.nodes[0], cluster.now);
-    let large = Message { payload: vec![0; VALUE_BYTES_MAX].into(), ..message("a", "") };
-    assert!(
-        matches!(node.set(now, &large), Err(RetainedError::TooLarge { bytes }) if bytes > VALUE_BYTES_MAX)
-    );
     node.caps = Caps { messages: 2, bytes: 1_000 };
     node.set(now, &message("b", "x")).unwrap();
     assert_eq!(node.set(now, &message("c", "x")), Err(RetainedError::Full));
@@ -141,6 +139,53 @@ fn message_over_a_limit_is_rejected_and_the_previous_one_stays() {
     node.set(now, &message("b", "")).unwrap();
     node.set(now, &message("c", "z")).unwrap();
     assert_eq!(visible(node, now, "#"), ["a=x", "c=z"]);
+}
+
+fn large(byte: u8) -> Message {
+    Message { payload: vec![byte; MESSAGE_BYTES_MAX - 1].into(), ..message("a", "") }
+}
+
+#[test]
+fn large_message_outlives_its_writer_and_leaves_no_parts() {
+    let mut cluster = Cluster::new(3);
+    let is_visible = |cluster: &Cluster, byte| cluster.visible("#") == [format!("a={}", str::from_utf8(&large(byte).payload).unwrap())];
+    // Two nodes write at once.
+    cluster.nodes[1].set(cluster.now, &large(b'x')).unwrap();
+    cluster.now.unix_ms += 1;
+    cluster.nodes[0].set(cluster.now, &large(b'y')).unwrap();
+    cluster.advance(Duration::from_secs(1));
+    assert!(is_visible(&cluster, b'y'));
+    cluster.gone = 1;
+    cluster.update_membership();
+    cluster.advance(Duration::from_secs(700));
+    assert!(is_visible(&cluster, b'y'));
+    assert_eq!(cluster.nodes[2].sweeper.parts.len(), 16);
+    let mut later = Cluster::new(2);
+    later.now.unix_ms = cluster.now.unix_ms;
+    later.nodes[0].restore(later.now, &cluster.nodes[2].snapshot(cluster.now)).unwrap();
+    later.advance(Duration::from_secs(30));
+    assert!(is_visible(&later, b'y'));
+    later.set(1, "a", "small");
+    later.advance(Duration::from_secs(15));
+    assert_eq!(later.visible("#"), ["a=small"]);
+    assert!(later.nodes.iter().all(|node| node.sweeper.parts.is_empty()));
+}
+
+#[test]
+fn partly_replicated_write_leaves_the_previous_message_intact() {
+    let mut cluster = Cluster::new(2);
+    cluster.nodes[0].set(cluster.now, &large(b'x')).unwrap();
+    cluster.advance(Duration::from_secs(1));
+    for byte in *b"yz" {
+        cluster.nodes[0].set(cluster.now, &large(byte)).unwrap();
+    }
+    cluster.nodes[0].flush();
+    let update = cluster.nodes[0].poll_transmit(&boot(1).node).unwrap();
+    cluster.nodes[1].handle_message(cluster.now, &boot(0).node, &update);
+    assert!(cluster.nodes[1].replicated_version(&boot(0)) < cluster.nodes[0].version());
+    let mut restarted = Retained::new(cluster.now, boot(1), 1);
+    restarted.restore(cluster.now, &cluster.nodes[1].snapshot(cluster.now)).unwrap();
+    assert!(restarted.next(cluster.now, &Filter::new("a").unwrap(), None).as_deref() == Some(&large(b'x')));
 }
 
 #[test]

@@ -17,12 +17,14 @@ enum Encoding {
 }
 
 /// The lines of a file, without a byte order mark and without their LF, CRLF or CR.
-pub(super) struct Lines {
+pub(crate) struct Lines {
     input: Box<dyn BufRead + Send>,
     encoding: Encoding,
     is_after_return: bool,
     /// The number of the line that was read last, counted from 1.
-    pub(super) number: u64,
+    pub(crate) number: u64,
+    /// The maximum length of a line, if the lines are not the items of a batch.
+    length_max: Option<usize>,
 }
 
 impl Lines {
@@ -37,16 +39,21 @@ impl Lines {
             _ => Encoding::Bytes,
         };
         let input = Box::new(Cursor::new(start).chain(input));
-        Ok(Self { input, encoding, is_after_return: false, number: 0 })
+        Ok(Self { input, encoding, is_after_return: false, number: 0, length_max: None })
+    }
+
+    /// Reads lines that are not the items of a batch.
+    pub(crate) fn with_limit(input: Box<dyn BufRead + Send>, length_max: usize) -> io::Result<Self> {
+        Ok(Self { length_max: Some(length_max), ..Self::new(input, false)? })
     }
 
     /// Returns whether a line stands for no item. Between NUL bytes, whitespace is a valid file name.
-    pub(super) fn is_blank(&self, line: &[u8]) -> bool {
+    pub(crate) fn is_blank(&self, line: &[u8]) -> bool {
         line.is_empty() || !matches!(self.encoding, Encoding::NulSeparated) && line.trim_ascii().is_empty()
     }
 
     /// Returns the next line, or an error that names it.
-    pub(super) fn read(&mut self) -> Result<Option<Vec<u8>>, String> {
+    pub(crate) fn read(&mut self) -> Result<Option<Vec<u8>>, String> {
         self.number += 1;
         let mut line = self.decode().map_err(|error| format!("line {}: {error}", self.number))?;
         if let Some(line) = &mut line
@@ -71,13 +78,19 @@ impl Lines {
             match unit {
                 0x0a if has_lines && was_after_return => {}
                 0x0a | 0x0d if has_lines => break,
+                0 if self.length_max.is_some() => {
+                    return Err(io::Error::other("contains a NUL byte: save the file as UTF-8"));
+                }
                 0 if has_lines => {
                     return Err(io::Error::other(
                         "contains a NUL byte: use --null if it separates items, or save the file as UTF-8",
                     ));
                 }
                 0 => break,
-                _ if units.len() == ITEM_BYTES_MAX => return Err(io::Error::other(too_large())),
+                _ if units.len() == self.length_max.unwrap_or(ITEM_BYTES_MAX) => {
+                    let too_long = |length| format!("is longer than {}", Size(length as u64));
+                    return Err(io::Error::other(self.length_max.map_or_else(too_large, too_long)));
+                }
                 _ => units.push(unit),
             }
         }

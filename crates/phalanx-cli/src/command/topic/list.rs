@@ -12,8 +12,10 @@ use crate::target::Target;
 #[command(after_help = "\
 Example: phalanx topic ls -o json
 Counters start at zero when their node starts. PUBLISHED counts messages from the node's own publishers, \
-and RECEIVED those from other control nodes. LOST counts messages that another control node did not accept \
-before it stopped, or that a subscriber read too slowly.")]
+and RECEIVED those from other control nodes. LOST counts messages that were dropped because a subscriber's \
+queue was full or they exceeded its packet size. UNCONFIRMED counts messages that were queued for a control \
+node that stopped; its subscribers may have received them on another node. Exits with 1 if a control node is \
+unreachable.")]
 pub(super) struct List {
     #[command(flatten)]
     target: Target,
@@ -45,17 +47,19 @@ fn subscribers(list: &TopicList) -> Table {
 }
 
 fn counters(list: &TopicList) -> Table {
-    let mut table = Table::new(&["NODE", "RETAINED", "SIZE", "PUBLISHED", "RECEIVED", "LOST"])
+    let mut table = Table::new(&["NODE", "RETAINED", "SIZE", "PUBLISHED", "RECEIVED", "LOST", "UNCONFIRMED"])
         .key_columns(&["NODE", "LOST"]);
     for node in &list.nodes {
         let counter = |name: &str| node.counters.get(name).copied().unwrap_or_default();
+        let dropped: u64 = ["lost", "missed", "overflowed", "oversized"].map(counter).iter().sum();
         table.row([
             node.node.clone(),
             counter("retained").to_string(),
             Size(counter("retained_bytes")).to_string(),
             counter("published").to_string(),
             counter("received").to_string(),
-            (counter("lost") + counter("missed")).to_string(),
+            dropped.saturating_sub(counter("unconfirmed")).to_string(),
+            counter("unconfirmed").to_string(),
         ]);
     }
     table

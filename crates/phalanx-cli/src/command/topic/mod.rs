@@ -6,6 +6,7 @@ mod publish;
 mod retained;
 mod rules;
 mod subscribe;
+mod transfer;
 
 use clap::{Args, Subcommand};
 
@@ -28,6 +29,10 @@ enum Command {
     Ls(list::List),
     /// Print retained messages
     Retained(retained::Retained),
+    /// Write retained messages to standard output as JSON Lines
+    Export(transfer::Export),
+    /// Publish the retained messages in an export, or copied from mosquitto
+    Import(transfer::Import),
     /// List and change the topic access rules for MQTT clients and workers
     Rules(rules::Rules),
 }
@@ -39,6 +44,8 @@ impl Arguments {
             Command::Sub(subscribe) => subscribe.run().await,
             Command::Ls(list) => list.run().await,
             Command::Retained(retained) => retained.run().await,
+            Command::Export(export) => export.run().await,
+            Command::Import(import) => import.run().await,
             Command::Rules(rules) => rules.run().await,
         }
     }

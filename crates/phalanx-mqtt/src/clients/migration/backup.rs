@@ -58,10 +58,14 @@ impl Backups {
     }
 }
 
+/// When a session's client last connected, and whether it still is connected. Of two copies of a session, the
+/// greater one survives. A copy that was restored from a backup has the same time as the original.
+type Recency = (u64, bool);
+
 impl Item {
-    /// Returns when the client last connected, if this is the `Session` item.
-    fn unix_ms(&self) -> Option<u64> {
-        if let Self::Session { unix_ms, .. } = self { Some(*unix_ms) } else { None }
+    /// Returns the recency of the session, if this is its `Session` item.
+    fn recency(&self) -> Option<Recency> {
+        if let Self::Session { unix_ms, left, .. } = self { Some((*unix_ms, left.is_none())) } else { None }
     }
 }
 
@@ -120,8 +124,8 @@ impl Clients {
         for SessionMirror { client, is_continuation, items } in mirrors {
             // After a network partition, two nodes may hold the session. The one that the client connected to
             // last takes the other's queued messages.
-            match (self.other_holder(holder, &client), items.first().and_then(Item::unix_ms)) {
-                (Some((other, since)), Some(unix_ms)) if since > unix_ms => {
+            match (self.other_holder(holder, &client), items.first().and_then(Item::recency)) {
+                (Some((other, others)), Some(holders)) if others > holders => {
                     if self.migrations.me.as_ref().is_some_and(|me| me.node == other) {
                         self.fetch(now, &client, holder.node.clone());
                     } else {
@@ -147,15 +151,16 @@ impl Clients {
     }
 
     /// Looks for a live node other than `holder` that also has the client's session. Returns that node and
-    /// the time when the client last connected to it.
-    fn other_holder(&self, holder: &Boot, client: &str) -> Option<(NodeId, u64)> {
+    /// the recency of its copy.
+    fn other_holder(&self, holder: &Boot, client: &str) -> Option<(NodeId, Recency)> {
         let here = self.registry.find(client).and_then(|subscriber| self.registry.get(subscriber));
         if let Some(here) = here.filter(|here| here.outbound.is_none() && here.gate.is_none()) {
-            return Some((self.migrations.me.as_ref()?.node.clone(), here.since_unix_ms));
+            let recency = (here.since_unix_ms, here.connection.is_some());
+            return Some((self.migrations.me.as_ref()?.node.clone(), recency));
         }
         let (other, items) = self.migrations.backups.mirrors.get(client)?;
         let is_other = other != holder && self.migrations.peers.contains_key(other);
-        is_other.then_some((other.node.clone(), items.first()?.unix_ms()?))
+        is_other.then_some((other.node.clone(), items.first()?.recency()?))
     }
 
     /// Restores a persistent session from this node's mirror, if there is one, for a client that has
@@ -254,7 +259,8 @@ impl Client {
     /// Returns whether the session is complete and has state worth mirroring: an expiry interval or a will.
     fn needs_backup(&self) -> bool {
         let is_complete = self.gate.as_ref().is_none_or(|gate| gate.is_complete);
-        is_complete && (self.session_expiry > 0 || self.will.is_some())
+        let is_stored = self.durable.as_ref().is_some_and(|state| state.is_stored());
+        is_complete && !is_stored && (self.session_expiry > 0 || self.will.is_some())
     }
 
     /// Returns a marker that identifies the session's current state. Pass it to `confirm_mirrored` when the
@@ -303,7 +309,8 @@ impl Clients {
     /// SUBACKs and any migration that were waiting for this. Also called when there is no backup node to wait
     /// for.
     fn confirm_mirrored(&mut self, MirroredState { subscriber, connection }: MirroredState) {
-        let Some(client) = self.registry.get_mut(subscriber) else { return };
+        // The replies of a durable session wait for its record instead.
+        let Some(client) = self.registry.get_mut(subscriber).filter(|it| it.durable.is_none()) else { return };
         if let Some((id, subscribes)) = connection
             && let Some(link) = client.connection.as_mut().filter(|link| link.id == id)
         {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use phalanx_base::NodeId;
+use phalanx_base::{Boot, NodeId};
 use phalanx_topics::{Exchange, Now, SubscriberId};
 
 use super::inbound::{InboundMigration, PendingConnection, PendingRequest, Step};
@@ -26,10 +26,11 @@ const ROUNDS_MAX: u32 = 5;
 
 impl Migrations {
     pub(super) fn send_request(&mut self, to: NodeId, request: Request) {
-        self.enqueue_request(PendingRequest { to, request, failures: 0 });
+        self.enqueue_request(PendingRequest { to, boot: None, request, failures: 0 });
     }
 
-    fn enqueue_request(&mut self, pending: PendingRequest) {
+    fn enqueue_request(&mut self, mut pending: PendingRequest) {
+        pending.boot = self.boot_of(&pending.to).cloned();
         let (number, to, body) = (self.next_id(), pending.to.clone(), wire::encode(&pending.request));
         self.requests.push_back(ClientQuestion { number, to, body });
         self.in_flight.insert(number, pending);
@@ -150,6 +151,7 @@ impl Clients {
             is_merged: subscriber.is_some(),
             routes_receipt: None,
             is_superseded: false,
+            is_redirected: false,
             newer_claims: Vec::new(),
             began_at: now.at,
             ends_at: now.at + MIGRATION_TIMEOUT,
@@ -165,7 +167,11 @@ impl Clients {
         pending: PendingRequest,
         reply: Option<Reply>,
     ) {
-        if reply.is_none() && self.migrations.is_live(&pending.to) && self.should_retry(now, &pending) {
+        let has_restarted = pending.boot.as_ref().is_some_and(|boot| self.migrations.is_superseded(boot));
+        // The node's new process may hold the session by now, but knows nothing of an earlier migration.
+        let can_respond = self.migrations.boot_of(&pending.to).is_some()
+            && (!has_restarted || matches!(pending.request, Request::Claim(_)));
+        if reply.is_none() && can_respond && self.should_retry(now, &pending) {
             // Requests are idempotent, so a retry is safe.
             return self
                 .migrations
@@ -178,8 +184,10 @@ impl Clients {
             }
             Request::Page { migration, .. } => self.handle_page(now, exchange, migration.number, to, reply),
             Request::Mark { migration, .. } => {
-                self.handle_mark_reply(migration.number, to, reply == Some(Reply::Done(true)))
+                self.handle_mark_reply(migration.number, to, !has_restarted && reply == Some(Reply::Done(true)))
             }
+            // The sessions are already being mirrored to the new process, which has not confirmed them.
+            Request::Mirror { .. } if has_restarted => {}
             Request::Mirror { gone, .. } => self.handle_mirror_reply(now, &to, reply, gone),
             Request::Done(migration) => self.handle_released(now, exchange, migration.number, &to),
             Request::Fetch { .. } => {}
@@ -223,10 +231,11 @@ impl Clients {
             Some(Reply::Superseded) => arrival.is_superseded = true,
             Some(Reply::Moved(to)) if to != arrival.claim.migration.to.node => {
                 arrival.outstanding += 1;
+                arrival.is_redirected = true;
                 let request = Request::Claim(arrival.claim.clone());
                 return self.migrations.send_request(to, request);
             }
-            Some(Reply::MirrorOnly { holder }) => arrival.backup = Some((from, holder.node)),
+            Some(Reply::MirrorOnly { holder }) => arrival.backup = Some((from, holder)),
             None => drop(arrival.unreachable.insert(from)),
             _ => {}
         }
@@ -240,16 +249,24 @@ impl Clients {
         let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
         arrival.holders.sort();
         let (client, backup) = (arrival.claim.client.clone(), arrival.backup.take());
+        let may_have_missed = arrival.is_redirected && arrival.pending.is_some() && !arrival.unreachable.is_empty();
         if arrival.holders.is_empty() && self.registry.find(&client).is_none() {
             // If the holder is dead or unreachable, restore the session from its mirror on another node or on
             // this one.
             let unreachable = arrival.unreachable.clone();
-            let is_lost = |node: &NodeId| unreachable.contains(node) || !self.migrations.is_live(node);
+            let is_lost = |holder: &Boot| {
+                let live = self.migrations.boot_of(&holder.node);
+                unreachable.contains(&holder.node) || live.is_none_or(|live| live.generation > holder.generation)
+            };
             if let Some((backup, _)) = backup.filter(|(_, holder)| is_lost(holder)) {
                 return self.claim_from_backup(number, backup);
             }
-            if self.migrations.backups.holder(&client).is_some_and(|holder| is_lost(&holder.node)) {
+            if self.migrations.backups.holder(&client).is_some_and(is_lost) {
                 self.restore_mirror(now, exchange, &client);
+            } else if may_have_missed {
+                // The session has moved to a node that then failed. Its backup node may have responded before
+                // it had the mirror, so ask again.
+                return self.restart_claim(now, exchange, number);
             }
         }
         self.fetch_next_holder(now, exchange, number);

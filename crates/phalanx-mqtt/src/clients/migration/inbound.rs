@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use phalanx_base::NodeId;
+use phalanx_base::{Boot, NodeId};
 use phalanx_topics::{Delivery, Receipt, SubscriberId};
 
 use super::wire::{Claim, Request};
@@ -118,7 +118,7 @@ pub(super) struct InboundMigration {
     pub(super) takeovers: Option<Takeovers>,
     /// A backup node that has a copy of the session, and the node that holds the session itself according to
     /// that backup node.
-    pub(super) backup: Option<(NodeId, NodeId)>,
+    pub(super) backup: Option<(NodeId, Boot)>,
     /// The nodes that did not respond.
     pub(super) unreachable: BTreeSet<NodeId>,
     /// The nodes that have sent their mark, which is the point in their message stream from which this node
@@ -136,6 +136,8 @@ pub(super) struct InboundMigration {
     pub(super) routes_receipt: Option<Receipt>,
     /// Whether a newer connection with the same client ID has reached another node.
     pub(super) is_superseded: bool,
+    /// Whether a node has responded that the session has just moved to a third node.
+    pub(super) is_redirected: bool,
     /// The newer requests from other nodes to take over this client's session, each with its request number.
     /// They are handled when this migration ends.
     pub(super) newer_claims: Vec<(u64, Claim)>,
@@ -147,6 +149,8 @@ pub(super) struct InboundMigration {
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     pub(super) to: NodeId,
+    /// The process that ran on `to` when the request was sent, if the node was known to be alive.
+    pub(super) boot: Option<Boot>,
     pub(super) request: Request,
     /// The number of times that the request has failed.
     pub(super) failures: u32,

@@ -71,6 +71,9 @@ pub(super) struct Migrations {
     replies: VecDeque<(u64, Bytes)>,
     /// The node whose messages are being delivered, or `None` for this node.
     pub(super) sender: Option<NodeId>,
+    /// The logical time of the last retained will that this node published. Replies carry it, so that
+    /// whatever a client publishes on its next node is ordered after its will.
+    pub(super) will_time: Option<(u64, u32)>,
 }
 
 impl Migrations {
@@ -80,7 +83,7 @@ impl Migrations {
     }
 
     fn reply(&mut self, request: u64, reply: &Reply) {
-        self.replies.push_back((request, wire::encode(reply)));
+        self.replies.push_back((request, wire::encode_reply(reply, self.will_time)));
     }
 
     /// Returns the other live nodes that support migration.
@@ -124,8 +127,14 @@ impl Migrations {
         }
     }
 
-    fn is_live(&self, node: &NodeId) -> bool {
-        self.peers.keys().any(|boot| boot.node == *node)
+    /// Returns the current process of another node, if the node is alive.
+    fn boot_of(&self, node: &NodeId) -> Option<&Boot> {
+        self.peers.keys().find(|boot| boot.node == *node)
+    }
+
+    /// Returns whether the node has restarted since it ran as `boot`.
+    fn is_superseded(&self, boot: &Boot) -> bool {
+        self.peers.keys().chain(&self.me).any(|live| live.node == boot.node && live.generation > boot.generation)
     }
 
     /// Returns the node that sent the messages that are currently being delivered to clients. This can be the
@@ -160,6 +169,7 @@ impl Clients {
             return;
         }
         self.migrations.seen = seen;
+        self.update_durable_peers(now, live, has_majority);
         self.migrations.me = Some(me.clone());
         let before = std::mem::replace(&mut self.migrations.peers, peers);
         self.migrations.remember_gone(now, &before);
@@ -171,7 +181,9 @@ impl Clients {
         for migration in lost.cloned().collect::<Vec<_>>() {
             self.cancel_outbound(now, exchange, &migration);
         }
-        self.drop_dead_mark_senders();
+        let restarted = before.keys().filter(|boot| self.migrations.is_superseded(boot));
+        let restarted: Vec<&NodeId> = restarted.map(|boot| &boot.node).collect();
+        self.drop_dead_mark_senders(&restarted);
         self.reassign_backups(now, &before, has_majority);
     }
 
@@ -184,11 +196,14 @@ impl Clients {
     pub fn handle_answer(&mut self, now: Now, exchange: &mut Exchange, number: u64, answer: &Answer) {
         let Some(pending) = self.migrations.in_flight.remove(&number) else { return };
         let reply = match answer {
-            Answer::Reply(bytes) => wire::decode::<Reply>(bytes),
+            Answer::Reply(bytes) => wire::decode_reply(bytes).map(|(reply, will_time)| {
+                will_time.into_iter().for_each(|time| exchange.observe_retained_time(now, time));
+                reply
+            }),
             Answer::Failed => None,
             Answer::NotSupported => {
-                let old = self.migrations.peers.iter_mut().find(|(boot, _)| boot.node == pending.to);
-                old.into_iter().for_each(|(_, is_supported)| *is_supported = false);
+                let old = pending.boot.as_ref().and_then(|boot| self.migrations.peers.get_mut(boot));
+                old.into_iter().for_each(|is_supported| *is_supported = false);
                 Some(Reply::Nothing)
             }
         };
@@ -212,6 +227,12 @@ impl Clients {
             Request::Mark { migration, former } => {
                 let is_marked = self.mark(now, exchange, &migration, &former);
                 self.migrations.reply(number, &Reply::Done(is_marked));
+            }
+            // A late request about a process that has ended must not affect the sessions of its successor.
+            Request::Mirror { holder, .. } | Request::Fetch { holder, .. }
+                if self.migrations.is_superseded(&holder) =>
+            {
+                self.migrations.reply(number, &Reply::Nothing);
             }
             Request::Mirror { holder, mirrors, gone } => {
                 let elsewhere = self.apply_mirrors(now, &holder, mirrors, &gone);

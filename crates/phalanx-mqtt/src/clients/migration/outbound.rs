@@ -45,6 +45,13 @@ impl OutboundMigration {
         self.marks.insert(sender);
     }
 
+    /// Stops holding back a page for the marks of nodes that are not in `live`.
+    pub(super) fn await_marks_of(&mut self, live: &BTreeSet<NodeId>) {
+        if let Some((_, marks)) = &mut self.held {
+            marks.retain(|node| live.contains(node));
+        }
+    }
+
     pub(in crate::clients) fn has_mark(&self, sender: &NodeId) -> bool {
         self.marks.contains(sender)
     }

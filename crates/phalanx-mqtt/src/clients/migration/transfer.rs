@@ -292,11 +292,17 @@ impl Clients {
         }
     }
 
-    /// Stops waiting for marks from nodes that have died. During a session migration, each node sends a mark
-    /// to show from which point in its message stream this node delivers its messages.
-    pub(super) fn drop_dead_mark_senders(&mut self) {
-        let live: BTreeSet<NodeId> = self.migrations.live_nodes().cloned().collect();
-        for (number, arrival) in &self.migrations.arrivals {
+    /// Stops waiting for marks from nodes that have died or `restarted`. During a session migration, each
+    /// node sends a mark to show from which point in its message stream this node delivers its messages.
+    pub(super) fn drop_dead_mark_senders(&mut self, restarted: &[&NodeId]) {
+        let live = self.migrations.live_nodes().filter(|node| !restarted.contains(node));
+        let live: BTreeSet<NodeId> = live.cloned().collect();
+        for migration in self.migrations.outbound.keys().cloned().collect::<Vec<_>>() {
+            self.outbound_mut(&migration).into_iter().for_each(|outbound| outbound.await_marks_of(&live));
+        }
+        for (number, arrival) in &mut self.migrations.arrivals {
+            arrival.marks.retain(|node| !restarted.contains(&node));
+            arrival.unreachable.retain(|node| !restarted.contains(&node));
             let client = arrival.subscriber.and_then(|subscriber| self.registry.get_mut(subscriber));
             if let Some(gate) = client.and_then(|client| client.gate.as_mut()) {
                 gate.keep_closed_for(&live);

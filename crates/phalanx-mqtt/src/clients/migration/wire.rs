@@ -155,6 +155,18 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     }
 }
 
+/// Encodes a reply, followed by the logical time of the sender's last retained will. Releases up to 0.1.12
+/// neither write nor read that time.
+pub(crate) fn encode_reply(reply: &Reply, will_time: Option<(u64, u32)>) -> Bytes {
+    will_time.map_or_else(|| encode(reply), |time| encode(&(reply, time)))
+}
+
+/// Decodes the output of [`encode_reply`].
+pub(crate) fn decode_reply(bytes: &[u8]) -> Option<(Reply, Option<(u64, u32)>)> {
+    let (reply, rest) = postcard::take_from_bytes(bytes.strip_prefix(&[FORMAT_VERSION])?).ok()?;
+    Some((reply, postcard::from_bytes(rest).ok()))
+}
+
 #[cfg(test)]
 mod tests {
     use phalanx_base::Generation;
@@ -248,7 +260,10 @@ mod tests {
         ];
         for (reply, bytes) in replies {
             assert_eq!(encode(&reply), bytes);
-            assert_eq!(decode::<Reply>(&bytes), Some(reply));
+            let timed = encode_reply(&reply, Some((5, 6)));
+            assert_eq!(decode_reply(&timed), Some((reply.clone(), Some((5, 6)))));
+            assert_eq!(decode_reply(&bytes), Some((reply.clone(), None)));
+            assert_eq!(decode::<Reply>(&timed), Some(reply));
         }
         assert_eq!(decode::<Reply>(&[2, 0]), None, "a newer format is rejected");
     }

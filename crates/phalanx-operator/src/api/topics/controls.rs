@@ -15,6 +15,32 @@ pub fn live_controls(status: Status) -> Vec<NodeId> {
     control.members.into_iter().map(|member| member.node.node).collect()
 }
 
+/// Returns the control nodes that are down, but have neither left nor been removed.
+#[must_use]
+pub fn down_controls(status: &Status) -> Vec<NodeId> {
+    let Part::Control(control) = &status.part else { return Vec::new() };
+    let down = control.members.iter().filter(|member| member.liveness == Liveness::Down);
+    down.map(|member| member.node.node.clone()).collect()
+}
+
+/// Returns the control nodes that are down, but still belong to the cluster.
+pub(super) async fn unreachable_controls(cx: &Context) -> Result<Vec<String>, ApiError> {
+    let Part::Control(mut control) = cx.client().await?.status().await?.part else { return Ok(Vec::new()) };
+    control.members.retain(|member| member.liveness == Liveness::Down);
+    Ok(control.members.iter().map(|member| member.node.node.to_string()).collect())
+}
+
+/// Warns that a list of retained messages may be out of date, if a control node is down.
+pub(super) async fn warn_of_unreachable(cx: &Context) -> Result<(), ApiError> {
+    let names = unreachable_controls(cx).await?.join(", ");
+    if !names.is_empty() {
+        cx.warn(format!(
+            "these control nodes are unreachable, and may have newer retained messages: {names}"
+        ));
+    }
+    Ok(())
+}
+
 /// The responses of all live control nodes to one query.
 #[derive(Debug)]
 pub(crate) struct Responses<T> {
@@ -57,6 +83,16 @@ impl<T> Responses<T> {
         }
         older.into_iter().for_each(warn);
         Ok(Self { received: self.received, failed })
+    }
+
+    /// Returns the nodes that did not respond, and those that were not queried because they are down.
+    pub(crate) async fn unreachable(&self, cx: &Context) -> Result<Vec<String>, ApiError> {
+        let down = down_controls(&cx.client().await?.status().await?);
+        let down = down.iter().filter(|down| self.received.iter().all(|(node, _)| node != *down));
+        let mut nodes: Vec<String> = down.map(NodeId::to_string).chain(self.silent()).collect();
+        nodes.sort();
+        nodes.dedup();
+        Ok(nodes)
     }
 
     pub(crate) fn silent(&self) -> Vec<String> {

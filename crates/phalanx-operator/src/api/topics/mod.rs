@@ -2,6 +2,7 @@
 
 pub(super) mod controls;
 mod rules;
+pub(super) mod transfer;
 
 use std::collections::BTreeMap;
 
@@ -11,11 +12,12 @@ use phalanx_topics::{Filter, Qos, TOPIC_BYTES_MAX, TopicName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use self::controls::{Responses, topics_response};
-pub use self::controls::{check_complete, live_controls};
+use self::controls::{Responses, topics_response, unreachable_controls, warn_of_unreachable};
+pub use self::controls::{check_complete, down_controls, live_controls};
 pub use self::rules::{
     AllowTopics, ListTopicRules, RevokeTopics, RuleParameters, TopicRuleChange, TopicRuleView,
 };
+pub use self::transfer::{ExportRetained, RetainedRecord, import_retained};
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec, Text};
 use crate::forms::{ApiError, Code, TimeSpan, hex};
 use crate::{MessageStream, NodeTopics, Publication, REQUEST_BYTES_MAX, ToldMessage};
@@ -48,7 +50,7 @@ pub struct ListTopics {
 pub struct TopicList {
     pub filters: Vec<TopicFilterView>,
     pub nodes: Vec<TopicCounters>,
-    /// The control nodes that did not respond, so that their subscribers are not listed.
+    /// The control nodes that are down or did not respond, so that their subscribers are not listed.
     pub silent: Vec<String>,
 }
 
@@ -106,7 +108,10 @@ impl ApiOperation for ListTopics {
         if self.skip_unsupported {
             responses = responses.skip_unsupported(|text| cx.warn(text))?;
         }
-        let silent = responses.silent();
+        let mut silent = responses.silent();
+        silent.extend(unreachable_controls(cx).await?);
+        silent.sort();
+        silent.dedup();
         Ok(TopicList::new(responses.received, silent))
     }
 }
@@ -134,26 +139,31 @@ pub struct PublishedMessage {
     pub qos: u8,
 }
 
+/// Converts a QoS number, which defaults to 1.
+fn qos(number: Option<u8>) -> Result<Qos, &'static str> {
+    match number {
+        Some(0) => Ok(Qos::AtMostOnce),
+        Some(1) | None => Ok(Qos::AtLeastOnce),
+        Some(2) => Ok(Qos::ExactlyOnce),
+        Some(_) => Err("qos: use 0, 1 or 2"),
+    }
+}
+
 impl ApiOperation for PublishMessage {
     const SPEC: Spec = Spec::post("publish_message", "topics/publish", Run).with_body(PAYLOAD_BYTES_MAX);
     type Response = PublishedMessage;
 
     async fn run(self, cx: &Context) -> Result<PublishedMessage, ApiError> {
-        let (topic, qos) = (self.topic.to_string(), self.qos.unwrap_or(1));
+        let (topic, qos) = (self.topic.to_string(), qos(self.qos).map_err(ApiError::usage)?);
         let publication = Publication {
             topic: self.topic.0,
             payload: cx.body(),
-            qos: match qos {
-                0 => Qos::AtMostOnce,
-                1 => Qos::AtLeastOnce,
-                2 => Qos::ExactlyOnce,
-                _ => return Err(ApiError::usage("qos: use 0, 1 or 2")),
-            },
+            qos,
             is_retained: self.retain,
             expires_after_ms: self.expires.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
         };
         topics_response(cx, cx.client().await?.publish_on_topic(publication).await).await?;
-        Ok(PublishedMessage { topic, payload_bytes: cx.body().len(), retained: self.retain, qos })
+        Ok(PublishedMessage { topic, payload_bytes: cx.body().len(), retained: self.retain, qos: qos as u8 })
     }
 }
 
@@ -215,6 +225,9 @@ impl ApiOperation for ListRetainedMessages {
     async fn run(self, cx: &Context) -> Result<Vec<MessageView>, ApiError> {
         let (filter, after) = (self.filter.0, self.after.map(|after| after.0));
         let is_single_topic = after.is_none() && TopicName::new(filter.as_str()).is_ok();
+        if after.is_none() {
+            warn_of_unreachable(cx).await?;
+        }
         let mut page = topics_response(cx, cx.client().await?.retained(filter.clone(), after).await).await?;
         if page.is_empty() && is_single_topic {
             return Err(ApiError::new(Code::NotFound, format!("{filter} has no retained message")));

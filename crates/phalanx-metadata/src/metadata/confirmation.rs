@@ -1,0 +1,67 @@
+//! Support for a caller that acknowledges a write only once its peers have it, or that orders writes across
+//! nodes. These methods serve retained messages, and are unsupported outside this workspace.
+
+use std::time::Instant;
+
+use phalanx_base::{Boot, NodeId};
+
+use super::Metadata;
+use crate::Key;
+use crate::log::Log;
+use crate::record::{Order, Record, Stamp};
+use crate::wire::Message;
+
+#[doc(hidden)]
+impl Metadata {
+    /// Returns the version of the latest write to this node's log.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.replica.own_log().known()
+    }
+
+    /// Returns the latest version of `origin`'s log for which this node has every write, or a write that
+    /// replaced it.
+    #[must_use]
+    pub fn replicated_version(&self, origin: &Boot) -> u64 {
+        self.replica.logs().get(origin).map_or(0, Log::complete)
+    }
+
+    /// Makes all writes so far due for a push, without waiting for [`BATCH`](crate::BATCH).
+    pub fn flush(&mut self) {
+        self.push_target = self.version();
+    }
+
+    /// Like [`poll_transmit`](Self::poll_transmit), for one peer. Writes accumulate into one message while
+    /// the caller does not poll.
+    pub fn poll_transmit_to(&mut self, to: &NodeId) -> Option<Message> {
+        self.next_for(to).map(Message)
+    }
+
+    /// Attaches `tag` to this node's last-writer-wins record for `key`, which may be a tombstone. The tag is
+    /// stored as the record's order, which that rule ignores and every released version preserves.
+    pub fn set_tag(&mut self, key: &Key, tag: Order) {
+        if let Some(record) = self.replica.own_log().record(key) {
+            let record = Record { order: tag, ..record.clone() };
+            self.append(key, record);
+        }
+    }
+
+    /// Returns the tag of the winning record for `key`, which may be a tombstone.
+    #[must_use]
+    pub fn tag(&self, key: &Key) -> Option<Order> {
+        self.replica.winner(key).map(|(_, record)| record.order).filter(|tag| *tag != Order::default())
+    }
+
+    /// Returns the milliseconds and the counter of the latest timestamp that this node has issued or seen.
+    #[must_use]
+    pub fn logical_time(&self) -> (u64, u32) {
+        self.clock.last()
+    }
+
+    /// Orders this node's future writes after another node's [`logical_time`](Self::logical_time).
+    pub fn observe(&mut self, now: Instant, unix_ms: u64, time: (u64, u32)) {
+        self.tick(now, unix_ms);
+        let timestamp = Stamp { unix_ms: time.0, counter: time.1, writer: self.boot.node.clone() };
+        self.clock.observe(self.unix_ms, &timestamp);
+    }
+}

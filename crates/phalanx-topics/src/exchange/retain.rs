@@ -1,0 +1,85 @@
+//! The exchange's writes of retained messages, and their confirmation by the other control nodes.
+
+use super::{Exchange, PublishError, Receipt, settle};
+use crate::message::{Message, Qos};
+use crate::now::Now;
+use crate::retained::{Displaced, WillTag};
+use crate::topic::TopicName;
+
+/// The maximum number of retained messages that wait for confirmation. Only a live node that rejects this
+/// node's updates lets so many accumulate.
+const UNCONFIRMED_MAX: usize = 262_144;
+
+impl Exchange {
+    /// Stores a retained message. If it cannot be stored, the topic's previous message is removed, because it
+    /// is out of date. A QoS 0 message is then still delivered, because its publisher cannot be told.
+    pub(super) fn retain(&mut self, now: Now, message: &Message) -> Result<(), PublishError> {
+        let is_acknowledged = message.qos > Qos::AtMostOnce;
+        if is_acknowledged
+            && self.unconfirmed.len() >= UNCONFIRMED_MAX
+            && let Some(peer) = self.peers.values().find(|peer| peer.lacks_retained())
+        {
+            return Err(PublishError::Full { node: peer.boot.node.clone() });
+        }
+        let Err(error) = self.retained.set(now, message) else { return Ok(()) };
+        self.retained.discard(now, &message.topic);
+        self.counters.not_retained += 1;
+        self.not_retained = Some((message.topic.clone(), error.clone()));
+        if is_acknowledged { Err(PublishError::NotRetained(error)) } else { Ok(()) }
+    }
+
+    /// Extends the publisher's wait, `waiting`, until all live nodes have this node's retained messages.
+    pub(super) fn confirm_retained(&mut self, waiting: Option<Receipt>) -> Option<Receipt> {
+        let version = self.replicate_retained();
+        if !self.peers.values().any(|peer| peer.lacks_retained()) {
+            return waiting;
+        }
+        let receipt = waiting.unwrap_or_else(|| self.next_receipt());
+        *self.publishers.entry(receipt).or_default() += 1;
+        self.unconfirmed.push_back((version, receipt));
+        Some(receipt)
+    }
+
+    /// Has every peer confirm the writes so far. Returns their version.
+    fn replicate_retained(&mut self) -> u64 {
+        let version = self.retained.version();
+        self.peers.values_mut().for_each(|peer| peer.retained_wanted = version);
+        version
+    }
+
+    /// Ends the wait for each retained message that all live nodes have.
+    pub(super) fn settle_retained(&mut self) {
+        let available = self.peers.values().filter(|peer| peer.is_available());
+        let confirmed = available.map(|peer| peer.retained_confirmed).min().unwrap_or(u64::MAX);
+        while let Some((_, receipt)) = self.unconfirmed.pop_front_if(|(version, _)| *version <= confirmed) {
+            settle(&mut self.publishers, &mut self.settled, receipt);
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Exchange {
+    /// Marks the retained message or removal that was just published on `topic` as a will. Other nodes report
+    /// it through [`poll_displaced`](Self::poll_displaced).
+    pub fn tag_will(&mut self, now: Now, topic: &TopicName, tag: WillTag) {
+        self.retained.tag_will(now, topic, tag);
+        self.replicate_retained();
+    }
+
+    /// Returns the next retained message that a will from another node has replaced.
+    pub fn poll_displaced(&mut self) -> Option<Displaced> {
+        self.retained.poll_displaced()
+    }
+
+    /// Returns the logical time of the latest retained message that this node has written or seen.
+    #[must_use]
+    pub fn retained_time(&self) -> (u64, u32) {
+        self.retained.logical_time()
+    }
+
+    /// Orders this node's future retained messages after another node's
+    /// [`retained_time`](Self::retained_time), whatever the two wall clocks show.
+    pub fn observe_retained_time(&mut self, now: Now, time: (u64, u32)) {
+        self.retained.observe(now, time);
+    }
+}
