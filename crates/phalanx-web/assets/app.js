@@ -1,15 +1,16 @@
 // The dashboard's entry point: the page table, the menu and the layout.
 
 import { html, render, useEffect, useErrorBoundary, useRef, useState } from "./vendor/preact.js";
-import { useConnection } from "./parts/connection.js";
+import { Banners, TopBar } from "./parts/banners.js";
+import { ClusterContext, useClusterPolling } from "./parts/cluster.js";
 import { PageHeader } from "./parts/header.js";
 import { linkTo, useRoute } from "./parts/router.js";
-import { usePolling } from "./parts/poll.js";
 import { recording } from "./parts/recording.js";
-import { storeToken, takeToken } from "./parts/token.js";
-import { formatTime } from "./parts/format.js";
+import { storeToken, takeToken, token } from "./parts/token.js";
+import { Attempt } from "./pages/attempt.js";
 import { Batch } from "./pages/batch.js";
 import { Batches } from "./pages/batches.js";
+import { Clients } from "./pages/clients.js";
 import { Data } from "./pages/data.js";
 import { Discovery } from "./pages/discovery.js";
 import { Job } from "./pages/job.js";
@@ -22,6 +23,7 @@ import { Placement } from "./pages/placement.js";
 import { Report } from "./pages/report.js";
 import { Schedule } from "./pages/schedule.js";
 import { Schedules } from "./pages/schedules.js";
+import { DataSet } from "./pages/set.js";
 import { Task } from "./pages/task.js";
 import { Tasks } from "./pages/tasks.js";
 import { Topics } from "./pages/topics.js";
@@ -36,13 +38,14 @@ const MENU = [
   { path: "schedules", name: "Schedules", page: Schedules, detail: "schedule" },
   { path: "placement", name: "Placement", page: Placement },
   { path: "metrics", name: "Metrics", page: Metrics },
-  { path: "data", name: "Data", page: Data },
+  { path: "data", name: "Data", page: Data, detail: "set" },
   { path: "topics", name: "Topics", page: Topics },
+  { path: "clients", name: "MQTT clients", page: Clients },
   { path: "discovery", name: "Discovery", page: Discovery },
   ...(recording?.report ? [{ path: "report", name: "Report", page: Report }] : []),
 ];
 
-const DETAIL_PAGES = { node: Node, task: Task, job: Job, batch: Batch, schedule: Schedule };
+const DETAIL_PAGES = { node: Node, task: Task, job: Job, batch: Batch, schedule: Schedule, set: DataSet, attempt: Attempt };
 
 const pageOf = (path) => DETAIL_PAGES[path] ?? MENU.find((item) => item.path === path)?.page ?? NotFound;
 
@@ -68,20 +71,11 @@ function TokenForm() {
     storeToken(new FormData(event.target).get("token").trim());
     location.reload();
   };
-  return html`<${PageHeader} title="Token required" />
+  return html`<${PageHeader} title="Sign in" />
+    ${token() && html`<p class="problem" role="alert">The token is invalid, has expired, or was revoked.</p>`}
     <p>Open the link that <code>phalanx ui</code> prints, which includes a token, or paste an API token here.</p>
     <form class="filter" onSubmit=${submit}><label class="text">Token <input name="token" type="password" required autocomplete="off" /></label>
       <button class="main">Sign in</button></form>`;
-}
-
-function OfflineBanner({ since }) {
-  return html`<p class="offline" role="alert"><strong>The API has not responded since ${formatTime(since)}.</strong> The data below may be stale. The page
-    reconnects automatically. If <code>phalanx ui</code> has exited, restart it.</p>`;
-}
-
-function RecordingBanner() {
-  return html`<p class="recorded" role="note"><strong>This is a recording of the cluster at ${formatTime(recording.time)}.</strong> It is read-only
-    and does not contact any node.${recording.report && html` <a href=${linkTo("report")}>View the report</a>`}</p>`;
 }
 
 /** Renders the current page inside an error boundary, so that the menu survives a rendering error. */
@@ -92,20 +86,12 @@ function Page({ route }) {
   return html`<${PageHeader} title="Cannot display this page" /><p class="problem" role="alert">${String(error)}</p><button onClick=${resetError}>Try again</button>`;
 }
 
-/** Polls the overview on every page. The server samples metrics only while it is polled, so this avoids gaps in the charts. */
-function QuorumBanner() {
-  const { value } = usePolling("overview", 10);
-  if (!value?.stale) return null;
-  return html`<p class="offline" role="alert"><strong>${value.node} has no quorum.</strong> Jobs, batches, schedules, data sets and topic rules may be stale, and
-    changes are refused. Run <code>phalanx state</code> to see the unreachable voters.</p>`;
-}
-
 /** Returns a key that identifies the page. Changing a list's filter keeps the key. */
 const pageKey = ({ page, query }) => (DETAIL_PAGES[page] ? [page, query.name, query.task].join("\n") : page);
 
 function App() {
   const route = useRoute();
-  const connection = useConnection();
+  const cluster = useClusterPolling();
   const main = useRef(null);
   const isFirst = useRef(true);
   useEffect(() => {
@@ -116,12 +102,15 @@ function App() {
   }, [pageKey(route)]);
   return html`<a class="skip" href="#main" onClick=${(event) => { event.preventDefault(); main.current.focus(); }}>Skip to content</a>
     <${Menu} path=${route.page} />
-    <main id="main" tabindex="-1" ref=${main}>
-      ${recording && html`<${RecordingBanner} />`}
-      ${connection.state === "offline" && html`<${OfflineBanner} since=${connection.since} />`}
-      ${connection.state === "unauthorized" ? html`<${TokenForm} />` : html`<${QuorumBanner} /><${Page} key=${pageKey(route)} route=${route} />`}
-    </main>`;
+    <${ClusterContext.Provider} value=${cluster}><div class="content">
+      ${!cluster.isUnauthorized && html`<${TopBar} /><${Banners} />`}
+      <main id="main" tabindex="-1" ref=${main} class=${cluster.isDown || cluster.lacksQuorum || cluster.outdated ? "outdated" : ""}>
+        ${cluster.isUnauthorized ? html`<${TokenForm} />` : html`<${Page} key=${pageKey(route)} route=${route} />`}
+      </main>
+    </div><//>`;
 }
 
 takeToken();
+// Opening a link with a token in a tab that already shows the dashboard changes only the fragment.
+addEventListener("hashchange", () => takeToken() && location.reload());
 render(html`<${App} />`, document.body);

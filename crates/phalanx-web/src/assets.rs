@@ -27,8 +27,10 @@ files! {
     "app.js"
     "icon.svg"
     "index.html"
+    "pages/attempt.js"
     "pages/batch.js"
     "pages/batches.js"
+    "pages/clients.js"
     "pages/data.js"
     "pages/discovery.js"
     "pages/job.js"
@@ -41,12 +43,17 @@ files! {
     "pages/report.js"
     "pages/schedule.js"
     "pages/schedules.js"
+    "pages/set.js"
     "pages/task.js"
     "pages/tasks.js"
     "pages/topics.js"
+    "pages/versions.js"
     "parts/action.js"
+    "parts/ansi.js"
     "parts/api.js"
+    "parts/banners.js"
     "parts/chart.js"
+    "parts/cluster.js"
     "parts/confirm.js"
     "parts/connection.js"
     "parts/demo.js"
@@ -58,7 +65,6 @@ files! {
     "parts/gauge.js"
     "parts/graph.js"
     "parts/header.js"
-    "parts/history.js"
     "parts/labels.js"
     "parts/list.js"
     "parts/log.js"
@@ -114,7 +120,7 @@ pub(crate) fn files() -> impl Iterator<Item = (&'static str, String)> {
 }
 
 pub(crate) async fn serve(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    if let Err(error) = shared.origins.check(request.headers()) {
+    if let Err(error) = shared.origins.check(&request) {
         return error_with_status(StatusCode::FORBIDDEN, Code::Denied, error.message());
     }
     let name = match request.uri().path().trim_start_matches('/') {

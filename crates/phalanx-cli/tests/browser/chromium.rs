@@ -133,10 +133,37 @@ impl Browser {
         response["result"]["value"].take()
     }
 
+    /// Shows the page with this URL fragment, and waits until it has replaced the previous one.
+    pub(crate) fn visit(&mut self, fragment: &str) {
+        let script = r#"(hash) => new Promise((done) => {
+            if (location.hash == hash) return done();
+            addEventListener("hashchange", () => setTimeout(() => setTimeout(done)), { once: true });
+            location.hash = hash;
+        })"#;
+        self.evaluate(&format!("({script})({})", json!(fragment)));
+    }
+
+    /// Returns the visible text of the first element that matches a CSS selector. The text is empty while the
+    /// page reloads.
+    pub(crate) fn text_of(&mut self, selector: &str) -> String {
+        let expression = format!("document.querySelector('{selector}')?.innerText");
+        let response = self.try_call("Runtime.evaluate", &json!({"expression": expression}));
+        response.unwrap_or_default()["result"]["value"].as_str().unwrap_or_default().to_owned()
+    }
+
     /// Returns the visible text of the page's `main` element.
     pub(crate) fn text(&mut self) -> String {
-        let text = self.evaluate("document.querySelector('main')?.innerText");
-        text.as_str().unwrap_or_default().to_owned()
+        self.text_of("main")
+    }
+
+    /// Returns the text of the banners above the page.
+    pub(crate) fn banners(&mut self) -> String {
+        self.text_of(".banners")
+    }
+
+    /// Returns the number of elements that match a CSS selector.
+    pub(crate) fn count(&mut self, selector: &str) -> u64 {
+        self.evaluate(&format!("document.querySelectorAll('{selector}').length")).as_u64().unwrap()
     }
 
     /// Returns all text of the page's `main` element, including text that a narrow window hides.
@@ -147,13 +174,24 @@ impl Browser {
 
     /// Waits until the page shows this text.
     pub(crate) fn wait_for_text(&mut self, text: &str) {
-        let is_shown = |browser: &mut Self| browser.text().contains(text).then_some(());
-        eventually(&format!("the page shows {text:?}"), || is_shown(self));
+        self.wait_for("main", text);
+    }
+
+    /// Waits until a banner shows this text.
+    pub(crate) fn wait_for_banner(&mut self, text: &str) {
+        self.wait_for(".banners", text);
+    }
+
+    fn wait_for(&mut self, selector: &str, text: &str) {
+        eventually(&format!("{selector} shows {text:?}"), || {
+            let shown = self.text_of(selector);
+            if shown.contains(text) { Ok(()) } else { Err(shown) }
+        });
     }
 
     /// Returns the DOM node ID of the first enabled element with this ARIA role and accessible name.
     fn find(&mut self, role: &str, name: &str) -> Option<Value> {
-        let document = self.call("Runtime.evaluate", &json!({"expression": "document"}));
+        let document = self.try_call("Runtime.evaluate", &json!({"expression": "document"})).ok()?;
         let query = json!({"objectId": document["result"]["objectId"], "role": role, "accessibleName": name});
         let found = self.try_call("Accessibility.queryAXTree", &query).ok()?;
         let is_enabled = |node: &&Value| {
@@ -164,24 +202,27 @@ impl Browser {
         Some(node["backendDOMNodeId"].clone())
     }
 
-    /// Waits until the element can be clicked, and clicks it.
+    /// Waits until the element can be clicked, and clicks it. The click goes to the element and not to a
+    /// position, because a banner can move the page at any time.
     pub(crate) fn click(&mut self, role: &str, name: &str) {
-        let position = self.hover(role, name);
-        self.mouse("mousePressed", position);
-        self.mouse("mouseReleased", position);
+        let click = "function () {
+            if (!this.isConnected || this.disabled) return false;
+            this.focus();
+            this.click();
+            return true;
+        }";
+        eventually(&format!("the {role} {name:?} can be clicked"), || {
+            let node = self.find(role, name)?;
+            let found = self.try_call("DOM.resolveNode", &json!({"backendNodeId": node})).ok()?;
+            let call = json!({"objectId": found["object"]["objectId"], "functionDeclaration": click});
+            (self.try_call("Runtime.callFunctionOn", &call).ok()?["result"]["value"] == true).then_some(())
+        });
     }
 
-    /// Waits until the element appears, moves the pointer onto it, and returns the pointer's position.
-    pub(crate) fn hover(&mut self, role: &str, name: &str) -> (f64, f64) {
-        let position = eventually(&format!("the {role} {name:?} appears"), || self.center_of(role, name));
-        self.mouse("mouseMoved", position);
-        position
-    }
-
-    fn mouse(&mut self, kind: &str, (x, y): (f64, f64)) {
-        let button = if kind == "mouseMoved" { "none" } else { "left" };
-        let event = json!({"type": kind, "x": x, "y": y, "button": button, "clickCount": 1});
-        self.call("Input.dispatchMouseEvent", &event);
+    /// Waits until the element appears, and moves the pointer onto it.
+    pub(crate) fn hover(&mut self, role: &str, name: &str) {
+        let (x, y) = eventually(&format!("the {role} {name:?} appears"), || self.center_of(role, name));
+        self.call("Input.dispatchMouseEvent", &json!({"type": "mouseMoved", "x": x, "y": y}));
     }
 
     /// Scrolls the element into view, and returns the window coordinates of its center.

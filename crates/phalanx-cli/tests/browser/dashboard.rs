@@ -2,13 +2,13 @@
 
 use crate::agents::{TestEnv, eventually};
 use crate::chromium::Browser;
-use crate::shop::Shop;
+use crate::shop::{Shop, fragment};
 
 /// Markup that runs a script if the page inserts untrusted text without escaping it.
 const MARKUP: &str = "<img src=x onerror=document.title='obeyed'>";
 
 /// The pages in the navigation menu.
-pub(crate) const PAGES: [&str; 11] = [
+pub(crate) const PAGES: [&str; 12] = [
     "Overview",
     "Nodes",
     "Tasks",
@@ -19,6 +19,7 @@ pub(crate) const PAGES: [&str; 11] = [
     "Metrics",
     "Data",
     "Topics",
+    "MQTT clients",
     "Discovery",
 ];
 
@@ -84,6 +85,54 @@ fn user_scales_a_job_and_follows_a_task_log() {
     browser.click("button", "Kill");
     browser.wait_for_text("Task ended: ");
     browser.wait_for_text("killed");
+    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
+}
+
+/// A job that prints in colour, and then runs `{last}`.
+const PAINT: &str = r#"
+name = "paint"
+count = 1
+restart.when = "never"
+health = { command = ["sh", "-c", "true"], every = "1s" }
+process = { program = "sh", arguments = ["-c", 'printf "\033[1;31m<b>wet</b>\033[0m paint\n" >&2; {last}'] }
+"#;
+
+/// Parses colours that span two messages, and sequences that must remain text.
+const ANSI: &str = r#"import("./parts/ansi.js").then(({ PLAIN, parseAnsi }) => {
+    const first = parseAnsi("\x1b[38;5;21ma\x1b[48;2;1;1;1;8mb\x1b[3", PLAIN);
+    return [...first.spans, ...parseAnsi("2mc\x1b[m\x1b[K\x1b[2Jd", first.parser).spans].join(" ");
+})"#;
+
+#[test]
+fn user_follows_a_failure_to_its_log_and_rolls_the_job_back() {
+    let env = TestEnv::new();
+    let shop = Shop::start(&env, &["zone;zone=a"]);
+    let apply = |last: &str| {
+        std::fs::write(env.path("paint.toml"), PAINT.replace("{last}", last)).unwrap();
+        shop.control.cli(&["job", "apply", "paint.toml"]).exits_with(0);
+    };
+    let mut browser = Browser::start();
+    browser.open(&shop.link);
+    apply("exit 7");
+    browser.click("link", "Jobs");
+    browser.click("link", "paint");
+    browser.click("link", "paint#0 attempt 1");
+    browser.wait_for_text("The program exited with code 7.");
+    assert_eq!(browser.text_of(".log .stderr .ansi-red.ansi-bold"), "<b>wet</b>");
+    assert_eq!(browser.evaluate(ANSI), r"ansi-blue,a ansi-blue,b ansi-green,c ,\u{1b}[2Jd");
+
+    apply("exec sleep 600");
+    browser.visit(&fragment("job", "name", "paint"));
+    browser.wait_for_text("passing");
+    browser.wait_for_text("iB");
+    browser.click("link", "Logs");
+    browser.wait_for_text("<b>wet</b> paint");
+    browser.click("link", "Definition");
+    browser.wait_for_text("exec sleep 600");
+    browser.click("link", "Versions");
+    browser.click("button", "Roll back…");
+    browser.click("button", "Roll back");
+    browser.wait_for_text("Restored version 1 as version 3.");
     assert!(browser.errors.is_empty(), "{:?}", browser.errors);
 }
 

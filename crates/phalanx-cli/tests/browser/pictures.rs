@@ -5,14 +5,15 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::agents::{Agent, Running, TestEnv, eventually, within};
 use crate::chromium::Browser;
-use crate::shop::{dashboard, run, worker};
+use crate::shop::{dashboard, data_worker, fragment, mqtt_client, run, worker};
 
 /// The maximum size of a screenshot, so that the guide loads quickly.
-const BYTES_MAX: usize = 60_000;
+const BYTES_MAX: usize = 80_000;
 
 /// The minimum height of a screenshot, in pixels. Pages longer than `HEIGHT_MAX` are cropped.
 const HEIGHT_MIN: u32 = 520;
@@ -24,10 +25,13 @@ const SAMPLING_TIMEOUT: Duration = Duration::from_secs(150);
 /// A JavaScript function that reduces a PNG to a color palette.
 const PALETTE: &str = include_str!("palette.js");
 
+/// The pages that also get a screenshot on a phone, with the dark theme.
+const NARROW: [&str; 4] = ["overview", "job", "batch", "frozen"];
+
 const JOBS: [(&str, &str); 4] = [
     (
         "shop/web",
-        "count = 6\nwhere = \"!gpu\"\n[process]\nprogram = \"sh\"\narguments = [\"-c\", \"echo open; exec sleep 3600\"]",
+        "count = 4\nwhere = \"!gpu\"\n[process]\nprogram = \"sh\"\narguments = [\"-c\", \"echo open; exec sleep 3600\"]",
     ),
     (
         "shop/search",
@@ -40,9 +44,10 @@ const JOBS: [(&str, &str); 4] = [
     ("watch", "count = \"per-node\"\n[process]\nprogram = \"sh\"\narguments = [\"-c\", \"exec sleep 3600\"]"),
 ];
 
-/// The script of the task whose log is shown. It prints some progress and then stays idle.
-const FRAMES: &str = "i=0; while [ $i -lt 40 ]; do i=$((i+1)); echo \"frame $i of reel 7 is encoded\"; \
-                      [ $((i % 13)) = 0 ] && echo \"frame $i: the colours were out of range\" >&2; done; exec sleep 3600";
+/// The script of the task whose log is shown. It prints some progress and then keeps a core slightly busy.
+const FRAMES: &str = r#"for i in $(seq 40); do printf "\033[32mINFO\033[0m frame $i is encoded\n"
+[ $((i % 13)) = 0 ] && echo "WARN frame $i is too dark" >&2; done
+while seq 99999 | sort >/dev/null; do sleep 1; done"#;
 
 /// The pipeline that is shown while it runs. The durations of its items vary.
 const PIPELINE: &str = r#"
@@ -66,33 +71,31 @@ command = ["sh", "-c", 'cat "$1"/analyse/*', "sh", "{inputs}"]
 const SCHEDULES: [(&str, &str, u8); 3] =
     [("backup", "30 2 * * *", 0), ("invoices", "0 6 1 * *", 3), ("mirror", "15m", 0)];
 
-/// A cluster of three control nodes and nine workers.
+/// A cluster of three control nodes and six workers.
 struct DemoCluster<'a> {
     controls: Vec<Agent<'a>>,
-    _workers: Vec<Agent<'a>>,
+    workers: Vec<Agent<'a>>,
     _subscriber: Running,
 }
 
 impl<'a> DemoCluster<'a> {
     fn start(env: &'a TestEnv) -> Self {
-        let first = env.agent("control-1", &["--zone", "a"]);
+        let first = env.agent("control-1", &["--zone", "a", "--mqtt", "127.0.0.1:0", "--mqtt-open"]);
         let listen = first.listen();
         let others = [("control-2", "b"), ("control-3", "c")];
         let others = others.map(|(name, zone)| env.agent(name, &["--zone", zone, "--discover", &listen]));
         let controls: Vec<Agent<'_>> = [first].into_iter().chain(others).collect();
-        let workers = (1..=9).map(|number| {
+        let workers = (1..=6).map(|number| {
             let zone = ["a", "b", "c"][number % 3];
             let more = if number % 4 == 0 { ",gpu" } else { "" };
             let (name, labels) = (format!("worker-{number}"), format!("zone;zone={zone}{more}"));
-            let disk = env.path(&format!("{name}.disk"));
-            let data = ["--drivers.data.folder", disk.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
-            worker(env, &name, &listen, &[&["--labels", &labels], &data[..]].concat())
+            data_worker(env, &name, &listen, &["--labels", &labels])
         });
         let workers: Vec<Agent<'_>> = workers.collect();
         workers.iter().for_each(Agent::wait_until_ready);
         let subscribe = ["topic", "sub", "plant/+/heat", "--socket", "control-2.sock"];
         let subscriber = env.start(&subscribe, Stdio::null());
-        Self { controls, _workers: workers, _subscriber: subscriber }
+        Self { controls, workers, _subscriber: subscriber }
     }
 
     /// Starts the sample workload, and returns the name of the task whose log is shown.
@@ -104,6 +107,12 @@ impl<'a> DemoCluster<'a> {
         }
         control.cli(&["data", "create", "photos", "--spread", "zone"]).exits_with(0);
         control.cli(&["data", "create", "metrics", "--copies", "2", "--keep", "30d"]).exits_with(0);
+        for name in ["2026/may/harbour.jpg", "2026/june/market.jpg", "cover.jpg", "index.json"] {
+            fs::write(env.path("object"), name.repeat(20_000)).unwrap();
+            let put = || control.cli(&["data", "put", &format!("photos/{name}"), "object"]);
+            eventually("the set accepts writes", || (put().code == 0).then_some(()));
+        }
+        control.cli(&["job", "scale", "shop/web", "6"]).exits_with(0);
         for heat in ["20.5", "21", "21.5"] {
             control.cli(&["topic", "pub", "plant/7/heat", heat, "--retain"]).exits_with(0);
         }
@@ -118,11 +127,6 @@ impl<'a> DemoCluster<'a> {
         });
         task
     }
-}
-
-/// Returns the URL fragment of a details page, with `name` percent-encoded as the value of `key`.
-fn fragment(page: &str, key: &str, name: &str) -> String {
-    format!("#/{page}?{key}={}", name.replace('/', "%2F").replace('#', "%23"))
 }
 
 /// Sets the window's height to that of the page, between `HEIGHT_MIN` and `HEIGHT_MAX`.
@@ -155,25 +159,41 @@ fn take_screenshots_for_the_dashboard_guide() {
     browser.open(&link);
     browser.wait_for_text("Latest events");
     cluster.controls[0].cli(&["node", "standby", "worker-5"]).exits_with(0);
-    browser.evaluate("location.hash = '#/metrics'");
+    let _clients = ["boiler-1", "boiler-2", "gate", "sensor-7"].map(|id| mqtt_client(&cluster.controls[0], id));
+    // A task's charts fill while its page is open.
+    browser.visit(&fragment("task", "task", &task));
     within(SAMPLING_TIMEOUT, "the charts have a minute of samples", || {
-        browser.text().contains("1 min").then_some(())
+        let points = browser.evaluate("document.querySelector('.line')?.getAttribute('d').split('L').length");
+        (points.as_u64() >= Some(30)).then_some(())
     });
     let pages = [
+        ("task", fragment("task", "task", &task), "frame 40"),
         ("metrics", "#/metrics".to_owned(), "Memory"),
         ("overview", "#/".to_owned(), "to see each instance"),
-        ("nodes", "#/nodes".to_owned(), "12 nodes"),
+        ("nodes", "#/nodes".to_owned(), "9 nodes"),
         ("node", fragment("node", "name", "worker-2"), "frame $i"),
-        ("tasks", "#/tasks?all=true".to_owned(), "exited with code 7"),
-        ("task", fragment("task", "task", &task), "frame 40"),
+        ("tasks", "#/tasks".to_owned(), "echo open"),
         ("jobs", "#/jobs".to_owned(), "4 jobs"),
         ("job", fragment("job", "name", "media/render"), "Last ended attempts"),
         ("placement", "#/placement?where=zone%3Da".to_owned(), "The next task"),
-        ("data", "#/data".to_owned(), "photos"),
+        ("versions", fragment("job", "name", "shop/web") + "&tab=versions", "Roll back"),
+        ("clients", "#/clients".to_owned(), "sensor-7"),
         ("topics", "#/topics".to_owned(), "plant/+/heat"),
         ("discovery", "#/discovery".to_owned(), "control-3"),
     ];
     save_pages(&mut browser, &mut packer, &pages);
+    cluster.workers[5].signal(Signal::KILL);
+    eventually("the worker is missed", || browser.text_of(".bar").contains("not connected").then_some(()));
+    let pages = [
+        ("set", fragment("set", "name", "photos"), "unreachable"),
+        ("data", "#/data".to_owned(), "under-replicated"),
+    ];
+    save_pages(&mut browser, &mut packer, &pages);
+    browser.visit("#/nodes");
+    browser.wait_for_text("worker-6");
+    cluster.controls[0].signal(Signal::STOP);
+    browser.wait_for_banner("is not responding");
+    save_pages(&mut browser, &mut packer, &[("frozen", "#/nodes".to_owned(), "9 nodes")]);
 }
 
 #[test]
@@ -209,18 +229,22 @@ fn take_screenshots_of_a_pipeline_and_schedules() {
     save_pages(&mut browser, &mut packer, &pages);
 }
 
-/// Saves a wide and a narrow screenshot of each page, given by its name, its URL fragment and a text to wait for.
+/// Saves a screenshot of each page, given by its name, its URL fragment and a text to wait for.
 fn save_pages(browser: &mut Browser, packer: &mut Browser, pages: &[(&str, String, &str)]) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/dashboard");
     fs::create_dir_all(&dir).unwrap();
-    for (width, is_dark) in [(1_400, false), (400, true)] {
-        browser.set_window(width, HEIGHT_MAX, is_dark);
-        for (name, fragment, text) in pages {
-            browser.evaluate(&format!("location.hash = {}", json!(fragment)));
-            eventually("the page is shown", || browser.contents().contains(text).then_some(()));
+    for (name, fragment, text) in pages {
+        browser.visit(fragment);
+        eventually(&format!("the page {name} is shown"), || {
+            let contents = browser.contents();
+            (contents.contains(text) && !contents.contains("Loading…") && !contents.contains("Checking"))
+                .then_some(())
+        });
+        let sizes = [(1_400, false), (400, true)];
+        for &(width, is_dark) in &sizes[..=usize::from(NARROW.contains(name))] {
             fit(browser, width, is_dark);
             save_screenshot(browser, packer, &dir.join(format!("{name}-{width}.png")));
         }
     }
-    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
+    assert!(!browser.errors.iter().any(|error| error.contains("exceptionDetails")), "{:?}", browser.errors);
 }

@@ -34,22 +34,21 @@ fn recording_shows_every_page_offline_and_is_read_only() {
 
     let mut browser = Browser::start();
     browser.open(&format!("file://{}", file.display()));
-    browser.wait_for_text("This is a recording of the cluster");
+    browser.wait_for_banner("This is a recording of the cluster");
     browser.wait_for_text("No problems found");
     for page in PAGES.iter().skip(1) {
         browser.click("link", page);
         browser.wait_for_text(page);
         assert!(!browser.text().contains("not included in the"), "{page}: {}", browser.text());
     }
-    let all_disabled = "[...document.querySelectorAll('main button')].every((button) => button.disabled)";
     browser.click("link", "Nodes");
     browser.click("link", "worker-1");
-    browser.wait_for_text("Drain…");
-    assert_eq!(browser.evaluate(all_disabled), true);
+    browser.wait_for_text("Job classes");
+    assert_eq!(browser.count("button:not(.opener)"), 0);
     browser.click("link", "Jobs");
     browser.click("link", "shop/web");
     browser.wait_for_text("2 instances, 2 running");
-    assert_eq!(browser.evaluate(all_disabled), true);
+    assert_eq!(browser.count("button:not(.opener)"), 0);
     browser.click("link", "Report");
     eventually("the report is shown", || {
         let found = browser.evaluate("document.querySelector('main div')?.shadowRoot?.textContent");

@@ -1,7 +1,8 @@
 //! A small cluster of real agents with a sample job, and its dashboard.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::process::Stdio;
 
 use crate::agents::{Agent, Running, TestEnv, eventually};
@@ -32,7 +33,12 @@ pub(crate) struct Shop<'a> {
 impl<'a> Shop<'a> {
     /// Starts a control node, a dashboard, and one worker for each entry of `labels`.
     pub(crate) fn start(env: &'a TestEnv, labels: &[&str]) -> Self {
-        let control = env.agent("control-1", &[]);
+        Self::start_with(env, &[], labels)
+    }
+
+    /// Like `start`, with additional flags for the control node.
+    pub(crate) fn start_with(env: &'a TestEnv, flags: &[&str], labels: &[&str]) -> Self {
+        let control = env.agent("control-1", flags);
         let listen = control.listen();
         let start = |(index, labels): (usize, &&str)| {
             worker(env, &format!("worker-{}", index + 1), &listen, &["--labels", labels])
@@ -41,6 +47,13 @@ impl<'a> Shop<'a> {
         workers.iter().for_each(Agent::wait_until_ready);
         let (dashboard, link) = dashboard(env, "control-1.sock");
         Self { env, control, _workers: workers, _dashboard: dashboard, link }
+    }
+
+    /// Starts another worker, which stores replicas, and waits until it is ready.
+    pub(crate) fn data_worker(&self, name: &str) -> Agent<'a> {
+        let worker = data_worker(self.env, name, &self.control.listen(), &[]);
+        worker.wait_until_ready();
+        worker
     }
 
     /// Applies the job `shop/web` and waits until it is running.
@@ -74,6 +87,30 @@ pub(crate) fn worker<'a>(env: &'a TestEnv, name: &str, listen: &str, more: &[&st
     let node = ["--role", "worker", "--worker-credential-file", "worker", "--discover", listen];
     let programs = ["--drivers.process.programs", "sh", "--drivers.process.roots", dir.to_str().unwrap()];
     env.agent(name, &[&node[..], &programs, more].concat())
+}
+
+/// Starts a worker that also stores replicas.
+pub(crate) fn data_worker<'a>(env: &'a TestEnv, name: &str, listen: &str, more: &[&str]) -> Agent<'a> {
+    let disk = env.path(&format!("{name}.disk"));
+    let data = ["--drivers.data.folder", disk.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
+    worker(env, name, listen, &[more, &data].concat())
+}
+
+/// Connects an MQTT 3.1.1 client without a keep-alive interval.
+pub(crate) fn mqtt_client(control: &Agent<'_>, id: &str) -> TcpStream {
+    let address = format!("127.0.0.1:{}", control.mqtt_port("mqtt"));
+    let length = u8::try_from(id.len()).unwrap();
+    let connect = [&[0x10, 12 + length][..], b"\0\x04MQTT\x04\x02\0\0\0", &[length], id.as_bytes()].concat();
+    eventually("the client is accepted", || {
+        let (mut stream, mut reply) = (TcpStream::connect(&address).ok()?, [0; 4]);
+        stream.write_all(&connect).and_then(|()| stream.read_exact(&mut reply)).ok()?;
+        (reply == [0x20, 2, 0, 0]).then_some(stream)
+    })
+}
+
+/// Returns the URL fragment of a details page, with `name` percent-encoded as the value of `key`.
+pub(crate) fn fragment(page: &str, key: &str, name: &str) -> String {
+    format!("#/{page}?{key}={}", name.replace('/', "%2F").replace('#', "%23"))
 }
 
 /// Starts `phalanx ui`, and returns its process and the URL that it prints.

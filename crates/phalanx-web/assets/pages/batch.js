@@ -1,11 +1,13 @@
 // The details page of a batch, a pipeline or a step: its graph, progress, timeline, throughput, failures and actions.
 
 import { html, useEffect, useState } from "../vendor/preact.js";
+import { useCluster } from "../parts/cluster.js";
 import { buildUrl, mutate } from "../parts/api.js";
 import { ActionResult, useAction } from "../parts/action.js";
-import { Chart } from "../parts/chart.js";
+import { Output } from "../parts/ansi.js";
+import { LiveChart } from "../parts/chart.js";
 import { ConfirmButton } from "../parts/confirm.js";
-import { ErrorMessage } from "../parts/error.js";
+import { ErrorMessage, Placeholder } from "../parts/error.js";
 import { Graph } from "../parts/graph.js";
 import { Properties, PageHeader } from "../parts/header.js";
 import { usePolling } from "../parts/poll.js";
@@ -20,13 +22,12 @@ import { escapeText } from "../parts/escape.js";
 import { bytes, commandLine, count, duration, formatTime, number } from "../parts/format.js";
 
 const POLL_SECONDS = 2;
-const SAMPLES_MAX = 300;
 const FAILED_MAX = 20;
 
 /** The actions name the batch by its ID, so that they never reach a newer batch of the same name. */
 function Actions({ batch: { id, name, state, open, failed, finished, step, each, steps }, action }) {
   const handler = (verb, message) => () => action.run(() => mutate(`batch/${verb}`, { name: id }), () => `${message} ${name}.`);
-  const button = (label, onClick) => html`<button disabled=${action.isBusy} onClick=${onClick}>${label}</button>`;
+  const button = (label, onClick) => html`<button disabled=${action.isDisabled} onClick=${onClick}>${label}</button>`;
   const remove = () => action.run(() => mutate("batch", { name: id }, { method: "DELETE" }), () => navigate("batches"));
   const isActive = !finished && state !== "submitting";
   // The step in `each` closes its dependant.
@@ -35,14 +36,14 @@ function Actions({ batch: { id, name, state, open, failed, finished, step, each,
     ${state === "running" && button("Pause", handler("pause", "Paused"))}
     ${state === "paused" && button("Resume", handler("resume", "Resumed"))}
     ${(failed > 0 || [{ state }, ...steps].some((part) => ["failed", "cancelled"].includes(part.state))) && button("Retry", handler("retry", "Retrying"))}
-    ${isActive && isQueue && html`<${ConfirmButton} label="Close…" title="Close ${name}?" confirmLabel="Close" disabled=${action.isBusy} onConfirm=${handler("close", "Closed")}>
+    ${isActive && isQueue && html`<${ConfirmButton} label="Close…" title="Close ${name}?" confirmLabel="Close" disabled=${action.isDisabled} onConfirm=${handler("close", "Closed")}>
       <p>The batch accepts no further items, and finishes with those that it has.</p>
     <//>`}
     ${isActive
-      ? html`<${ConfirmButton} label="Cancel batch…" title="Cancel ${name}?" confirmLabel="Cancel batch" isDanger disabled=${action.isBusy} onConfirm=${handler("cancel", "Cancelled")}>
+      ? html`<${ConfirmButton} label="Cancel batch…" title="Cancel ${name}?" confirmLabel="Cancel batch" isDanger disabled=${action.isDisabled} onConfirm=${handler("cancel", "Cancelled")}>
           <p>This stops the running items. The results are kept, and you can retry the rest.</p>
         <//>`
-      : !step && html`<${ConfirmButton} label="Remove…" title="Remove ${name}?" confirmLabel="Remove" isDanger disabled=${action.isBusy} onConfirm=${remove}>
+      : !step && html`<${ConfirmButton} label="Remove…" title="Remove ${name}?" confirmLabel="Remove" isDanger disabled=${action.isDisabled} onConfirm=${remove}>
           <p>This deletes the batch with its results and files.</p>
         <//>`}
   </div>`;
@@ -68,13 +69,6 @@ function propertiesOf(batch) {
   ];
 }
 
-/** Charts the rate that each response reports. An unknown rate leaves a gap. */
-function Throughput({ batch }) {
-  const [samples, setSamples] = useState([]);
-  useEffect(() => setSamples((last) => [...last, batch.items_per_second].slice(-SAMPLES_MAX)), [batch]);
-  return html`<div class="charts"><${Chart} name="Items per second" samples=${samples} seconds=${POLL_SECONDS} /></div>`;
-}
-
 /** Returns `usePolling`'s result for a URL whose response changes only with `version`, which is checked every ten seconds. */
 function useResults(url, version) {
   const result = usePolling(url, 0);
@@ -97,7 +91,7 @@ function Attempts({ batch }) {
   const { value, error } = useResults(buildUrl("batch/timeline", { name: batch.id, limit: 1000 }), batch.busy_seconds);
   return html`<section><h2>Timeline${value?.length > 0 && ` of the last ${count(value.length, "attempt")}`}</h2>
     ${value?.length > 0 && html`<${Timeline} attempts=${value} steps=${batch.steps} />`}
-    <${ErrorMessage} error=${error?.status ? error : null} />
+    <${ErrorMessage} error=${value ? null : error} />
   </section>`;
 }
 
@@ -109,8 +103,8 @@ function FailedItem({ id, result: { item, values, cause } }) {
     <summary>Item ${item} <code class="cut">${escapeText(commandLine(values))}</code> ${cause}</summary>
     <${ErrorMessage} error=${error} />
     ${attempts?.map(({ attempt, worker, outcome, seconds, message, log }) => html`
-      <p>Attempt ${attempt} on ${worker} <${State} state=${outcome} /> after ${number(seconds)} s. ${escapeText(message)}</p>
-      ${log && html`<pre>${escapeText(log)}</pre>`}`)}
+      <p>Attempt ${attempt} on <a href=${linkTo("node", { name: worker })}>${worker}</a> <${State} state=${outcome} /> after ${number(seconds)} s. ${escapeText(message)}</p>
+      ${log && html`<${Output} text=${log} />`}`)}
   </details></li>`;
 }
 
@@ -120,12 +114,13 @@ const CAUSES = [
   { name: "First message", cell: ({ message }) => escapeText(message) },
 ];
 
-function Failures({ batch: { id, name, step, failed, failures } }) {
+function Failures({ batch: { id, name, step, failed, failures, class: kind } }) {
+  const { access } = useCluster();
   const url = buildUrl("batch/results", { name: id, failed: true, limit: FAILED_MAX });
-  const { value: results, error } = useResults(recording ? null : url, Math.min(failed, FAILED_MAX));
+  const { value: results, error } = useResults(access.mayReadLogs(kind) ? url : null, Math.min(failed, FAILED_MAX));
   return html`<section><h2>${count(failed, "failed item")}${step && ` in ${step}`}</h2>
     <${Table} label="Failures by cause" columns=${CAUSES} rows=${failures} keyOf=${({ cause }) => cause} />
-    <${ErrorMessage} error=${error?.status ? error : null} />
+    <${ErrorMessage} error=${results ? null : error} />
     <ul class="attempts failed-items">${results?.map((result) => html`<${FailedItem} key=${result.item} id=${id} result=${result} />`)}</ul>
     ${failed > FAILED_MAX && html`<p class="hint">Run <code>phalanx batch logs ${name} --failed</code> to see all of them.</p>`}
   </section>`;
@@ -138,21 +133,24 @@ function Reasons({ reasons, isBlocked }) {
 }
 
 export function Batch({ query: { name } }) {
-  const { value: batch, error, refresh } = usePolling(buildUrl("batch", { name }), POLL_SECONDS);
+  const { value: batch, error, updatedAt, refresh } = usePolling(buildUrl("batch", { name }), POLL_SECONDS);
   const action = useAction(refresh);
+  const { access } = useCluster();
   const parent = batch?.pipeline ? { name: batch.pipeline, to: linkTo("batch", { name: batch.pipeline }) } : { name: "Batches", to: linkTo("batches") };
-  if (!batch) return html`<${PageHeader} title=${name} parent=${parent} isName /><${ErrorMessage} error=${error} />`;
+  if (!batch) return html`<${PageHeader} title=${name} parent=${parent} isName /><${Placeholder} error=${error} />`;
+  const parts = batch.steps.length ? batch.steps : [batch];
+  const mayChange = parts.every((part) => access.mayChange(batch.owner, part.class));
   // Items that only wait for their turn need no attention.
   const isBlocked = batch.stalled || !(batch.running > 0 || batch.items_per_second > 0);
-  return html`<${PageHeader} title=${batch.name} parent=${parent} isName><${State} state=${batch.state} /><//>
-    <${Actions} batch=${batch} action=${action} />
+  return html`<${PageHeader} title=${batch.name} parent=${parent} isName><${State} state=${batch.state} />
+      ${mayChange && html`<${Actions} batch=${batch} action=${action} />`}<//>
     <${ActionResult} action=${action} />
-    <${ErrorMessage} error=${error?.status ? error : null} />
     ${batch.steps.length > 0 && html`<${Graph} steps=${batch.steps} />`}
     <${Properties} properties=${propertiesOf(batch)} />
     ${isBlocked && html`<${Reasons} reasons=${batch.waiting} isBlocked />`}
     ${batch.succeeded + batch.failed + batch.retried > 0 && html`<${Attempts} batch=${batch} />`}
-    ${(batch.steps.length ? batch.steps : [batch]).map((part) => (part.failed > 0 || part.failures.length > 0) && html`<${Failures} key=${part.id} batch=${part} />`)}
+    ${parts.map((part) => (part.failed > 0 || part.failures.length > 0) && html`<${Failures} key=${part.id} batch=${part} />`)}
     ${!isBlocked && html`<${Reasons} reasons=${batch.waiting} />`}
-    ${!batch.finished && !batch.steps.length && !recording && html`<${Throughput} batch=${batch} />`}`;
+    ${!batch.finished && !batch.steps.length && !recording && html`<div class="charts">
+      <${LiveChart} name="Items per second" value=${batch.items_per_second} until=${updatedAt} seconds=${POLL_SECONDS} /></div>`}`;
 }

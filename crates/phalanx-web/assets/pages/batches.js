@@ -1,6 +1,7 @@
 // The Batches page: the list of batches and pipelines with their progress.
 
 import { html } from "../vendor/preact.js";
+import { PageHeader } from "../parts/header.js";
 import { PagedList } from "../parts/paged.js";
 import { Progress } from "../parts/progress.js";
 import { linkTo } from "../parts/router.js";
@@ -20,6 +21,6 @@ const COLUMNS = [
 
 const EMPTY = html`<p>No batches. Submit one with <code>phalanx batch run</code>.</p>`;
 
-export function Batches({ query: { after } }) {
-  return html`<${PagedList} title="Batches" path="batches" after=${after} columns=${COLUMNS} keyOf=${({ id }) => id} empty=${EMPTY} />`;
+export function Batches({ query }) {
+  return html`<${PageHeader} title="Batches" /><${PagedList} label="Batches" path="batches" query=${query} columns=${COLUMNS} keyOf=${({ id }) => id} empty=${EMPTY} />`;
 }

@@ -3,8 +3,8 @@
 import { html } from "../vendor/preact.js";
 import { PageHeader } from "../parts/header.js";
 import { linkTo } from "../parts/router.js";
-import { usePolling } from "../parts/poll.js";
-import { ErrorMessage } from "../parts/error.js";
+import { useCluster } from "../parts/cluster.js";
+import { Placeholder } from "../parts/error.js";
 import { State } from "../parts/state.js";
 import { Table } from "../parts/table.js";
 import { escapeText } from "../parts/escape.js";
@@ -14,13 +14,13 @@ const nodeLink = ({ node }) => node && html`<a href=${linkTo("node", { name: nod
 const STRATEGIES = [
   { name: "Strategy", cell: ({ name }) => name },
   { name: "Found", numeric: true, cell: ({ found }) => found },
-  { name: "Error", cell: ({ error }) => error && html`<span class="state bad">${escapeText(error)}</span>` },
+  { name: "Error", cell: ({ error }) => error && html`<span class="alarm">${escapeText(error)}</span>` },
 ];
 
 const SOCKETS = [
   { name: "Address", cell: ({ socket }) => socket },
   { name: "Node", cell: nodeLink },
-  { name: "Error", cell: ({ error }) => error && html`<span class="state bad">${escapeText(error)}</span>` },
+  { name: "Error", cell: ({ error }) => error && html`<span class="alarm">${escapeText(error)}</span>` },
 ];
 
 const MEMBERS = [
@@ -33,8 +33,8 @@ const MEMBERS = [
 ];
 
 export function Discovery() {
-  const { value: status, error } = usePolling("status");
-  if (!status) return html`<${PageHeader} title="Discovery" /><${ErrorMessage} error=${error} />`;
+  const { value: status, error } = useCluster().status;
+  if (!status) return html`<${PageHeader} title="Discovery" /><${Placeholder} error=${error} />`;
   const { members = [], discovery = [], sockets = [] } = status;
   return html`<${PageHeader} title="Discovery"><p class="hint">Reported by ${status.node}: ${status.explanation}</p><//>
     <h2>Strategies</h2>

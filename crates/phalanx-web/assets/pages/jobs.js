@@ -1,6 +1,7 @@
 // The Jobs page: the job list and a form that applies a job file.
 
 import { html, useState } from "../vendor/preact.js";
+import { useCluster } from "../parts/cluster.js";
 import { mutate } from "../parts/api.js";
 import { ActionResult, useAction } from "../parts/action.js";
 import { Filter } from "../parts/filter.js";
@@ -22,7 +23,7 @@ const COLUMNS = [
   { name: "Reason", wide: true, cell: ({ waits }) => waits && escapeText(waits) },
 ];
 
-const EMPTY = html`<p>No jobs. Run <code>phalanx job apply FILE</code>, or apply a job file below.</p>`;
+const EMPTY = html`<p>No matching jobs. Create one with <code>phalanx job apply FILE</code>.</p>`;
 
 const SAMPLE = `name = "web"
 count = 2
@@ -44,15 +45,16 @@ function Apply() {
     <form onSubmit=${apply}>
       <label>File <input type="file" accept=".toml" onChange=${read} /></label>
       <label>Job spec <textarea rows="10" spellcheck="false" required placeholder=${SAMPLE} value=${text} onInput=${(event) => setText(event.target.value)}></textarea></label>
-      <button class="main" disabled=${action.isBusy}>Apply</button>
+      <button class="main" disabled=${action.isDisabled}>Apply</button>
     </form>
     <${ActionResult} action=${action} />
   </details>`;
 }
 
 export function Jobs({ query }) {
+  const { access } = useCluster();
   return html`<${PageHeader} title="Jobs" />
     <${Filter} page="jobs" query=${query} fields=${FIELDS} />
     <${List} name="jobs" noun="job" page="jobs" query=${{ status: query.status }} params=${query} columns=${COLUMNS} empty=${EMPTY} />
-    <${Apply} />`;
+    ${access.mayRun() && html`<${Apply} />`}`;
 }

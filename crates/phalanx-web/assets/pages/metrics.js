@@ -6,7 +6,7 @@ import { Chart } from "../parts/chart.js";
 import { Filter } from "../parts/filter.js";
 import { PageHeader } from "../parts/header.js";
 import { usePolling } from "../parts/poll.js";
-import { ErrorMessage } from "../parts/error.js";
+import { Placeholder } from "../parts/error.js";
 
 const FIELDS = [{ name: "node", label: "Node", hint: "control-1" }];
 
@@ -20,12 +20,12 @@ const CHARTS = [
 ];
 
 export function Metrics({ query: { node } }) {
-  const { value: metrics, error } = usePolling(buildUrl("metrics", { node }), 10);
+  const { value: metrics, error, updatedAt } = usePolling(buildUrl("metrics", { node }), 10);
   const charts = CHARTS.filter(({ series }) => metrics?.series[series]);
-  return html`<${PageHeader} title="Metrics"><p class="hint">Last hour${node ? ` on ${node}` : ""}, sampled while the dashboard is open. For a longer history, use Prometheus to scrape <code>/metrics</code>.</p><//>
+  return html`<${PageHeader} title="Metrics"><p class="hint">Last hour${node ? ` on ${node}` : ""}. For a longer history, use Prometheus to scrape <code>/metrics</code>.</p><//>
     <${Filter} page="metrics" query=${{ node }} fields=${FIELDS} submitLabel="Show" />
-    <${ErrorMessage} error=${error?.status ? error : null} />
+    ${!metrics && html`<${Placeholder} error=${error} />`}
     <section class="charts" aria-label="Charts">
-      ${charts.map(({ series, ...chart }) => html`<${Chart} key=${series} ...${chart} samples=${metrics.series[series]} seconds=${metrics.every_seconds} />`)}
+      ${charts.map(({ series, ...chart }) => html`<${Chart} key=${series} ...${chart} samples=${metrics.series[series]} seconds=${metrics.every_seconds} until=${updatedAt} />`)}
     </section>`;
 }

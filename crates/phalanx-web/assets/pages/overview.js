@@ -1,43 +1,42 @@
 // The Overview page: findings, the ring, the cluster state, counts by state, call rates and recent events.
 
-import { html, useEffect, useState } from "../vendor/preact.js";
+import { html, useEffect, useRef } from "../vendor/preact.js";
+import { troublesOf } from "../parts/banners.js";
+import { useCluster } from "../parts/cluster.js";
 import { Chart } from "../parts/chart.js";
 import { DemoControls } from "../parts/demo.js";
-import { Events, keyOfEvent } from "../parts/events.js";
+import { Events } from "../parts/events.js";
 import { PageHeader } from "../parts/header.js";
 import { linkTo } from "../parts/router.js";
 import { usePolling } from "../parts/poll.js";
-import { ErrorMessage } from "../parts/error.js";
+import { Placeholder } from "../parts/error.js";
 import { RichText } from "../parts/text.js";
 import { Ring, withShares } from "../parts/ring.js";
 import { StatusIcon, State, kindOf } from "../parts/state.js";
-import { follow } from "../parts/stream.js";
 import { Table } from "../parts/table.js";
 import { isDemo } from "../parts/token.js";
 import { bytes, count, number } from "../parts/format.js";
 
-const EVENTS_MAX = 12;
-
 /** Returns whether this is an event of a job's task, which the job's own events already cover. */
 const isRedundant = ({ event, instance }) => event.startsWith("task-") && Boolean(instance);
 
-/** Returns the most recent events, newest first. */
-function useEvents() {
-  const [events, setEvents] = useState([]);
+/** Lists the findings. Their absence is good news only if everything else that the page knows agrees. */
+function Findings({ cluster }) {
+  const { value: findings, error, refresh } = usePolling("findings", 15);
+  const troubles = troublesOf(cluster).join();
+  const situation = [troubles, cluster.isDown, cluster.lacksQuorum].join();
+  const last = useRef(situation);
   useEffect(() => {
-    const onMessage = (_, event) => !isRedundant(event) && setEvents((last) => {
-      const others = last.filter((other) => keyOfEvent(other) !== keyOfEvent(event));
-      return [event, ...others].slice(0, EVENTS_MAX);
-    });
-    return follow({ address: () => "events?since=1h", onMessage });
-  }, []);
-  return events;
-}
-
-function Findings({ findings }) {
-  if (!findings) return null;
-  if (!findings.length) return html`<p class="healthy"><${StatusIcon} kind="good" />No problems found.</p>`;
-  return html`<ul class="findings">
+    if (last.current !== situation) refresh();
+    last.current = situation;
+  }, [situation]);
+  const verdict = (kind, text) => html`<p class="healthy card"><${StatusIcon} kind=${kind} /><span><${RichText} text=${text} /></span></p>`;
+  if (!findings?.length) {
+    if (!cluster.isReliable) return verdict("busy", "The health of the cluster is unknown.");
+    if (error) return verdict("busy", `The health of the cluster is unknown: ${error.message}`);
+    return findings && !troubles ? verdict("good", "No problems found.") : verdict("busy", "Checking for problems…");
+  }
+  return html`<ul class="findings card">
     ${findings.map((finding) => html`<li key=${finding.finding + finding.about} class=${finding.past ? "past" : ""}>
       <${StatusIcon} kind=${finding.past ? "rest" : "bad"} />
       <div><p><${RichText} text=${finding.text} />${finding.past && html` <small>Counted since these nodes started. The problem may be resolved.</small>`}</p>
@@ -60,7 +59,7 @@ function describeState(state) {
   const { mode, leader, members, storage_error: error, failing, rivals, conflicts } = state;
   const voter = ({ node, reachable }) => (reachable ? ["good", `voter ${node}`] : ["bad", `voter ${node} is unreachable`]);
   return [
-    ["rest", mode],
+    ["rest", `${mode} mode`],
     leader ? ["good", `leader ${leader}`] : mode !== "unformed" && ["bad", "no leader"],
     ...members.filter((member) => member.voter).map(voter),
     error && ["bad", `storage error: ${error}`],
@@ -73,8 +72,8 @@ function describeState(state) {
 
 function ClusterState({ status: { value, error } }) {
   if (!value && !error) return null;
-  const items = error ? [["bad", "unknown: the request failed"]] : describeState(value.cluster_state);
-  return html`<section class="cluster-state">
+  const items = error ? [["bad", "unknown: the node is not responding"]] : describeState(value.cluster_state);
+  return html`<section class="cluster-state card">
     <h2>Cluster state</h2>
     <ul>${items.map(([kind, text]) => html`<li class="state ${kind}"><${StatusIcon} kind=${kind} />${text}</li>`)}</ul>
   </section>`;
@@ -82,7 +81,7 @@ function ClusterState({ status: { value, error } }) {
 
 function Counts({ name, counts, page, field }) {
   const states = Object.entries(counts).filter(([, total]) => total > 0).sort(([, a], [, b]) => b - a);
-  return html`<section class="counts">
+  return html`<section class="counts card">
     <h2><a href=${linkTo(page)}>${name}</a></h2>
     <ul>${states.map(([state, total]) => html`<li key=${state}>
       <a href=${linkTo(page, { [field]: state })}><strong>${number(total)}</strong> <span class="state ${kindOf(state)}"><${StatusIcon} kind=${kindOf(state)} />${state}</span></a>
@@ -91,36 +90,34 @@ function Counts({ name, counts, page, field }) {
   </section>`;
 }
 
-function Calls({ metrics }) {
-  if (!metrics) return null;
+function Calls() {
+  const { value: metrics, error, updatedAt } = usePolling("metrics", 10);
+  if (!metrics) return html`<${Placeholder} error=${error} />`;
   const { every_seconds: seconds, series } = metrics;
   return html`<section class="charts" aria-label="Calls">
-    <${Chart} name="Calls per second" samples=${series.calls} seconds=${seconds} />
-    <${Chart} name="Failures per second" samples=${series.failures} seconds=${seconds} isBad />
+    <${Chart} name="Calls per second" samples=${series.calls} seconds=${seconds} until=${updatedAt} />
+    <${Chart} name="Failures per second" samples=${series.failures} seconds=${seconds} until=${updatedAt} isBad />
   </section>`;
 }
 
 export function Overview() {
-  const { value: overview, error } = usePolling("overview");
-  const { value: findings } = usePolling("findings", 15);
-  const { value: metrics } = usePolling("metrics", 10);
-  const status = usePolling("status");
-  const events = useEvents();
-  if (!overview) return html`<${PageHeader} title="Overview" /><${ErrorMessage} error=${error} />`;
+  const cluster = useCluster();
+  const { value: overview, error } = cluster.overview;
+  if (!overview) return html`<${PageHeader} title="Overview" /><${Placeholder} error=${error} />`;
   const controls = withShares(overview.controls).map((control, index) => ({ ...control, position: index + 1 }));
   return html`<${PageHeader} title=${overview.cluster}><p class="hint">Reported by ${overview.node}, version ${overview.version}</p><//>
     ${isDemo() && html`<${DemoControls} />`}
-    <${Findings} findings=${findings} />
-    <div class="formation">
-      <${Ring} controls=${controls} />
-      <${Table} label="Control nodes" columns=${CONTROLS} rows=${controls} keyOf=${({ node }) => node} />
-    </div>
+    <${Findings} cluster=${cluster} />
     <div class="sums">
       <${Counts} name=${count(Object.values(overview.nodes).reduce((sum, total) => sum + total, 0), "node")} counts=${overview.nodes} page="nodes" field="status" />
       <${Counts} name=${count(overview.tasks, "task")} counts=${overview.tasks ? { running: overview.tasks } : {}} page="tasks" field="status" />
       <${Counts} name=${count(Object.values(overview.jobs).reduce((sum, total) => sum + total, 0), "job")} counts=${overview.jobs} page="jobs" field="status" />
+      <${ClusterState} status=${cluster.status} />
     </div>
-    <${ClusterState} status=${status} />
-    <${Calls} metrics=${metrics} />
-    <section><h2>Latest events</h2><${Events} events=${events} empty="No events in the last hour." /></section>`;
+    <div class="formation card">
+      <${Ring} controls=${controls} />
+      <${Table} label="Control nodes" columns=${CONTROLS} rows=${controls} keyOf=${({ node }) => node} />
+    </div>
+    <${Calls} />
+    <${Events} title="Latest events" matches=${(event) => !isRedundant(event)} limit=${12} isLive />`;
 }

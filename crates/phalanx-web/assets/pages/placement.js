@@ -6,7 +6,7 @@ import { Filter } from "../parts/filter.js";
 import { PageHeader } from "../parts/header.js";
 import { linkTo } from "../parts/router.js";
 import { usePolling } from "../parts/poll.js";
-import { ErrorMessage } from "../parts/error.js";
+import { Placeholder } from "../parts/error.js";
 import { ROWS_MAX } from "../parts/rows.js";
 import { StatusIcon } from "../parts/state.js";
 import { Table } from "../parts/table.js";
@@ -42,6 +42,5 @@ export function Placement({ query }) {
   const { value: explanation, error } = usePolling(buildUrl("explain", query), 5);
   return html`<${PageHeader} title="Placement"><p class="hint">Shows where a task would be scheduled, and why each worker is or is not eligible.</p><//>
     <${Filter} page="placement" query=${query} fields=${FIELDS} submitLabel="Explain" />
-    <${ErrorMessage} error=${error?.status ? error : null} />
-    ${explanation && !error?.status && html`<${Explanation} explanation=${explanation} />`}`;
+    ${explanation ? html`<${Explanation} explanation=${explanation} />` : html`<${Placeholder} error=${error} />`}`;
 }

@@ -1,10 +1,11 @@
 // The schedule details page: the schedule's problems, settings, next ticks, recent runs and actions.
 
 import { html } from "../vendor/preact.js";
+import { useCluster } from "../parts/cluster.js";
 import { buildUrl, mutate } from "../parts/api.js";
 import { ActionResult, useAction } from "../parts/action.js";
 import { ConfirmButton } from "../parts/confirm.js";
-import { ErrorMessage } from "../parts/error.js";
+import { Placeholder } from "../parts/error.js";
 import { Graph } from "../parts/graph.js";
 import { Properties, PageHeader } from "../parts/header.js";
 import { usePolling } from "../parts/poll.js";
@@ -18,14 +19,14 @@ import { commandLine, count, duration, number } from "../parts/format.js";
 import { ScheduleState } from "./schedules.js";
 
 function Actions({ schedule: { name, state, problems }, action }) {
-  const button = (label, verb, describe) => html`<button disabled=${action.isBusy} onClick=${() => action.run(() => mutate(`schedule/${verb}`, { name }), describe)}>${label}</button>`;
+  const button = (label, verb, describe) => html`<button disabled=${action.isDisabled} onClick=${() => action.run(() => mutate(`schedule/${verb}`, { name }), describe)}>${label}</button>`;
   const remove = () => action.run(() => mutate("schedule", { name }, { method: "DELETE" }), () => navigate("schedules"));
   const hasFailures = problems.some(({ kind }) => kind === "failed" || kind === "missed");
   return html`<div class="buttons">
     ${button("Run now", "run", ({ batch }) => `Started ${batch}.`)}
     ${state === "active" ? button("Pause", "pause", () => `Paused ${name}.`) : button("Resume", "resume", () => `Resumed ${name}.`)}
     ${state === "active" && hasFailures && button("Acknowledge", "resume", () => "Acknowledged the failed and missed runs.")}
-    <${ConfirmButton} label="Remove…" title="Remove ${name}?" confirmLabel="Remove" isDanger disabled=${action.isBusy} onConfirm=${remove}>
+    <${ConfirmButton} label="Remove…" title="Remove ${name}?" confirmLabel="Remove" isDanger disabled=${action.isDisabled} onConfirm=${remove}>
       <p>This deletes the schedule and its history. The batches of its runs are kept.</p>
     <//>
   </div>`;
@@ -58,13 +59,13 @@ function columnsOf(zone) {
 export function Schedule({ query: { name } }) {
   const { value: schedule, error, refresh } = usePolling(buildUrl("schedule", { name }));
   const action = useAction(refresh);
+  const { access } = useCluster();
   const parent = { name: "Schedules", to: linkTo("schedules") };
-  if (!schedule) return html`<${PageHeader} title=${name} parent=${parent} isName /><${ErrorMessage} error=${error} />`;
+  if (!schedule) return html`<${PageHeader} title=${name} parent=${parent} isName /><${Placeholder} error=${error} />`;
   const { state, problems, next, runs, template, time_zone: zone } = schedule;
-  return html`<${PageHeader} title=${name} parent=${parent} isName><${ScheduleState} schedule=${schedule} /><//>
-    <${Actions} schedule=${schedule} action=${action} />
+  return html`<${PageHeader} title=${name} parent=${parent} isName><${ScheduleState} schedule=${schedule} />
+      ${access.mayChange(schedule.owner, template?.class) && html`<${Actions} schedule=${schedule} action=${action} />`}<//>
     <${ActionResult} action=${action} />
-    <${ErrorMessage} error=${error?.status ? error : null} />
     ${problems.map(({ text, remedy }) => html`<div class="problem"><p>This schedule needs attention: <${RichText} text=${text} />.</p><p class="remedy"><${RichText} text=${remedy} /></p></div>`)}
     <${Properties} properties=${propertiesOf(schedule)} />
     ${template?.steps.length > 0 && html`<section><h2>Steps</h2><${Graph} steps=${template.steps} isTemplate /></section>`}

@@ -1,6 +1,7 @@
 // The Schedules page: the list of schedules with their next ticks and recent outcomes.
 
 import { html } from "../vendor/preact.js";
+import { PageHeader } from "../parts/header.js";
 import { PagedList } from "../parts/paged.js";
 import { linkTo } from "../parts/router.js";
 import { State, StatusIcon, kindOf } from "../parts/state.js";
@@ -37,6 +38,6 @@ const COLUMNS = [
 
 const EMPTY = html`<p>No schedules. Create one with <code>phalanx schedule apply</code>.</p>`;
 
-export function Schedules({ query: { after } }) {
-  return html`<${PagedList} title="Schedules" path="schedules" after=${after} columns=${COLUMNS} keyOf=${({ name }) => name} empty=${EMPTY} />`;
+export function Schedules({ query }) {
+  return html`<${PageHeader} title="Schedules" /><${PagedList} label="Schedules" path="schedules" query=${query} columns=${COLUMNS} empty=${EMPTY} />`;
 }

@@ -7,7 +7,7 @@ import { List } from "../parts/list.js";
 import { linkTo } from "../parts/router.js";
 import { State } from "../parts/state.js";
 import { escapeText } from "../parts/escape.js";
-import { ago, attemptName, commandLine, shortTask } from "../parts/format.js";
+import { ago, attemptName, bytes, commandLine, number, shortTask } from "../parts/format.js";
 
 const FIELDS = [
   { name: "node", label: "Worker", hint: "worker-1" },
@@ -16,9 +16,18 @@ const FIELDS = [
   { name: "all", label: "Include ended tasks", isCheck: true },
 ];
 
+const UNKNOWN = html`<span class="none">–</span>`;
+
+/** Formats a task's CPU usage. 100 % is one core. */
+export const cpuOf = (usage) => (typeof usage?.cpu_percent === "number" ? `${number(Math.round(usage.cpu_percent * 10) / 10)} %` : UNKNOWN);
+
+export const memoryOf = (usage) => bytes(usage?.memory_bytes) || UNKNOWN;
+
 export const COLUMNS = [
   { name: "Task", cell: ({ task }) => html`<a href=${linkTo("task", { task })} title=${task}>${shortTask(task)}</a>` },
   { name: "State", cell: ({ state }) => html`<${State} state=${state} />` },
+  { name: "CPU", wide: true, numeric: true, cell: ({ usage }) => cpuOf(usage) },
+  { name: "Memory", wide: true, numeric: true, cell: ({ usage }) => memoryOf(usage) },
   { name: "Program", wide: true, cell: (row) => html`<span class="cut" title=${escapeText(commandLine(row.program))}>${escapeText(commandLine(row.program)) || row.class}</span>` },
   { name: "Job", wide: true, cell: ({ instance }) => instance && html`<a href=${linkTo("job", { name: jobOf(instance) })}>${attemptName(instance)}</a>` },
   { name: "Exit status", wide: true, cell: ({ end, ended_ms_ago: ms }) => end && html`<span class="cut" title=${escapeText(end)}>${ago(ms)}: ${escapeText(end)}</span>` },

@@ -1,8 +1,8 @@
 // Runs a user action that changes the cluster, and displays its result.
 
 import { html, useState } from "../vendor/preact.js";
+import { useCluster } from "./cluster.js";
 import { ErrorMessage } from "./error.js";
-import { recording } from "./recording.js";
 
 const IDLE = { isBusy: false, message: "", error: null };
 
@@ -12,6 +12,7 @@ const IDLE = { isBusy: false, message: "", error: null };
  */
 export function useAction(onDone = () => {}) {
   const [action, setAction] = useState(IDLE);
+  const { isDown } = useCluster();
   const run = async (request, describe) => {
     setAction({ ...IDLE, isBusy: true });
     try {
@@ -22,12 +23,11 @@ export function useAction(onDone = () => {}) {
     }
     onDone();
   };
-  // Buttons are disabled while a request is in flight, and always in a recording.
-  return { ...action, isBusy: action.isBusy || recording !== null, run };
+  // A frozen node would apply the change at an unknown later time.
+  return { ...action, isDisabled: action.isBusy || isDown, run };
 }
 
 export function ActionResult({ action }) {
-  if (recording) return null;
   return html`<div class="outcome">
     <p role="status">${action.isBusy ? "Working…" : action.message}</p>
     <${ErrorMessage} error=${action.error} />

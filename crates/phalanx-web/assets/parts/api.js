@@ -1,6 +1,6 @@
 // The HTTP API client. Request URLs are relative to the page's URL.
 
-import { setConnectionState } from "./connection.js";
+import { setUnauthorized } from "./connection.js";
 import { recording, recordedResponse } from "./recording.js";
 import { token } from "./token.js";
 
@@ -11,10 +11,15 @@ export class ApiError extends Error {
     this.status = status;
     this.code = code;
   }
+
+  /** Whether repeating the same request cannot succeed. */
+  get isFinal() {
+    return [400, 401, 403, 404].includes(this.status);
+  }
 }
 
-/** The statuses that a reverse proxy returns when it cannot reach the API. */
-const GATEWAY_ERRORS = [502, 503, 504];
+/** The default deadline of a request, in seconds. */
+export const DEADLINE = 30;
 
 /** Returns `path` with a query string. An array value repeats its key, and empty values are omitted. */
 export function buildUrl(path, values = {}) {
@@ -32,9 +37,10 @@ async function errorFrom(response) {
   const body = await response.text();
   try {
     const { error, code } = JSON.parse(body);
-    return new ApiError(error, response.status, code);
+    return new ApiError(error ?? `The server responded with status ${response.status}.`, response.status, code);
   } catch {
-    return new ApiError(body.slice(0, 500) || response.statusText, response.status);
+    // The response is not from the API, but from a reverse proxy, for example.
+    return new ApiError(`The server responded with status ${response.status}.`, response.status);
   }
 }
 
@@ -45,31 +51,45 @@ function openRecording(url, { method = "GET" }) {
   return new Response(text);
 }
 
-/** Sends a request and returns the response. Throws an `ApiError` if the request fails. */
-export async function open(url, options = {}) {
-  if (recording) return openRecording(url, options);
+/**
+ * Sends a request, and returns the result of `read(response, extend)`. Throws an `ApiError` if the request fails, or if `read` has not
+ * finished after `deadline` seconds. `extend(seconds)` restarts the deadline.
+ */
+export async function request(url, { signal, deadline = DEADLINE, ...options }, read) {
+  if (recording) return read(openRecording(url, options), () => {});
   const headers = { ...options.headers };
   if (token()) headers.Authorization = `Bearer ${token()}`;
-  let response;
+  const controller = new AbortController();
+  const abort = () => controller.abort();
+  let timer = 0;
+  const extend = (seconds) => {
+    clearTimeout(timer);
+    timer = setTimeout(() => controller.abort(new ApiError(`No response within ${seconds} s.`, 0)), seconds * 1000);
+  };
+  signal?.addEventListener("abort", abort);
+  extend(deadline);
   try {
-    response = await fetch(`v1/${url}`, { ...options, headers, cache: "no-store" });
+    const response = await fetch(`v1/${url}`, { ...options, headers, signal: controller.signal, cache: "no-store" });
+    if (response.status === 401) setUnauthorized();
+    if (!response.ok) throw await errorFrom(response);
+    return await read(response, extend);
   } catch (error) {
-    if (options.signal?.aborted) throw error;
-    setConnectionState("offline");
-    throw new ApiError("Cannot reach the API.", 0);
+    const cause = controller.signal.reason ?? error;
+    throw cause instanceof ApiError ? cause : new ApiError("Cannot reach the API.", 0);
+  } finally {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", abort);
+    abort();
   }
-  const isOffline = GATEWAY_ERRORS.includes(response.status) && !response.headers.get("content-type")?.includes("json");
-  setConnectionState(isOffline ? "offline" : response.status === 401 ? "unauthorized" : "connected");
-  if (!response.ok) throw await errorFrom(response);
-  return response;
-}
-
-export async function fetchJson(url, options) {
-  const response = await open(url, options);
-  return response.status === 204 ? null : response.json();
 }
 
 /** Sends a request that changes the cluster, and returns the parsed response. */
-export function mutate(path, values, { method = "POST", body } = {}) {
-  return fetchJson(buildUrl(path, values), { method, body });
+export async function mutate(path, values, { method = "POST", ...options } = {}) {
+  try {
+    return await request(buildUrl(path, values), { method, ...options }, (response) => (response.status === 204 ? null : response.json()));
+  } catch (error) {
+    const isUnanswered = error.status === 0 || (error.status >= 500 && error.code === null);
+    if (isUnanswered) error.message += " The change may still take effect, so check before you repeat it.";
+    throw error;
+  }
 }

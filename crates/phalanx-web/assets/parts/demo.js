@@ -11,7 +11,7 @@ export function DemoControls() {
   if (!buttons) return null;
   const press = (command) => action.run(() => mutate("demo", { do: command }), ({ done }) => `Requested: ${done}. The effects appear below.`);
   return html`<section aria-label="Demo controls">
-    <div class="buttons">${buttons.map((command) => html`<button key=${command} disabled=${action.isBusy}
+    <div class="buttons">${buttons.map((command) => html`<button key=${command} disabled=${action.isDisabled}
       class=${command.startsWith("kill") ? "danger" : ""} onClick=${() => press(command)}>${command[0].toUpperCase()}${command.slice(1)}</button>`)}</div>
     <${ActionResult} action=${action} />
   </section>`;

@@ -1,4 +1,4 @@
-// Displays an API error and a suggested remedy.
+// Displays an API error with a suggested remedy, and the placeholder for data that has not loaded.
 
 import { html } from "../vendor/preact.js";
 import { RichText } from "./text.js";
@@ -13,6 +13,11 @@ const REMEDIES = {
 
 export function ErrorMessage({ error }) {
   if (!error) return null;
-  const remedy = error.status ? REMEDIES[error.code] : "The page reconnects automatically when the API is available.";
+  const remedy = REMEDIES[error.code];
   return html`<div class="problem" role="alert"><p><${RichText} text=${error.message} /></p>${remedy && html`<p class="remedy">${remedy}</p>`}</div>`;
+}
+
+/** Stands in for data that has not loaded. The layout warns about data that has loaded and cannot be refreshed. */
+export function Placeholder({ error }) {
+  return error ? html`<${ErrorMessage} error=${error} />` : html`<p class="waiting">Loading…</p>`;
 }

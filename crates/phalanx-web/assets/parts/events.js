@@ -1,6 +1,9 @@
 // Formats cluster events and renders them as a list.
 
-import { html } from "../vendor/preact.js";
+import { html, useEffect, useState } from "../vendor/preact.js";
+import { Placeholder } from "./error.js";
+import { linkTo } from "./router.js";
+import { follow } from "./stream.js";
 import { StatusIcon, kindOf } from "./state.js";
 import { escapeText } from "./escape.js";
 import { attemptName, formatTime, count, instanceName } from "./format.js";
@@ -38,21 +41,46 @@ const FORMATTERS = {
 const BAD = ["down", "expelled", "partition-occurred", "partition-suspected", "mass-failure"];
 
 /** Returns an event's severity, using the same kinds as `kindOf` does for states. */
-export function kindOfEvent({ event, status, state, what }) {
+function kindOfEvent({ event, status, state, what }) {
   if (BAD.includes(event)) return "bad";
   return kindOf(status ?? state ?? what ?? (event === "up" ? "ready" : ""));
 }
 
-export const formatEvent = (event) => escapeText(FORMATTERS[event.event]?.(event) ?? event.event);
+const formatEvent = (event) => escapeText(FORMATTERS[event.event]?.(event) ?? event.event);
 
 /** Returns a unique key for an event. Each node numbers its events independently, so the key includes the node. */
-export const keyOfEvent = ({ told_by: by, number }) => `${by}/${number}`;
+const keyOfEvent = ({ told_by: by, number }) => `${by}/${number}`;
 
-export function Events({ events, empty }) {
-  if (!events.length) return html`<p class="none">${empty}</p>`;
-  return html`<ol class="events">
-    ${events.map((event) => html`<li key=${keyOfEvent(event)}>
-      <time datetime=${event.time}>${formatTime(event.time)}</time><${StatusIcon} kind=${kindOfEvent(event)} /><span>${formatEvent(event)}</span>
-    </li>`)}
-  </ol>`;
+/** Returns the URL of the task, job or node that an event is about. */
+function pageOf({ node, task: id, job, attempt: tag }) {
+  if (id) return linkTo("task", { task: `${node}/${id}` });
+  if (tag && node) return linkTo("attempt", { node, name: attemptName(tag) });
+  return job ? linkTo("job", { name: job }) : node && linkTo("node", { name: node });
+}
+
+function Event({ event }) {
+  const page = pageOf(event);
+  return html`<li><time datetime=${event.time}>${formatTime(event.time)}</time><${StatusIcon} kind=${kindOfEvent(event)} />
+    ${page ? html`<a href=${page}>${formatEvent(event)}</a>` : html`<span>${formatEvent(event)}</span>`}</li>`;
+}
+
+/** Lists the events of the last hour that `matches` accepts, newest first. Follows them if `isLive`, and otherwise reloads when `state` changes. */
+export function Events({ title = "Events", matches, state, isLive = false, limit = 20 }) {
+  const [events, setEvents] = useState(null);
+  const [error, setError] = useState(null);
+  useEffect(() => {
+    const add = (event, last) => [event, ...last.filter((other) => keyOfEvent(other) !== keyOfEvent(event))].slice(0, limit);
+    return follow({
+      address: () => `events?since=1h&follow=${isLive}`,
+      onOpen: () => setEvents((last) => last ?? []),
+      onMessage: (_, event) => matches(event) && setEvents((last) => add(event, last)),
+      onError: setError,
+      isFinished: () => !isLive,
+    });
+  }, [state]);
+  return html`<section><h2>${title}</h2>
+    ${!events && html`<${Placeholder} error=${error} />`}
+    ${events?.length === 0 && html`<p class="empty">No events of the last hour were received.</p>`}
+    ${events?.length > 0 && html`<ol class="events card">${events.map((event) => html`<${Event} key=${keyOfEvent(event)} event=${event} />`)}</ol>`}
+  </section>`;
 }

@@ -18,7 +18,7 @@ function Field({ field: { name, label, hint, options, isCheck }, value = "" }) {
   if (isCheck) return html`<label class="check"><input ref=${input} type="checkbox" name=${name} value="true" />${label}</label>`;
   if (options) return html`<label>${label}<select ref=${input} name=${name}><${Options} options=${options} /></select></label>`;
   return html`<label class="text">${label}
-    <input ref=${input} type="search" name=${name} placeholder=${hint} spellcheck="false" autocapitalize="off" />
+    <input ref=${input} type="search" name=${name} placeholder="e.g. ${hint}" spellcheck="false" autocapitalize="off" />
   </label>`;
 }
 

@@ -41,7 +41,7 @@ export const count = (total, noun) => `${integerFormat.format(total)} ${noun}${t
 export function bytes(size) {
   if (size === null || size === undefined) return "";
   const power = Math.min(4, Math.floor(Math.log2(Math.max(size, 1)) / 10));
-  return `${decimalFormat.format(size / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+  return `${number(size / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
 
 /** Shortens a task's name by removing its caller's generation. */

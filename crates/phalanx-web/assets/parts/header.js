@@ -17,7 +17,7 @@ export function PageHeader({ title, parent, isName, children }) {
 /** Renders `[name, value]` pairs, omitting those without a value. */
 export function Properties({ properties }) {
   const present = properties.filter(([, value]) => value !== null && value !== undefined && value !== "" && value !== false);
-  return html`<dl class="properties">
+  return html`<dl class="properties card">
     ${present.map(([name, value]) => html`<div key=${name}><dt>${name}</dt><dd>${value}</dd></div>`)}
   </dl>`;
 }

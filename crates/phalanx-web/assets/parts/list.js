@@ -1,7 +1,7 @@
 // A paginated table of nodes, tasks or jobs that updates live.
 
 import { html, useRef } from "../vendor/preact.js";
-import { ErrorMessage } from "./error.js";
+import { Placeholder } from "./error.js";
 import { navigate } from "./router.js";
 import { ROWS_MAX, useRows } from "./rows.js";
 import { Table } from "./table.js";
@@ -49,8 +49,7 @@ function PendingChanges({ list }) {
 export function List({ name, noun, query, page, params, columns, empty }) {
   const table = useRef(null);
   const list = useRows(name, { ...query, after: params.after }, () => isReading(table.current));
-  if (list.error && list.error.status && !list.isLoaded) return html`<${ErrorMessage} error=${list.error} />`;
-  if (!list.isLoaded) return html`<p class="waiting">Loading ${noun}s…</p>`;
+  if (!list.isLoaded) return html`<${Placeholder} error=${list.error} />`;
   return html`<section class="list" aria-label="${noun}s">
     <div class="list-header"><h2>${list.total === null ? `${noun[0].toUpperCase()}${noun.slice(1)}s` : count(list.total, noun)}</h2><${PendingChanges} list=${list} /></div>
     <${Table}

@@ -1,10 +1,11 @@
 // A task's live log. The view follows new output only while it is scrolled to the bottom.
 
-import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
+import { html, useEffect, useLayoutEffect, useMemo, useRef, useState } from "../vendor/preact.js";
+import { PLAIN, parseAnsi, renderSpans } from "./ansi.js";
+import { useCluster } from "./cluster.js";
 import { buildUrl } from "./api.js";
 import { ErrorMessage } from "./error.js";
 import { follow } from "./stream.js";
-import { escapeText } from "./escape.js";
 import { count } from "./format.js";
 
 /** The maximum number of characters to keep. The oldest output is dropped first. */
@@ -13,10 +14,14 @@ const LENGTH_MAX = 400_000;
 /** The length at which a new chunk starts. Only the last chunk is re-rendered when output arrives. */
 const CHUNK_LENGTH = 8_000;
 
-const EMPTY = { chunks: [], length: 0, next: 0, isTruncated: false, end: "" };
+/** The job classes whose tasks write a log. */
+const LOGGING_CLASSES = ["process", "docker"];
 
-function chunkOf({ stream, text, hex, gap }) {
-  if (!gap) return { kind: stream, text: escapeText(text ?? `(bytes ${hex})`) };
+/** `parsers` holds the ANSI state of each stream, because a colour or an escape sequence can span messages. */
+const EMPTY = { chunks: [], parsers: {}, length: 0, next: 0, isTruncated: false, end: "" };
+
+function textOf({ stream, text, hex, gap }) {
+  if (!gap) return { kind: stream, text: text ?? `(bytes ${hex})` };
   const reason = gap.reason === "disk" ? "the worker could not write to its disk" : "overwritten by newer output";
   return { kind: "gap", text: `\n${count(gap.to - gap.from, "byte")} missing: ${reason}\n` };
 }
@@ -27,14 +32,16 @@ function append(log, message) {
     const { code, signal } = message.exit;
     return { ...log, end: signal ? `The program was terminated by signal ${signal}.` : `The program exited with code ${code}.` };
   }
-  const { kind, text } = chunkOf(message);
+  const { kind, text } = textOf(message);
+  const { spans, parser } = parseAnsi(text, log.parsers[kind] ?? PLAIN);
   const chunks = [...log.chunks];
   const last = chunks.at(-1);
-  if (last?.kind === kind && last.text.length < CHUNK_LENGTH) chunks[chunks.length - 1] = { ...last, text: last.text + text };
-  else chunks.push({ id: log.next, kind, text });
+  if (last?.kind === kind && last.length < CHUNK_LENGTH) chunks[chunks.length - 1] = { ...last, spans: [...last.spans, ...spans], length: last.length + text.length };
+  else chunks.push({ id: log.next, kind, spans, length: text.length });
   let length = log.length + text.length;
-  while (length > LENGTH_MAX && chunks.length > 1) length -= chunks.shift().text.length;
-  return { ...log, chunks, length, next: log.next + 1, isTruncated: log.isTruncated || length < log.length };
+  while (length > LENGTH_MAX && chunks.length > 1) length -= chunks.shift().length;
+  const isTruncated = log.isTruncated || length < log.length + text.length;
+  return { ...log, chunks, parsers: { ...log.parsers, [kind]: parser }, length, next: log.next + 1, isTruncated };
 }
 
 /** Returns the byte offset at which the log continues after this message. */
@@ -45,24 +52,33 @@ function nextOffset({ offset, text, hex, gap }) {
 
 function useLog(task) {
   const [log, setLog] = useState(EMPTY);
-  const [error, setError] = useState(null);
+  const [{ isOpen, error }, setStream] = useState({});
   useEffect(() => {
     let since = 0;
     let hasEnded = false;
     const onMessage = (event, message) => {
-      setError(null);
       if (message.exit) hasEnded = true;
       else since = nextOffset(message);
       setLog((last) => append(last, message));
     };
     const address = () => buildUrl("task/log", { task, follow: true, since: since || "" });
-    setLog(EMPTY);
-    return follow({ address, onMessage, onError: setError, isFinished: () => hasEnded });
+    return follow({ address, onOpen: () => setStream({ isOpen: true }), onMessage, onError: (failure) => setStream({ error: failure }), isFinished: () => hasEnded });
   }, [task]);
-  return { ...log, error };
+  return { ...log, isOpen, error };
 }
 
-export function Log({ task }) {
+const Chunk = ({ chunk }) => useMemo(() => html`<span class=${chunk.kind}>${renderSpans(chunk.spans)}</span>`, [chunk]);
+
+/** Shows the log of a task of the job class `kind`, or the reason why there is none to show. */
+export function Log({ task, kind }) {
+  const { access } = useCluster();
+  if (!LOGGING_CLASSES.includes(kind.split("/")[0])) return html`<p class="empty">Tasks of this class do not write a log.</p>`;
+  if (!access.mayReadLogs(kind)) return access.isKnown && html`<p class="empty">You do not have permission to read this log.</p>`;
+  return html`<${LogView} key=${task} task=${task} />`;
+}
+
+function LogView({ task }) {
+  const { isDown } = useCluster();
   const log = useLog(task);
   const view = useRef(null);
   const [isAtEnd, setAtEnd] = useState(true);
@@ -74,15 +90,16 @@ export function Log({ task }) {
   }, [log.chunks, log.end]);
   const scrolled = ({ currentTarget: { scrollTop, scrollHeight, clientHeight } }) =>
     setAtEnd(scrollHeight - scrollTop - clientHeight < 8);
+  const isFollowing = log.isOpen && !isDown;
   return html`<section class="log" aria-label="Log">
     <h2>Log</h2>
-    <${ErrorMessage} error=${log.error?.status ? log.error : null} />
+    <${ErrorMessage} error=${log.error} />
     ${log.isTruncated && html`<p class="hint">Older output is truncated. Run <code>phalanx task logs ${task}</code> to see everything that the worker has retained.</p>`}
     <pre ref=${view} tabindex="0" role="log" aria-label="Program output" onScroll=${scrolled}>
-      ${log.chunks.map((chunk) => html`<span key=${chunk.id} class=${chunk.kind}>${chunk.text}</span>`)}
-      ${!log.chunks.length && html`<span class="none">${log.end ? "No output." : "No output yet."}</span>`}
+      ${log.chunks.map((chunk) => html`<${Chunk} key=${chunk.id} chunk=${chunk} />`)}
+      ${!log.chunks.length && (log.end || isFollowing) && html`<span class="none">${log.end ? "No output." : "No output yet."}</span>`}
     </pre>
-    <p class="under">${log.end || (isAtEnd ? "Following new output." : "Auto-scroll is paused.")}
+    <p class="under">${log.end || (!isFollowing ? "Not connected to the log." : isAtEnd ? "Following new output." : "Auto-scroll is paused.")}
       ${!isAtEnd && html` <button onClick=${toEnd}>Scroll to bottom</button>`}</p>
   </section>`;
 }

@@ -1,9 +1,8 @@
-// A page that polls a list which is sorted and paginated by name.
+// A table that polls a list which is sorted and paginated by name.
 
 import { html } from "../vendor/preact.js";
 import { buildUrl } from "./api.js";
-import { ErrorMessage } from "./error.js";
-import { PageHeader } from "./header.js";
+import { Placeholder } from "./error.js";
 import { usePolling } from "./poll.js";
 import { linkTo } from "./router.js";
 import { Table } from "./table.js";
@@ -11,15 +10,17 @@ import { Table } from "./table.js";
 /** The API's default page size. */
 const ROWS = 100;
 
-/** Renders the list. `path` is both the API's route and the dashboard's page. */
-export function PagedList({ title, path, after, columns, keyOf, empty }) {
-  const { value: rows, error } = usePolling(buildUrl(path, { after }));
-  return html`<${PageHeader} title=${title} />
-    <${ErrorMessage} error=${error?.status ? error : null} />
-    ${!rows && !error && html`<p class="waiting">Loading ${path}…</p>`}
-    ${rows && html`<${Table} label=${title} columns=${columns} rows=${rows} keyOf=${keyOf} empty=${empty} />`}
-    ${(after || rows?.length === ROWS) && html`<nav class="pages" aria-label="Pagination">
-      ${after && html`<a href=${linkTo(path)}>First page</a>`}
-      ${rows?.length === ROWS && html`<a href=${linkTo(path, { after: rows.at(-1).name })}>Next page</a>`}
+/**
+ * Renders the list at the API's `path`, filtered by `filter`. `page` and `query` are the current route, for the pagination links.
+ * `rowsOf` extracts the rows from a response, and `cursorOf` returns the name by which a row is sorted.
+ */
+export function PagedList({ path, filter, page = path, query, seconds, rowsOf = (rows) => rows, cursorOf = ({ name }) => name, keyOf = cursorOf, ...table }) {
+  const { value, error } = usePolling(buildUrl(path, { ...filter, after: query.after }), seconds);
+  if (!value) return html`<${Placeholder} error=${error} />`;
+  const rows = rowsOf(value);
+  return html`<${Table} ...${table} rows=${rows} keyOf=${keyOf} />
+    ${(query.after || rows.length >= ROWS) && html`<nav class="pages" aria-label="Pagination">
+      ${query.after && html`<a href=${linkTo(page, { ...query, after: "" })}>First page</a>`}
+      ${rows.length >= ROWS && html`<a href=${linkTo(page, { ...query, after: cursorOf(rows.at(-1)) })}>Next page</a>`}
     </nav>`}`;
 }

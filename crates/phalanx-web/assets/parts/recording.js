@@ -29,7 +29,8 @@ function watchResponse({ list, limit, after, all, ...query }) {
   const found = rows.filter((row) => matches(row) && (list !== "tasks" || all || isRunning(row)));
   const begin = after ? found.findIndex((row) => row[KEYS[list]] === after) + 1 : 0;
   const shown = found.slice(begin, begin + Number(limit));
-  return `event: rows\ndata: ${JSON.stringify(shown)}\n\nevent: total\ndata: ${found.length}\n\n`;
+  const silent = JSON.stringify(recording.answers[`${list}/silent`] ?? []);
+  return `event: silent\ndata: ${silent}\n\nevent: rows\ndata: ${JSON.stringify(shown)}\n\nevent: total\ndata: ${found.length}\n\n`;
 }
 
 /** Returns the recorded response body for `url`, or `undefined` if there is none. */

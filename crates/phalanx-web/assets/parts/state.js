@@ -3,9 +3,9 @@
 import { html } from "../vendor/preact.js";
 
 const STATES = {
-  good: "ready running alive placed active formed connected fits healthy",
-  busy: "launching connecting standby stopping starting pending placing updating joining draining forming suspect unknown submitting retried",
-  bad: "not-connected failed down degraded paused lost gave-up missing silent refused unavailable upstream-failed stalled missed revoked",
+  good: "ready passing running alive placed active formed connected fits healthy",
+  busy: "launching connecting standby stopping starting pending placing updating joining draining forming suspect unknown submitting retried syncing",
+  bad: "not-connected failed down degraded paused lost gave-up missing silent refused unavailable upstream-failed stalled missed revoked unreachable failing damaged",
   // All other states, such as `stopped` and `succeeded`, have the kind `rest`.
 };
 

@@ -1,6 +1,7 @@
 // A table. Each column has a `name` and a `cell` function that renders a row. Narrow windows hide `wide` columns.
 
 import { html } from "../vendor/preact.js";
+import { useCluster } from "./cluster.js";
 
 const classesOf = ({ wide, numeric }) => `${wide ? "wide" : ""} ${numeric ? "numeric" : ""}`.trim();
 
@@ -17,7 +18,8 @@ function Row({ row, columns, isRemoved }) {
  * are no rows.
  */
 export function Table({ label, columns, rows, keyOf, removed, empty, reference }) {
-  if (!rows.length) return html`<div class="empty">${empty}</div>`;
+  const { isReliable } = useCluster();
+  if (!rows.length) return html`<div class="empty">${isReliable ? empty : "None are known, but this list may be incomplete or out of date."}</div>`;
   return html`<div class="scroll">
     <table ref=${reference}>
       <caption>${label}</caption>

@@ -32,7 +32,7 @@ export function Timeline({ attempts, steps }) {
     x=${(start - first) * scale} y=${lane + 0.1} width=${Math.max((end - start) * scale - 1, 1)} height="0.8">
     <title>Item ${item}${step && ` of ${step}`} ${outcome} after ${number(seconds)} s</title></rect>`;
   const summary = (placed) => `${count(placed.length, "attempt")}, ${number(placed.filter(({ cause }) => cause).length)} failed`;
-  return html`<div class="timeline">
+  return html`<div class="timeline card">
     ${rows.slice(0, WORKERS_MAX).map(([worker, placed, lanes]) => html`<span class="name">${worker}<br /><small>${summary(placed)}</small></span>
       <svg viewBox="0 0 ${WIDTH} ${lanes}" preserveAspectRatio="none" role="img" aria-label="${worker}: ${summary(placed)}">${placed.map(bar)}</svg>`)}
     <p class="span"><span>${formatTime(first)}</span><span>${formatTime(last)}</span></p>

@@ -3,17 +3,23 @@
 const KEY = "phalanx-token";
 const DEMO = "phalanx-demo";
 
-/** Moves the token from the URL to session storage, to keep it out of the history, bookmarks and screenshots. */
+/** Moves the token from the URL to session storage, to keep it out of the history, bookmarks and screenshots. Returns whether there was one. */
 export function takeToken() {
   const found = /^#\/?token=([^&]+)/.exec(location.hash);
-  if (!found) return;
+  if (!found) return false;
   storeToken(decodeURIComponent(found[1]));
   if (location.hash.endsWith("&demo")) sessionStorage.setItem(DEMO, "true");
   history.replaceState(null, "", "#/");
+  return true;
 }
 
 export function storeToken(token) {
   sessionStorage.setItem(KEY, token);
+}
+
+export function signOut() {
+  sessionStorage.removeItem(KEY);
+  location.reload();
 }
 
 export function token() {

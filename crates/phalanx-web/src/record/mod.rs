@@ -61,8 +61,11 @@ impl Recorder {
         let unix_ms = SystemWallClock.unix_ms();
         let mut responses =
             Responses { shared: &self.0, deadline: Instant::now() + TIMEOUT, saved: Map::new() };
-        for path in ["overview", "findings", "metrics", "status", "data", "topics", "explain"] {
+        for path in ["overview", "findings", "metrics", "status", "topics", "mqtt/clients", "explain"] {
             responses.save(path, &[]).await;
+        }
+        for set in responses.list("data", None, "set").await {
+            responses.save("data/health", &[("set", &set)]).await;
         }
         if let Some((_, events)) = responses.fetch("events", &[("since", "1h"), ("follow", "false")]).await {
             responses.saved.insert("events".to_owned(), events.into());
@@ -136,7 +139,10 @@ impl Responses<'_> {
         let response = self.fetch(path, values).await.and_then(|(_, text)| serde_json::from_str(&text).ok());
         let mut response: Value = response.unwrap_or_default();
         let rows = match inner {
-            Some(inner) => response[inner].take(),
+            Some(inner) => {
+                self.saved.insert(format!("{path}/silent"), response["silent"].take());
+                response[inner].take()
+            }
             None => response.take(),
         };
         let names = rows.as_array().into_iter().flatten().filter_map(|row| row[key].as_str());
