@@ -43,8 +43,9 @@ async fn container_that_fails_its_health_check_is_stopped() {
     until("the container is healthy", async || worker.task_health(&task).await == Ok(Some(true))).await;
     container.signal(12).await.unwrap();
     let why = failure_reason(&fixture, &container).await;
-    assert!(why.starts_with("its health check (sh -c test -e /well"), "{why}");
-    assert!(why.ends_with("has failed 2 times in a row: exit code 4: ill"), "{why}");
+    assert_eq!(why, "its health check command has failed 2 times in a row");
+    let log = worker.task_details(&task).await.unwrap().unwrap().log;
+    assert!(log.iter().any(|line| line.ends_with("exit code 4: ill")), "{log:?}");
     fixture.shutdown().await;
 }
 
@@ -55,11 +56,10 @@ async fn hanging_health_check_fails_and_is_not_started_again() {
     let script = "trap 'cat /looks; exit 5' TERM; while :; do sleep 0.05; done";
     let container = fixture.run(shell(script).health_check(&hangs).unwrap()).await;
     let why = failure_reason(&fixture, &container).await;
-    assert!(
-        why.ends_with("the previous health check command is still running: no response within 200ms"),
-        "{why}"
-    );
+    assert!(why.starts_with("its health check command has failed"), "{why}");
     let details = fixture.worker().task_details(container.task().id()).await.unwrap().unwrap();
+    let still_running = "the previous health check command is still running: no response within 200ms";
+    assert!(details.log.iter().any(|line| line.ends_with(still_running)), "{details:?}");
     assert_eq!(details.log.iter().filter(|line| *line == "x").count(), 1, "{details:?}");
     fixture.shutdown().await;
 }

@@ -32,6 +32,13 @@ pub trait Principal: Send + Sync {
     /// # Errors
     /// Returns the message for the operator.
     fn may_run(&self, class: &str) -> Result<(), String>;
+    /// Checks the permission to read the results, logs and files that items of a job class have produced.
+    ///
+    /// # Errors
+    /// Returns the message for the operator.
+    fn may_read_output(&self, class: &str) -> Result<(), String> {
+        self.may_run(class)
+    }
     /// Returns the credential on which the operator's schedules depend.
     fn identity(&self) -> Identity {
         Identity::Operator { issued_ms: None }

@@ -17,8 +17,8 @@ use crate::exit::Failure;
 /// The environment variable that can hold the cluster's secret.
 pub(crate) const VARIABLE: &str = "PHALANX_SECRET";
 
-/// Maximum number of bytes read from a secret file. Real ones have a few hundred.
-const TEXT_BYTES_MAX: u64 = 4_096;
+/// The size limit of a secret file, including its comments.
+const TEXT_BYTES_MAX: u64 = 64 << 10;
 
 /// The file mode bits that give other users any access.
 const OTHERS: u32 = 0o007;
@@ -107,7 +107,11 @@ fn read(source: &mut impl Read) -> Result<Zeroizing<String>, String> {
     // Allocate the full capacity up front, because a growing vector leaves copies of the secret in freed
     // memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(TEXT_BYTES_MAX as usize + 1));
-    source.take(TEXT_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    source.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    // A truncated file could still be valid, but lack the line that identifies the cluster.
+    if bytes.len() as u64 > TEXT_BYTES_MAX {
+        return Err("too large for a secret file: the limit is 64 KiB".to_owned());
+    }
     let text = saved_text(&bytes).map_err(|error| error.to_string())?;
     match text.trim().is_empty() {
         true => Err("the input is empty".to_owned()),
@@ -220,6 +224,16 @@ mod tests {
         fs::write(&path, text).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         (directory, path)
+    }
+
+    #[test]
+    fn comment_lines_are_ignored_and_never_truncate_a_file() {
+        let (secret, old) = (Secret::random().expose(), Secret::random().expose());
+        let text = format!("\u{feff}# production\r\n  # {old}\r\n#{}\r\n{secret}\r\n", "-".repeat(5_000));
+        let (_directory, path) = file(0o600, &text);
+        assert_eq!(SecretText::from_file(&path).unwrap().secrets().unwrap().expose(), secret);
+        let (_directory, path) = file(0o600, &format!("{secret}\n#{}\n{old}", "-".repeat(70_000)));
+        assert!(SecretText::from_file(&path).is_err());
     }
 
     #[test]

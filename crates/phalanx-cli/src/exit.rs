@@ -58,7 +58,12 @@ impl Failure {
     }
 
     pub(crate) fn failed(message: impl fmt::Display) -> Self {
-        Self::new(Exit::Failed, message)
+        let message = message.to_string();
+        // Several lines report several failures, of which only some may be refusals.
+        match message.contains('\n') || Denied::of(&message).is_none() {
+            true => Self::new(Exit::Failed, message),
+            false => ApiError::failed(message).into(),
+        }
     }
 
     pub(crate) fn usage(message: impl fmt::Display) -> Self {
@@ -94,6 +99,12 @@ impl Failure {
     /// Returns whether the output pipe was closed.
     pub(crate) fn is_broken_pipe(&self) -> bool {
         self.exit == Exit::BrokenPipe
+    }
+
+    /// Returns whether the operator lacks a permission.
+    #[cfg(any(feature = "process", feature = "docker"))]
+    pub(crate) fn is_denied(&self) -> bool {
+        self.exit == Exit::Denied
     }
 
     /// Returns the same failure with a different exit code.

@@ -133,8 +133,8 @@ pub enum SetReply {
     Answer(SetAnswer),
     /// The health of the set.
     Health(SetHealth),
-    /// The orphaned sets, in the order of their names.
-    Orphans(Vec<OrphanedSet>),
+    /// The orphaned sets, in the order of their names, and the nodes that did not respond.
+    Orphans(Vec<OrphanedSet>, Vec<NodeId>),
     /// The shards that a request to accept data loss has changed.
     Shards(Vec<Part>),
     /// The data set that only the workers knew and that is now recorded in the metadata, as they described

@@ -43,6 +43,10 @@ impl Principal for Caller {
         self.check_class(class).map_err(|failure| failure.message)
     }
 
+    fn may_read_output(&self, class: &str) -> Result<(), String> {
+        self.check_output(class).map_err(|failure| failure.message)
+    }
+
     fn identity(&self) -> Identity {
         match (self.permissions(), self.token()) {
             (None, _) => Identity::Cluster,

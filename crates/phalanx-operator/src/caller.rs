@@ -106,6 +106,17 @@ impl Caller {
         }
     }
 
+    /// Checks the permission to read anything that a task of this job class has written.
+    pub(crate) fn check_output(&self, class: &str) -> Result<(), Failure> {
+        match self.permissions() {
+            Some(permissions) if permissions.right() == OperatorRole::Read => {
+                Err(self.denied(OperatorRole::Logs, None))
+            }
+            Some(permissions) if !permissions.may_read_all_logs() => self.check_class(class),
+            _ => Ok(()),
+        }
+    }
+
     fn denied(&self, required: OperatorRole, class: Option<&str>) -> Failure {
         Failure::new(FailureKind::Refused, Denied::new(&self.who, required, class).to_string())
     }
@@ -132,6 +143,7 @@ impl Caller {
                 _ => Ok(()),
             },
             Requirement::Class(class) | Requirement::JobAndClass(_, class) => self.check_class(class),
+            Requirement::Output(class) => self.check_output(class),
             Requirement::Job(_) => self.check(&Requirement::Role(OperatorRole::Run)),
         }
     }
@@ -155,10 +167,18 @@ impl Caller {
         }
     }
 
-    /// Applies [`redact_spec`](Self::redact_spec) to the job in `reply`, if it has one.
+    /// Applies [`redact_spec`](Self::redact_spec) to the job in `reply`, if it has one, and removes the output
+    /// that the caller may not read.
     pub(crate) fn redact(&self, mut reply: Reply) -> Reply {
         if let Reply::Job(job) = &mut reply {
             self.redact_spec(&mut job.spec);
+            // An attempt of an earlier task version may have run another class.
+            let (version, may_read) = (job.spec.task_version, self.check_output(&job.spec.class.name).is_ok());
+            if self.permissions().is_some_and(|permissions| !permissions.may_read_all_logs()) {
+                let attempts = job.instances.iter_mut().flat_map(|record| &mut record.ended);
+                let hidden = attempts.filter(|ended| !may_read || ended.task_version != version);
+                hidden.for_each(|ended| ended.last_lines.clear());
+            }
         }
         reply
     }
@@ -210,6 +230,10 @@ pub(crate) struct CallGuard {
 impl GatewayGuard for CallGuard {
     fn wants_classes(&self) -> bool {
         self.caller.permissions().and_then(Permissions::classes).is_some()
+    }
+
+    fn may_read_logs(&self, class: &str) -> bool {
+        self.caller.check_output(class).is_ok()
     }
 
     fn begin(&self, worker: &NodeId, call: &GatewayUse<'_>) -> Result<Ended, String> {

@@ -47,6 +47,13 @@ impl Denied {
         Some(Self::new(who, OperatorRole::from_str(needs).ok()?, class))
     }
 
+    /// Finds a refusal that a longer error text quotes as its cause.
+    #[cfg(feature = "json")]
+    pub(crate) fn quoted_in(text: &str) -> Option<Self> {
+        let (who, _) = text.split_once(REMEDY)?.1.split_once(" --role ")?;
+        Some(Self { who: who.to_owned(), ..Self::of(text)? })
+    }
+
     /// Returns whether an error text reports a missing permission, or a missing or invalid certificate.
     #[must_use]
     pub fn is_told_by(text: &str) -> bool {

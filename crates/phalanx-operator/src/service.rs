@@ -61,6 +61,7 @@ pub(crate) struct Admission {
 
 impl Service {
     pub(crate) fn new(node: Operated, audit: AuditLog, leave: Option<CancellationToken>) -> Self {
+        audit.report_to(node.operator_counts());
         Self { node, audit, leave }
     }
 

@@ -79,6 +79,8 @@ impl Session {
         }
         if self.may_run(&spec).is_err() {
             spec.template = Bytes::new();
+        }
+        if self.may_read_output(&spec).is_err() {
             totals.failures.iter_mut().for_each(|group| group.message.clear());
         }
         totals.failures.extend(halt_failure(&stored.entry));
@@ -177,7 +179,7 @@ impl Session {
     ) -> Result<Response, BatchError> {
         let stored = self.batch(id, |_| true).await?;
         if filter != Filter::Timings {
-            self.may_run(&stored.entry.header.spec)?;
+            self.may_read_output(&stored.entry.header.spec)?;
         }
         let is_ready = |entry: &Entry, is_fresh| {
             entry.progress.pages > cursor || entry.state().is_certainly_finished(is_fresh)
@@ -206,12 +208,16 @@ impl Session {
         let has_all = |stored: &Stored| indexes.iter().all(|index| *index < stored.entry.header.items);
         let stored = self.batch(id, has_all).await?;
         let header = &stored.entry.header;
-        self.may_run(&header.spec)?;
+        self.may_read_output(&header.spec)?;
         if !has_all(&stored) {
             return Err(BatchError::invalid(format!(
                 "batch {} has only {} items",
                 header.spec.name, header.items
             )));
+        }
+        // The values are a part of the command line, which may contain passwords.
+        if self.may_run(&header.spec).is_err() {
+            return Ok(Response::Items(vec![Default::default(); indexes.len()]));
         }
         let (mut items, mut bytes, mut pages) = (Vec::new(), 0, Vec::<(u64, Items)>::new());
         for index in indexes {

@@ -66,7 +66,7 @@ impl Session {
             Request::GetChunk(id, hash) => {
                 let stored = self.batch(id, |_| true).await?;
                 let spec = &stored.entry.header.spec;
-                self.may_run(spec)?;
+                self.may_read_output(spec)?;
                 self.parts
                     .files
                     .get(spec.group_id(id), spec.data_set.as_deref(), hash)
@@ -84,7 +84,11 @@ impl Session {
         }
     }
 
-    /// Checks the permission to read a batch's contents.
+    pub(super) fn may_read_output(&self, spec: &Spec) -> Result<(), BatchError> {
+        self.principal.may_read_output(&spec.class.name).map_err(denied)
+    }
+
+    /// Checks the permission to read a batch's command and items.
     pub(super) fn may_run(&self, spec: &Spec) -> Result<(), BatchError> {
         self.principal.may_run(&spec.class.name).map_err(denied)
     }

@@ -25,8 +25,8 @@ use crate::target::Target;
 pub(crate) enum Invite {
     /// Invite a person or a script to operate the cluster with a given role
     #[command(after_help = "\
-Roles: read can view the cluster; run can also run work, limited to --classes if given; admin can do \
-everything.
+Roles: read can view the cluster; logs can also read the output of tasks; run can also run work, limited to \
+--classes if given; admin can do everything.
 Example: phalanx invite operator night-shift --role run --classes process,driver.files --out invitation")]
     Operator(Operator),
     /// Invite a worker, which gets its own key so that no other worker can use its name
@@ -105,7 +105,7 @@ impl Workers {
 pub(crate) struct Operator {
     /// Name of the operator, as it will appear in the audit log
     name: NodeId,
-    /// Role of the operator: read, run or admin
+    /// Role of the operator: read, logs, run or admin
     #[arg(long, alias = "may", value_name = "ROLE")]
     role: OperatorRole,
     /// Only allow running these job classes [default: all]

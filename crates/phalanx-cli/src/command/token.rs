@@ -54,7 +54,7 @@ http://127.0.0.1:7070/v1/nodes")]
 pub(crate) struct Create {
     /// Name of the operator, as it will appear in the audit log [default: the logged-in operator]
     name: Option<NodeId>,
-    /// Role of the token: read, run or admin [default: your own permissions]
+    /// Role of the token: read, logs, run or admin [default: your own permissions]
     #[arg(long, alias = "may", value_name = "ROLE")]
     role: Option<OperatorRole>,
     /// Only allow running these job classes [default: all]
@@ -112,7 +112,7 @@ impl Create {
             }
             (Some(name), None) => {
                 return Err(Failure::usage(format!(
-                    "a token for {name} needs a role: specify --role read, run or admin"
+                    "a token for {name} needs a role: specify --role read, logs, run or admin"
                 )));
             }
         };

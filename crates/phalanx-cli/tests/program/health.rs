@@ -93,12 +93,8 @@ fn update_continues_once_the_new_task_passes_its_check() {
     // Without a start period, the first new task fails, and the other instance is not replaced.
     apply(&env, &cluster, &JOB.replace("\"one\"", "\"three\"").replace("\"1h\"", "\"0s\""));
     let why = wait_for_failure(&cluster);
-    assert!(
-        why.starts_with("its health check (sh -c echo look") && why.contains("has failed 2 times"),
-        "{why}"
-    );
-    assert!(why.ends_with(": exit code 4: no three"), "{why}");
-    assert!(cluster.cli(&["job", "describe", "web"]).out.contains("no three"));
+    assert_eq!(why, "its health check command has failed 2 times in a row");
+    assert!(cluster.cli(&["job", "describe", "web"]).out.contains("exit code 4: no three"));
     assert_eq!(running(&described(&cluster), 2), 1);
 }
 
@@ -121,7 +117,8 @@ fn hanging_or_flooding_check_is_killed_with_its_children() {
     {
         let check = format!("command = [\"sh\", \"-c\", \"{command}\"]");
         apply(&env, &cluster, &job_with(&check).replace("\"1m\"", "\"300ms\""));
-        assert!(wait_for_failure(&cluster).ends_with("no response within 300ms"));
+        assert!(wait_for_failure(&cluster).starts_with("its health check command has failed"));
+        assert!(cluster.cli(&["job", "describe", "web"]).out.contains("no response within 300ms"));
         eventually("all processes of the check have exited", || {
             (processes_with(&seconds) == 0).then_some(())
         });
@@ -184,5 +181,5 @@ fn health_check_of_a_kept_program_resumes_after_an_agent_restart() {
     eventually("the check runs again", || (checks() > before + 1).then_some(()));
     fs::remove_file(env.path("work/one")).unwrap();
     let why = wait_for_failure(&cluster);
-    assert!(why.ends_with(": exit code 4: no one"), "{why}");
+    assert!(why.starts_with("its health check command has failed"), "{why}");
 }

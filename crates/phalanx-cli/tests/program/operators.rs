@@ -178,7 +178,7 @@ fn invalid_files_and_roles_have_specific_errors() {
     };
     check(env.run(&["login", "secret"]), 2, "phalanx invite operator");
     check(env.run(&["login", "absent"]), 2, "absent");
-    check(invite(&env, &agent, &["night", "--may", "write"]), 2, "read, run or admin");
+    check(invite(&env, &agent, &["night", "--may", "write"]), 2, "read, logs, run or admin");
     check(
         invite(&env, &agent, &["night", "--may", "read", "--classes", "kv"]),
         2,

@@ -50,6 +50,13 @@ impl Keeper {
         }
     }
 
+    /// Returns whether a report of this worker is recorded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_report(&self, worker: &NodeId) -> bool {
+        self.inventories.contains_key(worker)
+    }
+
     /// Returns the health of a set. A worker without a report counts as unreachable.
     #[doc(hidden)]
     #[must_use]

@@ -205,8 +205,7 @@ pub(super) async fn fail(
     for line in &finished.last_lines {
         cx.log(line).await;
     }
-    cx.log(reason).await;
-    cx.explain_end(reason).await;
+    crate::explain::explain_failure(cx, reason).await;
     Err(DockerError::ExitedBadly(Box::new(finished)))
 }
 

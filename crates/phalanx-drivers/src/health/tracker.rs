@@ -43,7 +43,9 @@ impl HealthTracker {
         if self.is_starting(now) { self.check.every.min(STARTUP_INTERVAL) } else { self.check.every }
     }
 
-    /// Records the result of a check. Returns the reason if the task must now fail.
+    /// Records the result of a check. Returns the reason if the task must now fail, for [`explain_failure`].
+    ///
+    /// [`explain_failure`]: crate::explain::explain_failure
     pub(crate) fn handle(&mut self, now: Instant, result: Result<(), String>) -> Option<String> {
         let Err(result) = result else {
             (self.has_passed, self.failures) = (true, 0);
@@ -55,8 +57,13 @@ impl HealthTracker {
         self.failures += 1;
         let result: String = result.chars().take(MESSAGE_CHARS_MAX).collect();
         let times = if self.failures == 1 { "once" } else { &format!("{} times in a row", self.failures) };
-        (self.failures >= self.check.failures_max)
-            .then(|| format!("its health check ({}) has failed {times}: {result}", self.check.probe))
+        (self.failures >= self.check.failures_max).then(|| match &self.check.probe {
+            // Every operator can read the first line. The command and its output may contain passwords.
+            Probe::Command(_) => {
+                format!("its health check command has failed {times}\nthe last health check: {result}")
+            }
+            probe => format!("its health check ({probe}) has failed {times}: {result}"),
+        })
     }
 
     fn is_starting(&self, now: Instant) -> bool {

@@ -57,8 +57,7 @@ pub(super) async fn fail(
     for line in &finished.last_lines {
         cx.log(line).await;
     }
-    cx.log(why).await;
-    cx.explain_end(why).await;
+    crate::explain::explain_failure(cx, why).await;
     Err(ProcessError::ExitedBadly(Box::new(finished)))
 }
 

@@ -9,6 +9,8 @@ use phalanx_base::NodeId;
 use tokio::sync::OnceCell;
 
 use super::control::ControlService;
+use crate::class::JobClass;
+use crate::operations::{OperationReply, Operations};
 use crate::outcome::{Outcome, Reason};
 use crate::wire::{TaskId, Verb};
 
@@ -79,6 +81,12 @@ pub trait GatewayGuard: Send + Sync + 'static {
     /// # Errors
     /// Returns a message for the client that says why the call is denied and what to do.
     fn begin(&self, worker: &NodeId, operation: &GatewayUse<'_>) -> Result<Ended, String>;
+
+    /// Returns whether the client may read the log lines of tasks of this job class. If not, the gateway removes
+    /// them from a task's details.
+    fn may_read_logs(&self, _class: &str) -> bool {
+        true
+    }
 }
 
 /// A guard that allows every call.
@@ -143,6 +151,19 @@ impl Authorizer {
         // Callers that wait for the class lookup resume in arrival order.
         let class = class.get_or_try_init(|| class_of(service, worker, task)).await?;
         self.authorize(worker, &GatewayUse::Task { task, class: Some(class), how })
+    }
+
+    /// Removes the log lines that the client may not read from the outcome of a call.
+    pub(super) fn redact(&self, verb: &Verb, outcome: &mut Outcome) {
+        let (Verb::Request { class, .. }, Outcome::Done(reply)) = (verb, outcome) else { return };
+        if class.name == Operations::NAME
+            && let Ok(OperationReply::Task(Some(mut details))) = postcard::from_bytes(reply)
+            && !self.guard.may_read_logs(&details.class.name)
+        {
+            details.log.clear();
+            let redacted = postcard::to_extend(&OperationReply::Task(Some(details)), Vec::new());
+            *reply = redacted.unwrap_or_default().into();
+        }
     }
 
     fn class_cell(&self, task: &TaskId) -> Arc<OnceCell<String>> {

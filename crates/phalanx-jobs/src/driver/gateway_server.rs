@@ -205,12 +205,13 @@ async fn run(
     if !extensions.is_empty() {
         attempts.forms.push((verb.clone(), extensions));
     }
-    let result = if is_for_end {
+    let mut result = if is_for_end {
         query_task_end(&service, &worker, &verb, bound, &options, attempts).await
     } else {
         service.call_in(&worker, &verb, bound, &mut attempts).await
     };
     report_outcome(ended, &result.outcome);
+    authorizer.redact(&verb, &mut result.outcome);
     outcome_frame(GatewayOutcome {
         number,
         id: result.id,

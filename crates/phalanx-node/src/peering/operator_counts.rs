@@ -1,7 +1,7 @@
 //! Counters of operators' connections and actions, which the application's operator server updates.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The operator actions whose counters are exported as zero before they first occur. A metrics scraper would
@@ -14,12 +14,19 @@ const ACTIONS: &[&str] =
 pub struct OperatorCounts {
     connected: AtomicU64,
     actions: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
+    audit_errors: AtomicU64,
+    is_audit_failing: AtomicBool,
 }
 
 impl Default for OperatorCounts {
     fn default() -> Self {
         let none = ACTIONS.iter().flat_map(|action| ["done", "failed"].map(|result| ((*action, result), 0)));
-        Self { connected: AtomicU64::new(0), actions: Mutex::new(none.collect()) }
+        Self {
+            connected: AtomicU64::new(0),
+            actions: Mutex::new(none.collect()),
+            audit_errors: AtomicU64::new(0),
+            is_audit_failing: AtomicBool::new(false),
+        }
     }
 }
 
@@ -46,6 +53,18 @@ impl OperatorCounts {
         let result = if is_done { "done" } else { "failed" };
         let mut actions = self.actions.lock().unwrap_or_else(PoisonError::into_inner);
         *actions.entry((action, result)).or_default() += 1;
+    }
+
+    /// Records the result of a write to the audit log.
+    #[doc(hidden)]
+    pub fn note_audit_write(&self, is_written: bool) {
+        self.audit_errors.fetch_add(u64::from(!is_written), Ordering::Relaxed);
+        self.is_audit_failing.store(!is_written, Ordering::Relaxed);
+    }
+
+    /// Returns the number of failed writes to the audit log, and whether the latest write has failed.
+    pub(crate) fn audit_errors(&self) -> (u64, bool) {
+        (self.audit_errors.load(Ordering::Relaxed), self.is_audit_failing.load(Ordering::Relaxed))
     }
 
     pub(crate) fn connected(&self) -> u64 {

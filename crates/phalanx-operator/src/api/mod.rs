@@ -42,7 +42,16 @@ pub use text::Text;
 pub use crate::permissions::Requirement;
 
 /// The operations that only serve other operations and commands, and have no HTTP route.
-const UNROUTED: &[Entry] = &[Entry::of::<RefreshRecords>(), Entry::of::<jobs::WriteJob>()];
+const UNROUTED: &[Entry] = &[
+    Entry::of::<RefreshRecords>(),
+    Entry::of::<jobs::WriteJob>(),
+    Entry::of::<mqtt::WriteMqttAccounts>(),
+    Entry::of::<mqtt::WriteTopicRules>(),
+    Entry::of::<topics::ExportRetained>(),
+    Entry::of::<topics::transfer::StageRetained>(),
+    Entry::of::<topics::transfer::ImportRetained>(),
+    Entry::of::<schedules::ListSchedulesWithLostFiles>(),
+];
 
 /// Returns all operations of this build that have an HTTP route.
 pub fn operations() -> impl Iterator<Item = &'static Entry> {

@@ -10,9 +10,9 @@ mod rate_limit;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use phalanx::{NodeId, SystemWallClock, WallClock};
+use phalanx::{NodeId, OperatorCounts, SystemWallClock, WallClock};
 
 pub use entry::{AuditEntry, AuditResult};
 pub(crate) use entry::{AuditEvent, AuditPage, AuditQuery};
@@ -33,6 +33,8 @@ struct Inner {
     is_required: bool,
     clock: Arc<dyn WallClock>,
     state: Mutex<State>,
+    /// The node's metrics, which report failed writes.
+    counts: OnceLock<Arc<OperatorCounts>>,
 }
 
 #[derive(Default)]
@@ -67,7 +69,12 @@ impl Default for AuditLog {
 impl AuditLog {
     fn new(directory: Option<PathBuf>, is_required: bool) -> Self {
         let (clock, state) = (Arc::new(SystemWallClock), Mutex::default());
-        Self(Arc::new(Inner { directory, is_required, clock, state }))
+        Self(Arc::new(Inner { directory, is_required, clock, state, counts: OnceLock::new() }))
+    }
+
+    /// Reports the results of later writes in a node's metrics.
+    pub(crate) fn report_to(&self, counts: Arc<OperatorCounts>) {
+        self.0.counts.get_or_init(|| counts);
     }
 
     /// Returns an audit log that keeps the last 64 MiB in a directory, which is created if needed. If an
@@ -116,7 +123,11 @@ impl AuditLog {
         };
         let now = self.0.clock.unix_ms();
         let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
-        match state.write(directory, now, event, result) {
+        let written = state.write(directory, now, event, result);
+        if let Some(counts) = self.0.counts.get() {
+            counts.note_audit_write(written.is_ok());
+        }
+        match written {
             Ok(line) => {
                 state.is_broken = false;
                 Ok(line)

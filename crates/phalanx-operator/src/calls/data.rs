@@ -117,8 +117,13 @@ impl Calls {
     /// # Errors
     /// Returns a [`Failure`]. Its kind is [`FailureKind::NotUnderstood`] if the node is older than 0.1.13.
     pub async fn orphaned_data_sets(&self) -> Result<Vec<OrphanedSet>, Failure> {
+        Ok(self.survey_orphans().await?.0)
+    }
+
+    /// Returns the orphaned sets, and the control nodes and connected workers that did not respond.
+    pub(crate) async fn survey_orphans(&self) -> Result<(Vec<OrphanedSet>, Vec<NodeId>), Failure> {
         match self.request_sets(SetRequest::Orphans).await? {
-            SetReply::Orphans(orphans) => Ok(orphans),
+            SetReply::Orphans(orphans, silent) => Ok((orphans, silent)),
             SetReply::Answer(SetAnswer::Refused(why)) => Err(Failure::new(FailureKind::Refused, why)),
             _ => Err(unexpected()),
         }

@@ -59,6 +59,7 @@ const RULES: &[Rule] = &[
     nodes::unresponsive,
     nodes::full_disks,
     nodes::store_errors,
+    nodes::audit_errors,
     state::storage,
     state::leader,
     state::voters,

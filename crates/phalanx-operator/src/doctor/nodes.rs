@@ -96,3 +96,27 @@ pub(super) fn store_errors(facts: &Facts) -> Vec<Finding> {
         "Check the node's disk. Run `phalanx status` on the node to see whether writes are still failing.";
     vec![Finding::new("store-errors", failing, description, remedy).past()]
 }
+
+/// Reports nodes that cannot write their audit log, or that have failed to.
+pub(super) fn audit_errors(facts: &Facts) -> Vec<Finding> {
+    let failing = facts.nodes_where("phalanx_audit_log_failing", &[], |sum| sum > 0.0);
+    let mut recovered = facts.nodes_where("phalanx_audit_write_errors_total", &[], |sum| sum > 0.0);
+    recovered.retain(|node| !failing.contains(node));
+    let mut findings = Vec::new();
+    if !failing.is_empty() {
+        let description = format!(
+            "The audit log cannot be written on {}. Operators' changes go unrecorded there, or are refused if \
+             `audit = \"must\"`.",
+            name_list(&failing)
+        );
+        let remedy = "Free space in the node's data directory, or repair its disk; the node's log has the \
+             error. The next entry that is written clears this finding.";
+        findings.push(Finding::new("audit-log-failing", failing, description, remedy));
+    }
+    if !recovered.is_empty() {
+        let description = format!("The audit log lacks entries on {}.", name_list(&recovered));
+        let remedy = "Look for the missing entries in the node's own log, under the target phalanx::audit.";
+        findings.push(Finding::new("audit-entries-lost", recovered, description, remedy).past());
+    }
+    findings
+}

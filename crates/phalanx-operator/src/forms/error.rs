@@ -56,8 +56,14 @@ pub struct ApiError {
 impl ApiError {
     /// Creates an error from its category and message. [`Code::Failed`] is refined if the message includes an
     /// error of the cluster state, which the released error types carry only as text.
+    ///
+    /// A failure whose cause is a missing permission becomes just that refusal. The text around it would mislead:
+    /// a client that every replica refuses concludes that the replicas are lost.
     pub fn new(code: Code, message: impl fmt::Display) -> Self {
         let message = message.to_string();
+        if let (Code::Failed | Code::Unreachable, Some(denied)) = (code, Denied::quoted_in(&message)) {
+            return Self { code: Code::Denied, message: denied.to_string() };
+        }
         let code = match code {
             Code::Failed if is_outcome_unknown(&message) => Code::Unreachable,
             Code::Failed if lacks_quorum(&message) => Code::NoQuorum,
@@ -236,6 +242,13 @@ pub fn code_of(reason: &Reason) -> Code {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refusal_by_every_replica_is_not_reported_as_data_loss() {
+        let denied = Denied::new("anna b", phalanx::OperatorRole::Run, Some("driver.data")).to_string();
+        let error = ApiError::failed(format!("too few replicas answer (w1: {denied}; w2: {denied}); retry"));
+        assert_eq!(error, ApiError { code: Code::Denied, message: denied });
+    }
 
     #[test]
     fn messages_refer_to_configuration_and_use_readable_sizes() {

@@ -45,13 +45,13 @@ pub use event::{EventView, event, event_name};
 pub use exit_status::{Ending, UNJUDGED, exit_told_in};
 pub use health::health;
 pub use job::{is_redacted, when};
-pub(crate) use job_file::Section;
+pub(crate) use job_file::{BATCH_SYNONYMS, Section};
 pub use job_file::{JobFile, file_of, job_of};
 #[cfg(feature = "docker")]
 pub use job_file::{MountWord, PortWord, PullWord};
 pub use merge::{Merge, ReorderBuffer, Window};
 #[cfg(any(feature = "process", feature = "docker"))]
-pub use output::{TaskLogEvent, Why};
+pub use output::{TaskLogEvent, Utf8Chunks, Why};
 pub use parse::value_of;
 pub use placement::{By, Choice, Object, Percent, Preferred, Rank};
 pub use program::program;
@@ -59,7 +59,9 @@ pub(crate) use resources::job_classes;
 pub use resources::{ResourceView, ResourcesView, resource_entry};
 pub use signal_number::signal_number;
 pub use since::{Since, since};
-pub use size::{Size, SizeError};
+pub(crate) use size::check_memory_need;
+pub use size::{MemoryLimit, Size, SizeError};
+pub(crate) use suggestion::likely_meant;
 pub use suggestion::{distance, nearest};
 pub use task_lookup::{ASKED_AT_ONCE_MAX, WorkerTasks, asked, find, query_workers, unlisted};
 #[doc(hidden)]

@@ -87,3 +87,76 @@ impl TaskLogEvent {
         Self { exit: Some(TaskLogExit { code, signal }), ..Self::default() }
     }
 }
+
+/// Moves the boundaries between a log's chunks so that none splits a UTF-8 character. No byte is lost.
+#[derive(Debug, Default)]
+pub struct Utf8Chunks {
+    /// The incomplete character at the end of each stream.
+    held: Vec<Chunk>,
+}
+
+impl Utf8Chunks {
+    /// Takes the next chunk, and returns those that are ready. Holds back an incomplete last character.
+    pub fn push(&mut self, mut chunk: Chunk) -> Vec<Chunk> {
+        if let Some(at) = self.held.iter().position(|held| held.stream == chunk.stream) {
+            let held = self.held.remove(at).bytes;
+            // The chunk must still end at its own offset, from which a reader resumes.
+            chunk.offset = chunk.offset.saturating_sub(held.len() as u64);
+            chunk.bytes = [held, chunk.bytes].concat().into();
+        }
+        // A reader that starts inside a character gets the rest of that character as a chunk of its own.
+        let start = chunk.bytes.iter().take(3).take_while(|byte| **byte & 0xc0 == 0x80).count();
+        let end = match std::str::from_utf8(&chunk.bytes[start..]) {
+            Ok(_) => chunk.bytes.len(),
+            Err(error) if error.error_len().is_none() => start + error.valid_up_to(),
+            Err(_) => return vec![chunk],
+        };
+        let piece = |from: usize, to: usize| {
+            let (offset, bytes) = (chunk.offset.saturating_add(from as u64), chunk.bytes.slice(from..to));
+            (from < to).then_some(Chunk { offset, stream: chunk.stream, bytes })
+        };
+        self.held.extend(piece(end, chunk.bytes.len()));
+        piece(0, start).into_iter().chain(piece(start, end)).collect()
+    }
+
+    /// Returns the bytes that are held back. Call this at a gap, and at the end of the log.
+    pub fn flush(&mut self) -> Vec<Chunk> {
+        std::mem::take(&mut self.held)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn realigned(chunks: &[(Stream, &[u8])]) -> Vec<Chunk> {
+        let (mut aligner, mut offset, mut all) = (Utf8Chunks::default(), 0, Vec::new());
+        for (stream, bytes) in chunks {
+            all.extend(aligner.push(Chunk { offset, stream: *stream, bytes: bytes.to_vec().into() }));
+            offset += bytes.len() as u64;
+        }
+        all.extend(aligner.flush());
+        all
+    }
+
+    #[test]
+    fn text_stays_text_wherever_it_is_split() {
+        let text = "aЗ€😀\n😀".as_bytes();
+        for size in 1..=text.len() {
+            let mut joined = Vec::new();
+            for chunk in realigned(&Vec::from_iter(text.chunks(size).map(|bytes| (Stream::Stdout, bytes)))) {
+                assert_eq!((chunk.offset, hex(&chunk.bytes)), (joined.len() as u64, None));
+                joined.extend(chunk.bytes);
+            }
+            assert_eq!(joined, text);
+        }
+    }
+
+    #[test]
+    fn streams_are_separate_and_no_byte_is_lost() {
+        let (out, err) = (Stream::Stdout, Stream::Stderr);
+        let chunks = realigned(&[(out, b"\x97a\xd0"), (err, b"\xff\xd0"), (out, b"\x97b\xe2")]);
+        let expected: [&[u8]; 5] = [b"\x97", b"a", b"\xff\xd0", "Зb".as_bytes(), b"\xe2"];
+        assert_eq!(Vec::from_iter(chunks.iter().map(|chunk| &chunk.bytes[..])), expected);
+    }
+}

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use phalanx::Resources;
+
 /// The binary units for display, smallest first.
 const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
 
@@ -51,6 +53,35 @@ impl FromStr for Size {
         })?;
         multiply(number, multiplier).map(Self)
     }
+}
+
+/// Less memory than this runs no program. Such a number is meant as MiB, as in Nomad and Slurm.
+const MEMORY_BYTES_MIN: u64 = 1 << 20;
+
+/// A [`Size`] that is large enough to be a task's memory limit.
+#[derive(Debug, Clone, Copy)]
+pub struct MemoryLimit(pub u64);
+
+impl FromStr for MemoryLimit {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let Size(bytes) = text.parse().map_err(|error: SizeError| error.to_string())?;
+        // Docker takes 0 for no limit.
+        if bytes > 0 { check_memory(bytes) } else { Ok(()) }.map(|()| Self(bytes))
+    }
+}
+
+fn check_memory(bytes: u64) -> Result<(), String> {
+    match bytes {
+        MEMORY_BYTES_MIN.. => Ok(()),
+        _ => Err(format!("nothing can run in {bytes} bytes of memory: give at least 1MiB, such as \"512MiB\"")),
+    }
+}
+
+/// Refuses a reservation of memory that is not 0, but too small for any program.
+pub(crate) fn check_memory_need(needs: &Resources) -> Result<(), String> {
+    let mut amounts = needs.iter().filter(|(name, bytes)| *name == "memory" && *bytes > 0.0);
+    amounts.try_for_each(|(_, bytes)| check_memory(bytes as u64))
 }
 
 /// Returns the number of bytes in `unit`, or `None` if it is not a unit of bytes.

@@ -53,9 +53,10 @@ fn identity(caller: &Caller) -> Result<(NodeId, &Permissions), Failure> {
 /// Returns `requested` unless it exceeds `own`. A token cannot grant more than its creator's permissions.
 fn check_within(requested: Permissions, own: &Permissions) -> Result<Permissions, Failure> {
     let has_classes = match (requested.classes(), own.classes()) {
+        _ if requested.may_read_all_logs() && !own.may_read_all_logs() => false,
         (_, None) => true,
         (Some(requested), Some(own)) => requested.is_subset(own),
-        // The request names no classes, which is allowed only for a lower role: `read` runs no job class.
+        // The request names no classes, which is allowed only for a lower role, which runs no job class.
         (None, Some(_)) => requested.right() < own.right(),
     };
     match requested.right() <= own.right() && has_classes {
@@ -85,6 +86,10 @@ mod tests {
             (of(&["c"]), of(&["a", "b"]), false),
             (Permissions::new(run), of(&["a"]), false),
             (Permissions::new(read), of(&["a"]), true),
+            (Permissions::new(OperatorRole::Logs), of(&["a"]), false),
+            (Permissions::new(OperatorRole::Logs), Permissions::new(read), false),
+            (Permissions::new(OperatorRole::Logs), Permissions::new(run), true),
+            (of(&["a"]), Permissions::new(OperatorRole::Logs), false),
         ] {
             assert_eq!(
                 check_within(requested.clone(), &own).is_ok(),

@@ -29,6 +29,10 @@ const BUILT_IN_PREFIX: &str = "phalanx.";
 /// they can contain passwords.
 const PROCESS_CLASS: &str = "process";
 
+/// The job class that runs containers, and the first byte of its request for a container's output.
+const DOCKER_CLASS: &str = "docker";
+const DOCKER_OUTPUT_REQUEST: u8 = 4;
+
 /// The permission that an operator needs for a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(not(feature = "json"), expect(unreachable_pub, reason = "only the operations export it"))]
@@ -37,6 +41,8 @@ pub enum Requirement {
     Role(OperatorRole),
     /// Permission to run this job class.
     Class(String),
+    /// Permission to read the output of this job class's tasks: the role `logs`, or permission to run the class.
+    Output(String),
     /// Permission to run the job class that the named job currently uses.
     Job(JobName),
     /// Permission to run two job classes: the one that the named job has now, and the new one that is given.
@@ -191,6 +197,11 @@ fn call_requirement(class: &str, body: &Bytes) -> Requirement {
             Some(request) => Some(set_query_requirement(&request)),
             None => SetRequest::decode(&message).map(|request| set_request_requirement(&request)),
         }),
+        // The only request of this class reads a program's log.
+        PROCESS_CLASS => Some(Requirement::Output(class.to_owned())),
+        DOCKER_CLASS if body.first() == Some(&DOCKER_OUTPUT_REQUEST) => {
+            Some(Requirement::Output(class.to_owned()))
+        }
         class => Some(class_requirement(class)),
     };
     required.unwrap_or(ADMIN)
@@ -211,7 +222,7 @@ fn operation_requirement(request: &Operation) -> Requirement {
 
 fn task_query_requirement(request: &TaskQuestion) -> Requirement {
     match request {
-        TaskQuestion::Exit(_) | TaskQuestion::Resources => READ,
+        TaskQuestion::Exit(_) | TaskQuestion::Resources | TaskQuestion::Usage(_) => READ,
         TaskQuestion::Note(_) | TaskQuestion::Notes { .. } => Requirement::Class(PROCESS_CLASS.to_owned()),
         // Unknown variants of this non-exhaustive enum require `admin`.
         _ => ADMIN,

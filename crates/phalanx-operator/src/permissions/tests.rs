@@ -174,11 +174,17 @@ async fn refusal(client: &mut Client, request: AnyRequest) -> Option<Failure> {
 #[tokio::test(flavor = "multi_thread")]
 async fn read_only_operator_is_denied_every_other_request() {
     let cluster = Cluster::start().await;
-    let login = cluster.login("reader", Permissions::new(OperatorRole::Read)).await;
+    for role in [OperatorRole::Read, OperatorRole::Logs] {
+        check_only_reads(&cluster.login(role.as_str(), Permissions::new(role)).await).await;
+    }
+    cluster.control.shutdown().await;
+}
+
+async fn check_only_reads(login: &Login) {
     let mut refused = 0;
     for request in all() {
         let (required, text) = (request.requirement(), format!("{request:?}"));
-        let mut client = Client::connect_as(&login, &[]).await.unwrap();
+        let mut client = Client::connect_as(login, &[]).await.unwrap();
         let failure = refusal(&mut client, request).await;
         let denied = failure.as_ref().and_then(|failure| Denied::of(&failure.message));
         match required {
@@ -192,7 +198,6 @@ async fn read_only_operator_is_denied_every_other_request() {
         }
     }
     assert!(refused >= 18, "{refused}");
-    cluster.control.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -248,12 +253,23 @@ fn only_an_admin_may_call_the_built_in_classes_of_batches() {
     }
 }
 
+#[cfg(feature = "docker")]
+#[test]
+fn only_reading_a_containers_output_needs_less_than_its_class() {
+    use phalanx_drivers::docker::Ask;
+
+    let task = "c@1#1".parse::<phalanx::TaskId>().unwrap();
+    let of = |request: Ask| call_requirement("docker", &postcard::to_stdvec(&request).unwrap().into());
+    assert_eq!(of(Ask::Stats(task.clone())), Requirement::Class("docker".to_owned()));
+    assert_eq!(of(Ask::Output { task, from: 0, wait_ms: 0 }), Requirement::Output("docker".to_owned()));
+}
+
 #[test]
 fn each_call_maps_to_a_permission() {
     let class = |name: &str| Requirement::Class(name.to_owned());
     let body = |value: &Bytes| Bytes::from(postcard::to_stdvec(value).unwrap());
     let of = |class: &str, body: &Bytes| call_requirement(class, body);
-    assert_eq!(of("process", &Bytes::new()), class("process"));
+    assert_eq!(of("process", &Bytes::new()), Requirement::Output("process".to_owned()));
     assert_eq!(of("phalanx.topics", &Bytes::new()), ADMIN, "an internal class of the nodes");
     assert_eq!(of("phalanx.node", &Bytes::from_static(&[0])), READ);
     assert_eq!(of("phalanx.node", &Bytes::from_static(&[99])), ADMIN, "an unknown operation");

@@ -209,10 +209,10 @@ impl Login {
 
 impl FromStr for Login {
     type Err = LoginError;
-    /// Parses a login, ignoring the line breaks and quotes that mail clients and editors add.
+    /// Parses a login, ignoring `#` comment lines, and the line breaks and quotes that mail clients and editors add.
     fn from_str(text: &str) -> Result<Self, LoginError> {
-        let is_ignored = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '`' | '\u{feff}' | '\0');
-        let text = Zeroizing::new(text.chars().filter(|c| !is_ignored(*c)).collect::<String>());
+        let characters = text::content_lines(text).flat_map(|(_, line)| line.chars());
+        let text = Zeroizing::new(characters.filter(|c| !text::is_padding(*c)).collect::<String>());
         let has_prefix =
             |prefix: &&str| text.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix));
         let prefix = [Self::INVITATION_PREFIX, Self::JOIN_TOKEN_PREFIX].into_iter().find(has_prefix);

@@ -1,5 +1,6 @@
 //! Operator roles and permissions.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -12,8 +13,11 @@ const CLASSES_MAX: usize = 16;
 /// The maximum length of a job class name, matching the limit for job class definitions.
 const CLASS_NAME_BYTES_MAX: usize = 64;
 
-/// An operator's role. Each role includes the permissions of those before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+/// The job class that stands for [`OperatorRole::Logs`] in serialized permissions. No worker runs it.
+const LOGS_CLASS: &str = "phalanx.logs";
+
+/// An operator's role. Roles are ordered by privilege: `read`, `logs`, `run`, `admin`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum OperatorRole {
     /// Permission to view the cluster's state.
@@ -22,20 +26,39 @@ pub enum OperatorRole {
     Run,
     /// Permission to do everything.
     Admin,
+    /// Permission to view the cluster's state, and to read the output of all tasks.
+    Logs,
 }
 
 impl OperatorRole {
-    /// All roles, from least to most privileged.
+    /// All roles except [`Logs`](Self::Logs), from least to most privileged.
     pub const ALL: [Self; 3] = [Self::Read, Self::Run, Self::Admin];
 
-    /// Returns the role's name: `read`, `run` or `admin`.
+    /// Returns the role's name: `read`, `logs`, `run` or `admin`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Read => "read",
+            Self::Logs => "logs",
             Self::Run => "run",
             Self::Admin => "admin",
         }
+    }
+}
+
+const BY_PRIVILEGE: [OperatorRole; 4] =
+    [OperatorRole::Read, OperatorRole::Logs, OperatorRole::Run, OperatorRole::Admin];
+
+impl Ord for OperatorRole {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let rank = |role: &Self| BY_PRIVILEGE.iter().position(|known| known == role);
+        rank(self).cmp(&rank(other))
+    }
+}
+
+impl PartialOrd for OperatorRole {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 
@@ -47,13 +70,13 @@ impl fmt::Display for OperatorRole {
 
 /// The error returned when parsing an unknown role name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("unknown role: use read, run or admin")]
+#[error("unknown role: use read, logs, run or admin")]
 pub struct UnknownRole;
 
 impl FromStr for OperatorRole {
     type Err = UnknownRole;
     fn from_str(text: &str) -> Result<Self, UnknownRole> {
-        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or(UnknownRole)
+        BY_PRIVILEGE.into_iter().find(|role| role.as_str() == text).ok_or(UnknownRole)
     }
 }
 
@@ -86,6 +109,8 @@ pub enum PermissionsError {
 /// An operator's permissions: a role, optionally limited to certain job classes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permissions {
+    /// Never `Logs`, which releases up to 0.1.12 cannot decode. That role is stored as `Run` with only
+    /// `LOGS_CLASS`, so those releases let it run nothing.
     right: OperatorRole,
     classes: Option<BTreeSet<String>>,
 }
@@ -94,7 +119,12 @@ impl Permissions {
     /// Creates permissions with the given role for all job classes.
     #[must_use]
     pub fn new(role: OperatorRole) -> Self {
-        Self { right: role, classes: None }
+        match role {
+            OperatorRole::Logs => {
+                Self { right: OperatorRole::Run, classes: Some([LOGS_CLASS.to_owned()].into()) }
+            }
+            role => Self { right: role, classes: None },
+        }
     }
 
     /// Creates permissions to run only the given job classes. The role must be [`OperatorRole::Run`].
@@ -130,26 +160,37 @@ impl Permissions {
     /// Returns the operator's role.
     #[must_use]
     pub fn right(&self) -> OperatorRole {
-        self.right
+        if self.is_logs_role() { OperatorRole::Logs } else { self.right }
     }
 
     /// Returns the job classes that the role is limited to, or `None` if it covers all.
     #[must_use]
     pub fn classes(&self) -> Option<&BTreeSet<String>> {
-        self.classes.as_ref()
+        self.classes.as_ref().filter(|_| !self.is_logs_role())
+    }
+
+    fn is_logs_role(&self) -> bool {
+        self.classes.as_ref().is_some_and(|classes| classes.len() == 1 && classes.contains(LOGS_CLASS))
+    }
+
+    /// Returns whether these permissions allow reading the output of tasks of every job class. Permission to
+    /// run a class always includes the output of that class.
+    #[must_use]
+    pub fn may_read_all_logs(&self) -> bool {
+        self.is_logs_role() || self.may_run(LOGS_CLASS)
     }
 
     /// Returns whether these permissions allow running work of the job class `class`.
     #[must_use]
     pub fn may_run(&self, class: &str) -> bool {
-        self.right >= OperatorRole::Run && self.classes.as_ref().is_none_or(|classes| classes.contains(class))
+        self.right() >= OperatorRole::Run && self.classes().is_none_or(|classes| classes.contains(class))
     }
 }
 
 impl fmt::Display for Permissions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.right.fmt(f)?;
-        for (at, class) in self.classes.iter().flatten().enumerate() {
+        self.right().fmt(f)?;
+        for (at, class) in self.classes().into_iter().flatten().enumerate() {
             write!(f, "{}{class}", if at == 0 { " " } else { "," })?;
         }
         Ok(())
@@ -189,8 +230,19 @@ mod tests {
     }
 
     #[test]
+    fn logs_role_runs_nothing_and_has_the_released_encoding() {
+        let logs = Permissions::new(OperatorRole::Logs);
+        assert_eq!((logs.right(), logs.classes(), &*logs.to_string()), (OperatorRole::Logs, None, "logs"));
+        assert!(logs.may_read_all_logs() && !logs.may_run("process") && !logs.may_run(LOGS_CLASS));
+        assert_eq!(postcard::to_extend(&logs, Vec::new()).unwrap(), b"\x01\x01\x01\x0cphalanx.logs");
+        assert!(!Permissions::new(OperatorRole::Read).may_read_all_logs());
+        assert!(!Permissions::for_classes(OperatorRole::Run, ["process"]).unwrap().may_read_all_logs());
+    }
+
+    #[test]
     fn roles_round_trip_as_text_and_are_ordered() {
-        for role in OperatorRole::ALL {
+        assert!(BY_PRIVILEGE.is_sorted());
+        for role in BY_PRIVILEGE {
             assert_eq!(role.to_string().parse(), Ok(role));
         }
         assert!("write".parse::<OperatorRole>().is_err());

@@ -56,6 +56,17 @@ const fn encoded_len(bytes: usize) -> usize {
     (bytes * 8).div_ceil(5)
 }
 
+/// Returns whether a character is one that editors, shells and mail clients put around a secret.
+pub(super) fn is_padding(c: char) -> bool {
+    c.is_whitespace() || matches!(c, '"' | '\'' | '`' | '\u{feff}' | '\0')
+}
+
+/// Returns the lines of a file of secrets that are neither blank nor a `#` comment, trimmed and numbered from 1.
+pub(super) fn content_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let lines = (1..).zip(text.lines().map(|line| line.trim_matches(is_padding)));
+    lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+}
+
 /// Encodes `bytes` as base32, without a prefix or checksum.
 pub(crate) fn base32(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(encoded_len(bytes.len()));

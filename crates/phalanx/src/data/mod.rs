@@ -329,15 +329,19 @@ impl DataSets {
     /// Lists the sets that workers hold but the control nodes have no record of, for example after losing
     /// their data directories. The list is empty until this node has received the cluster state.
     pub async fn orphans(&self) -> Vec<OrphanedSet> {
-        self.find_orphans().await.unwrap_or_default()
+        self.find_orphans().await.unwrap_or_default().0
     }
 
-    async fn find_orphans(&self) -> Result<Vec<OrphanedSet>, SetChangeError> {
-        let nodes = self.0.service.nodes().await.nodes;
-        let workers = nodes.into_iter().filter(|node| node.classes.iter().any(is_replica_class));
-        let coordinator = self.survey(workers.map(|node| node.node).collect()).await;
+    /// Returns the orphaned sets, and the control nodes and connected workers that did not respond.
+    async fn find_orphans(&self) -> Result<(Vec<OrphanedSet>, Vec<NodeId>), SetChangeError> {
+        let mut nodes = self.0.service.nodes().await;
+        let workers = nodes.nodes.into_iter().filter(|node| node.classes.iter().any(is_replica_class));
+        let workers: BTreeSet<NodeId> = workers.map(|node| node.node).collect();
+        let coordinator = self.survey(workers.clone()).await;
+        nodes.silent.extend(workers.into_iter().filter(|worker| !coordinator.has_report(worker)));
         self.0.refresh().await?;
-        Ok(coordinator.orphans(&self.0.catalog.list().into_iter().map(|(set, _)| set).collect()))
+        let known = self.0.catalog.list().into_iter().map(|(set, _)| set).collect();
+        Ok((coordinator.orphans(&known), nodes.silent))
     }
 
     /// Adopts an orphaned set by recording it in the cluster state, and returns it as the workers
@@ -352,7 +356,7 @@ impl DataSets {
     /// the set is recorded as removed. Unless `force` is set, returns [`SetChangeError::WorkersUnreachable`],
     /// [`SetChangeError::ShardsMissing`] or [`SetChangeError::RemovedSetHeld`] if adoption is unsafe.
     pub async fn adopt(&self, set: &SetName, force: bool) -> Result<Option<OrphanedSet>, SetChangeError> {
-        let orphan = self.find_orphans().await?.into_iter().find(|orphan| orphan.set == *set);
+        let orphan = self.find_orphans().await?.0.into_iter().find(|orphan| orphan.set == *set);
         self.update(set, |known, write| match (known, &orphan) {
             (Some(known), _) if known.policy.is_removed => Err(SetChangeError::Removed(set.clone())),
             (Some(_), _) => Ok((Write::new(), None)),

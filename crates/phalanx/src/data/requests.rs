@@ -36,7 +36,9 @@ impl SetRequestHandler {
         let sets = &self.0;
         let reply = match request {
             SetRequest::Health(set) => sets.health(&set).await.map(SetReply::Health),
-            SetRequest::Orphans => sets.find_orphans().await.map(SetReply::Orphans),
+            SetRequest::Orphans => {
+                sets.find_orphans().await.map(|(orphans, silent)| SetReply::Orphans(orphans, silent))
+            }
             SetRequest::Adopt { set, force } => sets.adopt(&set, force).await.map(SetReply::Adopted),
             SetRequest::AcceptLoss(set) => sets.accept_loss(&set).await.map(SetReply::Shards),
             _ => return None,

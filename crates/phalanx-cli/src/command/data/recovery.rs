@@ -34,7 +34,7 @@ pub(super) struct Adopt {
 impl Adopt {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let Some(set) = self.set.map(Text) else {
-            let orphans = self.target.invoke(ListOrphanedSets {}).await?;
+            let orphans = self.target.invoke(ListOrphanedSets {}).await?.sets;
             return self.format.print(&orphans, |orphans| print_table(&table(orphans)));
         };
         let adopted = self.target.invoke(AdoptDataSet { set, force: self.force }).await?;

@@ -12,7 +12,7 @@ use super::super::remote::{
 use super::attach::{code, stream_until_exit};
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print, print_json_line};
-use crate::size::Size;
+use crate::size::MemoryLimit;
 use crate::target::Target;
 use phalanx_operator::forms::shown;
 use phalanx_operator::forms::{MountWord, PortWord, PullWord};
@@ -86,7 +86,7 @@ struct ContainerOptions {
     keep: bool,
     /// Memory limit, such as 512MiB
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
-    memory: Option<Size>,
+    memory: Option<MemoryLimit>,
     /// Maximum number of processes
     #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
     processes: Option<u32>,

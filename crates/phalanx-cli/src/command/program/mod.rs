@@ -17,7 +17,7 @@ pub(crate) use input::forward_stdin;
 
 use super::remote::{Interruptible, Why, Writer, exit_with, reader, variable};
 use crate::exit::Failure;
-use crate::size::Size;
+use crate::size::MemoryLimit;
 
 /// Timeout for a task to end after its program's output has stopped without an exit status.
 const TASK_END_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,7 +34,7 @@ pub(crate) struct ProgramOptions {
     dir: Option<String>,
     /// Memory limit, such as 512MiB
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
-    memory: Option<Size>,
+    memory: Option<MemoryLimit>,
     /// Maximum number of processes
     #[arg(long, value_name = "NUMBER", help_heading = "Limits")]
     processes: Option<u64>,

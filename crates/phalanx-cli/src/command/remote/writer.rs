@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use phalanx_operator::forms::TaskLogEvent;
+use phalanx_operator::forms::{TaskLogEvent, Utf8Chunks};
 use tokio::task::spawn_blocking;
 
 use super::{Chunk, Gap, Stream};
@@ -21,6 +21,8 @@ pub(crate) struct Writer {
     missing: u64,
     /// Whether any output has been written yet.
     has_begun: bool,
+    /// Keeps each JSON line's text valid.
+    chunks: Utf8Chunks,
 }
 
 impl Writer {
@@ -29,7 +31,8 @@ impl Writer {
     pub(crate) fn new(format: Format, is_raw: bool) -> Self {
         // JSON already escapes terminal control characters.
         let raw = RawOutput::new(is_raw || format == Format::Json);
-        Self { format, raw: Arc::new(Mutex::new(raw)), missing: 0, has_begun: false }
+        let chunks = Utf8Chunks::default();
+        Self { format, raw: Arc::new(Mutex::new(raw)), missing: 0, has_begun: false, chunks }
     }
 
     /// Checks that none of the program's output was lost.
@@ -49,6 +52,7 @@ impl Writer {
 
     /// Reports a gap in the log.
     pub(crate) fn gap(&mut self, gap: Gap, reason: &Why) -> Result<(), Failure> {
+        self.flush_chunks()?;
         self.missing += gap.to.saturating_sub(gap.from);
         match self.format {
             Format::Json => write_line(&self.raw, &TaskLogEvent::gap(gap, reason)),
@@ -61,7 +65,10 @@ impl Writer {
 
     /// Writes output on a blocking thread, so that a slow reader does not stall other work. If the future is
     /// dropped, the output may or may not be written.
-    pub(crate) async fn output(&mut self, chunks: Vec<Chunk>) -> Result<(), Failure> {
+    pub(crate) async fn output(&mut self, mut chunks: Vec<Chunk>) -> Result<(), Failure> {
+        if self.format == Format::Json {
+            chunks = chunks.into_iter().flat_map(|chunk| self.chunks.push(chunk)).collect();
+        }
         if chunks.is_empty() {
             return Ok(());
         }
@@ -72,12 +79,18 @@ impl Writer {
     }
 
     /// Flushes buffered bytes after the last output.
-    pub(crate) fn finish(&self) -> Result<(), Failure> {
+    pub(crate) fn finish(&mut self) -> Result<(), Failure> {
+        self.flush_chunks()?;
         checked(locked(&self.raw).end())
+    }
+
+    fn flush_chunks(&mut self) -> Result<(), Failure> {
+        self.chunks.flush().iter().try_for_each(|chunk| write(self.format, &self.raw, chunk))
     }
 
     /// Writes the program's exit code or signal, if the output format is JSON.
     pub(crate) fn end(&mut self, code: Option<i64>, signal: Option<i32>) -> Result<(), Failure> {
+        self.flush_chunks()?;
         match self.format {
             Format::Json => print_json_line(&TaskLogEvent::exit(code, signal)),
             Format::Table => Ok(()),

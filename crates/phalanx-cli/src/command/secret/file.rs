@@ -56,6 +56,10 @@ fn replace(path: &Path, secrets: &Secrets) -> io::Result<()> {
         fchown(&file, Some(former.uid()), Some(former.gid()))?;
     }
     file.set_permissions(former.permissions())?;
+    let text = crate::login::read_text(&path)?;
+    for comment in text.lines().filter(|line| line.trim_start().starts_with('#')) {
+        writeln!(file, "{comment}")?;
+    }
     file.write_all(Zeroizing::new(secrets.expose() + "\n").as_bytes())?;
     file.sync_all()?;
     fs::rename(&temporary.0, &path)?;

@@ -7,7 +7,7 @@ use phalanx::{NodeId, SystemWallClock, WallClock};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::api::topics::controls::{Responses, sort_and_limit};
+use crate::api::topics::controls::{Responses, down_controls, sort_and_limit};
 use crate::api::{ApiOperation, Context, Method, Notice, Spec, Text};
 use crate::audit::AuditQuery;
 use crate::forms::{ApiError, Since, time};
@@ -65,9 +65,18 @@ impl ApiOperation for ListAuditEntries {
             since.ok_or_else(|| ApiError::usage("since: expected a duration such as 1d, or a time"))?;
         let since_unix_ms = self.after.map_or(since, |after| after.saturating_add(1));
         let query = AuditQuery { since_unix_ms, who: self.who, after: None };
+        let down = down_controls(&cx.client().await?.status().await?);
         let responses =
             Responses::query(cx, |calls, node| oldest(calls, node, query.clone(), self.limit)).await?;
         let (mut entries, mut silent, mut has_more) = (Vec::new(), Vec::new(), false);
+        let is_queried = |node: &NodeId| {
+            responses.received.iter().any(|(queried, _)| queried == node)
+                || responses.failed.iter().any(|(queried, _)| queried == node)
+        };
+        for node in down.iter().filter(|node| !is_queried(node)) {
+            cx.warn(format!("cannot read the audit log of {node}: it is down"));
+            silent.push(node.to_string());
+        }
         for (node, failure) in responses.failed {
             if failure.kind == FailureKind::NotUnderstood {
                 cx.warn(format!("{node} runs version 0.1.5 or older, which has no audit log"));

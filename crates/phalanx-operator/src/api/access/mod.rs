@@ -133,7 +133,7 @@ fn is_loopback(address: &Address) -> bool {
 pub struct InviteOperator {
     /// The name of the operator, as it will appear in the audit log.
     pub name: Text<NodeId>,
-    /// The role of the operator: read, run or admin.
+    /// The role of the operator: read, logs, run or admin.
     pub role: Text<OperatorRole>,
     /// For the role run: a job class that the operator may run. By default, all are allowed.
     #[serde(default)]
@@ -215,7 +215,7 @@ pub struct CertificateView {
     pub name: String,
     /// Either operator or worker. Null for a revoked name that never had a certificate.
     pub role: Option<String>,
-    /// The operator's role: read, run or admin.
+    /// The operator's role: read, logs, run or admin.
     pub may: Option<String>,
     /// The job classes that the operator is limited to, if any.
     pub classes: Option<Vec<String>>,
@@ -295,7 +295,10 @@ pub struct IdentityView {
     pub may: String,
     /// The job classes that the caller is limited to, if any.
     pub classes: Option<Vec<String>>,
-    /// When the caller's login expires. Null without a login.
+    /// Whether the caller may read the output of all tasks, and not only of those in `classes`.
+    #[serde(default)]
+    pub logs: bool,
+    /// When the caller's login or token expires. Null without one.
     pub until: Option<String>,
 }
 
@@ -306,9 +309,11 @@ impl ApiOperation for GetIdentity {
     async fn run(self, cx: &Context) -> Result<IdentityView, ApiError> {
         let (_, caller) = cx.control_and_caller()?;
         let (may, classes) = role_and_classes(caller.permissions());
-        let until = caller.certificate().map(|certificate| time(certificate.until_unix_ms));
+        let until = caller.certificate().map(|certificate| certificate.until_unix_ms);
+        let until = until.or(caller.token().map(|token| token.until_unix_ms)).map(time);
+        let logs = caller.permissions().is_none_or(Permissions::may_read_all_logs);
         let may = may.unwrap_or_else(|| Admin.to_string());
-        Ok(IdentityView { name: caller.who().to_owned(), may, classes, until })
+        Ok(IdentityView { name: caller.who().to_owned(), may, classes, logs, until })
     }
 }
 
@@ -318,7 +323,7 @@ impl ApiOperation for GetIdentity {
 pub struct CreateToken {
     /// The name of the operator, as it will appear in the audit log.
     pub name: Text<NodeId>,
-    /// The role of the token: read, run or admin.
+    /// The role of the token: read, logs, run or admin.
     pub role: Text<OperatorRole>,
     /// For the role run: a job class that the token may run. By default, all are allowed.
     #[serde(default)]

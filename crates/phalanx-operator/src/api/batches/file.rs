@@ -1,4 +1,4 @@
-//! Reads a batch file: TOML whose keys are the flags of `phalanx batch run`. Every error names its line.
+//! Reads a batch file: TOML or JSON whose keys are the flags of `phalanx batch run`. Every error names its line.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,9 +10,9 @@ use toml::{Table, Value};
 
 use super::form::{BatchForm, FormError, ItemValues, LocalFiles, PoolFraming};
 use crate::api::Text;
-use crate::api::jobs::{locate_errors, toml_table};
+use crate::api::jobs::{file_table, locate_errors};
 use crate::forms::batch::check_memory_unit;
-use crate::forms::{ApiError, Section, Size, resource_entry};
+use crate::forms::{ApiError, BATCH_SYNONYMS, Section, Size, check_memory_need, resource_entry};
 
 /// The size limit of a batch file. Long lists of items belong in a file of their own.
 pub const BATCH_FILE_BYTES_MAX: usize = 1 << 20;
@@ -37,7 +37,7 @@ impl BatchFile {
             )));
         }
         let text = saved_text(bytes).map_err(|error| ApiError::usage(format!("{source}: {error}")))?;
-        let table = toml_table(&text)
+        let table = file_table(&text)
             .map_err(|(line, message)| ApiError::usage(format!("{source}:{line}: {message}")))?;
         let (form, errors) = read(table, false);
         match errors.is_empty() {
@@ -55,7 +55,7 @@ impl BatchFile {
 
 /// Reads the top level or a step. Each error starts with its key.
 fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
-    let mut section = Section::new(table);
+    let mut section = Section::new(table, BATCH_SYNONYMS);
     let (steps, mut errors) = steps(&mut section);
     // The name of a step has neither a slash nor a dot.
     let each = section.one::<String>("each");
@@ -170,7 +170,8 @@ fn needs(section: &mut Section) -> BTreeMap<String, f64> {
     for (key, name, amount) in amounts {
         let parsed = resource_entry(&name, &amount).and_then(|entry| {
             entry.strip_prefix("memory=").map_or(Ok(()), check_memory_unit)?;
-            entry.parse::<Resources>().map_err(|error| error.to_string())
+            let parsed = entry.parse::<Resources>().map_err(|error| error.to_string())?;
+            check_memory_need(&parsed).map(|()| parsed)
         });
         match parsed {
             Err(problem) => section.add_error(key, problem),

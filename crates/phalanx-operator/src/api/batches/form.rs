@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::Text;
 use crate::forms::batch::{ITEM_TEXT_BYTES_MAX, Values, parse_command, parse_range, parse_word};
-use crate::forms::{ApiError, Size, TimeSpan};
+use crate::forms::{ApiError, Size, TimeSpan, check_memory_need};
 
 /// An upper bound on the encoded size of a length or a tag.
 const OVERHEAD_BYTES: usize = 8;
@@ -261,6 +261,7 @@ impl BatchForm {
             spec.needs = spec.needs.with(name, *amount);
         }
         spec.needs.check().map_err(|error| FormError::new("needs", error))?;
+        check_memory_need(&spec.needs).map_err(|error| FormError::new("needs", error))?;
         let template =
             postcard::to_extend(command, Vec::new()).map_err(|it| FormError::new("command", it))?;
         if template.len() > PAGE_BYTES_MAX {

@@ -6,7 +6,7 @@ use phalanx_batch::internal::Timetable;
 use phalanx_batch::{BatchError, Schedule};
 
 use super::form::{BatchForm, FormError};
-use crate::forms::nearest;
+use crate::forms::likely_meant;
 
 /// Keys, and whether each is set.
 type Keys<const N: usize> = [(&'static str, bool); N];
@@ -158,7 +158,8 @@ impl BatchForm {
             return Ok(());
         };
         let others = self.steps.keys().map(String::as_str).filter(|other| *other != name);
-        let guess = nearest(unknown, others).map(|it| format!(": did you mean {it:?}?")).unwrap_or_default();
+        let guess = likely_meant(unknown, others);
+        let guess = guess.map(|it| format!(": did you mean {it:?}?")).unwrap_or_default();
         let directory = match key {
             "each" => format!(" (in a batch file, write \"{unknown}/\" for a directory)"),
             _ => String::new(),

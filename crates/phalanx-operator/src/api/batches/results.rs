@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use phalanx::Batches;
-use phalanx::OperatorRole::Run;
+use phalanx::OperatorRole::Logs;
 use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Status};
 use phalanx_jobs::items::{BatchId, ChunkStore, Content, Item};
 use schemars::JsonSchema;
@@ -189,7 +189,7 @@ fn parse_cursor(text: &str) -> Option<(u64, (u64, u32))> {
 }
 
 impl ApiOperation for ListBatchResults {
-    const SPEC: Spec = Spec::new("list_batch_results", Method::Get, "batch/results", Run).in_caller();
+    const SPEC: Spec = Spec::new("list_batch_results", Method::Get, "batch/results", Logs).in_caller();
     type Response = Vec<ItemView>;
 
     async fn run(self, cx: &Context) -> Result<Vec<ItemView>, ApiError> {
@@ -229,7 +229,7 @@ pub struct GetBatchLogs {
 }
 
 impl ApiOperation for GetBatchLogs {
-    const SPEC: Spec = Spec::new("get_batch_logs", Method::Get, "batch/logs", Run).in_caller();
+    const SPEC: Spec = Spec::new("get_batch_logs", Method::Get, "batch/logs", Logs).in_caller();
     type Response = Vec<ItemView>;
 
     async fn run(self, cx: &Context) -> Result<Vec<ItemView>, ApiError> {

@@ -105,7 +105,7 @@ pub fn state_name(state: BatchState) -> String {
 }
 
 /// Returns the command of a batch of programs or containers, unless its template is withheld.
-pub(super) fn command_of(spec: &Spec) -> Option<Command> {
+pub(in crate::api) fn command_of(spec: &Spec) -> Option<Command> {
     matches!(&*spec.class.name, "process" | "docker").then(|| postcard::from_bytes(&spec.template).ok())?
 }
 

@@ -14,7 +14,7 @@ use super::GetStatus;
 use super::orphans::orphaned_tasks;
 use crate::api::batches::{ListBatches, stalled_batches};
 use crate::api::jobs::{JobSummary, ListJobs};
-use crate::api::schedules::ListSchedules;
+use crate::api::schedules::{ListSchedules, ListSchedulesWithLostFiles};
 use crate::api::{ApiOperation, Context, Spec};
 use crate::doctor::may_be_electing;
 use crate::forms::ApiError;
@@ -115,16 +115,21 @@ pub async fn gather(mut client: Client) -> Result<Facts, ApiError> {
 
 /// Returns the problems of all schedules.
 async fn schedule_problems(cx: &Context) -> Vec<[String; 4]> {
-    match tokio::time::timeout(QUERY_TIMEOUT, cx.invoke(ListSchedules::default())).await {
-        Ok(Ok(schedules)) => {
-            let problems = schedules.into_iter().flat_map(|schedule| {
-                let name = schedule.name;
-                schedule.problems.into_iter().map(move |it| [name.clone(), it.kind, it.text, it.remedy])
-            });
-            problems.collect()
-        }
-        _ => Vec::new(),
-    }
+    let schedules = tokio::time::timeout(QUERY_TIMEOUT, cx.invoke(ListSchedules::default())).await;
+    let Some(schedules) = schedules.ok().and_then(Result::ok).filter(|all| !all.is_empty()) else {
+        return Vec::new();
+    };
+    let lost = tokio::time::timeout(QUERY_TIMEOUT, cx.invoke(ListSchedulesWithLostFiles {})).await;
+    let lost = lost.ok().and_then(Result::ok).unwrap_or_default().into_iter().map(|name| {
+        let text = "its uploads or input files are lost, so its runs will fail";
+        let remedy = "A snapshot does not contain these files. Capture them again with `phalanx schedule apply`.";
+        [name, "files-lost".to_owned(), text.to_owned(), remedy.to_owned()]
+    });
+    let problems = schedules.into_iter().flat_map(|schedule| {
+        let name = schedule.name;
+        schedule.problems.into_iter().map(move |it| [name.clone(), it.kind, it.text, it.remedy])
+    });
+    lost.chain(problems).collect()
 }
 
 fn job_facts(job: JobSummary) -> Option<JobFacts> {

@@ -1,8 +1,10 @@
 //! The operations that verify replicas, and recover a set after nodes have lost their disks.
 
-use phalanx::NodeId;
+use std::collections::BTreeSet;
+
+use phalanx::{JobClass, NodeId};
 use phalanx::OperatorRole::Run;
-use phalanx_data::SetName;
+use phalanx_data::{Copies, SetName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -118,12 +120,28 @@ impl ApiOperation for AcknowledgeLostIndex {
 #[serde(deny_unknown_fields)]
 pub struct ListOrphanedSets {}
 
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct OrphanedSetList {
+    pub sets: Vec<OrphanedSetView>,
+    /// The unreachable nodes. The list lacks any set that only they, or the workers that they host, hold.
+    pub silent: Vec<String>,
+}
+
 impl ApiOperation for ListOrphanedSets {
     const SPEC: Spec = Spec::get("list_orphaned_sets", "data/orphans");
-    type Response = Vec<OrphanedSetView>;
+    type Response = OrphanedSetList;
 
-    async fn run(self, cx: &Context) -> Result<Vec<OrphanedSetView>, ApiError> {
-        Ok(cx.calls().await?.orphaned_data_sets().await?.into_iter().map(Into::into).collect())
+    async fn run(self, cx: &Context) -> Result<OrphanedSetList, ApiError> {
+        let (sets, silent) = cx.calls().await?.survey_orphans().await?;
+        let stores_data = |class: &String| class.split('/').next() == Some(Copies::NAME);
+        let missing = cx.client().await?.missing().await?.unwrap_or_default().into_iter();
+        let missing = missing.filter(|worker| worker.classes.iter().any(stores_data)).map(|it| it.node);
+        let silent: BTreeSet<String> = silent.into_iter().chain(missing).map(|it| it.to_string()).collect();
+        let silent = Vec::from_iter(silent);
+        if !silent.is_empty() {
+            cx.warn(format!("the list may lack sets, because these nodes are unreachable: {}", silent.join(", ")));
+        }
+        Ok(OrphanedSetList { sets: sets.into_iter().map(Into::into).collect(), silent })
     }
 }
 

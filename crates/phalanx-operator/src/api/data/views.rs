@@ -110,6 +110,9 @@ pub struct DataSetHealth {
     pub complete_shards: usize,
     /// The unavailable shards, whose objects may be missing.
     pub unavailable: Vec<u8>,
+    /// The number of complete, reachable replicas of each shard, by shard number.
+    #[serde(default)]
+    pub shard_replicas: Vec<usize>,
     pub workers: Vec<WorkerReplicas>,
 }
 
@@ -132,6 +135,7 @@ impl DataSetHealth {
             shards: shards.len(),
             complete_shards,
             unavailable,
+            shard_replicas: shards.iter().map(ShardHealth::complete_replicas).collect(),
             workers: worker_totals(shards),
         }
     }

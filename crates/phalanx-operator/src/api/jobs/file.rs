@@ -7,8 +7,8 @@ use phalanx_base::saved_text;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::toml_file::locate_errors;
-use super::{check_version, toml_table};
+use super::check_version;
+use super::toml_file::{file_table, locate_errors};
 use crate::api::{ApiOperation, Context, Spec, Text};
 use crate::forms::{ApiError, Size, file_of, is_redacted, job_of};
 use crate::{AskError, FailureKind};
@@ -16,7 +16,7 @@ use crate::{AskError, FailureKind};
 /// The size limit of a job file. The cluster would reject a larger job anyway.
 pub const FILE_BYTES_MAX: usize = 64 << 10;
 
-/// Parses a job file in any encoding that editors save.
+/// Parses a job file, in TOML or JSON and in any encoding that editors save.
 ///
 /// # Errors
 /// Returns a usage error with one line per problem. Each has `source`, the line number and the key.
@@ -26,7 +26,7 @@ pub fn parse_job_file(source: &str, bytes: &[u8]) -> Result<JobSpec, ApiError> {
         return Err(ApiError::usage(format!("{source}: too large for a job file: the limit is {limit}")));
     }
     let text = saved_text(bytes).map_err(|error| ApiError::usage(format!("{source}: {error}")))?;
-    let table = toml_table(&text)
+    let table = file_table(&text)
         .map_err(|(line, message)| ApiError::usage(format!("{source}:{line}: {message}")))?;
     job_of(table).map_err(|errors| ApiError::usage(locate_errors(source, &text, &errors)))
 }

@@ -3,13 +3,15 @@
 mod changes;
 mod file;
 mod history;
+mod json_file;
 mod toml_file;
 mod views;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use phalanx::{CallOptions, InstanceRecord, JobChangeError, JobName, JobSpec, Jobs, UpdateState};
+use phalanx::{CallOptions, InstanceName, JobChangeError, JobName, JobSpec, Jobs, UpdateState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -17,13 +19,13 @@ pub(super) use self::changes::WriteJob;
 pub use self::changes::{ApplyJob, JobVersion, RemoveJob, RestartJob, ScaleJob, StartJob, StopJob};
 pub use self::file::{DiffJob, FILE_BYTES_MAX, JobDiff, JobEffect, ShowJob, parse_job_file};
 pub use self::history::{GetJobHistory, JobHistoryEntry, RollBackJob};
-pub(super) use self::toml_file::locate_errors;
+pub(super) use self::toml_file::{file_table, locate_errors};
 pub use self::toml_file::toml_table;
 pub use self::views::{HealthCheckView, JobCount, JobDescription, JobInstance, JobSummary, RunTimes};
 use super::{ApiOperation, Context, Entry, Notice, Spec, Text};
 use crate::forms::{ApiError, reason, reasons};
 use crate::job::change_failure;
-use crate::{Calls, Failure, FailureKind, JobLine};
+use crate::{Calls, Failure, FailureKind, JobDetails, JobLine};
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListJobs>(),
@@ -163,20 +165,33 @@ impl ApiOperation for DescribeJob {
         } else {
             reason(&mut client, &details).await?
         };
-        let run_times = run_times(&cx.calls().await?, &details.instances).await;
-        Ok(JobDescription::new(&details, &run_times, waits))
+        if details.instances.iter().any(|record| !record.ended.is_empty()) {
+            cx.warn_if_output_hidden(&details.spec.class.name);
+        }
+        let states = task_states(&cx.calls().await?, &details).await;
+        let run_times = states.iter().map(|(name, (running_ms, _))| (name.clone(), *running_ms)).collect();
+        let mut description = JobDescription::new(&details, &run_times, waits);
+        for (view, record) in description.instances.iter_mut().zip(&details.instances) {
+            view.healthy = states.get(&record.instance).and_then(|(_, healthy)| *healthy);
+        }
+        Ok(description)
     }
 }
 
-/// Queries the workers for the run times of the live instances. Omits an instance whose worker does not
-/// respond.
-async fn run_times(calls: &Calls, instances: &[InstanceRecord]) -> RunTimes {
-    let live = instances.iter().filter(|record| record.state.is_live());
+/// Queries the workers for the run times and the health of the live instances. Omits an instance whose worker does
+/// not respond.
+async fn task_states(calls: &Calls, job: &JobDetails) -> BTreeMap<InstanceName, (u64, Option<bool>)> {
+    let live = job.instances.iter().filter(|record| record.state.is_live());
     let queries = live.take(QUERIES_MAX).map(|record| async {
         let (place, task) = record.place.as_ref().zip(Jobs::task(record))?;
         let options = CallOptions { deadline: QUERY_TIMEOUT, ..CallOptions::default() };
-        let details = calls.worker(&place.node).with(options).task_details(&task).await.ok()??;
-        Some((record.instance.clone(), details.running_ms))
+        let worker = calls.worker(&place.node).with(options);
+        let details = worker.task_details(&task).await.ok()??;
+        let healthy = match job.spec.requirements.is_checked() {
+            true => worker.task_health(&task).await.ok().flatten(),
+            false => None,
+        };
+        Some((record.instance.clone(), (details.running_ms, healthy)))
     });
     join_all(queries).await.into_iter().flatten().collect()
 }

@@ -3,6 +3,16 @@
 
 use toml::de::DeTable;
 
+use super::json_file::{is_json, json_table, key_line, keys};
+
+/// The number of a file's errors that are reported. A file with more is of another kind.
+const ERRORS_MAX: usize = 100;
+
+/// Parses a job file or batch file, which is TOML or JSON. An error is a line number and a message.
+pub(in crate::api) fn file_table(text: &str) -> Result<toml::Table, (usize, String)> {
+    if is_json(text) { json_table(text) } else { toml_table(text) }
+}
+
 /// Parses TOML text into a table.
 ///
 /// # Errors
@@ -24,16 +34,22 @@ pub fn toml_table(text: &str) -> Result<toml::Table, (usize, String)> {
 /// the file. A missing key gets the line of its table. An error without a line comes last.
 pub(in crate::api) fn locate_errors(source: &str, text: &str, errors: &[String]) -> String {
     let document = DeTable::parse(text).ok();
+    let json_keys = is_json(text).then(|| keys(text));
     let line_of = |error: &str| {
+        if let Some(keys) = &json_keys {
+            return key_line(keys, None, error);
+        }
         let offset = key_offset(document.as_ref()?.get_ref(), error)?;
         Some(text.get(..offset)?.matches('\n').count() + 1)
     };
-    let mut located: Vec<_> = errors.iter().map(|error| (line_of(error), error)).collect();
+    let mut located: Vec<_> = errors.iter().take(ERRORS_MAX).map(|error| (line_of(error), error)).collect();
     located.sort_by_key(|(line, _)| line.unwrap_or(usize::MAX));
     let lines = located.into_iter().map(|(line, error)| match line {
         Some(line) => format!("{source}:{line}: {error}"),
         None => format!("{source}: {error}"),
     });
+    let more = errors.len().checked_sub(ERRORS_MAX).filter(|more| *more > 0);
+    let lines = lines.chain(more.map(|more| format!("{source}: and {more} more")));
     lines.collect::<Vec<_>>().join("\n")
 }
 
@@ -50,8 +66,27 @@ fn key_offset(table: &DeTable<'_>, error: &str) -> Option<usize> {
     offsets.min()
 }
 
-/// Returns a hint if a line contains typographic characters, a Markdown fence, or a capitalized boolean.
+/// Returns the name of the other format that a line is written in, if it is recognizable.
+fn other_format(line: &str) -> Option<&'static str> {
+    let line = line.trim();
+    let is_key = |key: &str| !key.is_empty() && key.chars().all(|c| c.is_alphanumeric() || "_-.\"'".contains(c));
+    let is_mapping = line.split_once(':').is_some_and(|(key, _)| is_key(key.trim_end()));
+    if is_mapping || ["---", "- ", "%YAML"].iter().any(|start| line.starts_with(start)) {
+        return Some("YAML");
+    }
+    let block = line.strip_suffix('{').map(str::split_whitespace);
+    block.is_some_and(|words| words.clone().count() > 0 && words.into_iter().all(is_key)).then_some("HCL")
+}
+
+/// Returns a hint if a line is in another format, or contains typographic characters, a Markdown fence, or a
+/// capitalized boolean.
 fn syntax_hint(line: &str) -> Option<String> {
+    if let Some(format) = other_format(line) {
+        return Some(format!("this looks like {format}, but the format is TOML: write key = \"value\""));
+    }
+    if ["//", "/*", "{"].iter().any(|start| line.trim_start().starts_with(start)) {
+        return Some("a comment in TOML starts with #, and JSON has no comments".to_owned());
+    }
     if line.trim_start().starts_with("```") {
         return Some("remove the Markdown code fences (```)".to_owned());
     }
@@ -90,10 +125,24 @@ mod tests {
     }
 
     #[test]
+    fn json_is_read_like_toml_and_its_errors_have_lines() {
+        let text = "{\"a\": null, \"l\": [{\"b\": 1}],\n\"t\": {\"s\": \"\\\":{\",\n\"b\": 0.5},\n\"b\": true}";
+        let toml = "l = [{b = 1}]\nb = true\n[t]\ns = '\":{'\nb = 0.5";
+        assert_eq!(file_table(text), file_table(toml));
+        let errors = ["b: x", "t.b: y", "t.c: z"].map(str::to_owned);
+        assert_eq!(locate_errors("f", text, &errors), "f:2: t.c: z\nf:3: t.b: y\nf:4: b: x");
+        assert_eq!(file_table("{\"a\": 1,\n\"a\": 2}"), Err((2, "a: duplicate key".to_owned())));
+        assert_eq!(file_table("{\"a\": 1,\n}").unwrap_err().0, 2);
+    }
+
+    #[test]
     fn substituted_characters_get_a_hint() {
         for (text, line, expected) in [
             ("```toml\na = 1\n```\n", 1, "Markdown"),
             ("a = 1\nb\u{a0}= \"x\"\n", 2, "a non-ASCII space: use a plain space"),
+            ("# web\nname: web\n", 2, "looks like YAML, but the format is TOML"),
+            ("---\nname: web\n", 1, "looks like YAML"),
+            ("job \"web\" {\n}\n", 1, "looks like HCL"),
             ("a = “x”\n", 1, "contains “: use \""),
             ("a ＝ 1\n", 1, "contains ＝: use ="),
             ("a = True # yes\n", 1, "write true in lower case"),

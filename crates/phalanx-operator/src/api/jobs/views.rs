@@ -125,6 +125,9 @@ pub struct JobInstance {
     pub node: Option<String>,
     pub task: Option<String>,
     pub running_ms: Option<u64>,
+    /// Whether the task passed its latest health check. Null without a check, or if the result is unknown.
+    #[serde(default)]
+    pub healthy: Option<bool>,
     pub task_version: u64,
     /// The number of consecutive failures.
     pub failures: u32,
@@ -145,6 +148,7 @@ pub struct JobAttempt {
     /// Whether the task may still be running on a lost worker.
     pub may_run: bool,
     pub reason: String,
+    /// The end of the attempt's output. Empty without permission to read it.
     pub last_lines: Vec<String>,
     #[serde(flatten)]
     pub exit: ProgramExitView,
@@ -210,6 +214,7 @@ impl JobInstance {
             node: place.map(|place| place.node.to_string()),
             task: place.zip(Jobs::task(record)).map(|(place, task)| shown(&place.node, &task)),
             running_ms: run_times.get(&record.instance).copied(),
+            healthy: None,
             task_version: record.task_version,
             failures: record.failures,
             ended: record.ended.iter().filter(|ended| !ended.found_no_room()).map(JobAttempt::from).collect(),

@@ -2,6 +2,7 @@
 //!
 //! Like those on [batches](super::batches), they run in the caller, and the node authorizes and audits each request.
 
+mod lost_files;
 mod views;
 
 use std::time::Duration;
@@ -13,6 +14,7 @@ use phalanx_jobs::items::BatchId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::lost_files::ListSchedulesWithLostFiles;
 pub use self::views::{ScheduleProblemView, ScheduleRunView, ScheduleTotalsView, ScheduleView};
 use super::batches::{BatchForm, BatchView, Submission, discard, unexpected};
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec};

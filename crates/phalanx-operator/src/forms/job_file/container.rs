@@ -5,7 +5,7 @@ use phalanx_drivers::docker::{Limits, Run};
 use super::container_options::{MountWord, PortWord, PullWord};
 use super::section::Section;
 use super::writer::{Lines, size};
-use crate::forms::Size;
+use crate::forms::MemoryLimit;
 
 /// Reads the `[docker]` table. Any exit code other than 0 counts as a failure, and output does not produce
 /// events.
@@ -40,7 +40,7 @@ fn arguments(section: &mut Section, key: &'static str) -> Option<Vec<String>> {
 
 fn limits(section: &mut Section) -> Limits {
     Limits {
-        memory_bytes: section.one::<Size>("memory").map(|size| size.0),
+        memory_bytes: section.one::<MemoryLimit>("memory").map(|size| size.0),
         cpu_percent: section.one("cpu-percent"),
         processes: section.one("processes"),
     }

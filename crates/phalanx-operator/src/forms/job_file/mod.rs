@@ -10,6 +10,7 @@ mod policies;
 #[cfg(feature = "process")]
 mod process;
 mod section;
+mod unknown_keys;
 mod work;
 mod writer;
 
@@ -20,12 +21,14 @@ use phalanx_placement::LabelPath;
 
 use super::placement::{By, Choice, Object, Percent, Preferred};
 use super::resources::resource_entry;
+use super::size::check_memory_need;
 #[cfg(feature = "docker")]
 pub use container_options::{MountWord, PortWord, PullWord};
 #[cfg(any(feature = "process", feature = "docker"))]
 pub(super) use health::check_of;
 use policies::{duration, on_lost, restart, update};
 pub(crate) use section::Section;
+pub(crate) use unknown_keys::BATCH_SYNONYMS;
 use work::work;
 pub use writer::{JobFile, file_of};
 
@@ -34,7 +37,7 @@ pub use writer::{JobFile, file_of};
 /// # Errors
 /// Returns all errors in the file, each prefixed with its key.
 pub fn job_of(table: toml::Table) -> Result<JobSpec, Vec<String>> {
-    let mut section = Section::new(table);
+    let mut section = Section::new(table, unknown_keys::JOB_SYNONYMS);
     let name = section.one::<JobName>("name");
     if name.is_none() {
         section.missing("name", "give the job a name");
@@ -166,6 +169,7 @@ fn needs(section: &mut Section) -> Resources {
         Some(_) => Err("use a table [needs] with amounts, such as cores = 0.5".to_owned()),
     };
     let needs = text.and_then(|text| text.parse().map_err(|error| format!("{error}")));
+    let needs = needs.and_then(|needs| check_memory_need(&needs).map(|()| needs));
     needs.map_err(|error| section.add_error("needs", error)).unwrap_or_default()
 }
 

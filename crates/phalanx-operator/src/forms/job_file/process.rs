@@ -4,7 +4,7 @@ use phalanx_drivers::process::{Limits, Run, WhenAgentEnds};
 
 use super::section::Section;
 use super::writer::{Lines, size};
-use crate::forms::Size;
+use crate::forms::MemoryLimit;
 
 /// Reads the `[process]` table. Any exit code other than 0 counts as a failure. Output goes to the task's
 /// log, and does not produce events.
@@ -24,13 +24,19 @@ pub(super) fn run(section: &mut Section) -> Run {
 }
 
 fn limits(section: &mut Section) -> Limits {
-    Limits {
-        memory_bytes: section.one::<Size>("memory").map(|size| size.0),
+    let limits = Limits {
+        memory_bytes: section.one::<MemoryLimit>("memory").map(|size| size.0),
         processes: section.one("processes"),
         cpu_percent: section.one("cpu-percent"),
         cpu_seconds: section.one("cpu-seconds"),
         open_files: section.one("open-files"),
+    };
+    let amounts =
+        [("memory", limits.memory_bytes), ("processes", limits.processes), ("open-files", limits.open_files)];
+    for (key, _) in amounts.into_iter().filter(|(_, amount)| *amount == Some(0)) {
+        section.add_error(key, "nothing can run with a limit of 0: remove the key to set no limit");
     }
+    limits
 }
 
 /// Writes the keys of the `[process]` table.

@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 use toml::{Table, Value};
 
-use crate::forms::{nearest, value_of};
+use super::unknown_keys::{Synonyms, advice};
+use crate::forms::value_of;
 
 /// A TOML table that is being read, and the errors found in it so far.
 pub(crate) struct Section {
@@ -15,13 +16,14 @@ pub(crate) struct Section {
     prefix: String,
     unread: Table,
     known: Vec<&'static str>,
+    synonyms: Synonyms,
     errors: Vec<String>,
 }
 
 impl Section {
     /// Creates the reader for the top level of a file.
-    pub(crate) fn new(table: Table) -> Self {
-        Self { prefix: String::new(), unread: table, known: Vec::new(), errors: Vec::new() }
+    pub(crate) fn new(table: Table, synonyms: Synonyms) -> Self {
+        Self { prefix: String::new(), unread: table, known: Vec::new(), synonyms, errors: Vec::new() }
     }
 
     /// Records an error for a key.
@@ -131,7 +133,8 @@ impl Section {
     ) -> Option<T> {
         match self.take(key)? {
             Value::Table(table) => {
-                let mut inner = Self { prefix: format!("{}{key}.", self.prefix), ..Self::new(table) };
+                let prefix = format!("{}{key}.", self.prefix);
+                let mut inner = Self { prefix, ..Self::new(table, self.synonyms) };
                 let value = read(&mut inner);
                 self.errors.append(&mut inner.finish());
                 Some(value)
@@ -147,8 +150,8 @@ impl Section {
     pub(crate) fn finish(mut self) -> Vec<String> {
         let unread: Vec<String> = self.unread.keys().cloned().collect();
         for key in unread {
-            let nearest = nearest(&key, self.known.iter().copied()).unwrap_or_default();
-            self.add_error(&key, format!("unknown key: did you mean {nearest:?}?"));
+            let advice = advice(&key, self.prefix.trim_end_matches('.'), &self.known, self.synonyms);
+            self.add_error(&key, format!("unknown key: {advice}"));
         }
         self.errors
     }

@@ -26,7 +26,7 @@ const PUBLIC: u8 = 2;
 /// The secrets of a cluster: the current one and, during a rotation, an older one that is still valid.
 ///
 /// The text form ([`expose`](Self::expose), parsed by [`FromStr`]) has one line per secret. The text of a
-/// single [`Secret`] is also valid.
+/// single [`Secret`] is also valid. Lines that start with `#` are comments.
 ///
 /// ```
 /// # use phalanx_transport::{Credential, Secret, Secrets};
@@ -155,12 +155,10 @@ impl FromStr for FirstKey {
 }
 
 impl<T: FromStr<Err = SecretTextError>> Lines<T> {
-    /// Parses the lines of a secret file, ignoring blank lines, surrounding whitespace and quotes, and a byte
-    /// order mark.
+    /// Parses the lines of a secret file, ignoring blank lines, comment lines, surrounding whitespace and
+    /// quotes, and a byte order mark.
     fn parse(text: &str, expose: impl Fn(&T) -> String, for_workers: bool) -> Result<Self, SecretsError> {
-        let is_ignored = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '`' | '\u{feff}' | '\0');
-        let lines = text.lines().enumerate().map(|(at, line)| (at + 1, line.trim_matches(is_ignored)));
-        let lines: Vec<_> = lines.filter(|(_, line)| !line.is_empty()).collect();
+        let lines: Vec<_> = text::content_lines(text).collect();
         let line_error = |line, error| match lines.len() {
             1 => SecretsError::Text(error),
             _ => SecretsError::Line { line, error },

@@ -225,6 +225,10 @@ struct Printer {
 impl Printer {
     fn print(&mut self, entry: LogEntry) -> Result<(), Failure> {
         let LogEntry { instance, node, task, event } = entry;
+        let event = match event {
+            LogEvent::Failed(failure) if failure.is_denied() => return Err(failure),
+            event => event,
+        };
         if matches!(event, LogEvent::Failed(_)) && !self.unreadable.insert(instance.clone()) {
             return Ok(());
         }
@@ -233,7 +237,7 @@ impl Printer {
             match &event {
                 LogEvent::Output(chunk) => add(&mut view, json!(TaskLogEvent::chunk(chunk))),
                 LogEvent::Gap(gap) => add(&mut view, json!(TaskLogEvent::gap(*gap, &Why::Dropped))),
-                LogEvent::Failed(message) => add(&mut view, json!({"error": message})),
+                LogEvent::Failed(message) => add(&mut view, json!({"error": message.to_string()})),
                 LogEvent::End => return Ok(()),
             }
             return print_json_while_read(&view);

@@ -9,6 +9,7 @@ use phalanx_drivers::docker::{self, DockerError, OutputState};
 use phalanx_drivers::docker::{Chunk, Gap};
 #[cfg(feature = "process")]
 use phalanx_drivers::process::{self, Chunk, Gap, LogState, ProcessError};
+use phalanx_operator::forms::Utf8Chunks;
 use tokio::sync::mpsc;
 
 use super::super::super::remote::{PAGE_WAIT, reader};
@@ -58,7 +59,7 @@ pub(super) enum LogEvent {
     /// The task will write no more output.
     End,
     /// The log cannot be read at the moment. Holds the error message.
-    Failed(String),
+    Failed(Failure),
 }
 
 /// A page of a program's or a container's log.
@@ -79,23 +80,29 @@ impl Tail {
         sender: mpsc::Sender<LogEntry>,
     ) -> Self {
         let (reader, wait) = (reader(&worker), if should_follow { PAGE_WAIT } else { Duration::ZERO });
+        let mut aligner = Utf8Chunks::default();
         loop {
             let page = match page(kind, &reader, &self.task, self.from, wait).await {
                 Ok(Some(page)) => page,
                 // The log does not exist yet, or no longer exists.
                 Ok(None) => return self,
                 Err(failure) => {
-                    let _ = sender.send(self.entry(LogEvent::Failed(failure.to_string()))).await;
+                    let _ = sender.send(self.entry(LogEvent::Failed(failure))).await;
                     return self;
                 }
             };
-            let event =
-                page.gap.map(LogEvent::Gap).into_iter().chain(page.chunks.into_iter().map(LogEvent::Output));
-            for event in event.chain(page.is_last.then_some(LogEvent::End)) {
+            let is_empty = page.next == self.from;
+            let before_gap = if page.gap.is_some() { aligner.flush() } else { Vec::new() };
+            let mut chunks: Vec<Chunk> = page.chunks.into_iter().flat_map(|it| aligner.push(it)).collect();
+            if page.is_last || is_empty && !should_follow {
+                chunks.extend(aligner.flush());
+            }
+            let events = before_gap.into_iter().map(LogEvent::Output).chain(page.gap.map(LogEvent::Gap));
+            let events = events.chain(chunks.into_iter().map(LogEvent::Output));
+            for event in events.chain(page.is_last.then_some(LogEvent::End)) {
                 // The send fails only if the command is exiting.
                 let _ = sender.send(self.entry(event)).await;
             }
-            let is_empty = page.next == self.from;
             self.from = if page.is_last { u64::MAX } else { page.next };
             if page.is_last || is_empty && !should_follow {
                 return self;
