@@ -58,6 +58,11 @@ impl Inbox {
         })
     }
 
+    /// Starts the service unless it runs already.
+    pub(super) fn start(&self) {
+        self.service();
+    }
+
     /// Allocates an odd ID for an application's subscriber. MQTT clients use the even IDs.
     pub(super) fn next_subscriber(&self) -> SubscriberId {
         SubscriberId(self.0.subscribers.fetch_add(1, Ordering::Relaxed) * 2 + 1)

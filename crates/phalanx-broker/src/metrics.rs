@@ -19,6 +19,11 @@ metric_definitions! {
         "Messages to or from MQTT clients that were dropped or rejected."
     MQTT_CLOSED "phalanx_mqtt_connections_closed_total" Counter Control ["reason"]
         "MQTT connections that this control node closed."
+    MQTT_DURABLE "phalanx_mqtt_durable_sessions" Gauge Control [] "MQTT sessions in the cluster state, on all control nodes."
+    MQTT_LOG_BYTES "phalanx_mqtt_log_bytes" Gauge Control [] "The size of the messages that the cluster state holds for MQTT sessions."
+    MQTT_LOG_CAPACITY "phalanx_mqtt_log_capacity_bytes" Gauge Control [] "The size of those messages at which further ones are refused."
+    MQTT_CANNOT_PERSIST "phalanx_mqtt_cannot_persist" Gauge Control []
+        "1 while this control node refuses messages for persistent sessions because it cannot store them."
     MQTT_MOVED "phalanx_mqtt_sessions_moved_total" Counter Control []
         "MQTT sessions that moved here from other control nodes."
 }
@@ -62,5 +67,9 @@ pub(crate) fn collect(families: &mut Families, status: &TopicsStatus) {
     }
     families.count(MQTT_CLOSED, &["taken_over"], clients.taken_over);
     families.count(MQTT_CLOSED, &["malformed"], clients.malformed);
+    families.count(MQTT_DURABLE, &[], clients.durable_sessions as u64);
+    families.count(MQTT_LOG_BYTES, &[], clients.log_bytes as u64);
+    families.count(MQTT_LOG_CAPACITY, &[], clients.log_capacity as u64);
+    families.count(MQTT_CANNOT_PERSIST, &[], u64::from(clients.cannot_persist));
     families.count(MQTT_MOVED, &[], clients.moved);
 }

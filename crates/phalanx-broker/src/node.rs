@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use phalanx_jobs::wire::Opening;
+use phalanx_mqtt::ClientSettings;
 use phalanx_node::internal::{ControlContext, Definition, Families, Service, StopPhase};
 use tokio::sync::watch;
 
@@ -14,7 +15,8 @@ use crate::service::ServiceContext;
 use crate::{Topics, metrics, mqtt};
 
 /// Adds the [`Topics`] service to a control node. Its task and its thread start on first use.
-pub fn start(cx: &mut ControlContext) {
+pub fn start(cx: &mut ControlContext, mqtt_limits: ClientSettings) {
+    let mqtt_accounts = Arc::new(mqtt::Accounts::new());
     let (on_rule_change, rule_changes) = watch::channel(());
     let topics = Topics(Inbox::new(ServiceContext {
         boot: cx.node.boot.clone(),
@@ -22,13 +24,19 @@ pub fn start(cx: &mut ControlContext) {
         environment: cx.node.environment.clone(),
         control: cx.control.service.clone(),
         records: cx.control.records.clone(),
+        state: cx.control.state.clone(),
         rule_changes,
+        mqtt_accounts: mqtt_accounts.clone(),
+        mqtt_limits,
+        started_at: tokio::time::Instant::now(),
         view: cx.control.membership.view(),
         formation: cx.control.formation.clone(),
         spawn: cx.node.spawn.clone(),
         store_writer: cx.node.store_writer.clone(),
         events: cx.events.clone(),
     }));
+    cx.observed_table(mqtt::ACCOUNTS, mqtt_accounts);
+    cx.observed_table(mqtt::REVOCATIONS, Arc::new(mqtt::RuleObserver(on_rule_change.clone())));
     cx.observed_table(mqtt::RULES, Arc::new(mqtt::RuleObserver(on_rule_change)));
     cx.class::<TopicClass>(PeerHandler(topics.0.clone()));
     cx.class::<ClientClass>(PeerHandler(topics.0.clone()));

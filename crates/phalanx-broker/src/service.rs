@@ -7,14 +7,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use phalanx_base::{Boot, ClusterSeal, Entropy, NodeId};
+use phalanx_base::{Boot, ClusterSeal, NodeId};
+use phalanx_consensus::internal::Consensus;
 use phalanx_jobs::ControlService;
 use phalanx_membership::ClusterView;
-use phalanx_mqtt::Contested;
+use phalanx_mqtt::{ClientSettings, Contested};
 use phalanx_node::internal::{Alarm, EventSink, NodeSpawn, Records, StoreWriter, control_nodes};
 use phalanx_node::{Environment, Formation, WallClock};
 use phalanx_topics::{
-    Delivery, Exchange, Filter, Message, Now, Qos, Receipt, SubscriberId, Subscription, TopicName,
+    Delivery, Exchange, Filter, Message, Now, Qos, Receipt, Subscription, TopicName,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::task::yield_now;
@@ -24,7 +25,7 @@ use super::batch::Batch;
 use super::error::TopicPublishError;
 use super::input::{Done, Input, TopicsStatus};
 use super::log_throttle::LogThrottle;
-use super::mqtt::{self, Broker};
+use super::mqtt::{self, Broker, SessionStore};
 use super::peer_client::{ClientClass, PeerClient, request_peer};
 use super::readers::Readers;
 use super::retained_store::RetainedStore;
@@ -46,7 +47,12 @@ pub(crate) struct ServiceContext {
     pub(crate) control: ControlService,
     /// The durable tables, which include the access rules.
     pub(crate) records: Records,
+    /// The cluster state, which holds the durable MQTT sessions.
+    pub(crate) state: Consensus,
     pub(crate) rule_changes: watch::Receiver<()>,
+    pub(crate) mqtt_accounts: Arc<mqtt::Accounts>,
+    pub(crate) mqtt_limits: ClientSettings,
+    pub(crate) started_at: Instant,
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
     pub(crate) formation: watch::Receiver<Formation>,
     pub(crate) spawn: Arc<NodeSpawn>,
@@ -64,30 +70,40 @@ impl ServiceContext {
         key.copy_from_slice(&blake3::derive_key("phalanx 2026 fingerprints of filters", &seal)[..16]);
         key
     }
+
+    fn broker(&self, key: [u8; 16]) -> Broker {
+        let control = self.control.clone();
+        let send_request = move |to: NodeId, body: Bytes| {
+            let control = control.clone();
+            async move { request_peer::<ClientClass>(&control, &to, body).await }.boxed()
+        };
+        let (seed, has_disk) = (self.environment.entropy.bits64(), self.environment.store.is_durable());
+        let mut broker = Broker::new(self.mqtt_limits.clone(), self.started_at, seed, Box::new(send_request));
+        let store = SessionStore::start(&*self.spawn, &self.boot, self.state.clone(), self.records.status(), has_disk);
+        broker.set_store(now(&*self.environment.wall_clock), self.boot.clone(), key, store);
+        broker
+    }
 }
 
 /// The topics service of a control node.
 pub(super) struct Service {
     exchange: Exchange,
     readers: Readers,
-    /// The MQTT broker, created when the first client connects here or on another node.
-    broker: Option<Broker>,
+    broker: Broker,
     boot: Boot,
-    control: ControlService,
     events: EventSink,
     input: mpsc::Receiver<Input>,
     view: watch::Receiver<Arc<ClusterView>>,
     wall_clock: Arc<dyn WallClock>,
-    entropy: Arc<dyn Entropy>,
     retained_store: RetainedStore,
     peer_client: PeerClient,
     /// The application requests that are waiting for other control nodes to confirm them, each with its
     /// deadline. The keys are issued in increasing order, so the first entry expires first.
     waiting: BTreeMap<Receipt, (Done, Instant)>,
     deliveries: Vec<Delivery>,
-    /// The subscribers that are waiting for other nodes' retained messages.
-    early: Vec<SubscriberId>,
-    /// Throttles warnings about MQTT clients' messages that could not be retained.
+    /// The requests that are waiting for other nodes' retained messages.
+    early: Vec<Input>,
+    /// Throttles warnings about messages that could not be retained.
     not_retained: LogThrottle,
     is_stopped: bool,
 }
@@ -95,6 +111,7 @@ pub(super) struct Service {
 impl Service {
     pub(super) fn new(context: ServiceContext, input: mpsc::Receiver<Input>) -> Self {
         let key = context.key();
+        let broker = context.broker(key);
         let ServiceContext { boot, environment, control, view, store_writer, events, .. } = context;
         let wall_clock = environment.wall_clock.clone();
         let now = now(&*wall_clock);
@@ -104,14 +121,12 @@ impl Service {
         Self {
             exchange,
             readers: Readers::default(),
-            broker: None,
+            broker,
             boot,
-            control: control.clone(),
             events,
             input,
             view,
             wall_clock,
-            entropy: environment.entropy,
             retained_store,
             peer_client: PeerClient::new(control),
             waiting: BTreeMap::new(),
@@ -125,6 +140,9 @@ impl Service {
     /// Runs the service until the node stops.
     pub(super) async fn run(mut self) {
         self.handle_view();
+        // The first completion has the stored sessions, which any CONNECT may need.
+        let stored = self.broker.next_completion().await;
+        self.broker.handle_completion(self.now(), &mut self.exchange, stored);
         let (mut batch, mut alarm) = (Batch::default(), Alarm::default());
         let mut now = self.now();
         while !self.is_stopped {
@@ -148,11 +166,8 @@ impl Service {
                 Some(response) = self.peer_client.next() => response.apply(self.now(), &mut self.exchange),
                 // Handle completed writes before new input. Otherwise a client with a pending write would
                 // starve while other clients publish.
-                completion = next_completion(self.broker.as_mut()) => {
-                    let now = self.now();
-                    if let Some(broker) = &mut self.broker {
-                        broker.handle_completion(now, &mut self.exchange, completion);
-                    }
+                completion = self.broker.next_completion() => {
+                    self.broker.handle_completion(self.now(), &mut self.exchange, completion);
                     if batch.is_empty() {
                         // Take new input too, so that fast readers cannot starve it.
                         let _ = batch.fill(&mut self.input).now_or_never();
@@ -184,33 +199,7 @@ impl Service {
         let (known, live) = control_nodes(&view);
         let now = self.now();
         self.exchange.handle_peers(now, &known, &live);
-        if let Some(broker) = &mut self.broker {
-            broker.handle_peers(
-                now,
-                &mut self.exchange,
-                &self.boot,
-                &live_boots(known, &live),
-                view.majority,
-            );
-        }
-    }
-
-    /// Returns the MQTT broker, creating it on first use.
-    fn broker(&mut self) -> &mut Broker {
-        self.broker.get_or_insert_with(|| {
-            let control = self.control.clone();
-            let send_request = move |to: NodeId, body: Bytes| {
-                let control = control.clone();
-                async move { request_peer::<ClientClass>(&control, &to, body).await }.boxed()
-            };
-            let mut broker = Broker::new(self.entropy.bits64(), Box::new(send_request));
-            let view = self.view.borrow().clone();
-            let (known, live) = control_nodes(&view);
-            let now = now(&*self.wall_clock);
-            let live = live_boots(known, &live);
-            broker.handle_peers(now, &mut self.exchange, &self.boot, &live, view.majority);
-            broker
-        })
+        self.broker.handle_peers(now, &mut self.exchange, &self.boot, &live_boots(known, &live), view.majority);
     }
 
     fn handle(&mut self, now: Now, input: Input) {
@@ -228,7 +217,6 @@ impl Service {
                 self.deliver_retained(now);
                 self.readers.catch_up(now, &self.exchange, id);
             }
-            Input::CatchUp(id) => self.early.push(id),
             Input::Unsubscribe(id) => {
                 self.exchange.remove_subscriber(id);
                 self.readers.remove(id);
@@ -237,8 +225,8 @@ impl Service {
             Input::PeerRequest(body, reply) => {
                 let answer = self.exchange.handle_question(now, &body, &mut self.deliveries);
                 // Deliver before replying, because the reply confirms that the subscribers have the messages.
-                if let (Some(broker), Some(sender)) = (&mut self.broker, self.exchange.last_sender()) {
-                    broker.deliver_from(now, sender, &mut self.deliveries);
+                if let Some(sender) = self.exchange.last_sender() {
+                    self.broker.deliver_from(now, sender, &mut self.deliveries);
                 }
                 self.readers.deliver(&mut self.deliveries);
                 let _ = reply.send(answer);
@@ -246,20 +234,18 @@ impl Service {
             Input::ShareRequest(body, reply) => {
                 let _ = reply.send(self.exchange.handle_share_question(now, &body));
             }
-            Input::Retained { filter, after, reply } => {
+            Input::Retained { filter, after, reply } if self.exchange.knows_retained() => {
                 let _ = reply.send(page(now, &self.exchange, &filter, after));
             }
+            Input::CatchUp(_) | Input::Retained { .. } => self.early.push(input),
             Input::Status { filters_max, reply } => {
                 let filters = self.exchange.filters(filters_max).into_iter().collect();
                 let (exchange, missed) = (self.exchange.status(), self.readers.missed());
-                let clients = self.broker.as_ref().map(Broker::status).unwrap_or_default();
+                let clients = self.broker.status(now);
                 let _ = reply.send(TopicsStatus { exchange, filters, missed, clients });
             }
             Input::Mqtt(input) => {
-                self.broker();
-                if let Some(broker) = &mut self.broker {
-                    broker.handle(now, &mut self.exchange, input);
-                }
+                self.broker.handle(now, &mut self.exchange, input);
                 self.deliver_from_clients();
             }
             Input::Store(stored) => {
@@ -275,16 +261,9 @@ impl Service {
     }
 
     fn publish(&mut self, now: Now, message: Message, done: Option<Done>) {
-        // Clear any error from an MQTT client's message first, so that it is not attributed to this
-        // publisher.
-        self.report_not_retained();
-        let published = self.exchange.publish(now, None, message, &mut self.deliveries);
+        let published = self.broker.publish(now, &mut self.exchange, message, &mut self.deliveries);
         self.deliver(now);
-        let published = match self.exchange.poll_not_retained() {
-            Some((_, error)) => Err(TopicPublishError::NotRetained { reason: error.to_string() }),
-            None => published.map_err(TopicPublishError::from),
-        };
-        match (published, done) {
+        match (published.map_err(TopicPublishError::from), done) {
             (Ok(waiting), Some(done)) => self.wait_for(waiting, done),
             (Err(error), Some(done)) => {
                 let _ = done.send(Err(error));
@@ -296,15 +275,13 @@ impl Service {
 
     /// Passes all pending deliveries to MQTT clients and applications.
     fn deliver(&mut self, now: Now) {
-        if let Some(broker) = &mut self.broker {
-            broker.deliver(now, &mut self.deliveries);
-        }
+        self.broker.deliver(now, &mut self.deliveries);
         self.readers.deliver(&mut self.deliveries);
     }
 
     /// Delivers the messages that MQTT clients have published to applications.
     fn deliver_from_clients(&mut self) {
-        while let Some(delivery) = self.broker.as_mut().and_then(Broker::poll_delivery) {
+        while let Some(delivery) = self.broker.poll_delivery() {
             self.deliveries.push(delivery);
         }
         self.readers.deliver(&mut self.deliveries);
@@ -328,9 +305,7 @@ impl Service {
     fn deliver_retained(&mut self, now: Now) {
         while let Some(message) = self.exchange.poll_retained() {
             self.readers.handle_retained(now, &message);
-            if let Some(broker) = &mut self.broker {
-                broker.handle_retained(now, &self.exchange, &message);
-            }
+            self.broker.handle_retained(now, &self.exchange, &message);
         }
     }
 
@@ -338,7 +313,7 @@ impl Service {
     /// they keep disconnecting each other.
     fn report_contested(&mut self) {
         while let Some(Contested { client, addresses: [one, other], .. }) =
-            self.broker.as_mut().and_then(Broker::poll_contested)
+            self.broker.poll_contested()
         {
             tracing::warn!(client = %client.escape_debug(), %one, %other, "several MQTT clients use the same client ID and keep disconnecting each other; give \
                  each its own ID");
@@ -351,7 +326,7 @@ impl Service {
         if let Some((topic, error)) = self.exchange.poll_not_retained()
             && let Some(count) = self.not_retained.record()
         {
-            tracing::warn!(%topic, count, "messages from MQTT clients were delivered but not retained: {error}");
+            tracing::warn!(%topic, count, "cannot retain a message, so the topic has no retained message now: {error}");
         }
     }
 
@@ -362,15 +337,15 @@ impl Service {
         }
         self.deliver_retained(now);
         if !self.early.is_empty() && self.exchange.knows_retained() {
-            for id in std::mem::take(&mut self.early) {
-                self.readers.catch_up(now, &self.exchange, id);
+            for input in std::mem::take(&mut self.early) {
+                self.handle(now, input);
             }
         }
         while let Some(receipt) = self.exchange.poll_settled() {
             if let Some((done, _)) = self.waiting.remove(&receipt) {
                 let _ = done.send(Ok(()));
-            } else if let Some(broker) = &mut self.broker {
-                broker.settled(now, receipt);
+            } else {
+                self.broker.settled(now, receipt);
             }
         }
         while let Some(first) = self.waiting.first_entry().filter(|first| first.get().1.into_std() <= now.at)
@@ -379,7 +354,7 @@ impl Service {
         }
         // Flush the broker after the steps above, because it sends their results. Flushing can in turn
         // produce work for the steps below.
-        let clients = self.broker.as_mut().and_then(|broker| broker.flush(now, &mut self.exchange));
+        let clients = self.broker.flush(now, &mut self.exchange);
         self.deliver_from_clients();
         self.report_not_retained();
         self.report_contested();
@@ -397,21 +372,11 @@ fn live_boots(known: Vec<Boot>, live: &[NodeId]) -> Vec<Boot> {
     known.into_iter().filter(|boot| live.contains(&boot.node)).collect()
 }
 
-/// Waits for the broker's next completed write or response, or forever if there is no broker. Cancellation
-/// safe.
-async fn next_completion(broker: Option<&mut Broker>) -> mqtt::Completion {
-    match broker {
-        Some(broker) => broker.next_completion().await,
-        None => std::future::pending().await,
-    }
-}
-
 fn now(wall_clock: &dyn WallClock) -> Now {
     Now { at: Instant::now().into_std(), unix_ms: wall_clock.unix_ms() }
 }
 
-/// The size in bytes at which a page of retained messages is complete. The page's last message may take it
-/// over this size.
+/// The maximum size in bytes of a page of retained messages, unless its only message is larger.
 const PAGE_BYTES_MAX: usize = 512 << 10;
 
 /// The maximum number of retained messages per page.
@@ -426,8 +391,8 @@ pub(super) fn page(
 ) -> Vec<Arc<Message>> {
     let (mut page, mut bytes) = (Vec::new(), 0);
     while page.len() < PAGE_MAX
-        && bytes < PAGE_BYTES_MAX
         && let Some(message) = exchange.next_retained(now, filter, after.as_ref())
+        && (page.is_empty() || bytes + message.bytes() <= PAGE_BYTES_MAX)
     {
         bytes += message.bytes();
         after = Some(message.topic.clone());

@@ -60,6 +60,14 @@ impl Consensus {
         self.execute(Command::Transaction(transaction)).await
     }
 
+    /// Like [`commit`](Self::commit), for a transaction that the caller keeps below about 2 MiB.
+    ///
+    /// # Errors
+    /// Returns [`StateError`] if the transaction was not committed, or if that is unknown.
+    pub async fn commit_large(&self, transaction: Transaction) -> Result<u64, StateError> {
+        self.execute(Command::Transaction(transaction)).await
+    }
+
     /// Merges keys from outside the cluster state into it, each with the time of its last write in milliseconds since
     /// the Unix epoch. A key without a value was deleted. Of two versions of an object the later one wins, so an
     /// import can be repeated.

@@ -33,6 +33,7 @@ pub mod internal {
     pub use crate::handle::Consensus;
     pub use crate::message::RequestError;
     pub use crate::network::{ControlNodes, MESSAGE_BYTES_MAX, Network};
+    pub use crate::storage::map::MQTT;
     pub use crate::storage::mirror::{CORE, CORE_CLAIMS, Mirror};
     pub use crate::storage::{CONFLICTS, Disk};
     pub use crate::view::{KeyChanges, View};

@@ -2,20 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use phalanx_base::{Boot, NodeId};
 use phalanx_mqtt::{
     ClientInfo, ClientQuestion, ClientSettings, Clients, ClientsStatus, Connect, ConnectionId, Contested,
-    Malformed, Output, Packet, Peer, Rules,
+    Malformed, Output, Packet, Peer, Refusal, Rules,
 };
-use phalanx_topics::{Answer, Delivery, Exchange, Message, Now, Receipt};
+use phalanx_topics::{Answer, Delivery, Exchange, Message, Now, PublishError, Receipt};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::session_store::{SessionStore, Update};
 use super::writers::{WriteOutcome, Writer, Writers};
 
 /// An input to the MQTT broker.
@@ -34,6 +36,12 @@ pub(crate) enum Input {
     Packets(ConnectionId, Vec<Packet>),
     Malformed(ConnectionId, Malformed),
     Lost(ConnectionId),
+    /// A listener has refused a client.
+    Refused {
+        reason: &'static str,
+        client: String,
+        detail: String,
+    },
     /// The access rules have changed.
     Rules(Arc<Rules>),
     /// Lists up to `max` clients, sorted by ID and starting after `after`.
@@ -67,6 +75,9 @@ impl Input {
 /// nodes are served in between.
 const OUTPUTS_MAX: usize = 1_000;
 
+/// How long a new durable session or subscription waits for the other live nodes to apply it.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A function that sends a request about clients to another control node.
 pub(crate) type SendRequest = Box<dyn Fn(NodeId, Bytes) -> BoxFuture<'static, Answer> + Send>;
 
@@ -76,6 +87,10 @@ pub(crate) enum Completion {
     Written(ConnectionId, WriteOutcome),
     /// Another control node has responded to a request.
     Response(u64, Answer),
+    /// The durable sessions have changed, or a transaction has ended.
+    Stored(Update),
+    /// The other live nodes have applied this revision of the cluster state, or have timed out.
+    Replicated(u64),
 }
 
 pub(crate) struct Broker {
@@ -84,7 +99,14 @@ pub(crate) struct Broker {
     /// The connections whose clients are waiting for their sessions.
     waiting: BTreeMap<ConnectionId, oneshot::Sender<()>>,
     send_request: SendRequest,
-    outgoing: FuturesUnordered<BoxFuture<'static, (u64, Answer)>>,
+    outgoing: FuturesUnordered<BoxFuture<'static, Completion>>,
+    /// The other live control nodes.
+    peers: Vec<NodeId>,
+    store: Option<SessionStore>,
+    /// Whether the log has reported that messages for durable sessions are refused.
+    cannot_persist: bool,
+    /// The kicked clients whose durable sessions are being deleted, each with its reply channel.
+    kicked: Vec<(String, oneshot::Sender<bool>)>,
     /// The reply channels of other control nodes' pending requests.
     incoming: BTreeMap<u64, oneshot::Sender<Option<Bytes>>>,
     request_count: u64,
@@ -93,13 +115,19 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    pub(crate) fn new(seed: u64, send_request: SendRequest) -> Self {
+    pub(crate) fn new(limits: ClientSettings, started_at: Instant, seed: u64, send_request: SendRequest) -> Self {
+        let mut clients = Clients::new(limits, seed);
+        clients.set_start(started_at.into_std());
         Self {
-            clients: Clients::new(ClientSettings::default(), seed),
+            clients,
             writers: Writers::default(),
             waiting: BTreeMap::new(),
             send_request,
             outgoing: FuturesUnordered::new(),
+            peers: Vec::new(),
+            store: None,
+            cannot_persist: false,
+            kicked: Vec::new(),
             incoming: BTreeMap::new(),
             request_count: 0,
             alive: BTreeMap::new(),
@@ -107,9 +135,26 @@ impl Broker {
         }
     }
 
+    /// Enables durable sessions. `key` is the key of the exchange.
+    pub(crate) fn set_store(&mut self, now: Now, me: Boot, key: [u8; 16], store: SessionStore) {
+        self.clients.enable_storage(now, me, key);
+        self.store = Some(store);
+    }
+
     /// Returns statistics about all clients.
-    pub(crate) fn status(&self) -> ClientsStatus {
-        self.clients.status()
+    pub(crate) fn status(&self, now: Now) -> ClientsStatus {
+        self.clients.status_with_storage(now)
+    }
+
+    /// Publishes an application's message, and stores it if a durable session needs it.
+    pub(crate) fn publish(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        message: Message,
+        deliveries: &mut Vec<Delivery>,
+    ) -> Result<Option<Receipt>, PublishError> {
+        self.clients.publish_durably(now, exchange, message, deliveries)
     }
 
     /// Updates the set of live control nodes.
@@ -121,6 +166,7 @@ impl Broker {
         live: &[Boot],
         has_majority: bool,
     ) {
+        self.peers = live.iter().map(|boot| boot.node.clone()).filter(|node| *node != me.node).collect();
         self.clients.handle_peers(now, exchange, me, live, has_majority);
     }
 
@@ -143,7 +189,11 @@ impl Broker {
                 self.clients.malformed(now, exchange, connection, &malformed);
             }
             Input::Lost(connection) => self.lost(now, exchange, connection),
-            Input::Rules(rules) => self.clients.set_rules(rules),
+            Input::Refused { reason, client, detail } => self.clients.record_refusal(now, reason, &client, &detail),
+            Input::Rules(rules) => {
+                self.clients.set_rules(rules);
+                self.clients.evict_revoked(now, exchange);
+            }
             // The caller may have stopped waiting.
             Input::List { after, max, reply } => {
                 let _ = reply.send(self.clients.list(after.as_deref(), max));
@@ -152,9 +202,18 @@ impl Broker {
                 let _ = reply.send(self.clients.find(&id));
             }
             Input::Kick(id, reply) => {
-                let _ = reply.send(self.clients.kick(now, exchange, &id));
+                if self.clients.kick(now, exchange, &id) {
+                    self.kicked.push((id, reply));
+                } else {
+                    let _ = reply.send(false);
+                }
             }
             Input::PeerRequest(request, reply) => {
+                let reply = match &self.store {
+                    Some(store) => store.handle_request(&request, reply),
+                    None => Some(reply),
+                };
+                let Some(reply) = reply else { return };
                 self.request_count += 1;
                 if self.clients.handle_question(now, exchange, self.request_count, &request) {
                     self.incoming.insert(self.request_count, reply);
@@ -206,7 +265,11 @@ impl Broker {
         }
         for _ in 0..OUTPUTS_MAX {
             let Some(output) = self.clients.poll_output(now, exchange) else {
+                std::iter::from_fn(|| self.clients.poll_refusal()).for_each(log_refusal);
                 self.flush_peers();
+                if self.flush_store(now, exchange) {
+                    break;
+                }
                 self.finish_stop(exchange);
                 return self.clients.poll_timeout().map(Instant::from_std);
             };
@@ -232,10 +295,40 @@ impl Broker {
         Some(Instant::from_std(now.at))
     }
 
+    /// Starts the next transaction for durable sessions if one is due. Returns whether there may be output.
+    fn flush_store(&mut self, now: Now, exchange: &mut Exchange) -> bool {
+        let is_done = |(id, reply): &mut (String, oneshot::Sender<bool>)| reply.is_closed() || !self.clients.is_ending(id);
+        self.kicked.extract_if(.., is_done).for_each(|(_, reply)| _ = reply.send(true));
+        let cannot_persist = self.clients.cannot_persist(now);
+        match (std::mem::replace(&mut self.cannot_persist, cannot_persist), cannot_persist) {
+            (false, true) => tracing::warn!(
+                "MQTT: this node cannot store messages for persistent sessions, and refuses them; see \
+                 `phalanx state` for a lost quorum or a full quota, and `phalanx mqtt ls` for long queues"
+            ),
+            (true, false) => tracing::info!("MQTT: this node stores messages for persistent sessions again"),
+            _ => {}
+        }
+        let Some(store) = self.store.as_ref().filter(|_| self.clients.wants_write(now)) else { return false };
+        self.clients.poll_write(now, exchange).into_iter().for_each(|write| store.write(write));
+        true
+    }
+
+    fn handle_update(&mut self, now: Now, exchange: &mut Exchange, update: Update) {
+        let Update { mode, entries, result, replies } = update;
+        if let Some(revision) = self.clients.handle_stored(now, exchange, mode, entries, result) {
+            let request = |peer: &NodeId| (self.send_request)(peer.clone(), SessionStore::apply_request(revision));
+            let applied = timeout(REPLICATION_TIMEOUT, join_all(self.peers.iter().map(request)));
+            self.outgoing.push(applied.map(move |_| Completion::Replicated(revision)).boxed());
+        }
+        // A node that has stopped waiting needs no reply.
+        replies.into_iter().for_each(|reply| _ = reply.send(Some(Bytes::new())));
+    }
+
     /// Sends pending requests and replies to other control nodes.
     fn flush_peers(&mut self) {
         while let Some(ClientQuestion { number, to, body }) = self.clients.poll_question() {
-            self.outgoing.push((self.send_request)(to, body).map(move |answer| (number, answer)).boxed());
+            let response = (self.send_request)(to, body);
+            self.outgoing.push(response.map(move |answer| Completion::Response(number, answer)).boxed());
         }
         while let Some((request, reply)) = self.clients.poll_reply() {
             // A node that has stopped waiting will retry.
@@ -261,7 +354,10 @@ impl Broker {
     pub(crate) async fn next_completion(&mut self) -> Completion {
         tokio::select! {
             biased;
-            Some((number, answer)) = self.outgoing.next() => Completion::Response(number, answer),
+            Some(completion) = self.outgoing.next() => completion,
+            Some(Some(update)) = OptionFuture::from(self.store.as_mut().map(SessionStore::next)) => {
+                Completion::Stored(update)
+            }
             (connection, written) = self.writers.next() => Completion::Written(connection, written),
         }
     }
@@ -271,6 +367,8 @@ impl Broker {
             Completion::Response(number, answer) => {
                 self.clients.handle_answer(now, exchange, number, &answer)
             }
+            Completion::Stored(update) => self.handle_update(now, exchange, update),
+            Completion::Replicated(revision) => self.clients.handle_replicated(now, exchange, revision),
             Completion::Written(connection, WriteOutcome::Complete)
                 if self.alive.contains_key(&connection) =>
             {
@@ -293,6 +391,17 @@ impl Broker {
     }
 }
 
+fn log_refusal(refusal: Refusal) {
+    match refusal {
+        Refusal::First { reason, client, detail } => {
+            let (client, detail) = (client.escape_debug(), detail.escape_debug());
+            tracing::warn!(%client, %detail, "MQTT: {reason}");
+        }
+        Refusal::Repeated { reason, count } => tracing::warn!(count, "MQTT, repeated in the last minute: {reason}"),
+        _ => {}
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
@@ -307,7 +416,7 @@ mod tests {
         let boot = Boot { node: NodeId::new("c").unwrap(), generation: Generation::next(1, None, 1) };
         let (mut exchange, mut broker) = (
             Exchange::new(now, boot, [0; 16], 1),
-            Broker::new(1, Box::new(|_, _| std::future::pending().boxed())),
+            Broker::new(ClientSettings::default(), Instant::now(), 1, Box::new(|_, _| std::future::pending().boxed())),
         );
         let malformed = || Decoder::new().decode(&mut BytesMut::from(&b"GET / HTTP/1.1"[..])).unwrap_err();
         for ends in [[true, false], [false, true], [false, false]] {

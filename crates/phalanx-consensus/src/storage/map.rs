@@ -29,6 +29,10 @@ use crate::transaction::{StateEntry, weight};
 /// merges and restores delete them.
 pub(crate) const CLAIMS: &str = "claim/";
 
+/// The prefix of MQTT sessions and their messages. Snapshot files lack them and restores keep them, because an
+/// older copy would deliver messages twice.
+pub const MQTT: &str = "mqtt/";
+
 /// The prefix of the objects that lost a conflict in a merge. The timestamp of the losing write, a slash and the
 /// original key follow.
 pub const CONFLICTS: &str = "conflict/";

@@ -45,7 +45,7 @@ impl Entries {
         let mut next = None;
         map::scan_from(&self.rows, &[KEY], Bound::Included(&self.start), |row_key, row| {
             let (key, (_, value)) = (text(&row_key[1..])?, decode::<(Version, &[u8])>(row)?);
-            if !key.starts_with(CLAIMS) && !visit(key, value) {
+            if !key.starts_with(CLAIMS) && !key.starts_with(map::MQTT) && !visit(key, value) {
                 next = Some([row_key, &[0]].concat());
             }
             Ok(next.is_none())
@@ -61,7 +61,7 @@ fn has_prefix(key: &str, prefixes: &[String]) -> bool {
 impl RestoreRules {
     /// Returns whether a current key stays if the snapshot lacks it.
     fn spares(&self, key: &str) -> bool {
-        has_prefix(key, &self.kept) || has_prefix(key, &self.live)
+        has_prefix(key, &self.kept) || has_prefix(key, &self.live) || key.starts_with(map::MQTT)
     }
 
     /// Returns the key whose existence in the map keeps `key` from being restored.

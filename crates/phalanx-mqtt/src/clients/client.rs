@@ -10,6 +10,7 @@ use phalanx_base::NodeId;
 use phalanx_topics::{Exchange, Filter, Receipt, SubscriberId, TopicName};
 
 use super::ConnectionId;
+use super::durable::DurableState;
 use super::id_conflict::TakeoverStreak;
 use super::late_retained::SeenRetained;
 use super::mailbox::Mailbox;
@@ -133,6 +134,8 @@ pub(super) struct Client {
     /// The recent consecutive takeovers of this session. In a takeover, a new connection with the same client
     /// ID replaces the current one.
     pub(super) takeover_streak: Option<TakeoverStreak>,
+    /// Set if the session is stored in the cluster state. Such a client is always connected.
+    pub(super) durable: Option<Box<DurableState>>,
     /// The backup node that mirrors the session in case this node fails.
     pub(super) backup: Option<NodeId>,
     /// Set while the session is migrating to another node.
@@ -169,6 +172,7 @@ impl Client {
             received: BTreeMap::new(),
             since_unix_ms: 0,
             takeover_streak: None,
+            durable: None,
             backup: None,
             outbound: None,
             gate: None,
@@ -184,6 +188,7 @@ impl Client {
             || !self.mailbox.is_empty()
             || !self.retained.is_empty()
             || self.window.has_unsent()
+            || self.durable.as_ref().is_some_and(|state| state.has_queued())
             || self.has_shared();
         if has_any && !self.is_ready {
             self.is_ready = true;

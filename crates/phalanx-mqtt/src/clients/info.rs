@@ -30,6 +30,8 @@ pub struct ClientInfo {
     pub in_flight: usize,
     /// The number of messages dropped because the client's queue was full.
     pub dropped: u64,
+    /// Whether the session is stored in the cluster state, and so survives the loss of its control node.
+    pub is_durable: bool,
 }
 
 /// Statistics for the MQTT clients of a node. The counters start at zero when the node starts.
@@ -68,19 +70,30 @@ pub struct ClientsStatus {
     /// The number of messages from clients that the cluster rejected as too large or because a queue was
     /// full.
     pub refused: u64,
+    /// The number of durable sessions in the whole cluster.
+    pub durable_sessions: usize,
+    /// The size in bytes of the messages that the cluster stores for durable sessions.
+    pub log_bytes: usize,
+    /// The limit on `log_bytes`.
+    pub log_capacity: usize,
+    /// Whether this node refuses messages for durable sessions, because that limit is reached or it has been
+    /// unable to write to the cluster state for eight seconds.
+    pub cannot_persist: bool,
 }
 
 impl Clients {
     /// Returns up to `max` clients in client ID order, starting after the ID `after`.
     #[must_use]
     pub fn list(&self, after: Option<&str>, max: usize) -> Vec<ClientInfo> {
-        self.registry.after(after).take(max).map(info).collect()
+        let mut page = self.registry.after(after).take(max).map(info).collect();
+        self.list_durable(after, max, &mut page);
+        page
     }
 
     /// Returns the client with this client ID, if this node has its session.
     #[must_use]
     pub fn find(&self, id: &str) -> Option<ClientInfo> {
-        self.registry.get(self.registry.find(id)?).map(info)
+        self.find_durable(id, self.registry.find(id).and_then(|it| self.registry.get(it)).map(info))
     }
 
     /// Returns the statistics for all clients of this node.
@@ -102,5 +115,6 @@ fn info(client: &Client) -> ClientInfo {
         queued_bytes: client.mailbox.bytes(),
         in_flight: client.window.len(),
         dropped: client.mailbox.dropped(),
+        is_durable: false,
     }
 }

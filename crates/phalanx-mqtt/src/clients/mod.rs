@@ -2,6 +2,7 @@
 
 mod admission;
 mod client;
+mod durable;
 mod id_conflict;
 mod info;
 mod late_retained;
@@ -9,6 +10,7 @@ mod mailbox;
 mod migration;
 mod output;
 mod publish;
+mod refusals;
 mod registry;
 mod replies;
 mod retained;
@@ -16,7 +18,9 @@ mod settings;
 mod shared;
 mod shutdown;
 mod subscribe;
+mod sys;
 mod teardown;
+mod wills;
 mod window;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -37,9 +41,11 @@ use crate::access::{Identity, Rules};
 use crate::codec::{Malformed, Packet, Reason};
 
 pub use admission::Refused;
+pub use durable::{StateWrite, StorageMode, StoredEntry, WriteResult};
 pub use id_conflict::Contested;
 pub use info::{ClientInfo, ClientsStatus};
 pub use migration::ClientQuestion;
+pub use refusals::Refusal;
 pub use settings::ClientSettings;
 
 /// Identifies a connection. The listener assigns the IDs and must never reuse one.
@@ -104,7 +110,12 @@ pub struct Clients {
     encoded: Option<output::Encoded>,
     counters: ClientsStatus,
     migrations: Migrations,
+    /// The durable sessions, on a node that has access to the cluster state.
+    durable: Option<Box<durable::Durable>>,
+    wills: wills::Wills,
     id_conflicts: VecDeque<Contested>,
+    refusals: refusals::Refusals,
+    sys: sys::Sys,
     shutdown: Option<Shutdown>,
 }
 
@@ -134,7 +145,11 @@ impl Clients {
             encoded: None,
             counters: ClientsStatus::default(),
             migrations: Migrations::default(),
+            durable: None,
+            wills: wills::Wills::default(),
             id_conflicts: VecDeque::new(),
+            refusals: refusals::Refusals::default(),
+            sys: sys::Sys::default(),
             shutdown: None,
         }
     }
@@ -165,6 +180,9 @@ impl Clients {
         if link.out.len() > settings::REPLIES_BYTES_MAX {
             return self.close(now, exchange, subscriber, Reason::QUOTA_EXCEEDED);
         }
+        if client.durable.is_some() {
+            self.note_packet(now, subscriber, &packet);
+        }
         match packet {
             Packet::Publish(publish) => self.publish(now, exchange, subscriber, publish),
             Packet::PubAck(_)
@@ -172,9 +190,13 @@ impl Clients {
             | Packet::PubRel(_)
             | Packet::PubComp(_)
             | Packet::PingReq => {
+                let Some(client) = self.registry.get_mut(subscriber) else { return };
                 client.handle_ack(&packet);
                 client.mark_capacity_changed(&mut self.members);
                 client.wake(&mut self.ready);
+                if client.session_expiry > 0 && client.durable.is_none() {
+                    self.adopt(now, exchange, subscriber);
+                }
             }
             Packet::Subscribe(subscribe) => self.subscribe(now, exchange, subscriber, subscribe),
             Packet::Unsubscribe(unsubscribe) => self.unsubscribe(exchange, subscriber, &unsubscribe),
@@ -195,6 +217,8 @@ impl Clients {
         why: &Malformed,
     ) {
         self.counters.malformed += 1;
+        let client = self.registry.find_by_connection(connection).and_then(|it| self.registry.get(it));
+        self.refusals.record(now, refusals::MALFORMED, client.map_or("", |client| &client.id), &why.what);
         let staged = match self.registry.find_by_connection(connection) {
             Some(subscriber) => self.detach(now, exchange, subscriber, true),
             None => Some(Bytes::new()),
@@ -207,7 +231,10 @@ impl Clients {
     /// subscriber IDs, and all other subscribers have odd ones.
     pub fn deliver(&mut self, now: Now, deliveries: &mut Vec<Delivery>) {
         for delivery in deliveries.extract_if(.., |delivery| delivery.to.0.is_multiple_of(2)) {
-            self.accept(now, delivery);
+            let client = (delivery.qos > Qos::AtMostOnce).then(|| self.registry.get_mut(delivery.to));
+            if !client.flatten().is_some_and(|client| client.awaits_log(now, &delivery)) {
+                self.accept(now, delivery);
+            }
         }
     }
 
@@ -246,6 +273,7 @@ impl Clients {
         };
         if delivery.message.expires_at.is_some_and(|at| at <= now.at) {
             self.counters.expired += 1;
+            self.refusals.record(now, refusals::EXPIRED, &client.id, &"");
             return;
         }
         if delivery.message.retain {
@@ -254,13 +282,16 @@ impl Clients {
                 seen.add(&delivery.message.topic);
             }
         }
-        let bytes_max = self.settings.queue_bytes_max;
+        let (bytes_max, overflowed) = (self.settings.queue_bytes_for(&client.id), self.counters.overflowed);
         let caps = (messages_max, bytes_max);
         self.counters.overflowed += match (&mut client.gate, &mut client.outbound, self.migrations.sender()) {
             (Some(gate), _, Some(sender)) => gate.buffer(sender, delivery, caps),
             (None, Some(leaving), Some(sender)) if leaving.has_mark(sender) => leaving.buffer(delivery, caps),
             _ => client.mailbox.push(delivery, messages_max, bytes_max),
         };
+        if self.counters.overflowed > overflowed {
+            self.refusals.record(now, refusals::QUEUE_FULL, &client.id, &"");
+        }
         client.mark_capacity_changed(&mut self.members);
         client.wake(&mut self.ready);
     }
@@ -275,6 +306,7 @@ impl Clients {
     /// stands for. The acknowledgements to clients that waited for this confirmation can then be sent.
     pub fn settled(&mut self, _now: Now, receipt: Receipt) {
         self.handle_routes_announced(receipt);
+        self.handle_durable_routes(receipt);
         while let Some(waiter) = self.waiting.take(receipt) {
             let Some(client) = self.registry.get_mut(waiter.subscriber) else { continue };
             if let ReplyKind::Publish(Some(id)) = waiter.kind

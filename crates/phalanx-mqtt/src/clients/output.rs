@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use phalanx_topics::{Delivery, Exchange, Message, Now, Qos, RetainedPlace, SubscriberId};
 
 use super::client::{Client, Connection};
+use super::refusals::{EXPIRED, OVERSIZED};
 use super::retained::Cursor;
 use super::settings::{CHUNK_BYTES_MAX, SCAN_BUDGET};
 use super::{Clients, ClientsStatus, ConnectionId, Output};
@@ -33,6 +34,7 @@ impl Clients {
     /// Returns the next action for the listener. A connection has at most one chunk in flight until
     /// [`written`](Self::written) is called. A chunk is up to 64 KiB, or one larger message.
     pub fn poll_output(&mut self, now: Now, exchange: &mut Exchange) -> Option<Output> {
+        self.revert_false_wills(now, exchange);
         self.advance_migrations(now, exchange);
         if let Some(output) = self.closing.pop_front() {
             return Some(output);
@@ -42,6 +44,7 @@ impl Clients {
             client.is_ready = false;
             client.refresh_permissions(&self.access);
             client.update_coverage(exchange);
+            let (oversized, expired) = (self.counters.oversized, self.counters.expired);
             let chunk = client.next_chunk(
                 now,
                 exchange,
@@ -49,6 +52,8 @@ impl Clients {
                 &mut self.scan_budget,
                 &mut self.counters,
             );
+            (oversized..self.counters.oversized).for_each(|_| self.refusals.record(now, OVERSIZED, &client.id, &""));
+            (expired..self.counters.expired).for_each(|_| self.refusals.record(now, EXPIRED, &client.id, &""));
             client.mark_capacity_changed(&mut self.members);
             let awaits_retained =
                 !client.retained.is_empty() && (self.scan_budget == 0 || !exchange.knows_retained());
@@ -56,10 +61,16 @@ impl Clients {
                 client.awaits_retained = true;
                 self.retained_waiters.push_back(subscriber);
             }
-            if let Some((connection, bytes)) = chunk {
-                return Some(Output::Send(connection, bytes));
+            let output = if client.durable.is_some() || client.session_expiry > 0 {
+                self.send_or_park(now, exchange, subscriber, chunk)
+            } else {
+                chunk.map(|(connection, bytes)| Output::Send(connection, bytes))
+            };
+            if output.is_some() {
+                return output;
             }
         }
+        self.refusals.record_group_overflows(now, exchange.group_overflows());
         self.encoded = None;
         self.resume_scan_at = (self.scan_budget == 0 && !self.retained_waiters.is_empty()).then_some(now.at);
         self.scan_budget = SCAN_BUDGET;
@@ -147,6 +158,7 @@ impl Client {
             if !self.window.has_unsent() {
                 while self.put_retained(now, exchange, &mut out, budget, counters)
                     || self.put_queued(now, &mut out, counters)
+                    || self.put_logged(now, &mut out, counters)
                     || self.put_shared(now, &mut out, counters)
                 {}
             }
@@ -331,6 +343,7 @@ impl Client {
         }
         counters.sent += 1;
         if delivery.qos != Qos::AtMostOnce {
+            self.durable.iter_mut().for_each(|state| state.record_sent(id, delivery.qos));
             self.window.push(id, delivery);
         }
     }

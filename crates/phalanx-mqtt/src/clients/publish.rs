@@ -7,6 +7,7 @@ use phalanx_topics::{Exchange, Message, Now, PublishError, Qos, Receipt, Subscri
 
 use super::Clients;
 use super::client::{Client, Connection, Received};
+use super::refusals::{PUBLISH_DENIED, PUBLISH_REFUSED};
 use super::replies::{ReplyKind, Waiter};
 use super::settings::TOPIC_ALIASES_MAX;
 use crate::codec::{Ack, AckKind, Packet, Publish, Reason, Version, ack, ping_response};
@@ -29,8 +30,7 @@ impl Clients {
         let kind = if qos == Qos::ExactlyOnce { AckKind::PubRec } else { AckKind::PubAck };
         let connection = link.id;
         if qos != Qos::AtMostOnce {
-            // MQTT 3.1.1 has no Receive Maximum, so only the number of packet IDs limits such a client.
-            let window = if link.version == Version::V5 { self.settings.window } else { u16::MAX - 1 };
+            let window = link.receive_maximum(self.settings.window);
             let known = client.received.get_mut(&id).filter(|_| qos == Qos::ExactlyOnce);
             link.receiving = link.receiving.saturating_add(u16::from(known.is_none()));
             if link.receiving > window || link.acks.len() >= usize::from(window) {
@@ -48,18 +48,15 @@ impl Clients {
             }
         }
         if !client.permit.may_publish(&topic) {
-            self.counters.denied += 1;
-            // MQTT 3.1.1 has no reason codes, so such a client sees a normal acknowledgement.
-            if qos != Qos::AtMostOnce {
-                client.acknowledge(kind, id, Reason::NOT_AUTHORIZED);
-                client.wake(&mut self.ready);
-            }
-            return;
+            return self.deny(now, subscriber, &topic, (qos != Qos::AtMostOnce).then_some((kind, id)));
+        }
+        if retain {
+            self.wills.handle_retained(client, &topic);
         }
         self.counters.received += 1;
         let expires_at = expiry.map(|seconds| now.at + Duration::from_secs(u64::from(seconds)));
         let message = Message { topic, payload, qos, retain, expires_at, properties };
-        let published = self.route_message(now, exchange, subscriber, message);
+        let published = self.route(now, exchange, subscriber, Some(id), message);
         self.counters.refused += u64::from(published.is_err());
         match published {
             _ if qos == Qos::AtMostOnce => {}
@@ -70,6 +67,18 @@ impl Clients {
                 self.acknowledge(now, subscriber, kind, id, waiting);
             }
             Err(error) => self.refuse(now, exchange, subscriber, (kind, id), &error),
+        }
+    }
+
+    /// Refuses a message that the access rules do not allow.
+    fn deny(&mut self, now: Now, subscriber: SubscriberId, topic: &TopicName, ack: Option<(AckKind, u16)>) {
+        let Some(client) = self.registry.get_mut(subscriber) else { return };
+        self.counters.denied += 1;
+        self.refusals.record(now, PUBLISH_DENIED, &client.id, topic);
+        // MQTT 3.1.1 has no reason codes, so such a client sees a normal acknowledgement.
+        if let Some((kind, id)) = ack {
+            client.acknowledge(kind, id, Reason::NOT_AUTHORIZED);
+            client.wake(&mut self.ready);
         }
     }
 
@@ -84,9 +93,9 @@ impl Clients {
     ) {
         let Some(client) = self.registry.get_mut(subscriber) else { return };
         let is_v311 = client.connection.as_ref().is_some_and(|link| link.version == Version::V311);
-        let is_transient = matches!(error, PublishError::Full { .. });
+        let is_transient = !matches!(error, PublishError::TooLarge { .. });
         if is_transient && is_v311 {
-            // Closing the connection is the only way to make an MQTT 3.1.1 client resend.
+            // Closing the connection is the only way to refuse an MQTT 3.1.1 client's message.
             return self.close(now, exchange, subscriber, Reason::QUOTA_EXCEEDED);
         }
         let reason = if is_transient { Reason::QUOTA_EXCEEDED } else { Reason::NOT_ACCEPTED };
@@ -94,7 +103,7 @@ impl Clients {
         client.wake(&mut self.ready);
     }
 
-    /// Publishes a message to the exchange and queues its deliveries to local subscribers.
+    /// Publishes a message in a client's name, such as its will.
     pub(super) fn route_message(
         &mut self,
         now: Now,
@@ -102,13 +111,29 @@ impl Clients {
         from: SubscriberId,
         message: Message,
     ) -> Result<Option<Receipt>, PublishError> {
+        self.route(now, exchange, from, None, message)
+    }
+
+    /// Publishes a message to the exchange and the log, and queues its deliveries to local subscribers.
+    fn route(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        from: SubscriberId,
+        packet_id: Option<u16>,
+        message: Message,
+    ) -> Result<Option<Receipt>, PublishError> {
         let mut deliveries = mem::take(&mut self.deliveries);
-        let published = exchange.publish(now, Some(from), message, &mut deliveries);
+        let published = self.publish_and_log(now, exchange, Some((from, packet_id)), message, &mut deliveries);
         self.deliver(now, &mut deliveries);
         if !deliveries.is_empty() {
             self.others.extend(deliveries.drain(..));
         }
         self.deliveries = deliveries;
+        if let Err(error) = &published {
+            let client = self.registry.get(from).map_or("", |client| &client.id);
+            self.refusals.record(now, PUBLISH_REFUSED, client, error);
+        }
         published
     }
 
@@ -140,6 +165,15 @@ impl Clients {
 }
 
 impl Connection {
+    /// Returns the number of unacknowledged messages above which the client is disconnected.
+    ///
+    /// Some clients ignore Receive Maximum, which goes unnoticed while acknowledgements are immediate. They
+    /// must not be disconnected because the cluster delays acknowledgements. Once that has happened, only the
+    /// number of packet IDs limits the connection, as in MQTT 3.1.1.
+    fn receive_maximum(&self, announced: u16) -> u16 {
+        if self.version == Version::V5 && self.acks.next() == 0 { announced } else { u16::MAX - 1 }
+    }
+
     /// Resolves the topic of a PUBLISH, and records or looks up its Topic Alias.
     fn topic(&mut self, topic: Option<TopicName>, alias: Option<u16>) -> Result<TopicName, Reason> {
         match (topic, alias) {

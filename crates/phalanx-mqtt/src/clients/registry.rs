@@ -111,6 +111,10 @@ impl Registry {
         self.by_id.get(id).copied()
     }
 
+    pub(super) fn find_mut(&mut self, id: &str) -> Option<&mut Client> {
+        self.get_mut(self.find(id)?)
+    }
+
     pub(super) fn after(&self, id: Option<&str>) -> impl Iterator<Item = &Client> {
         use std::ops::Bound::{Excluded, Unbounded};
         let begin = id.map_or(Unbounded, Excluded);

@@ -58,12 +58,13 @@ impl Clients {
         let (next_at, progress_at) = (now.at, now.at);
         self.shutdown =
             Some(Shutdown { queue, batch_size, next_at, remaining, progress_at, is_stuck: false });
+        self.expire_takeovers(now);
         self.shut_down_batch(now, exchange);
     }
 
     /// Disconnects the next batch of clients during a shutdown, if it is due.
     pub(super) fn shut_down_batch(&mut self, now: Now, exchange: &mut Exchange) {
-        let remaining = self.registry.len();
+        let remaining = self.registry.len() + self.unsaved_changes();
         let Some(shutdown) = self.shutdown.as_mut().filter(|shutdown| shutdown.next_at <= now.at) else {
             return;
         };
@@ -115,7 +116,7 @@ impl Clients {
     #[must_use]
     pub fn has_parted(&self, exchange: &Exchange) -> bool {
         let Some(shutdown) = &self.shutdown else { return false };
-        let is_done = self.has_given_all() && exchange.has_delivered();
+        let is_done = self.has_given_all() && self.unsaved_changes() == 0 && exchange.has_delivered();
         shutdown.queue.is_empty() && (is_done || shutdown.is_stuck)
     }
 }

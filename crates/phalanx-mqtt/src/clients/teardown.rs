@@ -19,7 +19,8 @@ impl Clients {
 
     /// Disconnects the client with this ID and discards its session. Returns whether the client existed.
     pub fn kick(&mut self, now: Now, exchange: &mut Exchange, id: &str) -> bool {
-        let Some(subscriber) = self.registry.find(id) else { return false };
+        let is_durable = self.end_durable(id);
+        let Some(subscriber) = self.registry.find(id) else { return is_durable };
         self.close(now, exchange, subscriber, Reason::ADMINISTRATIVE_ACTION);
         self.end_session(now, exchange, subscriber);
         true
@@ -31,15 +32,18 @@ impl Clients {
     pub fn poll_timeout(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let arrivals = self.migrations.poll_timeout();
-        let others = [self.waiting.deadline(), self.resume_scan_at, self.next_shutdown_batch()];
-        others.into_iter().chain([timer, arrivals]).flatten().min()
+        let others = [self.waiting.deadline(), self.resume_scan_at, self.next_shutdown_batch(), self.durable_timeout()];
+        others.into_iter().chain([timer, arrivals, self.refusals.poll_timeout(), self.sys.poll_timeout()]).flatten().min()
     }
 
     /// Runs the timers that are due, such as Keep Alive timeouts, delayed wills and session expiry.
     pub fn handle_timeout(&mut self, now: Now, exchange: &mut Exchange) {
         self.resume_scan_at = None;
+        self.refusals.handle_timeout(now);
+        self.publish_sys(now, exchange);
         self.shut_down_batch(now, exchange);
         self.expire_inbound(now, exchange);
+        self.expire_takeovers(now);
         self.fail_over_sessions(now, exchange);
         while let Some(waiter) = self.waiting.overdue(now.at) {
             if self.registry.find_by_connection(waiter.connection) == Some(waiter.subscriber) {
@@ -117,10 +121,12 @@ impl Clients {
         subscriber: SubscriberId,
         reason: Reason,
     ) {
-        let Some(link) = self.registry.get_mut(subscriber).and_then(|client| client.connection.as_mut())
-        else {
-            return;
-        };
+        let Some(client) = self.registry.get_mut(subscriber) else { return };
+        client.discard_unsaved_output();
+        let Some(link) = &mut client.connection else { return };
+        if let Some(text) = super::refusals::of_disconnect(reason) {
+            self.refusals.record(now, text, &client.id, &link.address);
+        }
         let connection = link.id;
         disconnect(&mut link.out, link.version, reason, None);
         let final_bytes = self.detach(now, exchange, subscriber, true);
@@ -136,10 +142,13 @@ impl Clients {
         subscriber: SubscriberId,
         has_will: bool,
     ) -> Option<Bytes> {
-        let link = self.registry.get_mut(subscriber)?.connection.take()?;
+        let client = self.registry.get_mut(subscriber)?;
+        client.discard_unsaved_output();
+        let link = client.connection.take()?;
         self.registry.remove_connection(link.id);
         self.requeue_shared(now, exchange, subscriber);
         let client = self.registry.get_mut(subscriber)?;
+        self.wills.handle_disconnect(client);
         client.window.mark_unsent();
         client.grace_until = None;
         client.will = client.will.take().filter(|_| has_will);
@@ -157,6 +166,9 @@ impl Clients {
         since: Duration,
     ) {
         let Some(client) = self.registry.get_mut(subscriber) else { return };
+        if client.durable.is_some() {
+            return self.part(now, exchange, subscriber);
+        }
         if client.session_expiry == 0 {
             return self.end_session(now, exchange, subscriber);
         }
@@ -194,7 +206,7 @@ impl Clients {
         }
         let expires_at = will.expiry.map(|seconds| now.at + Duration::from_secs(u64::from(seconds)));
         let message = Message { expires_at, ..will.message() };
-        if self.route_message(now, exchange, subscriber, message).is_err() {
+        if !self.route_will(now, exchange, subscriber, message) {
             self.counters.refused += 1;
         }
     }

@@ -21,7 +21,7 @@ pub(super) struct InFlight {
 #[derive(Debug, Default)]
 pub(super) struct Window {
     entries: VecDeque<InFlight>,
-    last_id: u16,
+    pub(super) last_id: u16,
     unsent: usize,
 }
 

@@ -5,6 +5,7 @@
 //! delivery.
 
 mod announced;
+mod index;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use slab::Slab;
 
 use announced::{Announced, EXACT_SHAPES_MAX, Route};
 pub(crate) use announced::{Changes, RouteChecksum};
+pub use index::FilterIndex;
 
 use crate::filter::Filter;
 use crate::fingerprint::{Fingerprint, FingerprintMap, Hasher, Levels, Probe, Shape};

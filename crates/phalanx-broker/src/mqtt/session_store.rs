@@ -1,0 +1,272 @@
+//! Connects durable sessions to the cluster state: follows their keys in the local replica, and commits the
+//! broker's transactions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use phalanx_base::{Boot, Spawn};
+use phalanx_consensus::internal::{Consensus, KeyChanges, MQTT, View};
+use phalanx_consensus::{StateError, Transaction};
+use phalanx_mqtt::internal::{StateWrite, StorageMode, StoredEntry, WriteResult};
+use phalanx_node::internal::RecordsStatus;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::sleep;
+
+/// The prefix of the markers. A node's marker names its last transaction, and each transaction is conditional
+/// on it, so a transaction with an unknown outcome can be repeated and takes effect once.
+const MARKERS: &str = "mqtt/node/";
+
+/// The log may use this fraction of the state's quota, and so may the session records.
+const QUOTA_DIVISOR: u64 = 4;
+
+/// The delay before a failed read or write is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The first byte of a request to apply a revision. Other requests about clients start with 1.
+const APPLY: u8 = 0x80;
+
+/// The maximum number of waiting requests to apply a revision. Further ones time out at their senders.
+const REQUESTS_MAX: usize = 1_024;
+
+/// The reply channel of another control node's request.
+type Reply = oneshot::Sender<Option<Bytes>>;
+
+/// News from the cluster state.
+#[derive(Default)]
+pub(crate) struct Update {
+    pub(super) mode: StorageMode,
+    pub(super) entries: Vec<StoredEntry>,
+    pub(super) result: Option<WriteResult>,
+    /// The requests of other nodes that are fulfilled once the broker has applied `entries`.
+    pub(super) replies: Vec<Reply>,
+}
+
+/// The broker's handle to the task that does the I/O. The task ends when the handle is dropped.
+pub(crate) struct SessionStore {
+    /// The broker has one write in flight, so this channel is never full.
+    writes: mpsc::Sender<StateWrite>,
+    requests: mpsc::Sender<(u64, Reply)>,
+    updates: mpsc::Receiver<Update>,
+}
+
+impl SessionStore {
+    /// Starts the task. Its first update has the contents of the local replica, and needs no other node.
+    pub(crate) fn start(
+        spawn: &dyn Spawn,
+        boot: &Boot,
+        state: Consensus,
+        status: watch::Receiver<RecordsStatus>,
+        has_disk: bool,
+    ) -> Self {
+        let ((writes, write_inbox), (outbox, updates)) = (mpsc::channel(1), mpsc::channel(1));
+        let (requests, request_inbox) = mpsc::channel(REQUESTS_MAX);
+        let (changes, revisions) = (state.key_changes(), BTreeMap::new());
+        let replica = Replica { state, changes, revisions, is_complete: false };
+        let marker = Marker { key: format!("{MARKERS}{}", boot.node), boot: boot.clone(), count: 0, revision: None };
+        spawn.spawn_topics(Box::pin(run(replica, marker, status, has_disk, write_inbox, request_inbox, outbox)));
+        Self { writes, requests, updates }
+    }
+
+    /// Commits a transaction. A later update has the outcome.
+    pub(super) fn write(&self, write: StateWrite) {
+        // The task ends only with the node.
+        let _ = self.writes.try_send(write);
+    }
+
+    /// Returns the request that makes another node reply once it has applied `revision`.
+    pub(super) fn apply_request(revision: u64) -> Bytes {
+        [&[APPLY][..], &revision.to_be_bytes()].concat().into()
+    }
+
+    /// Handles an [`apply_request`](Self::apply_request). Returns `reply` for any other request.
+    pub(super) fn handle_request(&self, request: &[u8], reply: Reply) -> Option<Reply> {
+        let Some(Ok(revision)) = request.strip_prefix(&[APPLY]).map(TryInto::try_into) else { return Some(reply) };
+        let _ = self.requests.try_send((u64::from_be_bytes(revision), reply));
+        None
+    }
+
+    /// Waits for the next update. Cancellation safe.
+    pub(super) async fn next(&mut self) -> Option<Update> {
+        self.updates.recv().await
+    }
+}
+
+async fn run(
+    mut replica: Replica,
+    marker: Marker,
+    mut status: watch::Receiver<RecordsStatus>,
+    has_disk: bool,
+    mut writes: mpsc::Receiver<StateWrite>,
+    mut requests: mpsc::Receiver<(u64, Reply)>,
+    updates: mpsc::Sender<Update>,
+) {
+    let state = replica.state.clone();
+    let capacity = usize::try_from(state.local_status().quota / QUOTA_DIVISOR).unwrap_or(usize::MAX);
+    let (mut marker, mut commit) = (Some(marker), pending().boxed());
+    let mut catch_ups = FuturesUnordered::<BoxFuture<'static, Reply>>::new();
+    let (mut update, mut reported) = (Update::default(), None::<StorageMode>);
+    loop {
+        let RecordsStatus { is_on_raft, has_settled, has_quorum, .. } = *status.borrow_and_update();
+        let was_current = reported.is_some_and(|mode| mode.is_current);
+        // A node without a disk may be part of a cluster that never has a quorum.
+        let has_caught_up = has_quorum || !is_on_raft || (has_settled && !has_disk);
+        let entries = replica.read().await;
+        let is_read = entries.is_some();
+        let is_current = was_current || (has_caught_up && (is_read || !has_disk));
+        let mode = StorageMode { is_current, creates_sessions: has_disk && is_on_raft, capacity };
+        update.entries = entries.unwrap_or_default();
+        let has_news = !update.entries.is_empty() || update.result.is_some() || !update.replies.is_empty();
+        if reported.replace(mode) != Some(mode) || (is_read && has_news) {
+            // An outcome must not overtake the changes of its transaction.
+            let news = if is_read { std::mem::take(&mut update) } else { Update::default() };
+            if updates.send(Update { mode, ..news }).await.is_err() {
+                return;
+            }
+        }
+        tokio::select! {
+            biased;
+            (used, result) = &mut commit => {
+                (marker, commit, update.result) = (Some(used), pending().boxed(), Some(result));
+            }
+            write = writes.recv() => {
+                let (Some(write), Some(marker)) = (write, marker.take()) else { return };
+                commit = marker.commit(state.clone(), write).boxed();
+            }
+            Some(reply) = catch_ups.next() => update.replies.push(reply),
+            Some((revision, reply)) = requests.recv() => {
+                let state = state.clone();
+                catch_ups.push(async move { reach(&state, revision).await }.map(|_| reply).boxed());
+            }
+            Ok(()) = status.changed() => {}
+            () = sleep(RETRY_DELAY), if !is_read => {}
+            () = replica.changes.changed(), if is_read => {}
+        }
+    }
+}
+
+/// Returns whether the local replica has `revision`, after one attempt to catch up.
+async fn reach(state: &Consensus, revision: u64) -> bool {
+    state.local_status().revision >= revision || state.catch_up().await.is_ok()
+}
+
+struct Replica {
+    state: Consensus,
+    changes: KeyChanges,
+    /// The revision of each key that the broker has been given.
+    revisions: BTreeMap<String, u64>,
+    /// Whether `changes` has every key that differs from `revisions`.
+    is_complete: bool,
+}
+
+impl Replica {
+    /// Returns the keys that have changed since the last call, or `None` if the replica cannot be read.
+    async fn read(&mut self) -> Option<Vec<StoredEntry>> {
+        let mut keys = BTreeSet::new();
+        self.is_complete &= self.changes.drain(|key| keys.extend(is_followed(key).then(|| key.to_owned())));
+        if self.is_complete && keys.is_empty() {
+            return Some(Vec::new());
+        }
+        let known = (!self.is_complete).then(|| self.revisions.clone());
+        self.is_complete = false;
+        let read = self.state.local_view(move |view| match known {
+            Some(known) => read_all(view, known),
+            None => keys.into_iter().map(|key| read_key(view, key)).collect(),
+        });
+        // A node that is joining a group has no state for a moment, which does not mean that sessions ended.
+        let Some(mut entries) = read.await.ok()? else { return Some(Vec::new()) };
+        self.is_complete = true;
+        entries.retain(|StoredEntry { key, stored }| match stored {
+            Some((revision, _)) => self.revisions.insert(key.clone(), *revision) != Some(*revision),
+            None => self.revisions.remove(key).is_some(),
+        });
+        Some(entries)
+    }
+}
+
+fn is_followed(key: &str) -> bool {
+    key.starts_with(MQTT) && !key.starts_with(MARKERS)
+}
+
+fn read_key(view: &View, key: String) -> Result<StoredEntry, StateError> {
+    Ok(StoredEntry { stored: view.entry(&key)?.map(|entry| (entry.revision, entry.value)), key })
+}
+
+/// Returns the keys whose revisions differ from `known`.
+fn read_all(view: &View, mut known: BTreeMap<String, u64>) -> Result<Vec<StoredEntry>, StateError> {
+    let (mut entries, mut start) = (Vec::new(), String::new());
+    while let Some(entry) = view.seek(MQTT, &start)? {
+        start = format!("{}\0", entry.key);
+        if is_followed(&entry.key) && known.remove(&entry.key) != Some(entry.revision) {
+            entries.push(StoredEntry { key: entry.key, stored: Some((entry.revision, entry.value)) });
+        }
+    }
+    entries.extend(known.into_keys().map(|key| StoredEntry { key, stored: None }));
+    Ok(entries)
+}
+
+struct Marker {
+    key: String,
+    boot: Boot,
+    /// The number of transactions that this process has begun.
+    count: u64,
+    /// The key's revision, as far as this process knows.
+    revision: Option<u64>,
+}
+
+impl Marker {
+    /// Commits a transaction, and retries for as long as its outcome is unknown.
+    async fn commit(mut self, state: Consensus, write: StateWrite) -> (Self, WriteResult) {
+        self.count += 1;
+        let name = Bytes::from(format!("{:?} {}", self.boot.generation, self.count));
+        let mut is_in_doubt = false;
+        let result = loop {
+            match state.commit_large(self.transaction(&name, &write)).await {
+                Ok(revision) => {
+                    self.revision = Some(revision);
+                    while !reach(&state, revision).await {
+                        sleep(RETRY_DELAY).await;
+                    }
+                    break WriteResult::Committed(revision);
+                }
+                Err(StateError::ConditionFailed { key, .. }) if key == self.key => {
+                    if state.catch_up().await.is_ok()
+                        && let Ok(entry) = state.local_entry(key).await
+                    {
+                        self.revision = entry.as_ref().map(|entry| entry.revision);
+                        match entry.filter(|entry| entry.value == name) {
+                            Some(entry) => break WriteResult::Committed(entry.revision),
+                            None => continue,
+                        }
+                    }
+                }
+                // The marker is the first condition, so no earlier attempt has taken effect.
+                Err(StateError::ConditionFailed { .. }) => break WriteResult::Conflict,
+                Err(StateError::QuotaExceeded { .. }) => break WriteResult::Full,
+                Err(StateError::Unknown) => is_in_doubt = true,
+                Err(_) if is_in_doubt => {}
+                Err(_) => break WriteResult::Failed,
+            }
+            sleep(RETRY_DELAY).await;
+        };
+        (self, result)
+    }
+
+    fn transaction(&self, name: &Bytes, write: &StateWrite) -> Transaction {
+        let mut transaction = Transaction::new().put(&self.key, name.clone());
+        for (key, revision) in [&(self.key.clone(), self.revision)].into_iter().chain(&write.conditions) {
+            transaction = match revision {
+                Some(revision) => transaction.if_revision(key, *revision),
+                None => transaction.if_absent(key),
+            };
+        }
+        write.changes.iter().fold(transaction, |transaction, (key, value)| match value {
+            Some(value) => transaction.put(key, value.clone()),
+            None => transaction.delete(key),
+        })
+    }
+}

@@ -1,0 +1,307 @@
+//! A node's copy of all durable sessions. Queues are not stored: every node derives them from the session
+//! records and the log.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use phalanx_base::Boot;
+use phalanx_topics::{Filter, FilterIndex, Now, SubscriberId, TopicName};
+
+use super::StoredEntry;
+use super::log::Log;
+use super::record::{CHUNKS, Position, Record, SESSIONS, decode};
+use crate::clients::ClientSettings;
+
+/// The maximum number of expected filters. Further subscriptions take effect only with their SUBACK.
+const EXPECTED_MAX: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct Session {
+    pub(super) id: Arc<str>,
+    pub(super) record: Record,
+    revision: u64,
+    bytes: usize,
+    /// Whether this process took the session over last.
+    is_local: bool,
+    /// The matching messages after the record's cursor, each with its size.
+    pub(super) queue: VecDeque<(Position, usize)>,
+    pub(super) queue_bytes: usize,
+    /// The number of messages that this node has counted as dropped from the queue.
+    pub(super) dropped: u64,
+}
+
+impl Session {
+    fn pop(&mut self, log: &mut Log) -> Option<Position> {
+        let (position, bytes) = self.queue.pop_front()?;
+        self.queue_bytes -= bytes;
+        log.unpin(position);
+        Some(position)
+    }
+
+    /// Removes the queued messages that the subscriptions no longer take.
+    fn refilter(&mut self, log: &mut Log) {
+        let (id, record) = (&self.id, &self.record);
+        self.queue.retain(|(position, _)| {
+            let is_taken = log.get(*position).is_some_and(|logged| {
+                record.delivery(SubscriberId(0), *position, &logged.message, logged.is_from(id)).is_some()
+            });
+            if !is_taken {
+                log.unpin(*position);
+            }
+            is_taken
+        });
+        self.queue_bytes = self.queue.iter().map(|(_, bytes)| bytes).sum();
+    }
+}
+
+/// The effects of [`Ledger::apply`].
+#[derive(Debug, Default)]
+pub(super) struct Applied {
+    /// The sessions whose records have changed or were deleted.
+    pub(super) changed: Vec<Arc<str>>,
+    /// The sessions with new messages whose clients may be connected to this process.
+    pub(super) fed: BTreeSet<Arc<str>>,
+    /// The messages that were dropped from full queues.
+    pub(super) dropped: Vec<(Arc<str>, Position)>,
+    /// The share groups that have gained their first durable member or lost their last one.
+    pub(super) groups: BTreeSet<Filter>,
+    /// Whether the changes contradict the order of the log, as after a merge, so that the queues are wrong.
+    is_reordered: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Ledger {
+    pub(super) me: Boot,
+    sessions: BTreeMap<SubscriberId, Session>,
+    slots: BTreeMap<Arc<str>, SubscriberId>,
+    last_slot: u64,
+    /// The revisions of the records that cannot be decoded. A client that connects replaces its record.
+    unreadable: BTreeMap<Arc<str>, u64>,
+    index: FilterIndex,
+    /// The filters of local subscriptions that are not committed yet, oldest first. They are in `index` under
+    /// slots without a session.
+    pub(super) expected: VecDeque<(SubscriberId, Filter)>,
+    /// The number of durable members of each share group.
+    pub(super) groups: BTreeMap<Filter, usize>,
+    pub(super) log: Log,
+    /// The last position that this node has seen.
+    pub(super) head: Position,
+    /// The stored size of all records.
+    pub(super) bytes: usize,
+}
+
+impl Ledger {
+    pub(super) fn new(me: Boot, key: [u8; 16]) -> Self {
+        Self {
+            me,
+            sessions: BTreeMap::new(),
+            slots: BTreeMap::new(),
+            last_slot: 0,
+            unreadable: BTreeMap::new(),
+            index: FilterIndex::new(key),
+            expected: VecDeque::new(),
+            groups: BTreeMap::new(),
+            log: Log::default(),
+            head: Position::default(),
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.sessions.len()
+    }
+
+    pub(super) fn get(&self, id: &str) -> Option<&Session> {
+        self.sessions.get(self.slots.get(id)?)
+    }
+
+    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Session> {
+        self.sessions.get_mut(self.slots.get(id)?)
+    }
+
+    /// Returns the revision on which a write to a session's record must be conditional.
+    pub(super) fn revision(&self, id: &str) -> Option<u64> {
+        self.get(id).map(|session| session.revision).or_else(|| self.unreadable.get(id).copied())
+    }
+
+    /// Returns the sessions in client ID order, starting after `id`.
+    pub(super) fn after(&self, id: Option<&str>) -> impl Iterator<Item = &Session> {
+        let slots = self.slots.range::<str, _>((id.map_or(Unbounded, Excluded), Unbounded));
+        slots.filter_map(|(_, slot)| self.sessions.get(slot))
+    }
+
+    /// Returns whether a QoS 1 or 2 message on `topic` must be logged.
+    pub(super) fn matches(&self, topic: &TopicName) -> bool {
+        !self.sessions.is_empty() && self.index.has_match(topic)
+    }
+
+    /// Makes `filter` match before its subscription is committed, because clients publish without waiting
+    /// for the SUBACK. Those messages are committed together with the subscription, or after it.
+    pub(super) fn expect_filter(&mut self, filter: &Filter) {
+        if self.expected.len() < EXPECTED_MAX && filter.shared().is_none() {
+            self.last_slot += 1;
+            self.index.insert(SubscriberId(self.last_slot), filter);
+            self.expected.push_back((SubscriberId(self.last_slot), filter.clone()));
+        }
+    }
+
+    /// Removes the `count` oldest expected filters.
+    pub(super) fn forget_expected(&mut self, count: usize) {
+        for (slot, filter) in self.expected.drain(..count) {
+            self.index.remove(slot, &filter);
+        }
+    }
+
+    /// Applies changed keys. With each chunk, they must include all keys that changed before it.
+    pub(super) fn apply(&mut self, now: Now, settings: &ClientSettings, entries: Vec<StoredEntry>) -> Applied {
+        let (mut applied, mut added) = (Applied::default(), Vec::new());
+        for StoredEntry { key, stored } in entries {
+            if let Some(id) = key.strip_prefix(SESSIONS) {
+                let id: Arc<str> = id.into();
+                self.unreadable.remove(&id);
+                match stored.map(|(revision, value)| (revision, value.len(), decode::<Record>(&value))) {
+                    Some((revision, bytes, Some(record))) => self.put(&id, revision, bytes, record, &mut applied),
+                    other => {
+                        self.remove(&id, &mut applied);
+                        self.unreadable.extend(other.map(|(revision, ..)| (id.clone(), revision)));
+                    }
+                }
+                applied.changed.push(id);
+            } else if let Some(Ok(number)) = key.strip_prefix(CHUNKS).map(|hex| u64::from_str_radix(hex, 16)) {
+                self.log.update(now, number, stored, &mut added);
+            }
+        }
+        added.sort_unstable();
+        if applied.is_reordered || added.first().is_some_and(|first| *first < self.head) {
+            for session in self.sessions.values_mut() {
+                while session.pop(&mut self.log).is_some() {}
+            }
+            added = self.log.positions();
+        }
+        let before = self.head;
+        for position in added {
+            self.enqueue(settings, position, position > before, &mut applied);
+        }
+        applied
+    }
+
+    fn remove(&mut self, id: &Arc<str>, applied: &mut Applied) {
+        let Some(session) = self.get(id) else { return };
+        // An empty record releases the session's subscriptions and messages.
+        let empty = Record::new(session.record.owner.clone(), session.record.cursor);
+        self.put(id, 0, 0, empty, applied);
+        if let Some(slot) = self.slots.remove(id) {
+            self.sessions.remove(&slot);
+        }
+    }
+
+    fn put(&mut self, id: &Arc<str>, revision: u64, bytes: usize, mut record: Record, applied: &mut Applied) {
+        for options in record.subscriptions.values_mut().filter(|options| options.since == 0) {
+            options.since = revision;
+        }
+        let slot = *self.slots.entry(id.clone()).or_insert_with(|| {
+            self.last_slot += 1;
+            SubscriberId(self.last_slot)
+        });
+        let session = self.sessions.entry(slot).or_insert_with(|| Session {
+            id: id.clone(),
+            record: Record::new(record.owner.clone(), record.cursor),
+            revision,
+            bytes: 0,
+            is_local: false,
+            queue: VecDeque::new(),
+            queue_bytes: 0,
+            dropped: 0,
+        });
+        self.bytes = self.bytes + bytes - session.bytes;
+        (session.revision, session.bytes) = (revision, bytes);
+        session.is_local = record.owner.boot == self.me;
+        let old = mem::replace(&mut session.record, record);
+        session.record.pinned().for_each(|position| self.log.pin(position));
+        old.pinned().for_each(|position| self.log.unpin(position));
+        applied.is_reordered |= session.record.cursor < old.cursor;
+        while session.queue.front().is_some_and(|(position, _)| *position <= session.record.cursor) {
+            session.pop(&mut self.log);
+        }
+        if old.subscriptions == session.record.subscriptions {
+            return;
+        }
+        let mut has_narrowed = false;
+        for (filter, before) in &old.subscriptions {
+            let after = session.record.subscriptions.get(filter).filter(|after| after.is_logged(filter));
+            if before.is_logged(filter) && after.is_none_or(|after| after.since != before.since) {
+                has_narrowed = true;
+                self.index.remove(slot, filter);
+            }
+        }
+        for (filter, options) in &session.record.subscriptions {
+            if options.is_logged(filter) && self.index.insert(slot, filter) {
+                applied.is_reordered |= options.since <= self.head.revision;
+            }
+        }
+        if has_narrowed {
+            session.refilter(&mut self.log);
+        }
+        count_members(&mut self.groups, &old, &session.record, &mut applied.groups);
+    }
+
+    /// Adds a message to the queues of the sessions that take it, within the limits of a queue.
+    fn enqueue(&mut self, settings: &ClientSettings, position: Position, is_new: bool, applied: &mut Applied) {
+        self.head = self.head.max(position);
+        let Some(logged) = self.log.get(position) else { return };
+        let (message, from) = (logged.message.clone(), logged.from.clone());
+        let bytes = message.bytes();
+        self.index.for_each_match(&message.topic, |slot, filter| {
+            let Some(session) = self.sessions.get_mut(&slot) else { return };
+            let (record, is_own) = (&session.record, from.as_deref() == Some(&*session.id));
+            if position <= record.cursor
+                || session.queue.back().is_some_and(|(last, _)| *last == position)
+                || !record.subscriptions.get(filter).is_some_and(|options| options.takes(position, is_own))
+            {
+                return;
+            }
+            // Only a message that arrives while the client is offline displaces another by their number, so
+            // a long queue is not truncated when its client disconnects.
+            let is_offline = record.offline_unix_ms.is_some() && session.revision < position.revision;
+            let mut is_full = is_offline && session.queue.len() >= settings.queue_messages_max;
+            while (mem::take(&mut is_full) || session.queue_bytes + bytes > settings.queue_bytes_max)
+                && let Some(oldest) = session.pop(&mut self.log)
+            {
+                applied.dropped.extend(is_new.then(|| (session.id.clone(), oldest)));
+            }
+            session.queue.push_back((position, bytes));
+            session.queue_bytes += bytes;
+            self.log.pin(position);
+            if session.is_local {
+                applied.fed.insert(session.id.clone());
+            }
+        });
+    }
+}
+
+/// Updates the member counts of the share groups after a session's record has changed.
+fn count_members(
+    groups: &mut BTreeMap<Filter, usize>,
+    old: &Record,
+    new: &Record,
+    changed: &mut BTreeSet<Filter>,
+) {
+    let shared = |record: &Record| -> Vec<Filter> {
+        record.subscriptions.keys().filter(|filter| filter.shared().is_some()).cloned().collect()
+    };
+    for filter in shared(new) {
+        let members = groups.entry(filter.clone()).or_default();
+        *members += 1;
+        changed.extend((*members == 1).then_some(filter));
+    }
+    for filter in shared(old) {
+        let Entry::Occupied(mut members) = groups.entry(filter) else { continue };
+        *members.get_mut() -= 1;
+        if *members.get() == 0 {
+            changed.insert(members.remove_entry().0);
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! A node's copy of the message log, with the number of sessions that still need each message.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx_topics::{Message, Now};
+
+use super::record::{Position, StoredChunk, StoredMessage, decode, encode};
+
+#[derive(Debug)]
+pub(super) struct Logged {
+    pub(super) message: Arc<Message>,
+    /// The publisher's client ID, if it has a durable session.
+    pub(super) from: Option<String>,
+    chunk: u64,
+}
+
+impl Logged {
+    pub(super) fn is_from(&self, client: &str) -> bool {
+        self.from.as_deref() == Some(client)
+    }
+}
+
+#[derive(Debug)]
+struct Chunk {
+    revision: u64,
+    bytes: usize,
+    positions: Vec<Position>,
+}
+
+/// A change that frees the space of messages that no session needs.
+#[derive(Debug)]
+pub(super) enum Trim {
+    Delete,
+    /// Replaces the chunk that has this revision with its remaining messages.
+    Compact(u64, Bytes),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    messages: BTreeMap<Position, Logged>,
+    chunks: BTreeMap<u64, Chunk>,
+    /// The number of queues and in-flight windows that refer to each position.
+    pins: BTreeMap<Position, u32>,
+    /// The chunks that may contain unneeded messages.
+    pub(super) candidates: BTreeSet<u64>,
+    /// The stored size of all chunks.
+    pub(super) bytes: usize,
+}
+
+impl Log {
+    pub(super) fn get(&self, position: Position) -> Option<&Logged> {
+        self.messages.get(&position)
+    }
+
+    pub(super) fn positions(&self) -> Vec<Position> {
+        self.messages.keys().copied().collect()
+    }
+
+    /// Adds, replaces or removes a chunk. Appends the positions of its new messages to `added`. A chunk in an
+    /// unknown format is left alone.
+    pub(super) fn update(
+        &mut self,
+        now: Now,
+        number: u64,
+        stored: Option<(u64, Bytes)>,
+        added: &mut Vec<Position>,
+    ) {
+        let mut known = BTreeMap::new();
+        if let Some(old) = self.chunks.remove(&number) {
+            self.bytes -= old.bytes;
+            known.extend(old.positions.iter().filter_map(|position| self.messages.remove_entry(position)));
+        }
+        self.candidates.remove(&number);
+        let Some((revision, value)) = stored else { return };
+        let Some(StoredChunk { origin, messages }) = decode(&value) else { return };
+        let mut positions = Vec::with_capacity(messages.len());
+        for stored in messages {
+            let position = Position { revision: origin.unwrap_or(revision), serial: stored.serial };
+            let logged = known.remove(&position).or_else(|| {
+                added.push(position);
+                restore(now, number, stored)
+            });
+            if let Some(logged) = logged {
+                self.messages.insert(position, logged);
+                positions.push(position);
+            }
+        }
+        self.bytes += value.len();
+        self.chunks.insert(number, Chunk { revision, bytes: value.len(), positions });
+        self.candidates.insert(number);
+    }
+
+    pub(super) fn pin(&mut self, position: Position) {
+        *self.pins.entry(position).or_default() += 1;
+    }
+
+    pub(super) fn unpin(&mut self, position: Position) {
+        let Entry::Occupied(mut pins) = self.pins.entry(position) else { return };
+        *pins.get_mut() -= 1;
+        if *pins.get() == 0 {
+            pins.remove();
+            self.candidates.extend(self.messages.get(&position).map(|logged| logged.chunk));
+        }
+    }
+
+    /// Returns how to trim a chunk, unless more than half of its size is still needed.
+    pub(super) fn trim(&self, now: Now, number: u64) -> Option<Trim> {
+        let chunk = self.chunks.get(&number)?;
+        let all = chunk.positions.iter().filter_map(|position| Some((*position, self.get(*position)?)));
+        let (needed, unneeded): (Vec<_>, Vec<_>) =
+            all.partition(|(position, _)| self.pins.contains_key(position));
+        let Some((first, _)) = needed.first() else { return Some(Trim::Delete) };
+        let bytes = |messages: &[(Position, &Logged)]| -> usize {
+            messages.iter().map(|(_, logged)| logged.message.bytes()).sum()
+        };
+        if bytes(&needed) > bytes(&unneeded) {
+            return None;
+        }
+        let store = |(position, logged): &(Position, &Logged)| {
+            StoredMessage::new(now, position.serial, logged.from.as_deref(), &logged.message)
+        };
+        let compacted = StoredChunk { origin: Some(first.revision), messages: needed.iter().map(store).collect() };
+        Some(Trim::Compact(chunk.revision, encode(&compacted)))
+    }
+}
+
+fn restore(now: Now, chunk: u64, stored: StoredMessage) -> Option<Logged> {
+    let mut message = Message::from_bytes(now, &stored.message)?;
+    let left = stored.expires_unix_ms.map(|at| Duration::from_millis(at.saturating_sub(now.unix_ms)));
+    message.expires_at = left.and_then(|left| now.at.checked_add(left));
+    Some(Logged { message: Arc::new(message), from: stored.from, chunk })
+}

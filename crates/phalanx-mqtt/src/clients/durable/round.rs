@@ -1,0 +1,337 @@
+//! Group commit: a node has one transaction in flight, and everything that arises meanwhile forms the next.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use phalanx_base::planted;
+use phalanx_topics::{Delivery, Exchange, Message, Now, PublishError, Qos, Receipt, SubscriberId};
+
+use super::log::Trim;
+use super::record::{SESSIONS, StoredChunk, StoredMessage, chunk_key, encode};
+use super::steps::{Action, Step};
+use super::{Durable, StateWrite, WriteResult};
+use crate::clients::Clients;
+
+/// The size in bytes that a transaction exceeds only if it has a single item.
+const ROUND_BYTES_MAX: usize = 512 << 10;
+
+/// The maximum number of records, and of trimmed chunks, per transaction. A replica that applies too many
+/// keys at once makes its readers start over.
+const KEYS_MAX: usize = 128;
+
+/// The maximum number of sessions or chunks that are examined before yielding to other work.
+const EXAMINED_MAX: usize = 2_048;
+
+/// The size in bytes of the messages that wait for a transaction, above which further ones are refused.
+const APPEND_BYTES_MAX: usize = 64 << 20;
+
+/// The backoff after a failed transaction grows by this much with each further failure.
+const BACKOFF_STEP: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
+
+/// How long transactions leave out the changes that need space, after one has exceeded the quota.
+const OVER_QUOTA_DELAY: Duration = Duration::from_secs(1);
+
+/// A published message that waits to be logged.
+#[derive(Debug)]
+pub(super) struct Append {
+    message: Message,
+    /// The receipt that holds back the publisher's acknowledgement.
+    receipt: Option<Receipt>,
+    /// The publisher's client ID, if it has a durable session.
+    from: Option<Arc<str>>,
+    /// The publisher's epoch and the packet ID, for a QoS 2 message from a durable session.
+    packet: Option<(u64, u16)>,
+}
+
+/// The contents of a transaction.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    steps: BTreeMap<Arc<str>, Step>,
+    appends: Vec<Append>,
+    trims: Vec<(u64, Trim)>,
+    bytes: usize,
+    /// The number of expected filters whose subscriptions the transaction stores.
+    expected: usize,
+    /// Whether changes were left out because the cluster state is full.
+    is_partial: bool,
+}
+
+impl Round {
+    /// Reserves space for an item. Returns `false` if it has to wait for the next transaction.
+    fn reserve(&mut self, bytes: usize) -> bool {
+        let fits = self.bytes == 0 || self.bytes + bytes <= ROUND_BYTES_MAX;
+        self.bytes += if fits { bytes } else { 0 };
+        fits
+    }
+}
+
+impl Durable {
+    /// Returns 0 if a transaction may contain everything, 1 if it must leave out messages, and more if it may
+    /// only trim the log.
+    fn restriction(&self) -> u32 {
+        self.over_quota.map_or(0, |(count, _)| count)
+    }
+
+    fn has_urgent_write(&self) -> bool {
+        (self.restriction() == 0 && !self.appends.is_empty())
+            || (self.restriction() <= 1 && self.schedule.has_urgent())
+    }
+
+    /// Returns when the next transaction may be due, unless it is due as soon as output is polled.
+    pub(super) fn next_write(&self) -> Option<Instant> {
+        if self.round.is_some() || !self.mode.is_current {
+            return None;
+        }
+        let sessions = self.schedule.next_timer().filter(|_| self.restriction() <= 1);
+        let timers = [sessions, self.trim_at, self.over_quota.map(|(_, until)| until)];
+        self.retry_at.or(timers.into_iter().flatten().min())
+    }
+
+    fn add_trims(&mut self, now: Now, round: &mut Round) {
+        if self.trim_at.is_none_or(|at| at > now.at) {
+            return;
+        }
+        for _ in 0..EXAMINED_MAX {
+            let Some(number) = self.ledger.log.candidates.first().copied() else { break };
+            if let Some(trim) = self.ledger.log.trim(now, number) {
+                let bytes = if let Trim::Compact(_, value) = &trim { value.len() } else { 0 };
+                if round.trims.len() == KEYS_MAX || (bytes > 0 && !round.reserve(bytes)) {
+                    break;
+                }
+                round.trims.push((number, trim));
+            }
+            self.ledger.log.candidates.remove(&number);
+        }
+        self.schedule_trim(now);
+    }
+
+    fn encode_round(&mut self, now: Now, round: &Round) -> StateWrite {
+        let mut write = StateWrite::default();
+        for (id, step) in &round.steps {
+            let key = format!("{SESSIONS}{id}");
+            write.conditions.push((key.clone(), self.ledger.revision(id)));
+            let record = step.record.clone().map(|mut record| {
+                let epoch = record.owner.epoch;
+                if record.owner.boot == self.ledger.me {
+                    record.received.retain(|packet, _| !self.unlogged.contains(&(epoch, *packet)));
+                }
+                record
+            });
+            write.changes.push((key, record.as_ref().map(encode)));
+        }
+        for (number, trim) in &round.trims {
+            let key = chunk_key(*number);
+            if let Trim::Compact(revision, value) = trim {
+                write.conditions.push((key.clone(), Some(*revision)));
+                write.changes.push((key, Some(value.clone())));
+            } else {
+                write.changes.push((key, None));
+            }
+        }
+        let mut messages = Vec::new();
+        for append in round.appends.iter().filter(|append| self.ledger.matches(&append.message.topic)) {
+            self.last_serial += 1;
+            messages.push(StoredMessage::new(now, self.last_serial, append.from.as_deref(), &append.message));
+        }
+        if !messages.is_empty() {
+            let chunk = encode(&StoredChunk { origin: None, messages });
+            write.changes.push((chunk_key(self.last_serial), Some(chunk)));
+        }
+        write
+    }
+
+    /// Puts the contents of a failed transaction back, and delays the next one.
+    fn retry(&mut self, now: Now, round: Round, result: WriteResult) {
+        round.steps.keys().for_each(|id| self.schedule.urgently(id));
+        for append in round.appends.into_iter().rev() {
+            self.unlogged.extend(append.packet);
+            self.appends.push_front(append);
+        }
+        self.ledger.log.candidates.extend(round.trims.iter().map(|(number, _)| *number));
+        self.schedule_trim(now);
+        if result == WriteResult::Full {
+            let (count, until) = self.over_quota.unwrap_or((0, now.at + OVER_QUOTA_DELAY));
+            self.over_quota = Some((count + 1, until));
+        }
+        self.retry_at = Some(now.at + (BACKOFF_STEP * self.failures).min(BACKOFF_MAX));
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    /// Lets the publisher of a message be acknowledged.
+    fn release(&mut self, exchange: &mut Exchange, append: &Append) {
+        self.append_bytes -= append.message.bytes();
+        append.receipt.into_iter().for_each(|receipt| exchange.release(receipt));
+    }
+}
+
+#[doc(hidden)]
+impl Clients {
+    /// Does the same as [`Exchange::publish`], and logs the message if a durable session needs it. The
+    /// receipt then also waits for the commit.
+    ///
+    /// # Errors
+    /// Returns [`PublishError`] if the exchange refuses the message, or it cannot be logged.
+    pub fn publish_durably(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        message: Message,
+        deliveries: &mut Vec<Delivery>,
+    ) -> Result<Option<Receipt>, PublishError> {
+        self.publish_and_log(now, exchange, None, message, deliveries)
+    }
+
+    /// Returns whether [`poll_write`](Self::poll_write) must be called. Check this after draining the output.
+    #[must_use]
+    pub fn wants_write(&self, now: Now) -> bool {
+        self.durable.as_ref().is_some_and(|durable| {
+            let is_idle = durable.round.is_none() && durable.mode.is_current && durable.retry_at.is_none();
+            (is_idle && durable.has_urgent_write()) || durable.next_write().is_some_and(|at| at <= now.at)
+        })
+    }
+
+    /// Returns the next transaction to commit. There may be new output afterwards, even without one.
+    pub fn poll_write(&mut self, now: Now, exchange: &mut Exchange) -> Option<StateWrite> {
+        let durable = self.durable.as_deref_mut().filter(|durable| durable.round.is_none())?;
+        durable.retry_at = None;
+        durable.over_quota.take_if(|(_, until)| *until <= now.at);
+        let restriction = durable.restriction();
+        let expected = if restriction <= 1 { durable.ledger.expected.len() } else { 0 };
+        let mut round = Round { is_partial: restriction > 0, expected, ..Round::default() };
+        // Each kind comes first in turn, so that large items of one kind cannot starve the others.
+        durable.turn += 1;
+        let turn = durable.turn;
+        for kind in turn..turn + 3 {
+            match kind % 3 {
+                0 if restriction == 0 => self.add_appends(now, exchange, &mut round),
+                1 if restriction <= 1 => self.add_steps(now, exchange, &mut round),
+                2 => self.durable.as_deref_mut()?.add_trims(now, &mut round),
+                _ => {}
+            }
+        }
+        let durable = self.durable.as_deref_mut()?;
+        let write = durable.encode_round(now, &round);
+        if write.changes.is_empty() {
+            durable.ledger.forget_expected(round.expected);
+            round.appends.iter().for_each(|append| durable.release(exchange, append));
+            durable.pending_since = durable.pending_since.filter(|_| round.is_partial);
+            return None;
+        }
+        durable.pending_since.get_or_insert(now.at);
+        durable.round = Some(round);
+        Some(write)
+    }
+
+    /// Reports that the other live nodes have applied a revision from [`handle_stored`](Self::handle_stored).
+    pub fn handle_replicated(&mut self, now: Now, exchange: &mut Exchange, revision: u64) {
+        let waiting = self.durable.as_mut().and_then(|durable| durable.replicating.remove(&revision));
+        for (id, action) in waiting.unwrap_or_default() {
+            self.finish_step(now, exchange, &id, action);
+        }
+    }
+}
+
+impl Clients {
+    /// Publishes an application's message, or a client's. `from` has the client, and the packet ID unless the
+    /// server publishes in the client's name.
+    pub(in crate::clients) fn publish_and_log(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        from: Option<(SubscriberId, Option<u16>)>,
+        message: Message,
+        deliveries: &mut Vec<Delivery>,
+    ) -> Result<Option<Receipt>, PublishError> {
+        let (subscriber, packet) = (from.map(|(subscriber, _)| subscriber), from.and_then(|(_, packet)| packet));
+        let durable = self.durable.as_deref_mut().filter(|durable| {
+            message.qos > Qos::AtMostOnce && (!durable.mode.is_current || durable.ledger.matches(&message.topic))
+        });
+        let Some(durable) = durable else { return exchange.publish(now, subscriber, message, deliveries) };
+        let client = subscriber.and_then(|subscriber| self.registry.get(subscriber));
+        let state = client.and_then(|client| client.durable.as_deref());
+        // Nobody would resend a will, so it is never refused, and waits for as long as memory allows.
+        let is_will = subscriber.is_some() && packet.is_none();
+        let packet = packet.filter(|_| message.qos == Qos::ExactlyOnce);
+        let is_backlogged = durable.append_bytes >= APPEND_BYTES_MAX;
+        if (is_will && is_backlogged) || (packet.is_some() && state.is_some_and(|state| state.is_republishing)) {
+            self.counters.overflowed += u64::from(is_will);
+            return exchange.publish(now, subscriber, message, deliveries);
+        }
+        let is_full = durable.mode.is_current && durable.is_log_full();
+        if !is_will && (is_full || is_backlogged || durable.is_stalled(now)) {
+            return Err(if is_full { PublishError::LogFull } else { PublishError::NotDurable });
+        }
+        let waiting = exchange.publish(now, subscriber, message.clone(), deliveries)?;
+        let receipt = (!planted!("mqtt-ack-before-commit")).then(|| exchange.hold(waiting));
+        let from = client.filter(|_| state.is_some()).map(|client| client.id.clone());
+        let packet = state.map(|state| state.epoch).zip(packet);
+        durable.unlogged.extend(packet);
+        durable.append_bytes += message.bytes();
+        durable.appends.push_back(Append { message, receipt, from, packet });
+        Ok(receipt.or(waiting))
+    }
+
+    fn add_steps(&mut self, now: Now, exchange: &mut Exchange, round: &mut Round) {
+        for _ in 0..EXAMINED_MAX {
+            let durable = self.durable.as_deref_mut().filter(|_| round.steps.len() < KEYS_MAX);
+            let Some(id) = durable.and_then(|durable| durable.schedule.pop(now.at)) else { return };
+            if round.steps.contains_key(&id) {
+                continue;
+            }
+            let Some(step) = self.plan(now, exchange, &id) else { continue };
+            if !round.reserve(step.bytes()) {
+                return self.durable.iter_mut().for_each(|durable| durable.schedule.urgently(&id));
+            }
+            round.steps.insert(id, step);
+        }
+    }
+
+    fn add_appends(&mut self, now: Now, exchange: &mut Exchange, round: &mut Round) {
+        while round.steps.len() < 2 * KEYS_MAX
+            && let Some(append) = self.durable.as_mut().and_then(|durable| durable.appends.pop_front())
+        {
+            // A QoS 2 message is committed together with its publisher's record.
+            let publisher = append.from.as_ref().zip(append.packet);
+            let is_owned = publisher.is_none_or(|(id, (epoch, _))| self.is_owned(id, epoch));
+            let unplanned = publisher.map(|(id, _)| id).filter(|id| is_owned && !round.steps.contains_key(*id));
+            let step = unplanned.and_then(|id| Some((id.clone(), self.plan(now, exchange, id)?)));
+            let Some(durable) = self.durable.as_deref_mut() else { return };
+            let bytes = append.message.bytes() + step.as_ref().map_or(0, |(_, step)| step.bytes());
+            if is_owned && !round.reserve(bytes) {
+                return durable.appends.push_front(append);
+            }
+            append.packet.iter().for_each(|packet| _ = durable.unlogged.remove(packet));
+            if is_owned {
+                round.steps.extend(step);
+                round.appends.push(append);
+            } else {
+                // The client has no acknowledgement, and resends the message where its session is now.
+                durable.release(exchange, &append);
+            }
+        }
+    }
+
+    /// Handles the outcome of the transaction in flight. Returns its revision if steps wait for other nodes.
+    pub(super) fn finish_round(&mut self, now: Now, exchange: &mut Exchange, result: WriteResult) -> Option<u64> {
+        let durable = self.durable.as_deref_mut()?;
+        let round = durable.round.take()?;
+        let WriteResult::Committed(revision) = result else {
+            durable.retry(now, round, result);
+            return None;
+        };
+        durable.failures = 0;
+        durable.ledger.forget_expected(round.expected);
+        durable.pending_since = durable.pending_since.filter(|_| round.is_partial);
+        round.appends.iter().for_each(|append| durable.release(exchange, append));
+        let waiting: Vec<(Arc<str>, Action)> = round
+            .steps
+            .into_iter()
+            .filter_map(|(id, step)| Some((id.clone(), self.commit_step(now, exchange, &id, step)?)))
+            .collect();
+        let durable = self.durable.as_deref_mut().filter(|_| !waiting.is_empty())?;
+        durable.replicating.insert(revision, waiting);
+        Some(revision)
+    }
+}

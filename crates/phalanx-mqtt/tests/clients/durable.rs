@@ -1,0 +1,383 @@
+//! Durable sessions, on nodes that share only a model of the cluster state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use phalanx_base::{Boot, Generation};
+use phalanx_mqtt::internal::{StateWrite, StorageMode, StoredEntry, WriteResult};
+use phalanx_mqtt::*;
+use phalanx_topics::{Qos, TopicName};
+
+use crate::kit::{Node, ack, begin, boot, numbered, persistent, transient, wanted};
+use crate::packets::ServerPacket;
+
+type State = BTreeMap<String, (u64, Bytes)>;
+
+struct Replica {
+    node: Node,
+    boot: Boot,
+    seen: State,
+    write: Option<StateWrite>,
+    result: Option<WriteResult>,
+}
+
+struct World {
+    state: State,
+    revision: u64,
+    mode: StorageMode,
+    settings: ClientSettings,
+    replicas: Vec<Replica>,
+    boots: u64,
+}
+
+impl World {
+    fn new(count: usize) -> Self {
+        Self::with(count, ClientSettings::default())
+    }
+
+    fn with(count: usize, settings: ClientSettings) -> Self {
+        let mode = StorageMode { is_current: true, creates_sessions: true, capacity: 1 << 20 };
+        let mut world = Self { state: State::new(), revision: 0, mode, settings, replicas: Vec::new(), boots: 0 };
+        (0..count).for_each(|at| world.restart(at));
+        world
+    }
+
+    /// Kills a node, which loses its transaction in flight, and starts it again.
+    fn restart(&mut self, at: usize) {
+        self.boots += 1;
+        let (name, now) = (format!("c{at}"), self.replicas.first().map_or_else(begin, |it| it.node.now));
+        let boot = Boot { generation: Generation::from_u64(self.boots), ..boot(&name) };
+        let mut node = Node::named(&name, now, self.settings.clone());
+        node.clients.enable_storage(now, boot.clone(), [7; 16]);
+        node.clients.handle_peers(now, &mut node.exchange, &boot, std::slice::from_ref(&boot), true);
+        let replica = Replica { node, boot, seen: State::new(), write: None, result: None };
+        self.replicas.splice(at..(at + 1).min(self.replicas.len()), [replica]);
+        self.follow(at);
+    }
+
+    fn node(&mut self, at: usize) -> &mut Node {
+        &mut self.replicas[at].node
+    }
+
+    /// Lets a node learn the current state and the outcome of its transaction, and begin the next one.
+    fn follow(&mut self, at: usize) {
+        let Replica { node, seen, write, result, .. } = &mut self.replicas[at];
+        let keys: BTreeSet<&String> = seen.keys().chain(self.state.keys()).collect();
+        let changed = keys.into_iter().filter(|key| seen.get(*key) != self.state.get(*key));
+        let entries = changed.map(|key| StoredEntry { key: key.clone(), stored: self.state.get(key).cloned() });
+        let (now, entries) = (node.now, entries.collect());
+        *seen = self.state.clone();
+        if let Some(revision) = node.clients.handle_stored(now, &mut node.exchange, self.mode, entries, result.take()) {
+            node.clients.handle_replicated(now, &mut node.exchange, revision);
+        }
+        node.pump();
+        while node.clients.wants_write(now) {
+            *write = node.clients.poll_write(now, &mut node.exchange);
+            node.pump();
+        }
+    }
+
+    /// Commits a node's transaction in flight. Returns whether there was one.
+    fn commit(&mut self, at: usize) -> bool {
+        let Some(StateWrite { conditions, changes }) = self.replicas[at].write.take() else { return false };
+        let holds = conditions.iter().all(|(key, revision)| self.state.get(key).map(|it| it.0) == *revision);
+        self.revision += 1;
+        for (key, value) in changes.into_iter().filter(|_| holds) {
+            match value {
+                Some(value) => self.state.insert(key, (self.revision, value)),
+                None => self.state.remove(&key),
+            };
+        }
+        let result = if holds { WriteResult::Committed(self.revision) } else { WriteResult::Conflict };
+        self.replicas[at].result = Some(result);
+        true
+    }
+
+    fn settle(&mut self) {
+        let all = 0..self.replicas.len();
+        loop {
+            all.clone().for_each(|at| self.follow(at));
+            if all.clone().filter(|at| self.commit(*at)).count() == 0 {
+                return;
+            }
+        }
+    }
+
+    fn tick(&mut self, millis: u64) {
+        for Replica { node, .. } in &mut self.replicas {
+            node.now.at += Duration::from_millis(millis);
+            node.now.unix_ms += millis;
+            node.clients.handle_timeout(node.now, &mut node.exchange);
+        }
+    }
+
+    fn advance_secs(&mut self, seconds: u64) {
+        for _ in 0..seconds * 4 {
+            self.tick(250);
+            self.settle();
+        }
+    }
+
+    /// Connects a client. Returns its connection, and the Session Present flag.
+    fn join(&mut self, at: usize, connect: Connect) -> (ConnectionId, bool) {
+        let connection = self.node(at).connect(connect);
+        self.settle();
+        (connection, self.node(at).take_connack(connection))
+    }
+
+    fn exchange(&mut self, at: usize, from: ConnectionId, packet: Packet) -> Vec<ServerPacket> {
+        self.node(at).send(from, packet);
+        self.settle();
+        self.node(at).seen(from)
+    }
+
+    fn subscriber(&mut self, at: usize, connect: Connect, filter: &str, qos: Qos) -> ConnectionId {
+        let (connection, _) = self.join(at, connect);
+        let subscribe = Subscribe { id: 9, subscription_id: None, filters: vec![wanted(filter, qos)] };
+        let replies = self.exchange(at, connection, Packet::Subscribe(subscribe));
+        assert_eq!(replies, [ServerPacket::SubAck(9, vec![qos as u8])]);
+        connection
+    }
+
+    fn offline_subscriber(&mut self, id: &str, filter: &str) {
+        let connection = self.subscriber(0, persistent(id), filter, Qos::AtLeastOnce);
+        self.node(0).lose(connection);
+        self.settle();
+    }
+
+    fn log_bytes(&self) -> usize {
+        self.state.iter().filter(|(key, _)| key.starts_with("mqtt/log/")).map(|(_, it)| it.1.len()).sum()
+    }
+}
+
+fn once(topic: &str, payload: impl std::fmt::Display, id: u16) -> Packet {
+    Packet::Publish(numbered(topic, payload.to_string(), Qos::AtLeastOnce, id))
+}
+
+#[test]
+fn acknowledgement_waits_for_the_commit_and_the_message_survives_a_restart() {
+    let mut world = World::new(1);
+    world.offline_subscriber("away", "q");
+    let (publisher, _) = world.join(0, transient("p"));
+    world.node(0).send(publisher, once("other", "fast", 1));
+    world.node(0).send(publisher, once("q", "kept", 2));
+    assert_eq!(world.node(0).seen(publisher), [ServerPacket::PubAck(1, 0)]);
+    world.settle();
+    assert_eq!(world.node(0).seen(publisher), [ServerPacket::PubAck(2, 0)]);
+
+    world.restart(0);
+    assert_eq!(world.node(0).clients.find("away").map(|info| (info.queued, info.is_durable)), Some((1, true)));
+    let (back, is_present) = world.join(0, persistent("away"));
+    let messages = world.node(0).messages(back);
+    assert!(is_present && messages.len() == 1 && messages[0].text() == "kept" && !messages[0].dup);
+    world.exchange(0, back, Packet::PubAck(ack(messages[0].id)));
+    world.advance_secs(2);
+    assert_eq!(world.log_bytes(), 0);
+}
+
+#[test]
+fn subscription_takes_messages_that_are_published_before_its_commit() {
+    let mut world = World::new(1);
+    let (client, _) = world.join(0, persistent("eager"));
+    let subscribe = Subscribe { id: 9, subscription_id: None, filters: vec![wanted("q", Qos::AtLeastOnce)] };
+    world.node(0).send(client, Packet::Subscribe(subscribe));
+    world.node(0).send(client, once("q", "early", 1));
+    world.node(0).lose(client);
+    world.settle();
+    let (back, _) = world.join(0, persistent("eager"));
+    assert_eq!(world.node(0).texts(back), ["early"]);
+}
+
+#[test]
+fn clean_start_and_kick_delete_the_session() {
+    let mut world = World::new(1);
+    world.offline_subscriber("one", "q");
+    world.offline_subscriber("two", "q");
+    assert!(!world.join(0, transient("one")).1);
+    let node = world.node(0);
+    assert!(node.clients.kick(node.now, &mut node.exchange, "two") && node.clients.is_ending("two"));
+    world.settle();
+    assert!(world.state.is_empty() && !world.node(0).clients.is_ending("two"));
+}
+
+#[test]
+fn delayed_will_survives_a_restart_and_the_session_expires() {
+    let mut world = World::new(1);
+    let (topic, payload) = (TopicName::new("state").unwrap(), Bytes::from_static(b"gone"));
+    let will = Will { topic, payload, qos: Qos::AtMostOnce, retain: false, delay: 20, expiry: None, properties: None };
+    world.join(0, Connect { will: Some(will), session_expiry: 30, ..persistent("device") });
+    world.restart(0);
+    let watcher = world.subscriber(0, transient("watcher"), "state", Qos::AtMostOnce);
+    world.advance_secs(19);
+    assert!(world.node(0).texts(watcher).is_empty());
+    world.advance_secs(12);
+    assert_eq!(world.node(0).texts(watcher), ["gone"]);
+    assert!(world.state.is_empty());
+}
+
+#[test]
+fn full_queue_drops_its_oldest_messages_and_a_full_log_refuses() {
+    let mut settings = ClientSettings::default();
+    settings.queue_messages_max = 2;
+    let mut world = World::with(1, settings);
+    world.offline_subscriber("away", "q");
+    let (publisher, _) = world.join(0, transient("p"));
+    (1..=9).for_each(|id| world.node(0).send(publisher, once("q", id, id)));
+    world.settle();
+    assert_eq!(world.node(0).seen(publisher).len(), 9);
+    assert_eq!(world.node(0).clients.find("away").map(|info| (info.queued, info.dropped)), Some((2, 7)));
+    let before = world.log_bytes();
+    world.advance_secs(1);
+    assert!(world.log_bytes() < before / 2, "the chunk is compacted");
+
+    world.mode.capacity = world.log_bytes();
+    world.restart(0);
+    let (publisher, _) = world.join(0, transient("p"));
+    assert_eq!(world.exchange(0, publisher, once("q", 10, 1)), [ServerPacket::PubAck(1, 0x97)]);
+    let (back, _) = world.join(0, persistent("away"));
+    assert_eq!(world.node(0).texts(back), ["8", "9"]);
+}
+
+#[test]
+fn session_from_before_an_upgrade_is_adopted_with_its_queue() {
+    let mut world = World::new(1);
+    world.mode.creates_sessions = false;
+    world.settle();
+    world.offline_subscriber("old", "q");
+    let (publisher, _) = world.join(0, transient("p"));
+    world.exchange(0, publisher, once("q", "before", 1));
+    world.mode.creates_sessions = true;
+    world.settle();
+    let (back, _) = world.join(0, persistent("old"));
+    let messages = world.node(0).messages(back);
+    assert_eq!(messages[0].text(), "before");
+    world.exchange(0, back, Packet::PubAck(ack(messages[0].id)));
+    // An interrupted adoption leaves the session in memory.
+    world.node(0).lose(back);
+    world.settle();
+    assert!(world.state.is_empty());
+    let (back, _) = world.join(0, persistent("old"));
+    world.exchange(0, publisher, once("q", "during", 2));
+    assert_eq!(world.node(0).texts(back), ["during"]);
+    world.advance_secs(1);
+    world.restart(0);
+    let (back, is_present) = world.join(0, persistent("old"));
+    assert_eq!((is_present, world.node(0).texts(back)), (true, vec!["during".to_owned()]));
+}
+
+#[test]
+fn share_group_queues_while_its_durable_members_are_offline() {
+    let mut world = World::new(1);
+    world.offline_subscriber("member", "$share/g/q");
+    world.restart(0);
+    let (publisher, _) = world.join(0, transient("p"));
+    world.exchange(0, publisher, once("q", "order", 1));
+    let (back, _) = world.join(0, persistent("member"));
+    assert_eq!(world.node(0).texts(back), ["order"]);
+}
+
+/// A client that publishes numbered QoS 2 messages, or receives them, and follows the specification.
+#[derive(Default)]
+struct Device {
+    /// The node, its process, the connection, and whether that has been accepted.
+    link: Option<(usize, Boot, ConnectionId, bool)>,
+    /// The unfinished messages in order, each with its number and whether PUBREC has arrived.
+    sending: Vec<(u16, bool)>,
+    held: BTreeSet<u16>,
+    received: Vec<String>,
+}
+
+impl Device {
+    fn packet(&(number, is_received): &(u16, bool)) -> Packet {
+        // Few packet IDs, so that they are reused soon.
+        let id = number % 4 + 1;
+        if is_received { Packet::PubRel(ack(id)) } else { Packet::Publish(numbered("q", number.to_string(), Qos::ExactlyOnce, id)) }
+    }
+
+    fn poll(&mut self, world: &mut World, id: &str, next_node: usize) {
+        let Some((at, boot, connection, is_accepted)) = &mut self.link else {
+            let connection = world.node(next_node).connect(persistent(id));
+            return self.link = Some((next_node, world.replicas[next_node].boot.clone(), connection, false));
+        };
+        if world.replicas[*at].boot != *boot || world.node(*at).closed.contains(connection) {
+            return self.link = None;
+        }
+        for packet in world.node(*at).seen(*connection) {
+            let sent = |id: u16| self.sending.iter().position(|(number, _)| number % 4 + 1 == id).unwrap();
+            let replies = match packet {
+                ServerPacket::ConnAck { session, reason, .. } => {
+                    *is_accepted = session && reason == 0;
+                    assert!(*is_accepted);
+                    self.sending.iter().map(Self::packet).collect()
+                }
+                ServerPacket::Publish(message) => {
+                    self.received.extend(self.held.insert(message.id).then(|| message.text()));
+                    vec![Packet::PubRec(ack(message.id))]
+                }
+                ServerPacket::PubRel(id, _) => {
+                    self.held.remove(&id);
+                    vec![Packet::PubComp(ack(id))]
+                }
+                ServerPacket::PubRec(id, 0) => {
+                    let index = sent(id);
+                    self.sending[index].1 = true;
+                    vec![Packet::PubRel(ack(id))]
+                }
+                ServerPacket::PubComp(id, _) => {
+                    let index = sent(id);
+                    self.sending.remove(index);
+                    Vec::new()
+                }
+                other => panic!("unexpected {other:?}"),
+            };
+            replies.into_iter().for_each(|reply| world.node(*at).send(*connection, reply));
+        }
+    }
+
+    fn publish(&mut self, world: &mut World, number: u16) -> bool {
+        let Some((at, boot, connection, true)) = &self.link else { return false };
+        let can_send = world.replicas[*at].boot == *boot && self.sending.iter().all(|it| it.0 % 4 != number % 4);
+        if can_send {
+            self.sending.push((number, false));
+            world.node(*at).send(*connection, Self::packet(&(number, false)));
+        }
+        can_send
+    }
+}
+
+#[test]
+fn qos_2_arrives_once_and_in_order_through_kills_moves_and_stale_replicas() {
+    for seed in 0..40_u64 {
+        let mut state = seed;
+        let mut random = |below: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (state >> 33) as usize % below
+        };
+        let mut world = World::new(3);
+        world.subscriber(0, persistent("s"), "q", Qos::ExactlyOnce);
+        world.join(1, persistent("p"));
+        let (mut devices, mut count) = ([Device::default(), Device::default()], 0);
+        for step in 0..3_000 {
+            let (at, which, has_faults) = (random(3), random(2), step < 2_000);
+            match random(100) {
+                0 if has_faults => world.restart(at),
+                // The old node does not notice that an accepted client has left.
+                1 if has_faults => drop(devices[which].link.take_if(|link| link.3)),
+                2 if has_faults => {
+                    if let Some((at, _, connection, _)) = devices[which].link.take_if(|it| it.3 && world.replicas[it.0].boot == it.1) {
+                        world.node(at).lose(connection);
+                    }
+                }
+                3..10 if has_faults => count += u16::from(devices[0].publish(&mut world, count)),
+                10..15 => world.tick(20),
+                15..40 => drop(world.commit(at)),
+                40..70 => world.follow(at),
+                _ => devices[which].poll(&mut world, ["p", "s"][which], at),
+            }
+        }
+        let expected: Vec<String> = (0..count).map(|number| number.to_string()).collect();
+        assert!(count > 5 && devices[0].sending.is_empty(), "seed {seed}: {count} published");
+        assert_eq!(devices[1].received, expected, "seed {seed}");
+    }
+}
