@@ -16,8 +16,8 @@ use crate::history::{Entry, History};
 use crate::job_entry::JOBS_RUNNING_WITHIN;
 use crate::operators::Operators;
 use crate::prober::{
-    BatchWorkload, Changes, Executions, Group, StateWorkload, Subscribers, Writes, check_changes, check_data,
-    check_recovered_state, check_topics, is_ready, wait_for_quorum,
+    BatchWorkload, Changes, Executions, Group, MqttWorkload, StateWorkload, Subscribers, Writes,
+    check_changes, check_data, check_recovered_state, check_topics, is_ready, wait_for_quorum,
 };
 use crate::properties::name;
 use crate::sampler::{disagreement, job_mismatch, misplaced};
@@ -44,6 +44,9 @@ const AT_OWNER_WITHIN: Duration = Duration::from_secs(90);
 /// every node is hosted. They exchange both by calls, which need a host.
 const TOPICS_AGREE_WITHIN: Duration = Duration::from_secs(10);
 
+/// Time after the last fault within which the MQTT clients must have all their messages.
+const MQTT_WITHIN: Duration = Duration::from_secs(60);
+
 /// A simulated cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct Cluster {
@@ -61,6 +64,8 @@ pub struct Cluster {
     pub(crate) state: Option<Arc<StateWorkload>>,
     /// The batch workload, if it is enabled.
     pub(crate) batches: Option<Arc<BatchWorkload>>,
+    /// The MQTT workload, if it is enabled.
+    pub(crate) mqtt: Option<Arc<MqttWorkload>>,
     is_supervised: bool,
     next: Arc<AtomicU64>,
     /// The tasks that inject the scenario's own faults. A fault can outlast the scenario.
@@ -79,6 +84,7 @@ impl Cluster {
             writes: sim.has_data.then(Arc::default),
             state: sim.state_checker.map(StateWorkload::new),
             batches: executions.map(BatchWorkload::new),
+            mqtt: sim.has_mqtt.then(Arc::default),
             is_supervised: sim.supervised,
             next: Arc::new(AtomicU64::new(1 << 32)),
             active_faults: Arc::default(),
@@ -145,6 +151,13 @@ impl Cluster {
     #[must_use]
     pub fn history(&self) -> &Arc<History> {
         &self.world.history
+    }
+
+    /// Returns how many messages of the [MQTT workload](Sim::mqtt) have been acknowledged and must reach a
+    /// subscriber.
+    #[must_use]
+    pub fn mqtt_acknowledged(&self) -> usize {
+        self.mqtt.as_ref().map_or(0, |mqtt| mqtt.owed())
     }
 
     /// Returns the simulated time since the start of the run.
@@ -258,6 +271,9 @@ impl Cluster {
         if let Some(subscribers) = &self.subscribers {
             check_topics(self, subscribers, TOPICS_AGREE_WITHIN).await;
         }
+        if let Some(mqtt) = &self.mqtt {
+            Box::pin(mqtt.check_by(self, begin + MQTT_WITHIN)).await;
+        }
         if self.is_supervised || self.writes.is_some() {
             wait_for_quorum(self, begin + QUORUM_WITHIN).await;
         }
@@ -279,6 +295,9 @@ impl Cluster {
         self.check_jobs_by(now).await;
         if let Some(subscribers) = &self.subscribers {
             check_topics(self, subscribers, Duration::ZERO).await;
+        }
+        if let Some(mqtt) = &self.mqtt {
+            Box::pin(mqtt.check_by(self, now)).await;
         }
     }
 

@@ -38,6 +38,7 @@ pub struct Sim {
     pub(crate) drained: bool,
     pub(crate) has_lifecycles: bool,
     pub(crate) has_topics: bool,
+    pub(crate) has_mqtt: bool,
     pub(crate) has_data: bool,
     pub(crate) has_disk_damage: bool,
     pub(crate) has_batches: bool,
@@ -67,6 +68,7 @@ pub fn cluster() -> Sim {
         drained: false,
         has_lifecycles: false,
         has_topics: false,
+        has_mqtt: false,
         has_data: false,
         has_disk_damage: false,
         has_batches: false,
@@ -179,6 +181,13 @@ impl Sim {
         self
     }
 
+    /// Connects MQTT clients to the control nodes, and checks the properties of persistent sessions, retained
+    /// messages and wills. These hold only while at most one node is lost, so use [`Faults::one_at_a_time`].
+    pub fn mqtt(mut self) -> Self {
+        self.has_mqtt = true;
+        self
+    }
+
     /// Enables replicated object storage on the workers and runs writers on the control nodes. This checks
     /// the properties of storage. Data that a worker has not synced to disk is lost when its process is
     /// killed.
@@ -235,13 +244,13 @@ impl Sim {
 
     /// Formats all options as text for the report of a failed run.
     pub(crate) fn options(&self) -> String {
-        let Self { controls, workers, config, faults, fault_time, has_batches, .. } = self;
+        let Self { controls, workers, config, faults, fault_time, has_batches, has_mqtt, .. } = self;
         let Self {
             probed, supervised, drained, has_lifecycles, has_topics, has_data, has_disk_damage, ..
         } = self;
         let has_state = self.state_checker.is_some();
         format!(
-            "{controls} control nodes, {workers} workers, probed: {probed}, supervised: {supervised}, drained: {drained}, job lifecycles: {has_lifecycles}, topics: {has_topics}, data: {has_data}, damaged disks: {has_disk_damage}, cluster state: {has_state}, batches: {has_batches}, fault time: {fault_time:?}\n{faults:?}\n{config:?}"
+            "{controls} control nodes, {workers} workers, probed: {probed}, supervised: {supervised}, drained: {drained}, job lifecycles: {has_lifecycles}, topics: {has_topics}, MQTT: {has_mqtt}, data: {has_data}, damaged disks: {has_disk_damage}, cluster state: {has_state}, batches: {has_batches}, fault time: {fault_time:?}\n{faults:?}\n{config:?}"
         )
     }
 
@@ -437,6 +446,9 @@ impl Sim {
         }
         if let Some(subscribers) = cluster.subscribers.clone() {
             tokio::spawn(run_topic_clients(cluster.clone(), subscribers));
+        }
+        if let Some(mqtt) = cluster.mqtt.clone() {
+            tokio::spawn(mqtt.run(cluster.clone()));
         }
         if let Some(state) = &cluster.state {
             state.spawn(cluster);

@@ -220,6 +220,16 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "data-damage",
     },
     Mutant { name: "overbook", description: "a runner starts items that do not fit", scenario: "batches" },
+    Mutant {
+        name: "mqtt-ack-before-commit",
+        description: "a message for a persistent session is acknowledged before it is committed",
+        scenario: "mqtt",
+    },
+    Mutant {
+        name: "mqtt-write-without-epoch",
+        description: "a node changes a persistent session that another node has taken over",
+        scenario: "mqtt",
+    },
 ];
 
 /// The maximum number of seeds to try per mutant.

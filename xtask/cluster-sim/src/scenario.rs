@@ -40,6 +40,8 @@ enum Activity {
     DiskDamage,
     /// Applications on the control nodes submit batches, and nothing else.
     Batches,
+    /// MQTT clients use the control nodes, while faults occur one at a time. There are no workers.
+    Mqtt,
 }
 
 /// The default number of control nodes.
@@ -175,6 +177,20 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         episodes_per_minute: 8.0,
         activity: Activity::Batches,
     },
+    Scenario {
+        name: "mqtt",
+        description: "crashes, restarts and partitions, one at a time, while MQTT clients use nodes with skewed clocks",
+        classes: &[
+            Class::Crash,
+            Class::SilentCrash,
+            Class::LostDisk,
+            Class::Leave,
+            Class::Partition,
+            Class::ClockJump,
+        ],
+        episodes_per_minute: 0.0,
+        activity: Activity::Mqtt,
+    },
 ];
 
 impl Scenario {
@@ -189,6 +205,9 @@ impl Scenario {
         let mut config = Config::default();
         if seed % 2 == 1 {
             config.jobs.outbox_bytes_max = SMALL_OUTBOX_BYTES;
+        }
+        if self.activity == Activity::Mqtt {
+            return cluster().faults(faults.one_at_a_time()).fault_time(fault_time).controls(CONTROLS).mqtt();
         }
         let sim = cluster().config(config).faults(faults).fault_time(fault_time);
         if self.activity == Activity::Topics {

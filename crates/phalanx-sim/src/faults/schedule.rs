@@ -14,6 +14,7 @@ pub struct Faults {
     classes: Vec<Class>,
     episodes_per_minute: f64,
     script: Vec<Episode>,
+    is_sequential: bool,
 }
 
 /// Range of the duration of a random fault, in seconds.
@@ -25,6 +26,17 @@ const CLOCK_JUMP_MS_MAX: i64 = 86_400_000;
 /// Number of attempts to find a free time slot for a random fault. If all fail, the fault is skipped.
 const TRIES_MAX: usize = 16;
 
+/// Range of the time before each fault of a sequential schedule, in seconds.
+const RECOVERY_S: std::ops::Range<f64> = 8.0..16.0;
+
+/// The durations of faults in a sequential schedule, in seconds: a quick restart, an outage that is barely
+/// detected, and outages after which the node is declared dead.
+const SEQUENTIAL_LENGTHS_S: [f64; 5] = [0.3, 2.0, 9.0, 25.0, 45.0];
+
+/// The limits of the clock offsets in a sequential schedule, in milliseconds. They are small enough that no node
+/// rejects another's timestamps.
+const SKEWS_MS: [i64; 2] = [200, 240_000];
+
 impl Faults {
     /// Returns a schedule without faults.
     #[must_use]
@@ -35,7 +47,7 @@ impl Faults {
     /// Returns a random schedule with every fault class, at four faults per minute.
     #[must_use]
     pub fn all() -> Self {
-        Self { classes: Class::ALL.to_vec(), episodes_per_minute: 4.0, script: Vec::new() }
+        Self { classes: Class::ALL.to_vec(), episodes_per_minute: 4.0, ..Self::default() }
     }
 
     /// Returns a random schedule with only the given fault classes, at four faults per minute.
@@ -48,6 +60,15 @@ impl Faults {
     #[must_use]
     pub fn episodes_per_minute(mut self, count: f64) -> Self {
         self.episodes_per_minute = count.max(0.0);
+        self
+    }
+
+    /// Injects the random faults one after another, with at least eight seconds between them, instead of at a
+    /// given rate. Half of the [`Class::Leave`] faults stop all control nodes at once. With
+    /// [`Class::ClockJump`], the clocks of all control nodes differ throughout, by milliseconds or by minutes.
+    #[must_use]
+    pub fn one_at_a_time(mut self) -> Self {
+        self.is_sequential = true;
         self
     }
 
@@ -71,6 +92,11 @@ impl Faults {
         let mut busy = Reservations::default();
         let mut nodes = NodePicker { controls, workers, random: &mut random };
         let mut episodes = self.script.clone();
+        if self.is_sequential {
+            episodes.extend(nodes.sequence(&self.classes, end));
+            episodes.sort_by_key(|episode| episode.begin);
+            return episodes;
+        }
         let first = nodes.random.usize(..self.classes.len().max(1));
         for turn in 0..count.min(if self.classes.is_empty() { 0 } else { count }) {
             // Cycle through the classes from a random start, so that no class is rare.
@@ -157,6 +183,37 @@ impl NodePicker<'_> {
         let others: Vec<String> = self.all().filter(|name| **name != one).cloned().collect();
         let other = others[self.random.usize(..others.len())].clone();
         if self.random.bool() { (one, other) } else { (other, one) }
+    }
+
+    /// Generates the schedule of [`Faults::one_at_a_time`].
+    fn sequence(&mut self, classes: &[Class], end: Duration) -> Vec<Episode> {
+        let mut episodes = Vec::new();
+        if classes.contains(&Class::ClockJump) {
+            let most = SKEWS_MS[self.random.usize(..SKEWS_MS.len())];
+            for node in self.controls.iter().cloned() {
+                let fault = Fault::ClockJump { node, ahead_ms: self.random.i64(-most..=most) };
+                episodes.push(Episode { begin: Duration::ZERO, length: end, fault });
+            }
+        }
+        let classes: Vec<Class> =
+            classes.iter().copied().filter(|class| *class != Class::ClockJump).collect();
+        let mut begin = Duration::ZERO;
+        while let Some(&class) = self.random.choice(&classes) {
+            begin += Duration::from_secs_f64(between(self.random, RECOVERY_S.start, RECOVERY_S.end));
+            let length = SEQUENTIAL_LENGTHS_S[self.random.usize(..SEQUENTIAL_LENGTHS_S.len())];
+            let length = Duration::from_secs_f64(length).min(end.saturating_sub(begin));
+            if length.is_zero() {
+                break;
+            }
+            let faults = if class == Class::Leave && self.random.bool() {
+                self.controls.iter().map(|node| Fault::Leave { node: node.clone() }).collect()
+            } else {
+                vec![self.fault(class)]
+            };
+            episodes.extend(faults.into_iter().map(|fault| Episode { begin, length, fault }));
+            begin += length;
+        }
+        episodes
     }
 
     fn network(&mut self, effect: Effect) -> Fault {

@@ -173,6 +173,37 @@ pub mod name {
     /// After the faults have ended, a new batch is accepted, and all batches finish.
     pub const BATCH_FINISHES: &str = "eventually: every batch finishes within 180 s";
 
+    /// An MQTT client receives only well-formed packets, and only messages that were published.
+    pub const MQTT_PROTOCOL: &str = "always: an MQTT client receives only valid packets";
+    /// Once a client has had a persistent session, every CONNACK reports that the session is present.
+    pub const MQTT_SESSION_KEPT: &str = "always: a persistent MQTT session survives";
+    /// A subscriber passes a QoS 2 message to its application at most once.
+    pub const MQTT_EXACTLY_ONCE: &str = "always: no QoS 2 message arrives twice";
+    /// The messages of one MQTT publisher on one topic first arrive in the order in which they were published.
+    pub const MQTT_IN_ORDER: &str = "always: the messages of an MQTT publisher on a topic arrive in order";
+    /// After the faults have ended, every MQTT client is connected and has all its acknowledgements.
+    pub const MQTT_SERVES: &str = "eventually: every MQTT client is served within 60 s";
+    /// Every acknowledged QoS 1 or QoS 2 message reaches every persistent session that was subscribed.
+    pub const MQTT_ARRIVES: &str =
+        "eventually: an acknowledged message reaches every persistent session within 60 s";
+    /// Every control node retains the last acknowledged retained message of each topic.
+    pub const MQTT_RETAINED: &str =
+        "eventually: every control node has each acknowledged retained message within 60 s";
+    /// The retained will of a connected client does not replace its birth message.
+    pub const MQTT_ONLINE: &str = "eventually: no connected device is retained as offline after 60 s";
+
+    /// The properties of MQTT clients. Not included in [`ALL`].
+    pub const OF_MQTT: &[&str] = &[
+        MQTT_PROTOCOL,
+        MQTT_SESSION_KEPT,
+        MQTT_EXACTLY_ONCE,
+        MQTT_IN_ORDER,
+        MQTT_SERVES,
+        MQTT_ARRIVES,
+        MQTT_RETAINED,
+        MQTT_ONLINE,
+    ];
+
     /// The properties of batches. Not included in [`ALL`].
     pub const OF_BATCHES: &[&str] =
         &[ONE_RESULT, RESULT_IS_REAL, RESULT_KEPT, NOT_OVERBOOKED, BATCH_FINISHES];

@@ -13,6 +13,7 @@ mod forming;
 mod jobs;
 mod leases;
 mod losses;
+mod mqtt;
 mod one_seed;
 mod probed;
 mod regressions;
