@@ -80,6 +80,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "mqtt_fan_in", measure: |arguments| mqtt::FAN_IN.measure(arguments) },
     Group { name: "mqtt_fan_out", measure: |arguments| mqtt::FAN_OUT.measure(arguments) },
     Group { name: "mqtt_across", measure: |arguments| mqtt::ACROSS.measure(arguments) },
+    Group { name: "mqtt_durable", measure: |arguments| mqtt::DURABLE.measure(arguments) },
     Group { name: "mqtt_idle", measure: mqtt_idle::mqtt_idle },
     Group { name: "membership_64", measure: membership::membership_64 },
 ];

@@ -31,6 +31,8 @@ pub(super) struct Scenario {
     paced: u32,
     /// The number of control nodes. Publishers connect to the first, and subscribers to the last.
     nodes: usize,
+    /// Whether the brokers store their state on disk, and the subscribers have persistent sessions.
+    is_durable: bool,
     metrics: &'static [Metric],
 }
 
@@ -41,6 +43,7 @@ pub(super) const ONE: Scenario = Scenario {
     fast: (240, 4),
     paced: 1_000,
     nodes: 1,
+    is_durable: false,
     metrics: &[RATE, CPU, LATENCY],
 };
 
@@ -51,6 +54,7 @@ pub(super) const PAIRS: Scenario = Scenario {
     fast: (4, 4),
     paced: 8_000,
     nodes: 1,
+    is_durable: false,
     metrics: &[RATE, CPU],
 };
 
@@ -61,6 +65,7 @@ pub(super) const FAN_IN: Scenario = Scenario {
     fast: (1, 1),
     paced: 8_000,
     nodes: 1,
+    is_durable: false,
     metrics: &[RATE, CPU],
 };
 
@@ -71,6 +76,7 @@ pub(super) const FAN_OUT: Scenario = Scenario {
     fast: (4, 4),
     paced: 20,
     nodes: 1,
+    is_durable: false,
     metrics: &[RATE, CPU],
 };
 
@@ -82,7 +88,17 @@ pub(super) const ACROSS: Scenario = Scenario {
     fast: (4, 4),
     paced: 0,
     nodes: 2,
+    is_durable: false,
     metrics: &[Metric { bar: Bar::RatioMin(0.5), ..RATE }],
+};
+
+/// Like [`ACROSS`], but with persistent sessions on three control nodes, and only with QoS 1.
+pub(super) const DURABLE: Scenario = Scenario {
+    name: "mqtt_durable",
+    nodes: 3,
+    is_durable: true,
+    metrics: &[Metric { bar: Bar::Reported, ..RATE }, LATENCY],
+    ..ACROSS
 };
 
 /// A value that is reported for a scenario, and the load that measures it.
@@ -130,15 +146,20 @@ impl Scenario {
     /// Measures the selected rows of this scenario.
     pub(super) fn measure(&self, arguments: &Arguments) -> Vec<Row> {
         let is_wanted = |qos, metric, peer| arguments.wants(&self.row(qos, metric, peer));
+        let nodes = self.nodes;
+        let (ours, peers, levels): (_, &[_], &[u8]) = if self.is_durable {
+            (Broker::OursDurable { nodes }, &[("mosquitto", Broker::MosquittoDurable)], &[1])
+        } else {
+            (Broker::Ours { nodes }, &PEERS, &[0, 1])
+        };
         let wants =
-            |peer| [0, 1].iter().any(|qos| self.metrics.iter().any(|metric| is_wanted(*qos, metric, peer)));
-        let peers: Vec<_> = PEERS.into_iter().filter(|(peer, _)| wants(peer)).collect();
-        let ours = Broker::Ours { nodes: self.nodes };
+            |peer| levels.iter().any(|qos| self.metrics.iter().any(|metric| is_wanted(*qos, metric, peer)));
+        let peers: Vec<_> = peers.iter().copied().filter(|(peer, _)| wants(peer)).collect();
         let brokers = [ours].into_iter().chain(peers.iter().map(|(_, broker)| *broker));
         let brokers: Vec<_> =
             brokers.map(|broker| broker.start().map_err(|error| error.to_string())).collect();
         let mut rows = Vec::new();
-        for qos in [0, 1] {
+        for &qos in levels {
             let metric = self
                 .metrics
                 .iter()

@@ -19,8 +19,12 @@ const RUMQTTD: &str = "0.20.0";
 pub(crate) enum Broker {
     /// A Phalanx cluster of `nodes` control nodes.
     Ours { nodes: usize },
+    /// Like `Ours`, but with stores on disk. Its subscribers have persistent sessions.
+    OursDurable { nodes: usize },
     /// Debian's Mosquitto with default settings, except that its queue limits match those of Phalanx.
     Mosquitto,
+    /// Like `Mosquitto`, but saves its database every second. Its subscribers have persistent sessions.
+    MosquittoDurable,
     /// rumqttd from crates.io, with default settings.
     Rumqttd,
 }
@@ -28,7 +32,11 @@ pub(crate) enum Broker {
 /// A running MQTT broker.
 pub(crate) struct RunningBroker {
     ours: Vec<Helper>,
-    others: Option<(ExternalServer, TempDir)>,
+    others: Option<ExternalServer>,
+    /// The brokers' files. Declared after the processes, so that it is removed after they have ended.
+    _directory: TempDir,
+    /// Whether subscribers request persistent sessions.
+    is_durable: bool,
     /// The address to which publishers connect. Subscribers connect to `subscribe_at`.
     publish_at: String,
     subscribe_at: String,
@@ -38,14 +46,20 @@ impl Broker {
     /// Starts the broker and waits until it listens.
     pub(crate) fn start(self) -> Result<RunningBroker, Failure> {
         match self {
-            Self::Ours { nodes } => ours(nodes),
-            Self::Mosquitto => {
+            Self::Ours { nodes } => ours(nodes, false),
+            Self::OursDurable { nodes } => ours(nodes, true),
+            Self::Mosquitto | Self::MosquittoDurable => {
+                let is_durable = self == Self::MosquittoDurable;
+                // If root starts Mosquitto, it switches to `user`, who must be able to write the database.
+                let persistence =
+                    if is_durable { "persistence true\nautosave_interval 1\nuser root\n" } else { "" };
                 let mosquitto = program("mosquitto").ok_or("mosquitto is not installed")?;
-                other(Command::new(mosquitto).arg("-c"), "mosquitto.conf", |port| {
+                let running = other(Command::new(mosquitto).arg("-c"), "mosquitto.conf", |port| {
                     format!(
-                        "listener {port} 127.0.0.1\nallow_anonymous true\nmax_queued_messages 0\nmax_inflight_messages 32\n"
+                        "listener {port} 127.0.0.1\nallow_anonymous true\nmax_queued_messages 0\nmax_inflight_messages 32\n{persistence}"
                     )
-                })
+                });
+                Ok(RunningBroker { is_durable, ..running? })
             }
             Self::Rumqttd => {
                 let rumqttd = cargo_install("rumqttd", RUMQTTD)?;
@@ -63,14 +77,17 @@ impl Broker {
     }
 }
 
-fn ours(nodes: usize) -> Result<RunningBroker, Failure> {
+fn ours(nodes: usize, is_durable: bool) -> Result<RunningBroker, Failure> {
+    let directory = tempfile::tempdir()?;
     let secret = Secret::generate(&SystemEntropy::new()).expose();
     let expected = nodes.to_string();
     let mut ours: Vec<Helper> = Vec::with_capacity(nodes);
     let (mut known, mut listening) = (String::new(), Vec::with_capacity(nodes));
     for number in 0..nodes {
         let name = format!("control-{number}");
-        let node = Helper::role("broker", &[&secret, &name, &known, &expected])?;
+        let store = directory.path().join(&name);
+        let store = if is_durable { store.to_string_lossy() } else { "-".into() };
+        let node = Helper::role("broker", &[&store, &secret, &name, &known, &expected])?;
         let (nodes_at, clients_at) =
             node.greeting.split_once(' ').ok_or("the control node's greeting lacks its MQTT address")?;
         known = nodes_at.to_owned();
@@ -80,7 +97,7 @@ fn ours(nodes: usize) -> Result<RunningBroker, Failure> {
     let (Some(publish_at), Some(subscribe_at)) = (listening.first().cloned(), listening.pop()) else {
         return Err("the broker needs at least one control node".into());
     };
-    Ok(RunningBroker { ours, others: None, publish_at, subscribe_at })
+    Ok(RunningBroker { ours, others: None, _directory: directory, is_durable, publish_at, subscribe_at })
 }
 
 /// Starts a third-party broker, passing a generated configuration file as the last argument.
@@ -92,22 +109,23 @@ fn other(
     let (directory, address) = (tempfile::tempdir()?, free_address()?);
     let file = directory.path().join(file);
     fs::write(&file, configuration(address.port()))?;
-    let server = ExternalServer::start_listening(command.arg(file), address)?;
+    let server = ExternalServer::start_listening(command.arg(file).current_dir(&directory), address)?;
     let address = address.to_string();
     let (publish_at, subscribe_at) = (address.clone(), address);
-    Ok(RunningBroker { ours: Vec::new(), others: Some((server, directory)), publish_at, subscribe_at })
+    let (ours, others) = (Vec::new(), Some(server));
+    Ok(RunningBroker { ours, others, _directory: directory, is_durable: false, publish_at, subscribe_at })
 }
 
 impl RunningBroker {
     /// Returns the anonymous resident memory of the broker's processes, in bytes.
     pub(crate) fn memory_bytes(&self) -> f64 {
         let ours: f64 = self.ours.iter().map(Helper::memory_bytes).sum();
-        ours + self.others.as_ref().map_or(0.0, |(server, _)| server.memory_bytes())
+        ours + self.others.as_ref().map_or(0.0, ExternalServer::memory_bytes)
     }
 
     fn cpu_us(&self) -> f64 {
         let ours: f64 = self.ours.iter().map(Helper::cpu_us).sum();
-        ours + self.others.as_ref().map_or(0.0, |(server, _)| server.cpu_us())
+        ours + self.others.as_ref().map_or(0.0, ExternalServer::cpu_us)
     }
 }
 
@@ -127,7 +145,9 @@ impl<'a> Clients<'a> {
     ) -> Result<Self, Failure> {
         let (publishers, subscribers, qos) =
             (publishers.to_string(), subscribers.to_string(), qos.to_string());
-        let arguments = [&broker.publish_at, &broker.subscribe_at, &publishers, &subscribers, &qos];
+        let is_durable = broker.is_durable.to_string();
+        let arguments =
+            [&broker.publish_at, &broker.subscribe_at, &publishers, &subscribers, &qos, &is_durable];
         let process = Helper::role("mqtt-clients", &arguments.map(String::as_str))?;
         Ok(Self { process, broker })
     }

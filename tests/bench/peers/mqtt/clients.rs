@@ -26,13 +26,15 @@ const CONNECT_MAX: Duration = Duration::from_secs(20);
 const ARRIVE_MAX: Duration = Duration::from_secs(10);
 
 /// Connects the clients and executes orders. `arguments` are the publishers' address, the subscribers'
-/// address, the number of publishers, the number of subscribers and the QoS.
+/// address, the number of publishers, the number of subscribers, the QoS, and whether the subscribers'
+/// sessions are persistent.
 pub(crate) async fn clients(arguments: &[&str]) -> Result<(), Failure> {
-    let [publish_at, subscribe_at, publishers, subscribers, qos] = arguments else {
-        return Err("the MQTT clients need two addresses, two client counts and a QoS".into());
+    let [publish_at, subscribe_at, publishers, subscribers, qos, is_durable] = arguments else {
+        return Err("the MQTT clients need two addresses, two client counts, a QoS and a session type".into());
     };
     let (publish_at, subscribe_at) = ((*publish_at).to_owned(), (*subscribe_at).to_owned());
     let (publishers, subscribers, qos) = (publishers.parse()?, subscribers.parse()?, qos.parse()?);
+    let is_durable: bool = is_durable.parse()?;
     // Use one thread, because cross-thread wakeups would cost more than the clients' own work.
     let all = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -43,8 +45,8 @@ pub(crate) async fn clients(arguments: &[&str]) -> Result<(), Failure> {
                 _ => topic(subscriber),
             };
             let subscribing = (0..subscribers)
-                .map(|number| client(&subscribe_at, 's', number, Some((filter(number), qos))));
-            let sending = (0..publishers).map(|number| client(&publish_at, 'p', number, None));
+                .map(|number| client(&subscribe_at, 's', number, is_durable, Some((filter(number), qos))));
+            let sending = (0..publishers).map(|number| client(&publish_at, 'p', number, false, None));
             let clients = Connected {
                 subscribers: stream::iter(subscribing).buffered(CONNECTING_MAX).try_collect().await?,
                 publishers: stream::iter(sending).buffered(CONNECTING_MAX).try_collect().await?,
@@ -67,6 +69,7 @@ async fn client(
     address: &str,
     kind: char,
     number: usize,
+    is_persistent: bool,
     subscription: Option<(String, u8)>,
 ) -> Result<Connection, Failure> {
     let connecting = async {
@@ -75,8 +78,10 @@ async fn client(
         let mut incoming = Incoming::new(64);
         // Include the process ID, because the broker may still remember the previous process's clients.
         let name = format!("{}-{kind}{number}", std::process::id());
-        let requests =
-            [Some(connect(&name)?), subscription.map(|(filter, qos)| subscribe(&filter, qos)).transpose()?];
+        let requests = [
+            Some(connect(&name, is_persistent)?),
+            subscription.map(|(filter, qos)| subscribe(&filter, qos)).transpose()?,
+        ];
         for packet in requests.into_iter().flatten() {
             stream.write_all(&packet).await?;
             let response = loop {

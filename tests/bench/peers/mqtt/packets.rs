@@ -36,9 +36,10 @@ fn text(text: &str) -> Vec<u8> {
     [&[0, text.len() as u8], text.as_bytes()].concat()
 }
 
-/// Encodes a CONNECT packet that requests a clean session.
-pub(super) fn connect(client: &str) -> Result<Vec<u8>, Failure> {
-    packet(CONNECT, &[&text("MQTT"), &[4, 0b10], &KEEP_ALIVE.to_be_bytes(), &text(client)])
+/// Encodes a CONNECT packet that requests a persistent or a clean session.
+pub(super) fn connect(client: &str, is_persistent: bool) -> Result<Vec<u8>, Failure> {
+    let flags = if is_persistent { 0 } else { 0b10 };
+    packet(CONNECT, &[&text("MQTT"), &[4, flags], &KEEP_ALIVE.to_be_bytes(), &text(client)])
 }
 
 pub(super) fn subscribe(filter: &str, qos: u8) -> Result<Vec<u8>, Failure> {

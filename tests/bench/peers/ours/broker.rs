@@ -2,16 +2,20 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use phalanx::Mqtt;
+use phalanx::{Environment, FileStore, Mqtt};
 
 use super::control_builder;
 use crate::Failure;
 use crate::client::{reply, wait_for_stdin_eof};
 
 /// Starts the node and waits until it sees its peers. Its greeting has its cluster address and its MQTT
-/// address.
+/// address. The first argument is the path of its store, or `-` for none.
 pub(crate) async fn broker(arguments: &[&str]) -> Result<(), Failure> {
-    let (control, nodes) = control_builder(arguments)?;
+    let (store, arguments) = arguments.split_first().ok_or("a broker needs the path of its store, or -")?;
+    let (mut control, nodes) = control_builder(arguments)?;
+    if *store != "-" {
+        control = control.environment(Environment::real()?.with_store(FileStore::open(store)?));
+    }
     let control = control.start().await?;
     control
         .cluster()
