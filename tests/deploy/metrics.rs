@@ -24,7 +24,9 @@ fn series(family: &MetricFamily) -> Vec<String> {
 /// Returns the metric names that occur in `text`.
 fn names(text: &str) -> BTreeSet<&str> {
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    text.split(|c: char| !is_name_char(c)).filter(|token| PREFIXES.iter().any(|prefix| token.starts_with(prefix))).collect()
+    text.split(|c: char| !is_name_char(c))
+        .filter(|token| PREFIXES.iter().any(|prefix| token.starts_with(prefix)))
+        .collect()
 }
 
 #[tokio::test]

@@ -56,7 +56,8 @@ async fn exec_and_stats_work_on_a_running_container() {
     assert!((1..=64 << 20).contains(&stats.memory_bytes) && stats.memory_bytes_max == 64 << 20, "{stats:?}");
     let (worker, tasks) = (fixture.worker(), [container.task().id().clone()]);
     let measured = async || worker.task_usage(&tasks).await.unwrap().into_values().next();
-    let usage = test_kit::poll_async(Duration::from_secs(60), "the task is measured", measured).await.unwrap();
+    let usage =
+        test_kit::poll_async(Duration::from_secs(60), "the task is measured", measured).await.unwrap();
     assert!((1..=64 << 20).contains(&usage.memory_bytes), "{usage:?}");
 
     // The page cache must not count as used memory, so that the value matches `docker stats`.

@@ -37,7 +37,10 @@ pub use error::{TopicPublishError, TopicSubscribeError};
 use inbox::{Inbox, Stopped};
 use input::Input;
 pub use input::TopicsStatus;
-pub use mqtt::{Mqtt, MqttCertificate, MqttError, RuleChangeError, WebOrigin, WebOriginError};
+pub use mqtt::{
+    Mqtt, MqttAccount, MqttAccountError, MqttCertificate, MqttError, RuleChangeError, TrustedProxy,
+    TrustedProxyError, WebOrigin, WebOriginError,
+};
 pub use publish::PublishMessage;
 pub use remote::WorkerTopics;
 use route::Route;

@@ -14,9 +14,7 @@ use phalanx_membership::ClusterView;
 use phalanx_mqtt::{ClientSettings, Contested};
 use phalanx_node::internal::{Alarm, EventSink, NodeSpawn, Records, StoreWriter, control_nodes};
 use phalanx_node::{Environment, Formation, WallClock};
-use phalanx_topics::{
-    Delivery, Exchange, Filter, Message, Now, Qos, Receipt, Subscription, TopicName,
-};
+use phalanx_topics::{Delivery, Exchange, Filter, Message, Now, Qos, Receipt, Subscription, TopicName};
 use tokio::sync::{mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::{Duration, Instant};
@@ -79,7 +77,13 @@ impl ServiceContext {
         };
         let (seed, has_disk) = (self.environment.entropy.bits64(), self.environment.store.is_durable());
         let mut broker = Broker::new(self.mqtt_limits.clone(), self.started_at, seed, Box::new(send_request));
-        let store = SessionStore::start(&*self.spawn, &self.boot, self.state.clone(), self.records.status(), has_disk);
+        let store = SessionStore::start(
+            &*self.spawn,
+            &self.boot,
+            self.state.clone(),
+            self.records.status(),
+            has_disk,
+        );
         broker.set_store(now(&*self.environment.wall_clock), self.boot.clone(), key, store);
         broker
     }
@@ -199,7 +203,13 @@ impl Service {
         let (known, live) = control_nodes(&view);
         let now = self.now();
         self.exchange.handle_peers(now, &known, &live);
-        self.broker.handle_peers(now, &mut self.exchange, &self.boot, &live_boots(known, &live), view.majority);
+        self.broker.handle_peers(
+            now,
+            &mut self.exchange,
+            &self.boot,
+            &live_boots(known, &live),
+            view.majority,
+        );
     }
 
     fn handle(&mut self, now: Now, input: Input) {
@@ -312,9 +322,7 @@ impl Service {
     /// Logs a warning and emits an event for each MQTT client ID that several clients use at once, so that
     /// they keep disconnecting each other.
     fn report_contested(&mut self) {
-        while let Some(Contested { client, addresses: [one, other], .. }) =
-            self.broker.poll_contested()
-        {
+        while let Some(Contested { client, addresses: [one, other], .. }) = self.broker.poll_contested() {
             tracing::warn!(client = %client.escape_debug(), %one, %other, "several MQTT clients use the same client ID and keep disconnecting each other; give \
                  each its own ID");
             let payload = serde_json::json!({ "client": client, "addresses": [one, other] }).to_string();

@@ -34,7 +34,7 @@ impl Control {
         let options = ControlOptions { expected_controls, ..ControlOptions::default() };
         let node = setup.prepare(Role::Control).await.unwrap();
         let mut cx = ControlContext::new(node, options, Arc::new(|_, _, _| {})).unwrap();
-        crate::node::start(&mut cx);
+        crate::node::start(&mut cx, phalanx_mqtt::ClientSettings::default());
         Self(cx.run().await)
     }
 

@@ -173,7 +173,8 @@ impl Caller {
         if let Reply::Job(job) = &mut reply {
             self.redact_spec(&mut job.spec);
             // An attempt of an earlier task version may have run another class.
-            let (version, may_read) = (job.spec.task_version, self.check_output(&job.spec.class.name).is_ok());
+            let (version, may_read) =
+                (job.spec.task_version, self.check_output(&job.spec.class.name).is_ok());
             if self.permissions().is_some_and(|permissions| !permissions.may_read_all_logs()) {
                 let attempts = job.instances.iter_mut().flat_map(|record| &mut record.ended);
                 let hidden = attempts.filter(|ended| !may_read || ended.task_version != version);

@@ -164,7 +164,8 @@ impl Peer {
         if is_awaited {
             retained.flush();
         }
-        self.retained.extend(std::iter::from_fn(|| retained.poll_transmit(&self.boot.node)).take(RETAINED_MAX));
+        self.retained
+            .extend(std::iter::from_fn(|| retained.poll_transmit(&self.boot.node)).take(RETAINED_MAX));
         if is_awaited && self.retained.len() < RETAINED_MAX {
             self.retained_queued = retained.version();
         }

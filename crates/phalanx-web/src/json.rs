@@ -13,7 +13,9 @@ pub(crate) fn parse(body: &[u8]) -> Result<Value, ApiError> {
     match serde_json::from_slice::<UniqueKeys>(body).and_then(|_| serde_json::from_slice::<Value>(body)) {
         // serde would read a list as the parameters in the order of their declaration.
         Ok(value) if !value.is_object() => Err(ApiError::usage("the request body must be a JSON object")),
-        parsed => parsed.map_err(|error| ApiError::usage(format!("the request body is not valid JSON: {error}"))),
+        parsed => {
+            parsed.map_err(|error| ApiError::usage(format!("the request body is not valid JSON: {error}")))
+        }
     }
 }
 

@@ -98,7 +98,8 @@ fn permission(route: &Route) -> String {
 /// Returns the headers that a successful response may have.
 fn headers(request: &Value) -> Value {
     let header = |kind, description| json!({"description": description, "schema": {"type": kind}});
-    let mut headers = json!({"Phalanx-Stale": header("boolean", "Present if the result may be out of date.")});
+    let mut headers =
+        json!({"Phalanx-Stale": header("boolean", "Present if the result may be out of date.")});
     if request["properties"].get("after").is_some() {
         headers["Link"] = header("string", "The query of the next page, if there is one.");
         headers["Total-Count"] = header("integer", "The number of rows on all pages, if known.");

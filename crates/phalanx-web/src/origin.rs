@@ -55,7 +55,9 @@ impl AllowedOrigins {
         match text(header::ORIGIN) {
             None => Ok(None),
             // A page that the same host serves without TLS is another origin.
-            Some(origin) if has_host(origin, host) && (tls.is_none() || origin.starts_with("https:")) => Ok(None),
+            Some(origin) if has_host(origin, host) && (tls.is_none() || origin.starts_with("https:")) => {
+                Ok(None)
+            }
             Some(origin) => {
                 let is_allowed = origin.parse::<WebOrigin>().is_ok_and(|origin| self.0.contains(&origin));
                 match is_allowed {

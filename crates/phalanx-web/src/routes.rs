@@ -104,7 +104,8 @@ async fn dispatch(shared: Arc<Shared>, request: Request) -> Response {
         let message = format!("no route v1/{path}: see v1/openapi.json for all routes");
         return error_with_status(StatusCode::NOT_FOUND, Code::NotFound, &message);
     }
-    let Some(route) = same_path.iter().find(|(route, _)| route.methods().any(|own| parts.method == own)) else {
+    let Some(route) = same_path.iter().find(|(route, _)| route.methods().any(|own| parts.method == own))
+    else {
         let allowed: Vec<_> = same_path.iter().flat_map(|(route, _)| route.methods()).collect();
         return method_not_allowed(path, &parts.method, &allowed);
     };
@@ -119,7 +120,9 @@ fn method_not_allowed(path: &str, method: &Method, allowed: &[&str]) -> Response
     let allowed = allowed.join(", ");
     let message = format!("v1/{path} does not support {method}: use one of {allowed}");
     let mut response = error_with_status(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, &message);
-    response.headers_mut().extend(HeaderValue::try_from(allowed).ok().map(|allowed| (header::ALLOW, allowed)));
+    response
+        .headers_mut()
+        .extend(HeaderValue::try_from(allowed).ok().map(|allowed| (header::ALLOW, allowed)));
     response
 }
 

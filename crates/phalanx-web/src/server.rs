@@ -67,7 +67,11 @@ impl HttpServer {
     /// # Errors
     /// Returns the I/O error if the address cannot be bound.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self { listener: TcpListener::bind(address).await?, open: watch::Sender::new(0), certificate: None })
+        Ok(Self {
+            listener: TcpListener::bind(address).await?,
+            open: watch::Sender::new(0),
+            certificate: None,
+        })
     }
 
     /// Serves HTTPS instead of HTTP. The API then also accepts the certificate's names in the `Host` header.

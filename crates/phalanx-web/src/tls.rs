@@ -61,8 +61,9 @@ impl Identity {
         let bad_chain = |error| invalid(format!("the certificate file has no valid certificate: {error}"));
         let leaf = CertificateDer::from_pem_slice(chain).map_err(bad_chain)?;
         let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<_, _>>().map_err(bad_chain)?;
-        let key = PrivateKeyDer::from_pem_slice(key)
-            .map_err(|_| invalid("the key file has no private key that is valid and unencrypted".to_owned()))?;
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| {
+            invalid("the key file has no private key that is valid and unencrypted".to_owned())
+        })?;
         let config = ServerConfig::builder_with_provider(TlsProvider::ring().provider())
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));

@@ -56,7 +56,8 @@ impl Tokens {
     pub(crate) fn authenticate(&self, head: &Parts) -> Option<Visitor> {
         let token = self.read(bearer(head)?)?;
         self.certificates.check_token(&token).ok()?;
-        let peer = head.extensions.get::<Peer>().map_or_else(|| "http".to_owned(), |peer| peer.address.to_string());
+        let peer =
+            head.extensions.get::<Peer>().map_or_else(|| "http".to_owned(), |peer| peer.address.to_string());
         Some(Visitor::of_token(token).from(peer))
     }
 }

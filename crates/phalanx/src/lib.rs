@@ -30,8 +30,8 @@ pub use labels::LabelsChangeError;
 pub use missing::{MissingTask, MissingWorker};
 pub use peers::IntoPeers;
 pub use phalanx_mqtt::{
-    Action as TopicAction, ClientInfo, ClientsStatus, Identity, Rule as TopicRule, Version as MqttVersion,
-    Who,
+    Action as TopicAction, ClientInfo, ClientSettings as MqttLimits, ClientsStatus, Identity,
+    Rule as TopicRule, Version as MqttVersion, Who,
 };
 pub use work::{
     MapArrivals, MapError, MapProgress, MapResults, MapTasks, RunError, RunTask, TooFewWorkers,
@@ -54,9 +54,9 @@ pub use phalanx_batch::{
 };
 #[doc(inline)]
 pub use phalanx_broker::{
-    Mqtt, MqttCertificate, MqttError, PublishMessage, RuleChangeError, Topic, TopicMessage,
-    TopicPublishError, TopicSubscribeError, TopicSubscriber, TopicValueError, Topics, TopicsStatus,
-    WebOrigin, WebOriginError, WorkerTopics,
+    Mqtt, MqttAccount, MqttAccountError, MqttCertificate, MqttError, PublishMessage, RuleChangeError, Topic,
+    TopicMessage, TopicPublishError, TopicSubscribeError, TopicSubscriber, TopicValueError, Topics,
+    TopicsStatus, TrustedProxy, TrustedProxyError, WebOrigin, WebOriginError, WorkerTopics,
 };
 #[doc(inline)]
 pub use phalanx_consensus::{

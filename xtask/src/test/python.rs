@@ -22,7 +22,12 @@ const TOOLS: [Tool; 2] = [
         tests: "http::generated_client::",
         is_full_only: false,
     },
-    Tool { name: "schemathesis", version: "4.32.5", tests: "http::conformance::schemathesis", is_full_only: true },
+    Tool {
+        name: "schemathesis",
+        version: "4.32.5",
+        tests: "http::conformance::schemathesis",
+        is_full_only: true,
+    },
 ];
 
 /// Returns the tools that the run needs and that are not installed.

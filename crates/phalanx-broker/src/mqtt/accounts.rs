@@ -44,7 +44,9 @@ impl MqttAccount {
     pub fn new(user: &str, hash: &str) -> Result<Self, MqttAccountError> {
         let is_forbidden = |letter: char| letter == ':' || letter.is_control();
         if user.is_empty() || user.len() > USER_BYTES_MAX || user.contains(is_forbidden) {
-            return Err(MqttAccountError("a user name needs 1 to 256 bytes, and no colon or control character"));
+            return Err(MqttAccountError(
+                "a user name needs 1 to 256 bytes, and no colon or control character",
+            ));
         }
         let algorithm = PasswordHash::parse(hash).map_err(MqttAccountError)?.algorithm();
         Ok(Self { user: user.to_owned(), hash: hash.to_owned(), algorithm })
@@ -151,7 +153,8 @@ impl Accounts {
         if !is_correct {
             let (entry, (done, result)) = (entry.clone(), oneshot::channel());
             spawn.spawn_blocking(Box::new(move || {
-                let hash = MqttAccount::decode(&entry.record).and_then(|it| PasswordHash::parse(&it.hash).ok());
+                let hash =
+                    MqttAccount::decode(&entry.record).and_then(|it| PasswordHash::parse(&it.hash).ok());
                 let is_correct = hash.is_some_and(|hash| hash.verify(&password));
                 if is_correct {
                     entry.verified.get_or_init(|| digest);

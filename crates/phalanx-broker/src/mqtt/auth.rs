@@ -13,7 +13,8 @@ use crate::ServiceContext;
 /// The code for a refused client, and the reason for the log.
 pub(super) type Denial = (Refused, &'static str);
 
-const WRONG_PASSWORD: Denial = (Refused::BadCredentials, "refused a client with a wrong user name or password");
+const WRONG_PASSWORD: Denial =
+    (Refused::BadCredentials, "refused a client with a wrong user name or password");
 const WRONG_ID: Denial = (
     Refused::BadCredentials,
     "refused a client whose ID is not a name in its certificate; change the ID, or set \
@@ -52,7 +53,8 @@ impl AuthMethod {
             (Err(WRONG_PASSWORD), Some(user)) => {
                 let (password, entropy) = (connect.password.clone(), &*context.environment.entropy);
                 let accounts = &context.mqtt_accounts;
-                let login = accounts.verify(user, password.unwrap_or_default(), &*context.spawn, entropy).await;
+                let login =
+                    accounts.verify(user, password.unwrap_or_default(), &*context.spawn, entropy).await;
                 let status = *context.records.status().borrow();
                 let denial = if status.has_settled { WRONG_PASSWORD } else { NOT_SYNCED };
                 (Identity { user: Some(user.clone()), is_open: false }, Some(login.ok_or(denial)?))
@@ -144,12 +146,16 @@ mod tests {
         };
         assert_eq!(user("device", "anna", &device), Ok(None));
         assert_eq!(user("device", "anna", &anna), Ok(Some("anna".to_owned())));
-        assert_eq!([user("admin:a", "admin", &anna), user("", "", &anna)], [const { Err(WRONG_PASSWORD) }; 2]);
+        assert_eq!(
+            [user("admin:a", "admin", &anna), user("", "", &anna)],
+            [const { Err(WRONG_PASSWORD) }; 2]
+        );
     }
 
     #[test]
     fn certificate_names_the_client_or_its_user() {
-        let user = |auth: AuthMethod, id, names| auth.identity(&connect(id, "anna", ""), &names).map(|it| it.user);
+        let user =
+            |auth: AuthMethod, id, names| auth.identity(&connect(id, "anna", ""), &names).map(|it| it.user);
         assert_eq!(user(AuthMethod::Certificate, "a", names(&["a"], "b")), Ok(None));
         assert_eq!(user(AuthMethod::Certificate, "b", names(&["a"], "b")), Err(WRONG_ID));
         assert_eq!(user(AuthMethod::Certificate, "b", names(&[], "b")), Ok(None));

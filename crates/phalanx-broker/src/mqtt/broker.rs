@@ -115,7 +115,12 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    pub(crate) fn new(limits: ClientSettings, started_at: Instant, seed: u64, send_request: SendRequest) -> Self {
+    pub(crate) fn new(
+        limits: ClientSettings,
+        started_at: Instant,
+        seed: u64,
+        send_request: SendRequest,
+    ) -> Self {
         let mut clients = Clients::new(limits, seed);
         clients.set_start(started_at.into_std());
         Self {
@@ -189,7 +194,9 @@ impl Broker {
                 self.clients.malformed(now, exchange, connection, &malformed);
             }
             Input::Lost(connection) => self.lost(now, exchange, connection),
-            Input::Refused { reason, client, detail } => self.clients.record_refusal(now, reason, &client, &detail),
+            Input::Refused { reason, client, detail } => {
+                self.clients.record_refusal(now, reason, &client, &detail)
+            }
             Input::Rules(rules) => {
                 self.clients.set_rules(rules);
                 self.clients.evict_revoked(now, exchange);
@@ -297,7 +304,9 @@ impl Broker {
 
     /// Starts the next transaction for durable sessions if one is due. Returns whether there may be output.
     fn flush_store(&mut self, now: Now, exchange: &mut Exchange) -> bool {
-        let is_done = |(id, reply): &mut (String, oneshot::Sender<bool>)| reply.is_closed() || !self.clients.is_ending(id);
+        let is_done = |(id, reply): &mut (String, oneshot::Sender<bool>)| {
+            reply.is_closed() || !self.clients.is_ending(id)
+        };
         self.kicked.extract_if(.., is_done).for_each(|(_, reply)| _ = reply.send(true));
         let cannot_persist = self.clients.cannot_persist(now);
         match (std::mem::replace(&mut self.cannot_persist, cannot_persist), cannot_persist) {
@@ -316,7 +325,8 @@ impl Broker {
     fn handle_update(&mut self, now: Now, exchange: &mut Exchange, update: Update) {
         let Update { mode, entries, result, replies } = update;
         if let Some(revision) = self.clients.handle_stored(now, exchange, mode, entries, result) {
-            let request = |peer: &NodeId| (self.send_request)(peer.clone(), SessionStore::apply_request(revision));
+            let request =
+                |peer: &NodeId| (self.send_request)(peer.clone(), SessionStore::apply_request(revision));
             let applied = timeout(REPLICATION_TIMEOUT, join_all(self.peers.iter().map(request)));
             self.outgoing.push(applied.map(move |_| Completion::Replicated(revision)).boxed());
         }
@@ -397,7 +407,9 @@ fn log_refusal(refusal: Refusal) {
             let (client, detail) = (client.escape_debug(), detail.escape_debug());
             tracing::warn!(%client, %detail, "MQTT: {reason}");
         }
-        Refusal::Repeated { reason, count } => tracing::warn!(count, "MQTT, repeated in the last minute: {reason}"),
+        Refusal::Repeated { reason, count } => {
+            tracing::warn!(count, "MQTT, repeated in the last minute: {reason}")
+        }
         _ => {}
     }
 }
@@ -416,7 +428,12 @@ mod tests {
         let boot = Boot { node: NodeId::new("c").unwrap(), generation: Generation::next(1, None, 1) };
         let (mut exchange, mut broker) = (
             Exchange::new(now, boot, [0; 16], 1),
-            Broker::new(ClientSettings::default(), Instant::now(), 1, Box::new(|_, _| std::future::pending().boxed())),
+            Broker::new(
+                ClientSettings::default(),
+                Instant::now(),
+                1,
+                Box::new(|_, _| std::future::pending().boxed()),
+            ),
         );
         let malformed = || Decoder::new().decode(&mut BytesMut::from(&b"GET / HTTP/1.1"[..])).unwrap_err();
         for ends in [[true, false], [false, true], [false, false]] {

@@ -74,7 +74,8 @@ fn certified(provider: &TlsProvider, certificate: &[u8], key: &[u8]) -> Result<A
     certified.map(Arc::new).map_err(|error| {
         invalid(KEY)(match error {
             rustls::Error::InconsistentKeys(_) => {
-                "it does not belong to the certificate; replace the certificate and the key together".to_owned()
+                "it does not belong to the certificate; replace the certificate and the key together"
+                    .to_owned()
             }
             other => other.to_string(),
         })
@@ -171,7 +172,9 @@ fn common_name(subject: &[u8]) -> Option<String> {
 fn der_items(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (tag, length, rest) = match bytes {
-            [tag, length @ 0..=0x7F, rest @ ..] | [tag, 0x81, length, rest @ ..] => (*tag, u16::from(*length), rest),
+            [tag, length @ 0..=0x7F, rest @ ..] | [tag, 0x81, length, rest @ ..] => {
+                (*tag, u16::from(*length), rest)
+            }
             [tag, 0x82, high, low, rest @ ..] => (*tag, u16::from_be_bytes([*high, *low]), rest),
             _ => return None,
         };

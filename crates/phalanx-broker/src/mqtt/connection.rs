@@ -31,7 +31,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a refused client may take to read the refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-const HASHERS_BUSY: Denial = (Refused::Busy, "refused a client because too many passwords wait to be verified");
+const HASHERS_BUSY: Denial =
+    (Refused::Busy, "refused a client because too many passwords wait to be verified");
 const NO_SLOT: Denial = (Refused::Busy, "refused a client because the open-file limit is reached");
 const NOT_LOCAL: Denial =
     (Refused::NotAuthorized, "refused a client from another machine on a listener without authentication");
@@ -68,7 +69,8 @@ impl Acceptor {
             // A newer client has taken the handshake slot.
             _ = &mut handshake_slot => return,
         };
-        let Handshake { mut incoming, mut writer, mut connect, names, address, is_proxied } = match handshake {
+        let Handshake { mut incoming, mut writer, mut connect, names, address, is_proxied } = match handshake
+        {
             Ok(Ok(handshake)) => handshake,
             Ok(Err(_)) => return,
             Err(_) => return self.report(TIMED_OUT, address, &"").await,
@@ -133,7 +135,12 @@ impl Acceptor {
 
     /// Logs a failed step of the handshake, unless the client merely closed the connection, as a health check
     /// does.
-    async fn check<T>(&self, step: io::Result<T>, reason: &'static str, address: SocketAddr) -> io::Result<T> {
+    async fn check<T>(
+        &self,
+        step: io::Result<T>,
+        reason: &'static str,
+        address: SocketAddr,
+    ) -> io::Result<T> {
         if let Some(error) = step.as_ref().err().filter(|error| error.kind() == io::ErrorKind::InvalidData) {
             self.report(reason, address, error).await;
         }
@@ -171,10 +178,17 @@ impl Acceptor {
 
     /// Reads the PROXY header and performs the TLS and WebSocket handshakes if configured, and reads the
     /// CONNECT packet.
-    async fn handshake(&self, mut stream: Box<dyn ByteStream>, mut address: SocketAddr) -> io::Result<Handshake> {
+    async fn handshake(
+        &self,
+        mut stream: Box<dyn ByteStream>,
+        mut address: SocketAddr,
+    ) -> io::Result<Handshake> {
         let is_proxied = self.proxies.iter().any(|proxy| proxy.contains(address.ip()));
         if is_proxied {
-            address = self.check(proxy::read_header(&mut stream).await, NO_HEADER, address).await?.unwrap_or(address);
+            address = self
+                .check(proxy::read_header(&mut stream).await, NO_HEADER, address)
+                .await?
+                .unwrap_or(address);
         }
         let mut names = Names::default();
         let stream: Box<dyn ByteStream> = match &self.tls {
@@ -193,7 +207,9 @@ impl Acceptor {
         let (reader, mut writer) = tokio::io::split(stream);
         let mut incoming = Incoming::new(reader);
         match incoming.first().await {
-            Ok(Packet::Connect(connect)) => Ok(Handshake { incoming, writer, connect, names, address, is_proxied }),
+            Ok(Packet::Connect(connect)) => {
+                Ok(Handshake { incoming, writer, connect, names, address, is_proxied })
+            }
             // The decoder rejects any other first packet.
             Ok(_) => Err(io::ErrorKind::InvalidData.into()),
             Err(ReadError::Lost) => {

@@ -54,7 +54,9 @@ impl PasswordHash {
             Function::Argon2(..) => (STANDARD_NO_PAD, argon2::MIN_SALT_LEN, 16..=128),
             _ => (STANDARD, 1, 64..=64),
         };
-        let (Ok(salt), Ok(digest)) = (base64.decode(salt), base64.decode(digest)) else { return Err(DAMAGED) };
+        let (Ok(salt), Ok(digest)) = (base64.decode(salt), base64.decode(digest)) else {
+            return Err(DAMAGED);
+        };
         if text.len() > TEXT_BYTES_MAX || salt.len() < salt_min || !lengths.contains(&digest.len()) {
             return Err(DAMAGED);
         }

@@ -116,8 +116,10 @@ impl RuleTable {
     }
 
     pub(super) fn revoked(&self) -> Vec<Who> {
-        let decode = |value: &[u8]| postcard::from_bytes(value).ok().and_then(|(kind, who)| decode_who(kind, who));
-        let mut all: Vec<_> = self.0.list(REVOCATIONS).iter().filter_map(|(_, it)| decode(&it.value)).collect();
+        let decode =
+            |value: &[u8]| postcard::from_bytes(value).ok().and_then(|(kind, who)| decode_who(kind, who));
+        let mut all: Vec<_> =
+            self.0.list(REVOCATIONS).iter().filter_map(|(_, it)| decode(&it.value)).collect();
         all.sort();
         all
     }

@@ -67,8 +67,17 @@ impl SessionStore {
         let (requests, request_inbox) = mpsc::channel(REQUESTS_MAX);
         let (changes, revisions) = (state.key_changes(), BTreeMap::new());
         let replica = Replica { state, changes, revisions, is_complete: false };
-        let marker = Marker { key: format!("{MARKERS}{}", boot.node), boot: boot.clone(), count: 0, revision: None };
-        spawn.spawn_topics(Box::pin(run(replica, marker, status, has_disk, write_inbox, request_inbox, outbox)));
+        let marker =
+            Marker { key: format!("{MARKERS}{}", boot.node), boot: boot.clone(), count: 0, revision: None };
+        spawn.spawn_topics(Box::pin(run(
+            replica,
+            marker,
+            status,
+            has_disk,
+            write_inbox,
+            request_inbox,
+            outbox,
+        )));
         Self { writes, requests, updates }
     }
 
@@ -85,7 +94,9 @@ impl SessionStore {
 
     /// Handles an [`apply_request`](Self::apply_request). Returns `reply` for any other request.
     pub(super) fn handle_request(&self, request: &[u8], reply: Reply) -> Option<Reply> {
-        let Some(Ok(revision)) = request.strip_prefix(&[APPLY]).map(TryInto::try_into) else { return Some(reply) };
+        let Some(Ok(revision)) = request.strip_prefix(&[APPLY]).map(TryInto::try_into) else {
+            return Some(reply);
+        };
         let _ = self.requests.try_send((u64::from_be_bytes(revision), reply));
         None
     }

@@ -75,7 +75,15 @@ pub enum MqttError {
 impl Mqtt {
     /// Creates settings for plain TCP. All traffic, including passwords, is unencrypted.
     pub fn tcp(listen: SocketAddr) -> Self {
-        Self { listen, is_open: false, tls: None, has_certificate_users: false, proxies: Vec::new(), is_web: false, origins: Vec::new() }
+        Self {
+            listen,
+            is_open: false,
+            tls: None,
+            has_certificate_users: false,
+            proxies: Vec::new(),
+            is_web: false,
+            origins: Vec::new(),
+        }
     }
 
     /// Creates settings for TLS, with a certificate chain and its private key in PEM.

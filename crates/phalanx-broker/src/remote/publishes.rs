@@ -81,12 +81,10 @@ fn error(publish: &PendingPublish, reason: Reason) -> TopicPublishError {
     match reason {
         Reason::NOT_AUTHORIZED => TopicPublishError::Denied { topic: publish.topic.clone() },
         Reason::PACKET_TOO_LARGE => TopicPublishError::TooLarge { bytes: publish.bytes },
-        Reason::QUOTA_EXCEEDED => {
-            refused(
-                "the cluster has no capacity for the message: a queue between control nodes is full, or the \
+        Reason::QUOTA_EXCEEDED => refused(
+            "the cluster has no capacity for the message: a queue between control nodes is full, or the \
                  limit on retained messages is reached; retry in a moment, or clear unused retained messages",
-            )
-        }
+        ),
         Reason(code) => refused(&format!("the control node rejected the message (MQTT reason {code:#04x})")),
     }
 }

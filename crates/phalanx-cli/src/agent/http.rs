@@ -51,7 +51,10 @@ pub(super) fn certificate(settings: Option<&HttpSettings>) -> Result<Option<Http
 }
 
 /// Reloads a listener's certificate from its files. Returns `false` if the listener does not use TLS.
-pub(super) fn renew(current: Option<&HttpCertificate>, settings: Option<&HttpSettings>) -> Result<bool, Failure> {
+pub(super) fn renew(
+    current: Option<&HttpCertificate>,
+    settings: Option<&HttpSettings>,
+) -> Result<bool, Failure> {
     match (current, settings.and_then(|settings| settings.tls.as_ref())) {
         (Some(current), Some(files)) => load(files, |chain, key| current.renew(chain, key)).map(|()| true),
         (None, None) => Ok(false),
@@ -64,6 +67,10 @@ fn load<T>(
     parse: impl FnOnce(&[u8], &[u8]) -> io::Result<T>,
 ) -> Result<T, Failure> {
     parse(&pem::read("http-certificate", chain)?, &pem::read_key("http-key", key)?).map_err(|error| {
-        Failure::usage(format!("http-certificate {} with http-key {}: {error}", chain.display(), key.display()))
+        Failure::usage(format!(
+            "http-certificate {} with http-key {}: {error}",
+            chain.display(),
+            key.display()
+        ))
     })
 }

@@ -126,9 +126,7 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
         provisioning.abort();
     }
     let result = shut_down(&node, reason, &mut signals).await;
-    for probe_task in probe_task.into_iter().chain(http_task) {
-        probe_task.abort();
-    }
+    probe_task.iter().chain(&http_task).for_each(JoinHandle::abort);
     server.close().await;
     traces.close().await;
     result

@@ -81,6 +81,7 @@ impl Node {
                     configure!(Control::builder(cluster, credential), settings, handlers, traces)
                         .weight(settings.weight)
                         .zone(&settings.zone)
+                        .mqtt_limits(settings.mqtt.limits.clone())
                         .expected_controls(settings.expected_controls)
                         .form_deadline(settings.form_deadline);
                 if !settings.advertise.is_empty() {

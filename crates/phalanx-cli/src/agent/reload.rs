@@ -67,7 +67,8 @@ impl Reload {
         let files = [("mqtt-client-authorities", authorities)];
         let files = files.into_iter().filter_map(|(key, path)| Some((key, path?.clone())));
         let startup_files = files.map(|(key, path)| (key, path.clone(), fingerprint(&path))).collect();
-        let reloadable = Reloadable { source, filter, certificates, http_certificate, secrets, startup_files };
+        let reloadable =
+            Reloadable { source, filter, certificates, http_certificate, secrets, startup_files };
         Ok(Self { hangups, ends_with_terminal, reloadable })
     }
 

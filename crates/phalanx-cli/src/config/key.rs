@@ -234,7 +234,12 @@ pub(crate) const KEYS: &[Key] = &[
         "IP[/PREFIX]",
         "Addresses or networks of the proxies, which must send a PROXY header to mqtt-proxy-listeners",
     ),
-    one("mqtt-subscriptions-max", "NUMBER", Some("50000"), "Maximum number of subscriptions of an MQTT client"),
+    one(
+        "mqtt-subscriptions-max",
+        "NUMBER",
+        Some("50000"),
+        "Maximum number of subscriptions of an MQTT client",
+    ),
     one(
         "mqtt-wildcard-patterns-max",
         "NUMBER",
@@ -247,9 +252,24 @@ pub(crate) const KEYS: &[Key] = &[
         Some("1000"),
         "Maximum number of messages queued for a disconnected MQTT client",
     ),
-    one("mqtt-queue-bytes-max", "BYTES", Some("64MiB"), "Maximum size of the messages queued for an MQTT client"),
-    one("mqtt-packet-bytes-max", "BYTES", Some("1020KiB"), "Maximum size of an MQTT packet; can only be lowered"),
-    one("mqtt-levels-max", "NUMBER", Some("32"), "Maximum number of levels in an MQTT topic; can only be lowered"),
+    one(
+        "mqtt-queue-bytes-max",
+        "BYTES",
+        Some("64MiB"),
+        "Maximum size of the messages queued for an MQTT client",
+    ),
+    one(
+        "mqtt-packet-bytes-max",
+        "BYTES",
+        Some("1020KiB"),
+        "Maximum size of an MQTT packet; can only be lowered",
+    ),
+    one(
+        "mqtt-levels-max",
+        "NUMBER",
+        Some("32"),
+        "Maximum number of levels in an MQTT topic; can only be lowered",
+    ),
     one(
         "mqtt-in-flight-max",
         "NUMBER",

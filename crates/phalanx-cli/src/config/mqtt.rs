@@ -104,7 +104,9 @@ pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Mqtt {
         reader.add_error("mqtt-websocket-origins", message.to_owned());
     }
     check_proxies(reader, &mqtt);
-    if reader.one_or("mqtt-certificate-users", false) && reader.layers.given("mqtt-client-authorities").is_none() {
+    if reader.one_or("mqtt-certificate-users", false)
+        && reader.layers.given("mqtt-client-authorities").is_none()
+    {
         let message = "mqtt-certificate-users: requires client certificates: set mqtt-client-authorities";
         reader.add_error("mqtt-certificate-users", message.to_owned());
     }
@@ -115,13 +117,19 @@ fn check_proxies(reader: &mut Reader<'_>, mqtt: &Mqtt) {
     let keys = ["mqtt-proxy-listeners", "mqtt-proxy-addresses"];
     for [key, other] in [keys, [keys[1], keys[0]]] {
         if reader.layers.given(key).is_some() && reader.layers.given(other).is_none() {
-            reader.add_error(key, format!("{key}: the PROXY protocol needs listeners and addresses: set {other}"));
+            reader.add_error(
+                key,
+                format!("{key}: the PROXY protocol needs listeners and addresses: set {other}"),
+            );
         }
     }
     for name in &mqtt.proxy_listeners {
         if !LISTENERS.contains(&name.as_str()) || reader.layers.given(name).is_none() {
             let names = LISTENERS.join(", ");
-            reader.add_error(keys[0], format!("{}: {name:?} is not a configured listener among {names}", keys[0]));
+            reader.add_error(
+                keys[0],
+                format!("{}: {name:?} is not a configured listener among {names}", keys[0]),
+            );
         }
     }
 }
@@ -139,10 +147,13 @@ fn limits(reader: &mut Reader<'_>) -> MqttLimits {
         ("mqtt-levels-max", &mut limits.levels_max, 1..=levels_max),
         ("mqtt-in-flight-max", &mut window, 1..=16_384),
     ] {
-        let value = if key.contains("bytes") { reader.one(key).map(|Size(bytes)| bytes) } else { reader.one(key) };
+        let value =
+            if key.contains("bytes") { reader.one(key).map(|Size(bytes)| bytes) } else { reader.one(key) };
         match value.map(|value| usize::try_from(value).unwrap_or(usize::MAX)) {
             Some(value) if range.contains(&value) => *limit = value,
-            Some(_) => reader.add_error(key, format!("{key}: use a value from {} to {}", range.start(), range.end())),
+            Some(_) => {
+                reader.add_error(key, format!("{key}: use a value from {} to {}", range.start(), range.end()))
+            }
             None => {}
         }
     }

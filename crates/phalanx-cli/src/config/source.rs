@@ -28,7 +28,8 @@ impl Source {
         let directory = std::env::var_os(credentials::VARIABLE).filter(|directory| !directory.is_empty());
         let Some(directory) = directory else { return Vec::new() };
         let is_credential = |path: &String| Path::new(path).starts_with(&directory);
-        let is_fixed = |name: &&str| self.active.given(name).is_some_and(|key| key.values.iter().any(is_credential));
+        let is_fixed =
+            |name: &&str| self.active.given(name).is_some_and(|key| key.values.iter().any(is_credential));
         RELOADABLE.into_iter().filter(is_fixed).collect()
     }
 

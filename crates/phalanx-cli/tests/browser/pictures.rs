@@ -159,7 +159,8 @@ fn take_screenshots_for_the_dashboard_guide() {
     browser.open(&link);
     browser.wait_for_text("Latest events");
     cluster.controls[0].cli(&["node", "standby", "worker-5"]).exits_with(0);
-    let _clients = ["boiler-1", "boiler-2", "gate", "sensor-7"].map(|id| mqtt_client(&cluster.controls[0], id));
+    let _clients =
+        ["boiler-1", "boiler-2", "gate", "sensor-7"].map(|id| mqtt_client(&cluster.controls[0], id));
     // A task's charts fill while its page is open.
     browser.visit(&fragment("task", "task", &task));
     within(SAMPLING_TIMEOUT, "the charts have a minute of samples", || {

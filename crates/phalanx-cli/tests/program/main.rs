@@ -59,6 +59,8 @@ mod outputs;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod page;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod permissions;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod pipelines;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod programs;
@@ -69,6 +71,7 @@ mod provision;
 mod reload;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod resources;
+mod retained;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod rolling_restart;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

@@ -13,7 +13,11 @@ const JOB: &str = r#"{
 }"#;
 
 /// Logs in with these options of `phalanx invite operator`, and returns a function that runs a command line.
-fn login<'a>(env: &'a TestEnv, cluster: &Cluster<'_>, role: &str) -> impl Fn(&str) -> CommandOutput + use<'a> {
+fn login<'a>(
+    env: &'a TestEnv,
+    cluster: &Cluster<'_>,
+    role: &str,
+) -> impl Fn(&str) -> CommandOutput + use<'a> {
     let run = |line: &str| {
         let elsewhere = env.path("laptop");
         env.run_with(("XDG_RUNTIME_DIR", elsewhere.to_str().unwrap()), &Vec::from_iter(line.split(' ')))
@@ -73,12 +77,19 @@ fn refused_data_commands_do_not_report_lost_data() {
     store.wait_until_ready();
     cluster.cli(&["data", "create", "s", "--replicas", "1"]).exits_with(0);
     fs::write(env.path("box/a"), "a").unwrap();
-    eventually("the object is stored", || (cluster.cli(&["data", "put", "s/a", "box/a"]).code == 0).then_some(()));
+    eventually("the object is stored", || {
+        (cluster.cli(&["data", "put", "s/a", "box/a"]).code == 0).then_some(())
+    });
 
     let run = login(&env, &cluster, "read");
-    for line in ["ls s", "get s/a -", "get -r s out", "put s/b box/a", "put -r s/c box", "rm s/a", "history s/a"] {
+    for line in
+        ["ls s", "get s/a -", "get -r s out", "put s/b box/a", "put -r s/c box", "rm s/a", "history s/a"]
+    {
         let refusal = run(&format!("data {line}")).exits_with(5).err;
-        assert!(refusal.contains("anna lacks permission") && !refusal.contains("replica"), "{line}: {refusal}");
+        assert!(
+            refusal.contains("anna lacks permission") && !refusal.contains("replica"),
+            "{line}: {refusal}"
+        );
     }
 }
 

@@ -238,7 +238,8 @@ impl<'a> Monitor<'a> {
 
     fn measure(&mut self, pid: i32) {
         let (cx, pid) = (self.cx, u64::try_from(pid).unwrap_or_default());
-        self.measuring = Some(reporter(cx, move || async move { cx.blocking(move || sample(pid)).await.ok()? }));
+        self.measuring =
+            Some(reporter(cx, move || async move { cx.blocking(move || sample(pid)).await.ok()? }));
     }
 
     async fn wait_for_wakeup(&mut self) -> Wakeup {

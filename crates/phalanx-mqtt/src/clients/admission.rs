@@ -135,7 +135,13 @@ impl Clients {
             self.end_session(now, exchange, subscriber);
         }
         if self.needs_record(&connect) {
-            return self.begin_takeover(now, exchange, PendingConnection { connection, from, connect }, ack, streak);
+            return self.begin_takeover(
+                now,
+                exchange,
+                PendingConnection { connection, from, connect },
+                ack,
+                streak,
+            );
         }
         let subscriber = match self.registry.find(&connect.client_id) {
             Some(subscriber) => {
@@ -243,7 +249,8 @@ impl Clients {
 
     /// Adds the server's limits to a CONNACK.
     fn with_limits(&self, id: &str, ack: ConnAck) -> ConnAck {
-        let packet_bytes_max = if WorkerClient::is_reserved(id) { usize::MAX } else { self.settings.packet_bytes_max };
+        let packet_bytes_max =
+            if WorkerClient::is_reserved(id) { usize::MAX } else { self.settings.packet_bytes_max };
         ConnAck {
             receive_maximum: self.settings.window,
             maximum_packet_size: packet_bytes_max.min(PACKET_BYTES_MAX) as u32,

@@ -52,8 +52,10 @@ impl Clients {
                 &mut self.scan_budget,
                 &mut self.counters,
             );
-            (oversized..self.counters.oversized).for_each(|_| self.refusals.record(now, OVERSIZED, &client.id, &""));
-            (expired..self.counters.expired).for_each(|_| self.refusals.record(now, EXPIRED, &client.id, &""));
+            (oversized..self.counters.oversized)
+                .for_each(|_| self.refusals.record(now, OVERSIZED, &client.id, &""));
+            (expired..self.counters.expired)
+                .for_each(|_| self.refusals.record(now, EXPIRED, &client.id, &""));
             client.mark_capacity_changed(&mut self.members);
             let awaits_retained =
                 !client.retained.is_empty() && (self.scan_budget == 0 || !exchange.knows_retained());

@@ -124,7 +124,8 @@ impl Clients {
         message: Message,
     ) -> Result<Option<Receipt>, PublishError> {
         let mut deliveries = mem::take(&mut self.deliveries);
-        let published = self.publish_and_log(now, exchange, Some((from, packet_id)), message, &mut deliveries);
+        let published =
+            self.publish_and_log(now, exchange, Some((from, packet_id)), message, &mut deliveries);
         self.deliver(now, &mut deliveries);
         if !deliveries.is_empty() {
             self.others.extend(deliveries.drain(..));

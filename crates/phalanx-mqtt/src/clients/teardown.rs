@@ -32,8 +32,17 @@ impl Clients {
     pub fn poll_timeout(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let arrivals = self.migrations.poll_timeout();
-        let others = [self.waiting.deadline(), self.resume_scan_at, self.next_shutdown_batch(), self.durable_timeout()];
-        others.into_iter().chain([timer, arrivals, self.refusals.poll_timeout(), self.sys.poll_timeout()]).flatten().min()
+        let others = [
+            self.waiting.deadline(),
+            self.resume_scan_at,
+            self.next_shutdown_batch(),
+            self.durable_timeout(),
+        ];
+        others
+            .into_iter()
+            .chain([timer, arrivals, self.refusals.poll_timeout(), self.sys.poll_timeout()])
+            .flatten()
+            .min()
     }
 
     /// Runs the timers that are due, such as Keep Alive timeouts, delayed wills and session expiry.

@@ -9,7 +9,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use phalanx_topics::{Displaced, Exchange, Message, Now, PublishError, Qos, SubscriberId, TopicName, WillTag};
+use phalanx_topics::{
+    Displaced, Exchange, Message, Now, PublishError, Qos, SubscriberId, TopicName, WillTag,
+};
 
 use super::Clients;
 use super::client::Client;
@@ -81,7 +83,9 @@ impl Clients {
     /// Undoes the retained wills that other nodes have published for clients that are connected here.
     pub(super) fn revert_false_wills(&mut self, now: Now, exchange: &mut Exchange) {
         while let Some(Displaced { topic, will, previous }) = exchange.poll_displaced() {
-            let Some((subscriber, has_published)) = self.wills.0.get(&will.client()).copied() else { continue };
+            let Some((subscriber, has_published)) = self.wills.0.get(&will.client()).copied() else {
+                continue;
+            };
             let Some(client) = self.registry.get(subscriber).filter(|it| it.connection.is_some()) else {
                 continue;
             };
@@ -90,7 +94,8 @@ impl Clients {
             if !is_false || client.retained_will_topic() != Some(&topic) {
                 continue;
             }
-            let removal = || Message { qos: Qos::AtLeastOnce, retain: true, ..Message::new(topic, Bytes::new()) };
+            let removal =
+                || Message { qos: Qos::AtLeastOnce, retain: true, ..Message::new(topic, Bytes::new()) };
             let message = previous.map_or_else(removal, |previous| Message::clone(&previous));
             if self.route_message(now, exchange, subscriber, message).is_err() {
                 self.counters.refused += 1;

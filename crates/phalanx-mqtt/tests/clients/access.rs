@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use phalanx_mqtt::{
-    Action, Connect, ConnectionId, Identity, Packet, Publish, Reason, Refusal, Rule, Rules, Wanted, Who,
-    Will,
+    Action, Connect, ConnectionId, Identity, Packet, Publish, Reason, Refusal, Rule, Rules, Wanted, Who, Will,
 };
 use phalanx_topics::{Qos, TopicName};
 

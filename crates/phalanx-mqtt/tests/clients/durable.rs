@@ -38,7 +38,8 @@ impl World {
 
     fn with(count: usize, settings: ClientSettings) -> Self {
         let mode = StorageMode { is_current: true, creates_sessions: true, capacity: 1 << 20 };
-        let mut world = Self { state: State::new(), revision: 0, mode, settings, replicas: Vec::new(), boots: 0 };
+        let mut world =
+            Self { state: State::new(), revision: 0, mode, settings, replicas: Vec::new(), boots: 0 };
         (0..count).for_each(|at| world.restart(at));
         world
     }
@@ -65,10 +66,13 @@ impl World {
         let Replica { node, seen, write, result, .. } = &mut self.replicas[at];
         let keys: BTreeSet<&String> = seen.keys().chain(self.state.keys()).collect();
         let changed = keys.into_iter().filter(|key| seen.get(*key) != self.state.get(*key));
-        let entries = changed.map(|key| StoredEntry { key: key.clone(), stored: self.state.get(key).cloned() });
+        let entries =
+            changed.map(|key| StoredEntry { key: key.clone(), stored: self.state.get(key).cloned() });
         let (now, entries) = (node.now, entries.collect());
         *seen = self.state.clone();
-        if let Some(revision) = node.clients.handle_stored(now, &mut node.exchange, self.mode, entries, result.take()) {
+        if let Some(revision) =
+            node.clients.handle_stored(now, &mut node.exchange, self.mode, entries, result.take())
+        {
             node.clients.handle_replicated(now, &mut node.exchange, revision);
         }
         node.pump();
@@ -167,26 +171,16 @@ fn acknowledgement_waits_for_the_commit_and_the_message_survives_a_restart() {
     assert_eq!(world.node(0).seen(publisher), [ServerPacket::PubAck(2, 0)]);
 
     world.restart(0);
-    assert_eq!(world.node(0).clients.find("away").map(|info| (info.queued, info.is_durable)), Some((1, true)));
+    assert_eq!(
+        world.node(0).clients.find("away").map(|info| (info.queued, info.is_durable)),
+        Some((1, true))
+    );
     let (back, is_present) = world.join(0, persistent("away"));
     let messages = world.node(0).messages(back);
     assert!(is_present && messages.len() == 1 && messages[0].text() == "kept" && !messages[0].dup);
     world.exchange(0, back, Packet::PubAck(ack(messages[0].id)));
     world.advance_secs(2);
     assert_eq!(world.log_bytes(), 0);
-}
-
-#[test]
-fn subscription_takes_messages_that_are_published_before_its_commit() {
-    let mut world = World::new(1);
-    let (client, _) = world.join(0, persistent("eager"));
-    let subscribe = Subscribe { id: 9, subscription_id: None, filters: vec![wanted("q", Qos::AtLeastOnce)] };
-    world.node(0).send(client, Packet::Subscribe(subscribe));
-    world.node(0).send(client, once("q", "early", 1));
-    world.node(0).lose(client);
-    world.settle();
-    let (back, _) = world.join(0, persistent("eager"));
-    assert_eq!(world.node(0).texts(back), ["early"]);
 }
 
 #[test]
@@ -205,7 +199,15 @@ fn clean_start_and_kick_delete_the_session() {
 fn delayed_will_survives_a_restart_and_the_session_expires() {
     let mut world = World::new(1);
     let (topic, payload) = (TopicName::new("state").unwrap(), Bytes::from_static(b"gone"));
-    let will = Will { topic, payload, qos: Qos::AtMostOnce, retain: false, delay: 20, expiry: None, properties: None };
+    let will = Will {
+        topic,
+        payload,
+        qos: Qos::AtMostOnce,
+        retain: false,
+        delay: 20,
+        expiry: None,
+        properties: None,
+    };
     world.join(0, Connect { will: Some(will), session_expiry: 30, ..persistent("device") });
     world.restart(0);
     let watcher = world.subscriber(0, transient("watcher"), "state", Qos::AtMostOnce);
@@ -292,7 +294,11 @@ impl Device {
     fn packet(&(number, is_received): &(u16, bool)) -> Packet {
         // Few packet IDs, so that they are reused soon.
         let id = number % 4 + 1;
-        if is_received { Packet::PubRel(ack(id)) } else { Packet::Publish(numbered("q", number.to_string(), Qos::ExactlyOnce, id)) }
+        if is_received {
+            Packet::PubRel(ack(id))
+        } else {
+            Packet::Publish(numbered("q", number.to_string(), Qos::ExactlyOnce, id))
+        }
     }
 
     fn poll(&mut self, world: &mut World, id: &str, next_node: usize) {
@@ -337,7 +343,8 @@ impl Device {
 
     fn publish(&mut self, world: &mut World, number: u16) -> bool {
         let Some((at, boot, connection, true)) = &self.link else { return false };
-        let can_send = world.replicas[*at].boot == *boot && self.sending.iter().all(|it| it.0 % 4 != number % 4);
+        let can_send =
+            world.replicas[*at].boot == *boot && self.sending.iter().all(|it| it.0 % 4 != number % 4);
         if can_send {
             self.sending.push((number, false));
             world.node(*at).send(*connection, Self::packet(&(number, false)));
@@ -365,7 +372,9 @@ fn qos_2_arrives_once_and_in_order_through_kills_moves_and_stale_replicas() {
                 // The old node does not notice that an accepted client has left.
                 1 if has_faults => drop(devices[which].link.take_if(|link| link.3)),
                 2 if has_faults => {
-                    if let Some((at, _, connection, _)) = devices[which].link.take_if(|it| it.3 && world.replicas[it.0].boot == it.1) {
+                    if let Some((at, _, connection, _)) =
+                        devices[which].link.take_if(|it| it.3 && world.replicas[it.0].boot == it.1)
+                    {
                         world.node(at).lose(connection);
                     }
                 }

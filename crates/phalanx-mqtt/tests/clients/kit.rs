@@ -99,7 +99,10 @@ pub(crate) fn ack(id: u16) -> Ack {
 
 impl Node {
     pub(crate) fn new() -> Self {
-        Self::with(ClientSettings::default())
+        // Small limits are quick to reach.
+        let mut settings = ClientSettings::default();
+        (settings.queue_bytes_max, settings.shapes_max) = (4 << 20, 8);
+        Self::with(settings)
     }
 
     pub(crate) fn with(settings: ClientSettings) -> Self {

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::drains::Drains;
 use super::operation::{ErasedOperation, ErasedResult, Spec};
 use super::snapshot::NodeCache;
+use super::staging::StagedChunks;
 use super::{ApiOperation, Requirement, Snapshot, envelope};
 use crate::caller::Caller;
 use crate::client::Target;
@@ -26,7 +27,7 @@ use crate::{Calls, Client, Operated};
 #[derive(Default)]
 pub struct State {
     pub(super) drains: Drains,
-    pub(super) staged: super::topics::transfer::Staged,
+    pub(super) staged: StagedChunks,
     nodes: NodeCache,
 }
 
@@ -296,7 +297,9 @@ impl Context {
     /// Warns if the output of this job class is withheld from the caller, so that it does not seem to be empty.
     pub(super) fn warn_if_output_hidden(&self, class: &str) {
         if self.control_and_caller().is_ok_and(|(_, caller)| caller.check_output(class).is_err()) {
-            self.warn(format!("output is hidden: reading it needs the logs role, or permission to run {class}"));
+            self.warn(format!(
+                "output is hidden: reading it needs the logs role, or permission to run {class}"
+            ));
         }
     }
 

@@ -26,6 +26,7 @@ mod operation;
 mod quorum_tests;
 pub mod schedules;
 mod snapshot;
+mod staging;
 pub mod state;
 pub mod tasks;
 mod text;

@@ -239,6 +239,8 @@ pub(super) const RECORD_ROUTES: &[&str] = &[
     "data/adopt",
     "data/accept-loss",
     "topics/rule",
+    "mqtt/account",
+    "mqtt/revocation",
     "certificate",
     "token",
     "operator/invite",

@@ -74,7 +74,9 @@ impl FromStr for MemoryLimit {
 fn check_memory(bytes: u64) -> Result<(), String> {
     match bytes {
         MEMORY_BYTES_MIN.. => Ok(()),
-        _ => Err(format!("nothing can run in {bytes} bytes of memory: give at least 1MiB, such as \"512MiB\"")),
+        _ => {
+            Err(format!("nothing can run in {bytes} bytes of memory: give at least 1MiB, such as \"512MiB\""))
+        }
     }
 }
 

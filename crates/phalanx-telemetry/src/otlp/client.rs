@@ -155,7 +155,8 @@ impl Client {
     }
 
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let mut incoming = self.http.execute(request.try_into()?).await.map_err(reqwest::Error::without_url)?;
+        let mut incoming =
+            self.http.execute(request.try_into()?).await.map_err(reqwest::Error::without_url)?;
         let mut body = BytesMut::new();
         while let Some(chunk) = incoming.chunk().await? {
             if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
@@ -191,9 +192,10 @@ fn identity(variables: &Variables) -> Result<Option<Identity>, ClientError> {
             return Err(fail(path, reason.to_owned()));
         }
     };
-    let certificates = CertificateDer::pem_slice_iter(&read_pem(chain).map_err(|e| fail(chain, e.to_string()))?)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| fail(chain, error.to_string()))?;
+    let certificates =
+        CertificateDer::pem_slice_iter(&read_pem(chain).map_err(|e| fail(chain, e.to_string()))?)
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| fail(chain, error.to_string()))?;
     if certificates.is_empty() {
         return Err(fail(chain, "the file contains no PEM certificate".to_owned()));
     }

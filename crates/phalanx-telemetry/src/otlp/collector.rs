@@ -86,7 +86,12 @@ impl Collector {
         match result {
             Err(error) if !logged.is_outage => {
                 let error = if message.is_empty() { error.to_string() } else { message };
-                tracing::warn!(collector, error, dropped, "cannot export spans to the collector; dropping them until it recovers");
+                tracing::warn!(
+                    collector,
+                    error,
+                    dropped,
+                    "cannot export spans to the collector; dropping them until it recovers"
+                );
                 logged.is_outage = true;
             }
             Err(_) => {}
@@ -97,7 +102,12 @@ impl Collector {
             Ok(()) if rejected > 0 || !message.is_empty() => {
                 if !logged.has_rejected {
                     let reason = message;
-                    tracing::warn!(collector, rejected, reason, "the collector rejected spans, or warned about them");
+                    tracing::warn!(
+                        collector,
+                        rejected,
+                        reason,
+                        "the collector rejected spans, or warned about them"
+                    );
                 }
                 (logged.dropped, logged.has_rejected) = (dropped, true);
             }

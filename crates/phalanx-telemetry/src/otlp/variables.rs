@@ -83,7 +83,11 @@ impl Variables {
                 }
             }),
             _ => {
-                ignore(NAME, &name, "use always_on, always_off or traceidratio, optionally after parentbased_");
+                ignore(
+                    NAME,
+                    &name,
+                    "use always_on, always_off or traceidratio, optionally after parentbased_",
+                );
                 return Sampler::ParentBased(Box::new(Sampler::AlwaysOn));
             }
         };
@@ -103,7 +107,8 @@ impl Variables {
             ignore(NAME, text, "it is not a list of key=value pairs");
             Vec::new()
         });
-        let service = self.get("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name.to_owned()));
+        let service =
+            self.get("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name.to_owned()));
         Resource::builder_empty()
             .with_detector(Box::new(TelemetryResourceDetector))
             .with_service_name("phalanx")

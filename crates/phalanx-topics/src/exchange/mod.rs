@@ -73,7 +73,9 @@ pub enum PublishError {
     #[error("cannot store the message for persistent MQTT sessions: retry, and see `phalanx state`")]
     NotDurable,
     /// A durable MQTT session needs the message, but the stored messages have reached their size limit.
-    #[error("the queues of persistent MQTT sessions are full: see `phalanx mqtt ls`, or raise the state quota")]
+    #[error(
+        "the queues of persistent MQTT sessions are full: see `phalanx mqtt ls`, or raise the state quota"
+    )]
     LogFull,
 }
 

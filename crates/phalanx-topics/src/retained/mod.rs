@@ -402,7 +402,8 @@ impl Retained {
             return self.refresh_entry(now, &owner);
         }
         let before = self.entries.get(key).map(|previous| &previous.stored);
-        if before.zip(stored.as_ref()).is_some_and(|(one, other)| one.as_ptr_range() == other.as_ptr_range()) {
+        if before.zip(stored.as_ref()).is_some_and(|(one, other)| one.as_ptr_range() == other.as_ptr_range())
+        {
             return;
         }
         let will = self.metadata.tag(key);
@@ -436,7 +437,8 @@ impl Retained {
         self.updates.push_back(message.clone());
         self.index.insert(message.clone());
         self.expiry_checks.extend(check_at_unix_ms.map(|unix_ms| (unix_ms, key.clone())));
-        self.entries.insert(key.clone(), RetainedEntry { message: message.clone(), stored, bytes, check_at_unix_ms });
+        self.entries
+            .insert(key.clone(), RetainedEntry { message: message.clone(), stored, bytes, check_at_unix_ms });
         Some(message)
     }
 

@@ -61,7 +61,8 @@ pub(super) fn write(metadata: &mut Metadata, now: Now, key: &Key, value: Bytes) 
     let count = u8::try_from(value.len().div_ceil(PART_BYTES_MAX)).map_err(|_| too_large())?;
     // Reusing the first free slot bounds the number of tombstones. No other process writes to these slots.
     let me = metadata.boot();
-    let is_used = |slot: &str, index| part_key(key, slot, index).is_some_and(|it| metadata.value(&it).is_some());
+    let is_used =
+        |slot: &str, index| part_key(key, slot, index).is_some_and(|it| metadata.value(&it).is_some());
     let mut slots = (0..=u16::MAX).map(|number| format!("{}.{}.{number}", me.node, me.generation));
     let slot = slots.find(|slot| !(0..count).any(|index| is_used(slot, index))).ok_or(WriteError::Full)?;
     for (index, bytes) in (0..count).zip(value.chunks(PART_BYTES_MAX)) {

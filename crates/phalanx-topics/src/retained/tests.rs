@@ -148,7 +148,9 @@ fn large(byte: u8) -> Message {
 #[test]
 fn large_message_outlives_its_writer_and_leaves_no_parts() {
     let mut cluster = Cluster::new(3);
-    let is_visible = |cluster: &Cluster, byte| cluster.visible("#") == [format!("a={}", str::from_utf8(&large(byte).payload).unwrap())];
+    let is_visible = |cluster: &Cluster, byte| {
+        cluster.visible("#") == [format!("a={}", str::from_utf8(&large(byte).payload).unwrap())]
+    };
     // Two nodes write at once.
     cluster.nodes[1].set(cluster.now, &large(b'x')).unwrap();
     cluster.now.unix_ms += 1;

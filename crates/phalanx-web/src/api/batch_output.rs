@@ -1,7 +1,7 @@
 //! The route that downloads the output of a batch's item.
 
 use axum::response::Response;
-use phalanx::OperatorRole::Run;
+use phalanx::OperatorRole::Logs;
 use phalanx_operator::api::batches::OutputReader;
 use phalanx_operator::api::{Method, Spec};
 use phalanx_operator::forms::ApiError;
@@ -29,7 +29,7 @@ pub(super) struct DownloadBatchOutput {
 }
 
 impl Endpoint for DownloadBatchOutput {
-    const SPEC: Spec = Spec::new("download_batch_output", Method::Get, "batch/output", Run);
+    const SPEC: Spec = Spec::new("download_batch_output", Method::Get, "batch/output", Logs);
     const MEDIA: Media = Media::Download;
     type Response = ();
 

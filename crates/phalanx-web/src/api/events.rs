@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, iter, unfold};
 use phalanx::{NodeId, SystemWallClock, WallClock};
-use phalanx_operator::api::topics::live_controls;
+use phalanx_operator::api::topics::{down_controls, live_controls};
 use phalanx_operator::api::{Context, Spec, Text};
 use phalanx_operator::forms::{ApiError, Deduplicator, EventView, ReorderBuffer, Since};
 use phalanx_operator::{Calls, Client, EventPage, EventsAsked, Failure, FailureKind};
@@ -34,7 +34,8 @@ const MEMBERS_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 const UPGRADE_BACKOFF: Duration = Duration::from_secs(60);
 
-/// Stream past and new cluster events in time order, without duplicates.
+/// Stream past and new cluster events in time order, without duplicates. A message of the type `silent` names
+/// the control nodes whose events are missing, whenever that list changes.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StreamEvents {
@@ -74,6 +75,9 @@ struct EventFollower {
     after: BTreeMap<NodeId, u64>,
     members: BTreeSet<NodeId>,
     polled: BTreeSet<NodeId>,
+    /// The control nodes that are down or did not respond, and the list that the client has last received.
+    silent: BTreeSet<NodeId>,
+    reported_silent: BTreeSet<NodeId>,
     polls: FuturesUnordered<BoxFuture<'static, PollResult>>,
     buffer: ReorderBuffer,
     deduplicator: Deduplicator,
@@ -101,6 +105,8 @@ impl EventFollower {
             began: Instant::now(),
             members: BTreeSet::new(),
             polled: BTreeSet::new(),
+            silent: BTreeSet::new(),
+            reported_silent: BTreeSet::new(),
             polls: FuturesUnordered::new(),
             buffer: ReorderBuffer::default(),
             deduplicator: Deduplicator::default(),
@@ -114,10 +120,13 @@ impl EventFollower {
     /// Refreshes the list of control nodes, and starts polling those that have no poll in flight.
     async fn refresh_members(&mut self) -> Result<(), ApiError> {
         let status = self.client.status().await?;
+        let down = if self.single_node.is_none() { down_controls(&status) } else { Vec::new() };
         self.members = match &self.single_node {
             Some((node, _)) => BTreeSet::from([node.clone()]),
             None => live_controls(status).into_iter().collect(),
         };
+        self.silent.retain(|node| self.members.contains(node));
+        self.silent.extend(down);
         for node in self.members.difference(&self.polled).cloned().collect::<Vec<_>>() {
             self.start_poll(node, Duration::ZERO);
         }
@@ -148,6 +157,10 @@ impl EventFollower {
 
     fn handle_result(&mut self, node: NodeId, result: Result<EventPage, Failure>) {
         self.polled.remove(&node);
+        match result.is_ok() {
+            true => self.silent.remove(&node),
+            false => self.silent.insert(node.clone()),
+        };
         let (follow, backoff) = match result {
             Ok(page) => {
                 self.after.insert(node.clone(), page.through);
@@ -166,6 +179,11 @@ impl EventFollower {
     /// Waits for the next batch of messages. Returns `None` at the end of the stream.
     async fn next(&mut self) -> Option<Vec<Message>> {
         loop {
+            if self.silent != self.reported_silent {
+                self.reported_silent.clone_from(&self.silent);
+                let silent: Vec<&str> = self.silent.iter().map(NodeId::as_str).collect();
+                return Some(vec![Message::with_event("silent", serde_json::json!({"silent": silent}))]);
+            }
             tokio::select! {
                 biased;
                 () = self.buffer.due(), if !self.buffer.is_empty() => return Some(self.flush()),

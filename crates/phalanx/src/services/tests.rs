@@ -30,7 +30,10 @@ async fn definitions_follow_prometheus_conventions() {
     assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "metric names must be unique");
     for family in definitions {
         let name = family.name;
-        assert!((name.starts_with("phalanx_") || name.starts_with("process_")) && !name.contains("__"), "{name}");
+        assert!(
+            (name.starts_with("phalanx_") || name.starts_with("process_")) && !name.contains("__"),
+            "{name}"
+        );
         assert_eq!(name.ends_with("_total"), family.kind == MetricKind::Counter, "{name}");
         assert!(family.kind != MetricKind::Histogram || name.ends_with("_seconds"), "{name}");
         // A quote would need different escaping in the Prometheus and OpenMetrics formats.

@@ -65,10 +65,7 @@ const FOREIGN: Refusal = Refusal {
 impl Web {
     /// Reads the upgrade request, and either returns the WebSocket stream or sends a refusal. The error
     /// of a refusal that should be logged has the kind `InvalidData`.
-    pub(super) async fn accept(
-        &self,
-        mut stream: Box<dyn ByteStream>,
-    ) -> io::Result<Box<dyn ByteStream>> {
+    pub(super) async fn accept(&self, mut stream: Box<dyn ByteStream>) -> io::Result<Box<dyn ByteStream>> {
         let mut origin = None;
         let refusal = match UpgradeRequest::receive(&mut stream).await {
             Ok(request) => match self.objection(&request) {
@@ -93,7 +90,8 @@ impl Web {
         refuse(stream, upgrade_refusal(refusal.status, refusal.message).as_bytes()).await;
         // A browser displays the `NO_PAGE` text. For other refusals it shows only the status code, so log
         // them.
-        let kind = if refusal == NO_PAGE { io::ErrorKind::PermissionDenied } else { io::ErrorKind::InvalidData };
+        let kind =
+            if refusal == NO_PAGE { io::ErrorKind::PermissionDenied } else { io::ErrorKind::InvalidData };
         let origin = origin.as_deref().unwrap_or("none");
         Err(io::Error::new(kind, format!("{} Origin: {origin}", refusal.message.trim_end())))
     }

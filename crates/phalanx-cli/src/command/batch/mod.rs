@@ -8,7 +8,7 @@ mod directory;
 mod dry_run;
 mod flags;
 mod follow;
-mod lines;
+pub(super) mod lines;
 mod local;
 mod order;
 mod progress;

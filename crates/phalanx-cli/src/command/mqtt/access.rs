@@ -84,7 +84,9 @@ impl Account {
             Self::Import(import) => {
                 import.run(ImportMqttAccounts {}, |imported| plural(imported.users.len(), "account")).await
             }
-            Self::Rm { name, target, format } => format.done(&target.invoke(RemoveMqttAccount { user: name }).await?),
+            Self::Rm { name, target, format } => {
+                format.done(&target.invoke(RemoveMqttAccount { user: name }).await?)
+            }
         }
     }
 }
@@ -104,7 +106,11 @@ impl List {
 
 impl Import {
     /// Invokes `operation` with the file as its body. `count` describes what was imported.
-    pub(crate) async fn run<O: ApiOperation>(self, operation: O, count: fn(&O::Response) -> String) -> Result<(), Failure> {
+    pub(crate) async fn run<O: ApiOperation>(
+        self,
+        operation: O,
+        count: fn(&O::Response) -> String,
+    ) -> Result<(), Failure> {
         let (limit, mut bytes, path) = (MQTT_FILE_BYTES_MAX as u64, Vec::new(), self.file.display());
         let read = match self.file.as_os_str() == "-" {
             true => io::stdin().lock().take(limit + 1).read_to_end(&mut bytes),

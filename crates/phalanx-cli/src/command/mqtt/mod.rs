@@ -5,7 +5,8 @@ mod clients;
 
 use clap::{Args, Subcommand};
 use phalanx_operator::api::mqtt::{
-    DescribeMqttClient, KickMqttClient, ListMqttClients, ReinstateMqtt, RevokeMqtt, ShowMqttPassword, ShowMqttUserPassword, user_name,
+    DescribeMqttClient, KickMqttClient, ListMqttClients, ReinstateMqtt, RevokeMqtt, ShowMqttPassword,
+    ShowMqttUserPassword, user_name,
 };
 use phalanx_operator::api::topics::check_complete;
 

@@ -67,12 +67,17 @@ fn is_of_job(task: &TaskView, job: &JobName) -> bool {
 
 fn table(tasks: &[TaskView], all: bool) -> Table {
     let table = match all {
-        true => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "CPU", "MEMORY", "ENDED", "PROGRAM", "RESULT"]),
+        true => {
+            Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "CPU", "MEMORY", "ENDED", "PROGRAM", "RESULT"])
+        }
         false => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "CPU", "MEMORY", "PROGRAM"]),
     };
     let mut table = table.key_columns(&["TASK", "STATE", "INSTANCE"]).reason_columns(&["RESULT", "PROGRAM"]);
-    for TaskView { task, class, state, instance, program, end, ended_ms_ago, usage, .. } in tasks.iter().cloned() {
-        let cpu = usage.and_then(|usage| usage.cpu_percent).map(|cpu| format!("{cpu:.0}%")).unwrap_or_default();
+    for TaskView { task, class, state, instance, program, end, ended_ms_ago, usage, .. } in
+        tasks.iter().cloned()
+    {
+        let cpu =
+            usage.and_then(|usage| usage.cpu_percent).map(|cpu| format!("{cpu:.0}%")).unwrap_or_default();
         let memory = usage.map(|usage| Size(usage.memory_bytes).to_string()).unwrap_or_default();
         let (instance, program) = (instance.map(attempt_name).unwrap_or_default(), program_cell(&program));
         let (ended, end) = (ended_ms_ago.map(ago).unwrap_or_default(), single_line(&end.unwrap_or_default()));

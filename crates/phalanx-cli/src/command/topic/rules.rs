@@ -94,7 +94,9 @@ impl Rules {
             Some(Command::Ls(list)) => list.run().await,
             Some(Command::Allow(change)) => change.run(AllowTopics, false).await,
             Some(Command::Deny(change)) => change.run(AllowTopics, true).await,
-            Some(Command::Import(file)) => file.run(ImportTopicRules {}, |all| plural(all.len(), "rule")).await,
+            Some(Command::Import(file)) => {
+                file.run(ImportTopicRules {}, |all| plural(all.len(), "rule")).await
+            }
             Some(Command::Revoke { change, deny }) => change.run(RevokeTopics, deny).await,
         }
     }
@@ -107,10 +109,22 @@ impl List {
 }
 
 impl Change {
-    async fn run<O: ApiOperation>(self, operation: fn(RuleParameters) -> O, deny: bool) -> Result<(), Failure> {
+    async fn run<O: ApiOperation>(
+        self,
+        operation: fn(RuleParameters) -> O,
+        deny: bool,
+    ) -> Result<(), Failure> {
         let Self { filter, client, user, worker, workers, publish, subscribe, target, format } = self;
-        let parameters =
-            RuleParameters { filter, client, user, worker: worker.map(Text), workers, publish, subscribe, deny };
+        let parameters = RuleParameters {
+            filter,
+            client,
+            user,
+            worker: worker.map(Text),
+            workers,
+            publish,
+            subscribe,
+            deny,
+        };
         // Report an invalid rule before connecting.
         parameters.rule()?;
         format.done(&target.invoke(operation(parameters)).await?)

@@ -44,7 +44,8 @@ fn each_route_requires_the_documented_role_and_names_its_methods() {
             assert_eq!(sites.each_ref().map(is_denied), expected, "{method} {url} needs {role}");
         }
     }
-    let length = |method| site.request(method, "v1/jobs", &[], "").header("content-length").map(str::to_owned);
+    let length =
+        |method| site.request(method, "v1/jobs", &[], "").header("content-length").map(str::to_owned);
     assert_eq!([length("HEAD"), length("GET")], [Some("2".to_owned()), Some("2".to_owned())]);
 }
 
@@ -95,5 +96,9 @@ fn schemathesis_reports_nothing() {
     let worker = env.agent("worker-1", &[&role[..], &["--labels", "core", "--discover", &listen]].concat());
     worker.wait_until_ready();
     fs::write(env.path("conformance.py"), include_str!("conformance.py")).unwrap();
-    run_python(&env, "python", &["conformance.py", &format!("http://{}/v1", site.address), &site.token, &listen]);
+    run_python(
+        &env,
+        "python",
+        &["conformance.py", &format!("http://{}/v1", site.address), &site.token, &listen],
+    );
 }

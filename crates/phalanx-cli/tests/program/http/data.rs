@@ -33,7 +33,7 @@ fn a_set_is_created_inspected_and_removed() {
     });
     let scrub = site.post("v1/data/scrub").json_with(200);
     assert_eq!((&scrub["workers"][0]["damaged"], &scrub["unavailable"]), (&json!(0), &json!([])));
-    assert_eq!(site.get("v1/data/orphans").json_with(200), json!([]));
+    assert_eq!(site.get("v1/data/orphans").json_with(200), json!({"sets": [], "silent": []}));
     assert_eq!(site.post("v1/data/adopt?set=s").json_with(200)["found"], json!(null));
     assert_eq!(site.post("v1/data/accept-loss?set=s").json_with(200)["shards"], json!([]));
     assert_eq!(delete("v1/data/objects?place=s/d").json_with(200), json!({"removed": 2}));

@@ -32,7 +32,10 @@ fn python_client_applies_a_job_and_lists_nodes() {
     let generate = "generate --path openapi.json --config generator.yml --meta none --output-path phalanx_client \
                     --fail-on-warning";
     run_python(&env, "openapi-python-client", &generate.split_whitespace().collect::<Vec<_>>());
-    let printed =
-        run_python(&env, "python", &["operate.py", &format!("http://{}/v1", ui.site.address), &ui.site.token]);
+    let printed = run_python(
+        &env,
+        "python",
+        &["operate.py", &format!("http://{}/v1", ui.site.address), &ui.site.token],
+    );
     assert_eq!(printed, "web 1\ncontrol-1 control ready\nworker-1 worker ready\nweb\ncontrol True\n");
 }

@@ -145,13 +145,16 @@ impl Client {
         out: &mut BytesMut,
         counters: &mut ClientsStatus,
     ) -> bool {
-        let Some((_, next)) = self.durable.as_ref().and_then(|state| state.queue.front()) else { return false };
+        let Some((_, next)) = self.durable.as_ref().and_then(|state| state.queue.front()) else {
+            return false;
+        };
         let is_expired = next.message.expires_at.is_some_and(|at| at <= now.at);
         let is_denied = !self.permit.may_read(&next.message.topic);
         if !is_expired && !is_denied && (self.window.len() >= WINDOW_MAX || !self.can_send(out, next)) {
             return false;
         }
-        let Some((position, delivery)) = self.durable.as_mut().and_then(|state| state.queue.pop_front()) else {
+        let Some((position, delivery)) = self.durable.as_mut().and_then(|state| state.queue.pop_front())
+        else {
             return false;
         };
         let (id, before) = (self.window.next_id(), self.window.len());
@@ -197,7 +200,10 @@ impl Client {
         let subscriptions = exchange.subscriptions(self.subscriber).map(|(filter, options)| {
             let Subscription { qos, id, no_local, retain_as_published } = *options;
             let wants_retained = self.retained.contains_key(filter);
-            (filter.clone(), StoredSubscription { qos, id, no_local, retain_as_published, wants_retained, since: 0 })
+            (
+                filter.clone(),
+                StoredSubscription { qos, id, no_local, retain_as_published, wants_retained, since: 0 },
+            )
         });
         let mut inline_bytes = 0;
         let in_flight = self.window.iter().filter_map(|(id, delivery)| {
@@ -217,7 +223,8 @@ impl Client {
         });
         let is_routed = |id, is_waiting: bool| !state.unrouted.contains(id) && !is_waiting;
         let is_connected = self.connection.is_some();
-        let received = self.received.iter().map(|(id, it)| (*id, is_routed(id, is_connected && it.waiting.is_some())));
+        let received =
+            self.received.iter().map(|(id, it)| (*id, is_routed(id, is_connected && it.waiting.is_some())));
         Record {
             owner,
             user: self.identity.user.clone(),
@@ -239,7 +246,8 @@ impl Clients {
     /// Schedules the write that a packet from a durable session's client needs. Call it before the packet is
     /// handled.
     pub(in crate::clients) fn note_packet(&mut self, now: Now, subscriber: SubscriberId, packet: &Packet) {
-        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.get_mut(subscriber)) else {
+        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.get_mut(subscriber))
+        else {
             return;
         };
         let Some(state) = &mut client.durable else { return };
@@ -253,7 +261,9 @@ impl Clients {
             Packet::PubRel(ack) => _ = state.unrouted.remove(&ack.id),
             Packet::Subscribe(_) => state.is_out_of_space = durable.ledger.bytes >= durable.mode.capacity,
             Packet::PubRec(_) | Packet::Unsubscribe(_) => {}
-            Packet::PubAck(_) | Packet::PubComp(_) => return durable.schedule.at(now.at + SAVE_DELAY, &client.id),
+            Packet::PubAck(_) | Packet::PubComp(_) => {
+                return durable.schedule.at(now.at + SAVE_DELAY, &client.id);
+            }
             _ => return,
         }
         state.version += 1;
@@ -276,7 +286,8 @@ impl Clients {
         chunk: Option<(ConnectionId, Bytes)>,
     ) -> Option<Output> {
         let send = |(connection, bytes)| Output::Send(connection, bytes);
-        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.get_mut(subscriber)) else {
+        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.get_mut(subscriber))
+        else {
             return chunk.map(send);
         };
         let Some(state) = &mut client.durable else {
@@ -293,31 +304,39 @@ impl Clients {
 
     /// Makes a persistent session that exists only in memory durable, once it has no messages left.
     pub(in crate::clients) fn adopt(&mut self, now: Now, exchange: &Exchange, subscriber: SubscriberId) {
-        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.get_mut(subscriber)) else {
+        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.get_mut(subscriber))
+        else {
             return;
         };
-        let is_drained = durable.mode.creates_sessions && client.mailbox.is_empty() && client.window.len() == 0;
-        let is_settled = client.gate.is_none() && client.connection.as_ref().is_some_and(|link| !link.is_held);
+        let is_drained =
+            durable.mode.creates_sessions && client.mailbox.is_empty() && client.window.len() == 0;
+        let is_settled =
+            client.gate.is_none() && client.connection.as_ref().is_some_and(|link| !link.is_held);
         if !is_drained || !is_settled || WorkerClient::is_reserved(&client.id) || self.shutdown.is_some() {
             return;
         }
         let has_space = durable.ledger.bytes < durable.mode.capacity && durable.over_quota.is_none();
-        let is_unknown = durable.ledger.get(&client.id).is_none() && !durable.parting.contains_key(&client.id);
+        let is_unknown =
+            durable.ledger.get(&client.id).is_none() && !durable.parting.contains_key(&client.id);
         if !has_space || !is_unknown || !durable.mode.is_current || durable.is_stalled(now) {
             return;
         }
-        let filter_bytes = DurableState::filter_bytes(exchange.subscriptions(subscriber).map(|(filter, _)| filter));
+        let filter_bytes =
+            DurableState::filter_bytes(exchange.subscriptions(subscriber).map(|(filter, _)| filter));
         if filter_bytes <= FILTER_BYTES_MAX {
             durable.last_epoch += 1;
             let state = DurableState::new(durable.last_epoch, durable.ledger.head);
-            client.durable = Some(Box::new(DurableState { filter_bytes, overlap: Some(Overlap::default()), ..state }));
+            client.durable =
+                Some(Box::new(DurableState { filter_bytes, overlap: Some(Overlap::default()), ..state }));
             durable.schedule.urgently(&client.id);
         }
     }
 
     /// Queues a connected client's new messages from the log.
     pub(super) fn feed(&mut self, now: Now, id: &Arc<str>) {
-        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.find_mut(id)) else { return };
+        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.find_mut(id)) else {
+            return;
+        };
         let (Some(state), Some(session)) = (&mut client.durable, durable.ledger.get(id)) else { return };
         if state.queue.is_empty() {
             state.cursor = state.fed_until;
@@ -326,7 +345,8 @@ impl Clients {
         for (position, _) in session.queue.range(first..) {
             state.fed_until = *position;
             let Some(logged) = durable.ledger.log.get(*position) else { continue };
-            let delivery = session.record.delivery(client.subscriber, *position, &logged.message, logged.is_from(id));
+            let delivery =
+                session.record.delivery(client.subscriber, *position, &logged.message, logged.is_from(id));
             if let Some(delivery) = delivery.filter(|delivery| state.takes(now, &delivery.message, true)) {
                 state.queue.push_back((*position, delivery));
             }
@@ -338,7 +358,9 @@ impl Clients {
 
     /// Closes a client's connection if its session has been taken over or has ended.
     pub(super) fn check_ownership(&mut self, now: Now, exchange: &mut Exchange, id: &Arc<str>) {
-        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.find_mut(id)) else { return };
+        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.find_mut(id)) else {
+            return;
+        };
         let (Some(state), subscriber) = (&mut client.durable, client.subscriber) else { return };
         if !durable.owns(id, state.epoch, state.is_stored) {
             self.counters.taken_over += 1;
@@ -364,7 +386,10 @@ impl Clients {
         durable.keep_subscription_starts(id, &mut record);
         client.durable.as_mut()?.filter_bytes = DurableState::filter_bytes(record.subscriptions.keys());
         let is_logging = durable.unlogged.range((epoch, 0)..=(epoch, u16::MAX)).next().is_some();
-        if !has_subscribed && !is_logging && durable.ledger.get(id).is_some_and(|stored| stored.record == record) {
+        if !has_subscribed
+            && !is_logging
+            && durable.ledger.get(id).is_some_and(|stored| stored.record == record)
+        {
             self.confirm_saved(id, epoch, version, subscribes);
             return None;
         }
@@ -409,13 +434,15 @@ impl Clients {
 
     /// Moves a durable session whose connection has ended from the registry to the next write.
     pub(in crate::clients) fn part(&mut self, now: Now, exchange: &mut Exchange, subscriber: SubscriberId) {
-        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.get_mut(subscriber)) else {
+        let (Some(durable), Some(client)) = (self.durable.as_deref_mut(), self.registry.get_mut(subscriber))
+        else {
             return;
         };
         let Some(state) = client.durable.as_deref() else { return };
         let record = client.to_record(now, exchange, state, durable.owner(state.epoch));
         let is_incomplete = |overlap: &Overlap| {
-            !client.mailbox.is_empty() || overlap.until.is_none_or(|until| now.at + OVERLAP < until + ADOPTION_DELAY)
+            !client.mailbox.is_empty()
+                || overlap.until.is_none_or(|until| now.at + OVERLAP < until + ADOPTION_DELAY)
         };
         // If the log may lack messages of a session that is being adopted, the session stays in memory.
         let stays = state.overlap.as_ref().is_some_and(is_incomplete)
@@ -428,7 +455,8 @@ impl Clients {
             return self.end_session(now, exchange, subscriber);
         }
         for (_, delivery) in client.durable.take().into_iter().flat_map(|state| state.queue) {
-            self.counters.overflowed += client.mailbox.push(delivery, usize::MAX, self.settings.queue_bytes_max);
+            self.counters.overflowed +=
+                client.mailbox.push(delivery, usize::MAX, self.settings.queue_bytes_max);
         }
         self.start_offline_timers(now, exchange, subscriber, Duration::ZERO);
     }

@@ -156,21 +156,29 @@ impl Ledger {
     }
 
     /// Applies changed keys. With each chunk, they must include all keys that changed before it.
-    pub(super) fn apply(&mut self, now: Now, settings: &ClientSettings, entries: Vec<StoredEntry>) -> Applied {
+    pub(super) fn apply(
+        &mut self,
+        now: Now,
+        settings: &ClientSettings,
+        entries: Vec<StoredEntry>,
+    ) -> Applied {
         let (mut applied, mut added) = (Applied::default(), Vec::new());
         for StoredEntry { key, stored } in entries {
             if let Some(id) = key.strip_prefix(SESSIONS) {
                 let id: Arc<str> = id.into();
                 self.unreadable.remove(&id);
                 match stored.map(|(revision, value)| (revision, value.len(), decode::<Record>(&value))) {
-                    Some((revision, bytes, Some(record))) => self.put(&id, revision, bytes, record, &mut applied),
+                    Some((revision, bytes, Some(record))) => {
+                        self.put(&id, revision, bytes, record, &mut applied)
+                    }
                     other => {
                         self.remove(&id, &mut applied);
                         self.unreadable.extend(other.map(|(revision, ..)| (id.clone(), revision)));
                     }
                 }
                 applied.changed.push(id);
-            } else if let Some(Ok(number)) = key.strip_prefix(CHUNKS).map(|hex| u64::from_str_radix(hex, 16)) {
+            } else if let Some(Ok(number)) = key.strip_prefix(CHUNKS).map(|hex| u64::from_str_radix(hex, 16))
+            {
                 self.log.update(now, number, stored, &mut added);
             }
         }
@@ -249,7 +257,13 @@ impl Ledger {
     }
 
     /// Adds a message to the queues of the sessions that take it, within the limits of a queue.
-    fn enqueue(&mut self, settings: &ClientSettings, position: Position, is_new: bool, applied: &mut Applied) {
+    fn enqueue(
+        &mut self,
+        settings: &ClientSettings,
+        position: Position,
+        is_new: bool,
+        applied: &mut Applied,
+    ) {
         self.head = self.head.max(position);
         let Some(logged) = self.log.get(position) else { return };
         let (message, from) = (logged.message.clone(), logged.from.clone());

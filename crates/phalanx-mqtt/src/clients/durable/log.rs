@@ -123,7 +123,8 @@ impl Log {
         let store = |(position, logged): &(Position, &Logged)| {
             StoredMessage::new(now, position.serial, logged.from.as_deref(), &logged.message)
         };
-        let compacted = StoredChunk { origin: Some(first.revision), messages: needed.iter().map(store).collect() };
+        let compacted =
+            StoredChunk { origin: Some(first.revision), messages: needed.iter().map(store).collect() };
         Some(Trim::Compact(chunk.revision, encode(&compacted)))
     }
 }

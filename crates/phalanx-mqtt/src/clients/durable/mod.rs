@@ -144,7 +144,9 @@ impl Durable {
 
     /// Returns whether the connection with this epoch may still write the session's record.
     fn owns(&self, id: &str, epoch: u64, is_stored: bool) -> bool {
-        let Some(Session { record: Record { owner, .. }, .. }) = self.ledger.get(id) else { return !is_stored };
+        let Some(Session { record: Record { owner, .. }, .. }) = self.ledger.get(id) else {
+            return !is_stored;
+        };
         (owner.epoch == epoch && owner.boot == self.ledger.me) || planted!("mqtt-write-without-epoch")
     }
 
@@ -293,12 +295,15 @@ impl Clients {
         self.check_ownership(now, exchange, id);
         let Some(durable) = self.durable.as_deref_mut() else { return };
         let record = durable.ledger.get(id).map(|session| &session.record);
-        let is_attended = |record: &Record| record.offline_unix_ms.is_none() && record.owner.boot == durable.ledger.me;
+        let is_attended =
+            |record: &Record| record.offline_unix_ms.is_none() && record.owner.boot == durable.ledger.me;
         let is_due = record.is_some_and(|record| durable.is_responsible(record) && !is_attended(record));
         if durable.ending.get(id) != record.map(|record| &record.owner) {
             durable.ending.remove(id);
         }
-        if durable.fired.get(id) != record.filter(|it| it.will_unix_ms().is_some()).map(|record| &record.owner) {
+        if durable.fired.get(id)
+            != record.filter(|it| it.will_unix_ms().is_some()).map(|record| &record.owner)
+        {
             durable.fired.remove(id);
         }
         if durable.connecting.contains_key(id) {
@@ -368,7 +373,9 @@ impl Clients {
     /// Completes the summary of a client from the registry, or returns that of its offline durable session.
     pub(super) fn find_durable(&self, id: &str, mut info: Option<ClientInfo>) -> Option<ClientInfo> {
         info.iter_mut().for_each(|info| self.complete_info(info));
-        info.or_else(|| self.durable.as_ref()?.ledger.get(id).filter(|it| self.is_listed(it)).map(offline_info))
+        info.or_else(|| {
+            self.durable.as_ref()?.ledger.get(id).filter(|it| self.is_listed(it)).map(offline_info)
+        })
     }
 
     fn complete_info(&self, info: &mut ClientInfo) {

@@ -84,7 +84,12 @@ pub(super) struct StoredWill {
 pub(super) enum InFlight {
     /// A PUBREL.
     Release,
-    Publish { source: Source, qos: Qos, ids: Vec<u32>, retain: bool },
+    Publish {
+        source: Source,
+        qos: Qos,
+        ids: Vec<u32>,
+        retain: bool,
+    },
 }
 
 /// The place where a message in flight is stored.
@@ -138,7 +143,8 @@ impl StoredWill {
     }
 
     pub(super) fn to_will(&self, now: Now) -> Option<Will> {
-        let Message { topic, payload, qos, retain, properties, .. } = Message::from_bytes(now, &self.message)?;
+        let Message { topic, payload, qos, retain, properties, .. } =
+            Message::from_bytes(now, &self.message)?;
         Some(Will { topic, payload, qos, retain, delay: self.delay, expiry: self.expiry, properties })
     }
 }
@@ -195,7 +201,8 @@ impl Record {
     ) -> Option<Delivery> {
         let (mut qos, mut ids, mut retain) = (Qos::AtMostOnce, Vec::new(), false);
         for (filter, options) in &self.subscriptions {
-            if options.takes(position, is_own) && filter.matches(&message.topic) && filter.shared().is_none() {
+            if options.takes(position, is_own) && filter.matches(&message.topic) && filter.shared().is_none()
+            {
                 qos = qos.max(options.qos.min(message.qos));
                 ids.extend(options.id);
                 retain |= options.retain_as_published && message.retain;
@@ -210,7 +217,9 @@ pub(super) fn chunk_key(number: u64) -> String {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_extend(value, vec![FORMAT_VERSION]).expect("integers, bytes and strings always serialize").into()
+    postcard::to_extend(value, vec![FORMAT_VERSION])
+        .expect("integers, bytes and strings always serialize")
+        .into()
 }
 
 /// Decodes the output of [`encode`]. Returns `None` if it is malformed or in a newer format.

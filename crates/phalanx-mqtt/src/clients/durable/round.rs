@@ -244,9 +244,11 @@ impl Clients {
         message: Message,
         deliveries: &mut Vec<Delivery>,
     ) -> Result<Option<Receipt>, PublishError> {
-        let (subscriber, packet) = (from.map(|(subscriber, _)| subscriber), from.and_then(|(_, packet)| packet));
+        let (subscriber, packet) =
+            (from.map(|(subscriber, _)| subscriber), from.and_then(|(_, packet)| packet));
         let durable = self.durable.as_deref_mut().filter(|durable| {
-            message.qos > Qos::AtMostOnce && (!durable.mode.is_current || durable.ledger.matches(&message.topic))
+            message.qos > Qos::AtMostOnce
+                && (!durable.mode.is_current || durable.ledger.matches(&message.topic))
         });
         let Some(durable) = durable else { return exchange.publish(now, subscriber, message, deliveries) };
         let client = subscriber.and_then(|subscriber| self.registry.get(subscriber));
@@ -255,7 +257,9 @@ impl Clients {
         let is_will = subscriber.is_some() && packet.is_none();
         let packet = packet.filter(|_| message.qos == Qos::ExactlyOnce);
         let is_backlogged = durable.append_bytes >= APPEND_BYTES_MAX;
-        if (is_will && is_backlogged) || (packet.is_some() && state.is_some_and(|state| state.is_republishing)) {
+        if (is_will && is_backlogged)
+            || (packet.is_some() && state.is_some_and(|state| state.is_republishing))
+        {
             self.counters.overflowed += u64::from(is_will);
             return exchange.publish(now, subscriber, message, deliveries);
         }
@@ -295,7 +299,8 @@ impl Clients {
             // A QoS 2 message is committed together with its publisher's record.
             let publisher = append.from.as_ref().zip(append.packet);
             let is_owned = publisher.is_none_or(|(id, (epoch, _))| self.is_owned(id, epoch));
-            let unplanned = publisher.map(|(id, _)| id).filter(|id| is_owned && !round.steps.contains_key(*id));
+            let unplanned =
+                publisher.map(|(id, _)| id).filter(|id| is_owned && !round.steps.contains_key(*id));
             let step = unplanned.and_then(|id| Some((id.clone(), self.plan(now, exchange, id)?)));
             let Some(durable) = self.durable.as_deref_mut() else { return };
             let bytes = append.message.bytes() + step.as_ref().map_or(0, |(_, step)| step.bytes());
@@ -314,7 +319,12 @@ impl Clients {
     }
 
     /// Handles the outcome of the transaction in flight. Returns its revision if steps wait for other nodes.
-    pub(super) fn finish_round(&mut self, now: Now, exchange: &mut Exchange, result: WriteResult) -> Option<u64> {
+    pub(super) fn finish_round(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        result: WriteResult,
+    ) -> Option<u64> {
         let durable = self.durable.as_deref_mut()?;
         let round = durable.round.take()?;
         let WriteResult::Committed(revision) = result else {

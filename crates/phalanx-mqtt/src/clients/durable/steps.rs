@@ -79,12 +79,17 @@ impl Durable {
     /// reconnected, and the second removes the will after it was published.
     fn plan_offline(&self, now: Now, id: &str, mut record: Record, action: Action) -> Step {
         let has_passed = |unix_ms: Option<u64>| unix_ms.is_some_and(|at| at <= now.unix_ms);
-        let is_over =
-            record.expiry == 0 || has_passed(record.ends_unix_ms()) || self.ending.get(id) == Some(&record.owner);
+        let is_over = record.expiry == 0
+            || has_passed(record.ends_unix_ms())
+            || self.ending.get(id) == Some(&record.owner);
         if self.fired.get(id) == Some(&record.owner) {
             record.will = None;
         }
-        if record.will.as_ref().is_some_and(|will| is_over || will.delay == 0 || has_passed(record.will_unix_ms())) {
+        if record
+            .will
+            .as_ref()
+            .is_some_and(|will| is_over || will.delay == 0 || has_passed(record.will_unix_ms()))
+        {
             return Step { will_of: Some(Box::new(record.clone())), record: Some(record), action };
         }
         Step::new(Some(record).filter(|_| !is_over), action)
@@ -135,7 +140,9 @@ impl Clients {
         let client = self.registry.find(id).and_then(|subscriber| self.registry.get(subscriber));
         let connected = client.and_then(|client| client.durable.as_ref()).map(|it| (it.epoch, it.is_stored));
         let parting = durable.parting.get(id).map(|parting| (parting.record.owner.epoch, parting.is_stored));
-        connected.or(parting).is_some_and(|(own, is_stored)| own == epoch && durable.owns(id, epoch, is_stored))
+        connected
+            .or(parting)
+            .is_some_and(|(own, is_stored)| own == epoch && durable.owns(id, epoch, is_stored))
     }
 
     /// Returns the next write that a session's record needs. Otherwise schedules the session's next deadline.
@@ -189,14 +196,20 @@ impl Clients {
     pub(super) fn finish_step(&mut self, now: Now, exchange: &mut Exchange, id: &Arc<str>, action: Action) {
         match action {
             Action::Save { epoch, subscribes, .. } => self.confirm_subscribes(id, epoch, subscribes),
-            Action::Connect { epoch, is_resumed, .. } => self.finish_takeover(now, exchange, id, epoch, is_resumed),
+            Action::Connect { epoch, is_resumed, .. } => {
+                self.finish_takeover(now, exchange, id, epoch, is_resumed)
+            }
             Action::Part | Action::Write => {}
         }
     }
 
     fn publish_stored_will(&mut self, now: Now, exchange: &mut Exchange, id: &Arc<str>, record: &Record) {
         let Some(durable) = self.durable.as_deref_mut() else { return };
-        if durable.ledger.get(id).is_some_and(|it| it.record.owner == record.owner && it.record.will_unix_ms().is_some()) {
+        if durable
+            .ledger
+            .get(id)
+            .is_some_and(|it| it.record.owner == record.owner && it.record.will_unix_ms().is_some())
+        {
             durable.fired.insert(id.clone(), record.owner.clone());
         }
         // A client with this ID has connected without a durable session.

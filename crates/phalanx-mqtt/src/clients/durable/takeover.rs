@@ -115,8 +115,8 @@ impl Clients {
             !connect.clean_start && record.user == from.identity.user && !is_over && !is_ending
         });
         let is_durable = resumed.is_some() || (connect.session_expiry > 0 && durable.mode.creates_sessions);
-        let is_full =
-            durable.ledger.len() >= self.settings.clients_max || durable.ledger.bytes >= durable.mode.capacity;
+        let is_full = durable.ledger.len() >= self.settings.clients_max
+            || durable.ledger.bytes >= durable.mode.capacity;
         if stored.is_none() && !is_durable {
             self.finish_takeover(now, exchange, id, epoch, false);
             return None;
@@ -147,7 +147,9 @@ impl Clients {
     }
 
     fn refuse_takeover(&mut self, now: Now, id: &Arc<str>, epoch: u64, reason: Reason, text: &'static str) {
-        let Some(connecting) = self.durable.as_mut().and_then(|it| it.take_connecting(id, epoch)) else { return };
+        let Some(connecting) = self.durable.as_mut().and_then(|it| it.take_connecting(id, epoch)) else {
+            return;
+        };
         let mut out = BytesMut::new();
         self.refusals.record(now, text, id, &connecting.pending.from.address);
         refusal(&mut out, connecting.pending.connect.version, reason, None);
@@ -156,7 +158,8 @@ impl Clients {
 
     /// Refuses the connections that have waited too long, or all of them if the node is stopping.
     pub(in crate::clients) fn expire_takeovers(&mut self, now: Now) {
-        while let Some((at, id, epoch)) = self.durable.as_ref().and_then(|it| it.connect_deadlines.front()).cloned()
+        while let Some((at, id, epoch)) =
+            self.durable.as_ref().and_then(|it| it.connect_deadlines.front()).cloned()
             && (at <= now.at || self.shutdown.is_some())
         {
             let text = "refused a client because this node cannot store its session; see `phalanx state`";
@@ -173,7 +176,9 @@ impl Clients {
         epoch: u64,
         is_resumed: bool,
     ) {
-        let Some(connecting) = self.durable.as_mut().and_then(|it| it.take_connecting(id, epoch)) else { return };
+        let Some(connecting) = self.durable.as_mut().and_then(|it| it.take_connecting(id, epoch)) else {
+            return;
+        };
         let Connecting { pending, mut ack, streak, .. } = connecting;
         if let Some(stale) = self.registry.find(id) {
             self.close(now, exchange, stale, Reason::SESSION_TAKEN_OVER);
@@ -208,7 +213,9 @@ impl Clients {
 
     /// Sends the CONNACK that has waited for `receipt`, so that QoS 0 messages reach the client after it.
     pub(in crate::clients) fn handle_durable_routes(&mut self, receipt: Receipt) {
-        if let Some(subscriber) = self.durable.as_mut().and_then(|durable| durable.announcing.remove(&receipt)) {
+        if let Some(subscriber) =
+            self.durable.as_mut().and_then(|durable| durable.announcing.remove(&receipt))
+        {
             self.admit_durable(subscriber);
         }
     }
@@ -218,7 +225,8 @@ impl Client {
     /// Restores a session from its record. Returns the receipt of its routes, if other nodes lack them.
     fn restore(&mut self, now: Now, exchange: &mut Exchange, record: &Record, log: &Log) -> Option<Receipt> {
         let mut state = DurableState::new(record.owner.epoch, record.cursor);
-        (state.is_stored, state.filter_bytes) = (true, DurableState::filter_bytes(record.subscriptions.keys()));
+        (state.is_stored, state.filter_bytes) =
+            (true, DurableState::filter_bytes(record.subscriptions.keys()));
         for (id, packet) in &record.in_flight {
             let InFlight::Publish { source, qos, ids, retain } = packet else {
                 self.window.restore(*id, None);
@@ -244,7 +252,8 @@ impl Client {
         }
         self.durable = Some(Box::new(state));
         let subscriptions = record.subscriptions.iter();
-        subscriptions.fold(None, |last, (filter, stored)| self.resubscribe(now, exchange, filter, stored).or(last))
+        subscriptions
+            .fold(None, |last, (filter, stored)| self.resubscribe(now, exchange, filter, stored).or(last))
     }
 
     /// Restores a subscription. It stays even if the rules deny it now, because messages are checked anyway.
@@ -262,7 +271,8 @@ impl Client {
         if filter.shared().is_some() {
             self.sharing.get_or_insert_default();
         } else if wants_retained && readable != Readable::Nothing {
-            let topics = if let Readable::Partly(allowed) = readable { allowed } else { vec![filter.clone()] };
+            let topics =
+                if let Readable::Partly(allowed) = readable { allowed } else { vec![filter.clone()] };
             self.retained.insert(filter.clone(), Cursor { topics, qos, id, place: RetainedPlace::default() });
         }
         let options = Subscription { qos, id, no_local, retain_as_published };

@@ -310,7 +310,9 @@ impl Clients {
     /// for.
     fn confirm_mirrored(&mut self, MirroredState { subscriber, connection }: MirroredState) {
         // The replies of a durable session wait for its record instead.
-        let Some(client) = self.registry.get_mut(subscriber).filter(|it| it.durable.is_none()) else { return };
+        let Some(client) = self.registry.get_mut(subscriber).filter(|it| it.durable.is_none()) else {
+            return;
+        };
         if let Some((id, subscribes)) = connection
             && let Some(link) = client.connection.as_mut().filter(|link| link.id == id)
         {

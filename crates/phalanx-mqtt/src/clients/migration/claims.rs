@@ -183,9 +183,11 @@ impl Clients {
                 self.handle_claim_reply(now, exchange, claim.migration.number, to, reply)
             }
             Request::Page { migration, .. } => self.handle_page(now, exchange, migration.number, to, reply),
-            Request::Mark { migration, .. } => {
-                self.handle_mark_reply(migration.number, to, !has_restarted && reply == Some(Reply::Done(true)))
-            }
+            Request::Mark { migration, .. } => self.handle_mark_reply(
+                migration.number,
+                to,
+                !has_restarted && reply == Some(Reply::Done(true)),
+            ),
             // The sessions are already being mirrored to the new process, which has not confirmed them.
             Request::Mirror { .. } if has_restarted => {}
             Request::Mirror { gone, .. } => self.handle_mirror_reply(now, &to, reply, gone),
@@ -249,14 +251,16 @@ impl Clients {
         let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
         arrival.holders.sort();
         let (client, backup) = (arrival.claim.client.clone(), arrival.backup.take());
-        let may_have_missed = arrival.is_redirected && arrival.pending.is_some() && !arrival.unreachable.is_empty();
+        let may_have_missed =
+            arrival.is_redirected && arrival.pending.is_some() && !arrival.unreachable.is_empty();
         if arrival.holders.is_empty() && self.registry.find(&client).is_none() {
             // If the holder is dead or unreachable, restore the session from its mirror on another node or on
             // this one.
             let unreachable = arrival.unreachable.clone();
             let is_lost = |holder: &Boot| {
                 let live = self.migrations.boot_of(&holder.node);
-                unreachable.contains(&holder.node) || live.is_none_or(|live| live.generation > holder.generation)
+                unreachable.contains(&holder.node)
+                    || live.is_none_or(|live| live.generation > holder.generation)
             };
             if let Some((backup, _)) = backup.filter(|(_, holder)| is_lost(holder)) {
                 return self.claim_from_backup(number, backup);

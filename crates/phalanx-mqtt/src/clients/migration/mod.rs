@@ -134,7 +134,10 @@ impl Migrations {
 
     /// Returns whether the node has restarted since it ran as `boot`.
     fn is_superseded(&self, boot: &Boot) -> bool {
-        self.peers.keys().chain(&self.me).any(|live| live.node == boot.node && live.generation > boot.generation)
+        self.peers
+            .keys()
+            .chain(&self.me)
+            .any(|live| live.node == boot.node && live.generation > boot.generation)
     }
 
     /// Returns the node that sent the messages that are currently being delivered to clients. This can be the

@@ -122,7 +122,8 @@ async fn schedule_problems(cx: &Context) -> Vec<[String; 4]> {
     let lost = tokio::time::timeout(QUERY_TIMEOUT, cx.invoke(ListSchedulesWithLostFiles {})).await;
     let lost = lost.ok().and_then(Result::ok).unwrap_or_default().into_iter().map(|name| {
         let text = "its uploads or input files are lost, so its runs will fail";
-        let remedy = "A snapshot does not contain these files. Capture them again with `phalanx schedule apply`.";
+        let remedy =
+            "A snapshot does not contain these files. Capture them again with `phalanx schedule apply`.";
         [name, "files-lost".to_owned(), text.to_owned(), remedy.to_owned()]
     });
     let problems = schedules.into_iter().flat_map(|schedule| {

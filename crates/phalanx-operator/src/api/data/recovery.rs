@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use phalanx::{JobClass, NodeId};
 use phalanx::OperatorRole::Run;
+use phalanx::{JobClass, NodeId};
 use phalanx_data::{Copies, SetName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -139,7 +139,10 @@ impl ApiOperation for ListOrphanedSets {
         let silent: BTreeSet<String> = silent.into_iter().chain(missing).map(|it| it.to_string()).collect();
         let silent = Vec::from_iter(silent);
         if !silent.is_empty() {
-            cx.warn(format!("the list may lack sets, because these nodes are unreachable: {}", silent.join(", ")));
+            cx.warn(format!(
+                "the list may lack sets, because these nodes are unreachable: {}",
+                silent.join(", ")
+            ));
         }
         Ok(OrphanedSetList { sets: sets.into_iter().map(Into::into).collect(), silent })
     }

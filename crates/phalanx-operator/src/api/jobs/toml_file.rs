@@ -69,7 +69,8 @@ fn key_offset(table: &DeTable<'_>, error: &str) -> Option<usize> {
 /// Returns the name of the other format that a line is written in, if it is recognizable.
 fn other_format(line: &str) -> Option<&'static str> {
     let line = line.trim();
-    let is_key = |key: &str| !key.is_empty() && key.chars().all(|c| c.is_alphanumeric() || "_-.\"'".contains(c));
+    let is_key =
+        |key: &str| !key.is_empty() && key.chars().all(|c| c.is_alphanumeric() || "_-.\"'".contains(c));
     let is_mapping = line.split_once(':').is_some_and(|(key, _)| is_key(key.trim_end()));
     if is_mapping || ["---", "- ", "%YAML"].iter().any(|start| line.starts_with(start)) {
         return Some("YAML");
@@ -126,7 +127,8 @@ mod tests {
 
     #[test]
     fn json_is_read_like_toml_and_its_errors_have_lines() {
-        let text = "{\"a\": null, \"l\": [{\"b\": 1}],\n\"t\": {\"s\": \"\\\":{\",\n\"b\": 0.5},\n\"b\": true}";
+        let text =
+            "{\"a\": null, \"l\": [{\"b\": 1}],\n\"t\": {\"s\": \"\\\":{\",\n\"b\": 0.5},\n\"b\": true}";
         let toml = "l = [{b = 1}]\nb = true\n[t]\ns = '\":{'\nb = 0.5";
         assert_eq!(file_table(text), file_table(toml));
         let errors = ["b: x", "t.b: y", "t.c: z"].map(str::to_owned);

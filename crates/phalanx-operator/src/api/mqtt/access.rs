@@ -60,7 +60,8 @@ impl ApiOperation for ListMqttAccounts {
     type Response = Vec<MqttAccountView>;
 
     async fn run(self, cx: &Context) -> Result<Vec<MqttAccountView>, ApiError> {
-        let view = |it: &MqttAccount| MqttAccountView { user: it.user().into(), algorithm: it.algorithm().into() };
+        let view =
+            |it: &MqttAccount| MqttAccountView { user: it.user().into(), algorithm: it.algorithm().into() };
         Ok(cx.control()?.topics().mqtt_accounts().iter().map(view).collect())
     }
 }
@@ -77,8 +78,9 @@ pub struct ImportedMqttAccounts {
 }
 
 impl ApiOperation for ImportMqttAccounts {
-    const SPEC: Spec =
-        Spec::post("import_mqtt_accounts", "mqtt/accounts/import", Admin).with_body(MQTT_FILE_BYTES_MAX).credential();
+    const SPEC: Spec = Spec::post("import_mqtt_accounts", "mqtt/accounts/import", Admin)
+        .with_body(MQTT_FILE_BYTES_MAX)
+        .credential();
     type Response = ImportedMqttAccounts;
 
     async fn run(self, cx: &Context) -> Result<ImportedMqttAccounts, ApiError> {
@@ -98,7 +100,8 @@ pub(in crate::api) struct WriteMqttAccounts {
 }
 
 impl ApiOperation for WriteMqttAccounts {
-    const SPEC: Spec = Spec::post("write_mqtt_accounts", "mqtt/accounts", Admin).audited_as("import_mqtt_accounts");
+    const SPEC: Spec =
+        Spec::post("write_mqtt_accounts", "mqtt/accounts", Admin).audited_as("import_mqtt_accounts");
     type Response = ();
 
     fn subject(&self) -> String {
@@ -141,7 +144,8 @@ impl ApiOperation for RemoveMqttAccount {
         if cx.control()?.topics().remove_mqtt_account(&self.user).await.map_err(ApiError::failed)? {
             return Ok(RemovedMqttAccount { user: self.user, removed: true });
         }
-        let message = format!("no account {:?}: run `phalanx mqtt account ls` to list the accounts", self.user);
+        let message =
+            format!("no account {:?}: run `phalanx mqtt account ls` to list the accounts", self.user);
         Err(ApiError::new(Code::NotFound, message))
     }
 }
@@ -152,17 +156,30 @@ impl ApiOperation for RemoveMqttAccount {
 pub struct ImportTopicRules {}
 
 impl ApiOperation for ImportTopicRules {
-    const SPEC: Spec = Spec::post("import_topic_rules", "topics/rules/import", Admin).with_body(MQTT_FILE_BYTES_MAX);
+    const SPEC: Spec =
+        Spec::post("import_topic_rules", "topics/rules/import", Admin).with_body(MQTT_FILE_BYTES_MAX);
     type Response = Vec<TopicRuleView>;
 
     async fn run(self, cx: &Context) -> Result<Vec<TopicRuleView>, ApiError> {
         let views: Vec<_> = parse_acl(&cx.body())?.iter().map(TopicRuleView::from).collect();
-        let parameters = views.iter().cloned().map(|TopicRuleView { user, publish, subscribe, deny, filter, .. }| {
-            RuleParameters { filter, client: None, user, worker: None, workers: false, publish, subscribe, deny }
-        });
+        let parameters =
+            views.iter().cloned().map(|TopicRuleView { user, publish, subscribe, deny, filter, .. }| {
+                RuleParameters {
+                    filter,
+                    client: None,
+                    user,
+                    worker: None,
+                    workers: false,
+                    publish,
+                    subscribe,
+                    deny,
+                }
+            });
         write_in_parts(cx, parameters.collect(), |rules| WriteTopicRules { rules }).await?;
         if views.iter().any(|view| view.filter.contains("%i")) {
-            cx.warn("%c was imported as %i, the ID that a client sends; as in mosquitto, a user can send any ID");
+            cx.warn(
+                "%c was imported as %i, the ID that a client sends; as in mosquitto, a user can send any ID",
+            );
         }
         Ok(views)
     }
@@ -176,7 +193,8 @@ pub(in crate::api) struct WriteTopicRules {
 }
 
 impl ApiOperation for WriteTopicRules {
-    const SPEC: Spec = Spec::post("write_topic_rules", "topics/rules", Admin).audited_as("import_topic_rules");
+    const SPEC: Spec =
+        Spec::post("write_topic_rules", "topics/rules", Admin).audited_as("import_topic_rules");
     type Response = ();
 
     fn subject(&self) -> String {
@@ -259,7 +277,8 @@ impl ApiOperation for RevokeMqtt {
     async fn run(self, cx: &Context) -> Result<MqttRevocation, ApiError> {
         let (who, topics) = (self.0.who()?, cx.control()?.topics());
         let id = self.0.client.as_deref().unwrap_or_default();
-        let sessions = Responses::query(cx, |calls, node| async move { calls.mqtt_client_of(&node, id).await }).await?;
+        let sessions =
+            Responses::query(cx, |calls, node| async move { calls.mqtt_client_of(&node, id).await }).await?;
         topics.revoke_mqtt(&who).await.map_err(ApiError::failed)?;
         for node in sessions.unreachable(cx).await.unwrap_or_default() {
             cx.warn(format!("{node} is unreachable, and applies the revocation only when it is back"));

@@ -132,7 +132,8 @@ fn overrides(rule: &Rule, denial: &Rule) -> bool {
     loop {
         match (allowed.next(), denied.next()) {
             (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
-            (Some(one), Some(other)) if one == other || one == "+" || other == "+" || other.contains("%i") => {}
+            (Some(one), Some(other))
+                if one == other || one == "+" || other == "+" || other.contains("%i") => {}
             _ => return false,
         }
     }
@@ -143,7 +144,8 @@ fn overrides(rule: &Rule, denial: &Rule) -> bool {
 mod tests {
     use super::*;
 
-    const HASH: &str = "$argon2id$v=19$m=64,t=1,p=1$+8dy1wgh10/8IYVO3GmH0A$H8aySKjVtFtu7+CmDWWRMEtm65yyNEy47bRySmjVYR0";
+    const HASH: &str =
+        "$argon2id$v=19$m=64,t=1,p=1$+8dy1wgh10/8IYVO3GmH0A$H8aySKjVtFtu7+CmDWWRMEtm65yyNEy47bRySmjVYR0";
 
     #[test]
     fn password_file_is_read_as_saved_and_errors_quote_no_password() {

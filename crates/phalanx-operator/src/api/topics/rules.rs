@@ -118,7 +118,8 @@ impl RuleParameters {
     }
 
     fn subject(&self) -> String {
-        let allowing = self.rule().ok().and_then(|it| Rule::new(it.who().clone(), it.action(), it.filter()).ok());
+        let allowing =
+            self.rule().ok().and_then(|it| Rule::new(it.who().clone(), it.action(), it.filter()).ok());
         let rule = allowing.and_then(|rule| WireRule::from_rule(&rule));
         let text = rule.map_or_else(|| self.filter.clone(), |rule| rule.to_string());
         if self.deny { format!("deny {text}") } else { text }

@@ -1,7 +1,5 @@
 //! Export and import of retained messages, with their properties.
 
-use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,9 +15,6 @@ use super::PAYLOAD_BYTES_MAX;
 use super::controls::warn_of_unreachable;
 use crate::api::{ApiOperation, Context, Method, Requirement, Spec, Text};
 use crate::forms::ApiError;
-
-/// The maximum number of chunks that a node holds for imports. The largest message has about a hundred.
-const STAGED_MAX: usize = 256;
 
 /// The maximum length of a string or binary property in an MQTT packet.
 const PROPERTY_BYTES_MAX: usize = u16::MAX as usize;
@@ -204,10 +199,6 @@ async fn send(cx: &Context, mut records: Bytes) -> Result<(), ApiError> {
     cx.clone().with_body(records).invoke(ImportRetained { staged }).await
 }
 
-/// The chunks of records that do not fit in one request, oldest first, each with its hash.
-#[derive(Default)]
-pub(in crate::api) struct Staged(Mutex<VecDeque<(String, Bytes)>>);
-
 /// Hold the body for a following import. Returns the name of the chunk.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -224,13 +215,7 @@ impl ApiOperation for StageRetained {
 
     async fn run(self, cx: &Context) -> Result<String, ApiError> {
         cx.control()?;
-        let hash = blake3::hash(&cx.body()).to_hex()[..32].to_owned();
-        let mut chunks = cx.state.staged.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if chunks.len() == STAGED_MAX {
-            chunks.pop_front();
-        }
-        chunks.push_back((hash.clone(), cx.body()));
-        Ok(hash)
+        Ok(cx.state.staged.insert(cx.body()))
     }
 }
 
@@ -244,15 +229,13 @@ pub(in crate::api) struct ImportRetained {
 
 impl ImportRetained {
     fn records(&self, cx: &Context) -> Result<Vec<RetainedRecord>, ApiError> {
-        let mut chunks = cx.state.staged.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut bytes = Vec::new();
-        for hash in &self.staged {
-            let chunk = chunks.iter().position(|(known, _)| known == hash).and_then(|at| chunks.remove(at));
+        for name in &self.staged {
+            let chunk = cx.state.staged.remove(name);
             let lost =
                 "the node has dropped part of a large message: repeat the import, and run one at a time";
-            bytes.extend_from_slice(&chunk.ok_or_else(|| ApiError::failed(lost))?.1);
+            bytes.extend_from_slice(&chunk.ok_or_else(|| ApiError::failed(lost))?);
         }
-        drop(chunks);
         bytes.extend_from_slice(&cx.body());
         let records = serde_json::Deserializer::from_slice(&bytes).into_iter();
         records.collect::<Result<_, _>>().map_err(ApiError::usage)

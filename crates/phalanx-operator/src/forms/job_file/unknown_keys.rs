@@ -94,7 +94,8 @@ pub(super) fn advice(key: &str, table: &str, known: &[&str], synonyms: Synonyms)
     let word = plain_letters(key);
     let meanings = synonyms.iter().filter_map(|(path, words)| {
         let (table, name) = path.rsplit_once('.').unwrap_or(("", path));
-        (plain_letters(name) == word || words.split_whitespace().any(|it| it == word)).then_some((table, name))
+        (plain_letters(name) == word || words.split_whitespace().any(|it| it == word))
+            .then_some((table, name))
     });
     let (here, elsewhere): (Vec<_>, Vec<_>) = meanings.partition(|(other, _)| *other == table);
     let spelled = likely_meant(key, known.iter().copied());
