@@ -140,12 +140,15 @@ groups:
           summary: "Cluster {{ $labels.job }}: more than 1% of calls have an unknown outcome, so the caller cannot tell whether they ran."
           remedy: "Check for lost connections (phalanx_links_lost_total) and for workers that crash or are killed."
 
-      # The two-minute window keeps the brief runs of a crashing job from restarting the ten minutes.
+      # The two-minute window keeps the brief runs of a crashing job from restarting the ten minutes. Two control nodes
+      # can report the same job during a takeover.
       - alert: PhalanxJobShort
         expr: >
           max_over_time((
-            sum by (job, name) (phalanx_job_tasks_wanted)
-              - sum by (job, name) (phalanx_job_tasks{state=~"running|succeeded"})
+            max by (job, name) (
+              phalanx_job_tasks_wanted
+                - on (job, instance, name) sum by (job, instance, name) (phalanx_job_tasks{state=~"running|succeeded"})
+            )
           )[2m:15s]) > 0
         for: 10m
         labels:
@@ -245,6 +248,42 @@ groups:
           summary: "Cluster {{ $labels.job }}: stored MQTT messages use {{ $value | humanizePercentage }} of their capacity."
           remedy: "Run `phalanx mqtt ls` to find persistent sessions that are offline or slow."
 
+      - alert: PhalanxDiskFull
+        expr: phalanx_usage_ratio{resource="disk"} >= 0.95
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full."
+          remedy: "Free disk space. On a full disk, the node cannot persist its state, and task logs lose output."
+
+      - alert: PhalanxClocksApart
+        expr: abs(phalanx_clock_ahead_seconds) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from those of the other control nodes by {{ $value | humanizeDuration }}."
+          remedy: "Correct the wrong clock, and keep it synchronized with a time service such as NTP."
+
+      - alert: PhalanxCertificateExpiring
+        expr: 0 < phalanx_tls_certificate_expiry_time_seconds - time() < 7 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.listener }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          remedy: "Replace its files and send the agent SIGHUP. The agent's log shows whether it has accepted them."
+
+      - alert: PhalanxCertificateExpired
+        expr: phalanx_tls_certificate_expiry_time_seconds <= time()
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The {{ $labels.listener }} certificate of {{ $labels.instance }} has expired, so clients cannot connect."
+          remedy: "Replace its files and send the agent SIGHUP. The agent's log shows whether it has accepted them."
+
       - alert: PhalanxOpenFilesNearLimit
         expr: process_open_fds / process_max_fds > 0.9 and on (job, instance) phalanx_ready
         for: 5m
@@ -261,6 +300,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} dropped task events because its event buffer was full."
           remedy: "Check for slow event handlers (phalanx_event_handler_duration_seconds), or make the tasks emit fewer events."
+
+      - alert: PhalanxBatchStalled
+        expr: sum by (job) (phalanx_batches_stalled) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.job }}: {{ $value }} batch(es) have items left, but run none."
+          remedy: "Run `phalanx doctor` to see the batches and the cause. Add or repair workers, or cancel the batches."
 
       - alert: PhalanxBatchItemsFailed
         expr: increase(phalanx_batch_results_total{result="failed"}[10m]) > 0

@@ -288,3 +288,54 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 22m
         exp_samples: []
+
+  - name: a disk fills, a clock jumps and a batch stalls after ten minutes
+    interval: 1m
+    input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x30 }
+      - { series: 'phalanx_usage_ratio{job="p",instance="w1",resource="disk"}', values: 0.94x10 0.95x20 }
+      - { series: 'phalanx_usage_ratio{job="p",instance="w1",resource="cpu"}', values: 1x30 }
+      - { series: 'phalanx_clock_ahead_seconds{job="p",instance="c1"}', values: 0x10 -7200x20 }
+      - { series: 'phalanx_batches_stalled{job="p",instance="c1"}', values: 0x10 1x20 }
+    promql_expr_test:
+      - { expr: 'ALERTS', eval_time: 10m, exp_samples: [] }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 21m
+        exp_samples:
+          - { labels: '{alertname="PhalanxBatchStalled"}', value: 1 }
+          - { labels: '{alertname="PhalanxClocksApart"}', value: 1 }
+          - { labels: '{alertname="PhalanxDiskFull"}', value: 1 }
+
+  - name: one certificate expires after ten minutes and is renewed after twenty, and another lasts eight days
+    interval: 1m
+    input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x30 }
+      - { series: 'phalanx_tls_certificate_expiry_time_seconds{job="p",instance="c1",listener="http"}', values: 600x20 691200x10 }
+      - { series: 'phalanx_tls_certificate_expiry_time_seconds{job="p",instance="c1",listener="mqtt"}', values: 691200x30 }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{alertname="PhalanxCertificateExpiring"}', value: 1 }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 11m
+        exp_samples:
+          - { labels: '{alertname="PhalanxCertificateExpired"}', value: 1 }
+      - { expr: 'ALERTS', eval_time: 22m, exp_samples: [] }
+
+  - name: two control nodes report a job that lacks one instance
+    interval: 1m
+    input_series:
+      - { series: 'phalanx_majority{job="p",instance="c1"}', values: 1x30 }
+      - { series: 'phalanx_job_tasks_wanted{job="p",instance="c1",name="web"}', values: 1x30 }
+      - { series: 'phalanx_job_tasks_wanted{job="p",instance="c2",name="web"}', values: 1x30 }
+      - { series: 'phalanx_job_tasks{job="p",instance="c1",name="web",state="running"}', values: 0x30 }
+      - { series: 'phalanx_job_tasks{job="p",instance="c2",name="web",state="running"}', values: 0x30 }
+    alert_rule_test:
+      - alertname: PhalanxJobShort
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { job: p, name: web, severity: warning }
+            exp_annotations:
+              summary: "Job web lacks 1 instance(s)."
+              remedy: "Run `phalanx job describe web` to see what the job is waiting for."

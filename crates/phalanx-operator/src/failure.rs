@@ -23,7 +23,7 @@ pub enum FailureKind {
     ControlOnly,
     /// The node cannot decode the request, or is too old to support it.
     NotUnderstood,
-    /// The node has reached its limit of operator connections.
+    /// The node has reached its limit of operator connections, or another node that it needs did not respond.
     Busy,
 }
 

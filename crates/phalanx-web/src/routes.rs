@@ -86,8 +86,11 @@ async fn dispatch(shared: Arc<Shared>, request: Request) -> Response {
         return error_response(&ApiError::new(Code::Unreachable, error));
     }
     let Some(session) = AuthSession::authenticate(&shared.authenticator, &parts) else {
-        let message = "a valid token is required: send `Authorization: Bearer TOKEN`; get a token from `phalanx \
-             ui` or `phalanx token create`";
+        let problem = match crate::auth::bearer(&parts) {
+            Some(_) => "the token is invalid, expired or revoked",
+            None => "a valid token is required: send `Authorization: Bearer TOKEN`",
+        };
+        let message = &format!("{problem}; get a token from `phalanx ui` or `phalanx token create`");
         let mut response = error_with_status(StatusCode::UNAUTHORIZED, Code::Denied, message);
         response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         return response;

@@ -27,6 +27,8 @@ metric_definitions! {
     ITEMS "phalanx_batch_items" Gauge Control ["name" "state"]
         "Items of each unfinished batch that is assigned to this control node: `succeeded`, `failed` or `unfinished`."
     RUNNING "phalanx_batch_items_running" Gauge Control [] "Running items of the batches that this control node schedules."
+    STALLED "phalanx_batches_stalled" Gauge Control []
+        "Batches that this control node schedules, and that run no items because of a fault or for lack of workers."
     RESULTS "phalanx_batch_results_total" Counter Control ["result"]
         "Results of batch items that this control node has recorded: `succeeded` or `failed`."
 }
@@ -62,6 +64,14 @@ impl Service for BatchService {
         }
         Box::pin(async move {
             let activities = self.0.parts.schedulers.local_activity().await;
+            let is_running =
+                |id| self.0.parts.catalog.get(id).is_ok_and(|it| it.entry.state() == BatchState::Running);
+            let stalled = activities.iter().filter(|(id, activity)| {
+                activity.running.is_empty()
+                    && activity.waiting.iter().any(|it| it.is_stalled)
+                    && is_running(*id)
+            });
+            families.count(STALLED, &[], stalled.count() as u64);
             let running = activities.into_iter().flat_map(|(_, activity)| activity.running.into_values());
             families.count(RUNNING, &[], running.map(u64::from).sum());
         })

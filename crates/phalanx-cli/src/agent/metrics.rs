@@ -3,6 +3,7 @@
 //! access to workers.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
@@ -22,11 +23,15 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(8);
 /// The path at which a control node serves the metrics of any node.
 const NODE_METRICS_PATH: &str = "/v1/metrics";
 
+/// The nodes in the latest list of targets.
+type KnownNodes = Arc<Mutex<BTreeSet<NodeId>>>;
+
 pub(super) fn routes() -> Router<Operated> {
+    let known = KnownNodes::default();
     Router::new()
         .route("/metrics", get(local_metrics))
         .route(NODE_METRICS_PATH, get(node_metrics))
-        .route("/v1/prometheus/targets", get(targets))
+        .route("/v1/prometheus/targets", get(move |node, headers| targets(node, headers, known.clone())))
 }
 
 async fn local_metrics(State(node): State<Operated>, headers: HeaderMap) -> Response {
@@ -59,8 +64,8 @@ async fn node_metrics(
 }
 
 /// Lists all nodes as Prometheus targets that are scraped through this control node. Missing workers are
-/// included, so that the scraper sees them as down.
-async fn targets(State(node): State<Operated>, headers: HeaderMap) -> Response {
+/// included, so that the scraper sees them as down. So are earlier targets, while their host may be unreachable.
+async fn targets(State(node): State<Operated>, headers: HeaderMap, known: KnownNodes) -> Response {
     let Operated::Control(control) = node else { return control_only() };
     let Some(own_host) = headers.get(header::HOST).and_then(|host| host.to_str().ok()) else {
         return error_response(
@@ -71,8 +76,14 @@ async fn targets(State(node): State<Operated>, headers: HeaderMap) -> Response {
     let members = control.cluster().borrow().clone();
     let controls: BTreeSet<NodeId> = members.members.iter().map(|member| member.boot.node.clone()).collect();
     let mut nodes = controls.clone();
-    nodes.extend(control.nodes().await.nodes.into_iter().map(|node| node.node));
+    let listed = control.nodes().await;
+    nodes.extend(listed.nodes.into_iter().map(|node| node.node));
     nodes.extend(control.missing().iter().map(|missing| missing.node.clone()));
+    let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+    if listed.silent.iter().all(|host| members.majority && !members.is_alive(host)) {
+        known.clear();
+    }
+    known.extend(nodes);
     let target = |node: &NodeId| -> Value {
         json!({
             "targets": [own_host],
@@ -83,7 +94,7 @@ async fn targets(State(node): State<Operated>, headers: HeaderMap) -> Response {
             },
         })
     };
-    let list: Vec<Value> = nodes.iter().map(target).collect();
+    let list: Vec<Value> = known.iter().map(target).collect();
     with_close(([(header::CONTENT_TYPE, "application/json")], Value::from(list).to_string()))
 }
 

@@ -6,6 +6,7 @@
 
 mod audit;
 mod embedded;
+mod expiry;
 mod files;
 mod http;
 mod jobs;
@@ -35,6 +36,7 @@ use tokio::time::timeout;
 use crate::config::{Settings, Source, misspelled_variables};
 use crate::exit::{Exit, Failure};
 pub(crate) use embedded::Embedded;
+use expiry::Expiry;
 use http::Http;
 use node::Node;
 pub(crate) use personal::{Personal, current_directory, docker_socket};
@@ -63,11 +65,13 @@ enum ShutdownReason {
 /// Checks whether an agent could start on this machine with these settings, without side effects.
 ///
 /// # Errors
-/// Returns the error with which the agent would refuse to start.
+/// Returns the error with which the agent would refuse to start, or to reload a certificate.
 pub(crate) fn check(settings: &Settings) -> Result<(), Failure> {
     log::filter(&settings.log.filter)?;
     mqtt::check_files(&settings.mqtt)?;
     http::certificate(settings.http.as_ref())?;
+    Expiry::read_all(settings).iter().flatten().try_for_each(Expiry::check)?;
+    Traces::check()?;
     jobs::check(settings)
 }
 
@@ -110,7 +114,7 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
     let reason = tokio::select! {
         biased;
         () = signals.next() => ShutdownReason::Requested,
-        () = reload.follow() => ShutdownReason::Requested,
+        () = reload.follow(&operated) => ShutdownReason::Requested,
         never = secrets.follow(&node) => match never {},
         () = server.leave_asked() => ShutdownReason::Requested,
         () = node.stopped() => ShutdownReason::NodeStopped,

@@ -11,11 +11,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_operator::Operated;
 use phalanx_web::HttpCertificate;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use super::expiry::Expiry;
 use super::log::Filter;
 use super::mqtt::Certificates;
 use super::secrets::{Fingerprint, fingerprint};
@@ -34,6 +36,8 @@ const TERMINAL_REVOKE_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct Reload {
     hangups: Signal,
     ends_with_terminal: bool,
+    /// The expiry of the certificates that were loaded at startup.
+    expiries: [Option<Expiry>; 2],
     reloadable: Reloadable,
 }
 
@@ -69,12 +73,19 @@ impl Reload {
         let startup_files = files.map(|(key, path)| (key, path.clone(), fingerprint(&path))).collect();
         let reloadable =
             Reloadable { source, filter, certificates, http_certificate, secrets, startup_files };
-        Ok(Self { hangups, ends_with_terminal, reloadable })
+        Ok(Self { hangups, ends_with_terminal, expiries: Expiry::read_all(settings), reloadable })
     }
 
     /// Reloads the configuration on every SIGHUP. Returns if the terminal from which the agent was started
     /// has closed.
-    pub(super) async fn follow(mut self) {
+    pub(super) async fn follow(mut self, node: &Operated) {
+        for expiry in self.expiries.iter().flatten() {
+            expiry.export(node);
+            // The cluster needs the node even if some of its clients cannot connect.
+            if let Err(failure) = expiry.check() {
+                tracing::warn!("{failure}");
+            }
+        }
         while self.hangups.recv().await.is_some() {
             if self.ends_with_terminal {
                 sleep(TERMINAL_REVOKE_DELAY).await;
@@ -83,7 +94,7 @@ impl Reload {
                 }
             }
             systemd::reloading();
-            self.reloadable.reload();
+            self.reloadable.reload(node);
             systemd::ready();
         }
         pending().await
@@ -91,7 +102,7 @@ impl Reload {
 }
 
 impl Reloadable {
-    fn reload(&self) {
+    fn reload(&self, node: &Operated) {
         self.secrets.notify_one();
         let (settings, mut needs_restart) = match self.source.reload() {
             Ok(read) => read,
@@ -110,14 +121,17 @@ impl Reloadable {
                  restart the service, or replace LoadCredential= with a file that the service's group can read"
             );
         }
-        let renewed = self.certificates.renew(&settings.mqtt).unwrap_or_else(|failure| {
-            let failure = settings.relative_paths.explain(failure);
-            tracing::error!(
-                "cannot reload the MQTT certificate, so the previous one stays in use: {failure}"
-            );
-            false
-        });
-        match http::renew(self.http_certificate.as_ref(), settings.http.as_ref()) {
+        let [http_expiry, mqtt_expiry] = Expiry::read_all(&settings);
+        let renewed =
+            renew(node, mqtt_expiry, || self.certificates.renew(&settings.mqtt)).unwrap_or_else(|failure| {
+                let failure = settings.relative_paths.explain(failure);
+                tracing::error!(
+                    "cannot reload the MQTT certificate, so the previous one stays in use: {failure}"
+                );
+                false
+            });
+        match renew(node, http_expiry, || http::renew(self.http_certificate.as_ref(), settings.http.as_ref()))
+        {
             Ok(true) => tracing::info!("SIGHUP: reloaded the HTTP certificate"),
             Ok(false) => {}
             Err(failure) => tracing::error!(
@@ -136,4 +150,18 @@ impl Reloadable {
             );
         }
     }
+}
+
+/// Calls `load` unless the new certificate has expired, and exports its expiry if `load` has put it to use.
+fn renew(
+    node: &Operated,
+    expiry: Option<Expiry>,
+    load: impl FnOnce() -> Result<bool, Failure>,
+) -> Result<bool, Failure> {
+    expiry.iter().try_for_each(Expiry::check)?;
+    let is_renewed = load()?;
+    if let Some(expiry) = expiry.filter(|_| is_renewed) {
+        expiry.export(node);
+    }
+    Ok(is_renewed)
 }

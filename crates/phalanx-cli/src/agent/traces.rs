@@ -28,6 +28,11 @@ mod on {
             Self(None)
         }
 
+        /// Fails if [`open`](Self::open) would.
+        pub(in crate::agent) fn check() -> Result<(), Failure> {
+            Otlp::check_environment().map_err(Failure::usage)
+        }
+
         pub(in crate::agent) fn open(settings: &Settings) -> Result<Self, Failure> {
             let node = settings.node.as_ref().map(|node| ("service.instance.id", node.to_string()));
             let attributes = [("phalanx.cluster", settings.cluster.clone())].into_iter().chain(node);
@@ -73,6 +78,10 @@ mod off {
     impl Traces {
         pub(in crate::agent) fn none() -> Self {
             Self
+        }
+
+        pub(in crate::agent) fn check() -> Result<(), Failure> {
+            Ok(())
         }
 
         pub(in crate::agent) fn open(_: &Settings) -> Result<Self, Failure> {

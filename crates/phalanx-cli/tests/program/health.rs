@@ -76,6 +76,7 @@ fn update_continues_once_the_new_task_passes_its_check() {
     assert_eq!(running(&described(&cluster), 1), 2, "{applied:?}");
     let shown = cluster.cli(&["job", "describe", "web"]).exits_with(0).out;
     assert!(shown.contains("\nhealth    sh -c echo look") && !shown.contains("\nwhere"), "{shown}");
+    assert!(shown.contains("running (healthy)"), "{shown}");
     let file = cluster.cli(&["job", "show", "web"]).exits_with(0);
     assert!(file.err.is_empty() && file.out.contains("\n[health]\ncommand = "), "{file:?}");
 
@@ -86,6 +87,12 @@ fn update_continues_once_the_new_task_passes_its_check() {
     });
     let job = described(&cluster);
     assert_eq!((running(&job, 1), running(&job, 2)), (1, 1), "{job:#}");
+    let reader = crate::permissions::login(&env, &cluster, "read");
+    eventually("a reader sees the failing check, without its command", || {
+        let shown = reader("job describe web").exits_with(0).out;
+        assert!(shown.contains("\nhealth    hidden\n"), "{shown}");
+        shown.contains("running (unhealthy)").then_some(())
+    });
     cluster.cli(&["job", "apply", "web.toml", "--wait=1s"]).exits_with(1);
     fs::write(env.path("work/two"), "").unwrap();
     eventually("the other instance is updated", || (running(&described(&cluster), 2) == 2).then_some(()));

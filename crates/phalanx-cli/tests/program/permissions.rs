@@ -13,7 +13,7 @@ const JOB: &str = r#"{
 }"#;
 
 /// Logs in with these options of `phalanx invite operator`, and returns a function that runs a command line.
-fn login<'a>(
+pub(crate) fn login<'a>(
     env: &'a TestEnv,
     cluster: &Cluster<'_>,
     role: &str,

@@ -137,6 +137,27 @@ fn wait_until_no_tasks(cluster: &Cluster<'_>) {
 }
 
 #[test]
+fn task_list_names_a_disconnected_worker_that_ran_tasks() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    env.run(&via_control(&["task", "run", "worker-1", "--stdin"], &["sh", "-c", "read line"])).exits_with(0);
+    eventually("the worker has reported its task", || {
+        let node = cluster.cli(&["node", "describe", "worker-1", "-o", "json"]).json();
+        (node["worker"]["tasks"] == 1).then_some(())
+    });
+    cluster.worker.signal(Signal::KILL);
+    let listed = eventually("the list warns, but does not fail", || {
+        let output = cluster.cli(&["task", "ls", "-o", "json"]);
+        (output.code == 0 && output.err.contains("unreachable workers: worker-1")).then(|| output.json())
+    });
+    assert_eq!(listed, serde_json::json!({"tasks": [], "silent": ["worker-1"]}));
+    cluster.cli(&["node", "forget", "worker-1"]).exits_with(0);
+    eventually("the list is complete", || {
+        cluster.cli(&["task", "ls", "-o", "json"]).json()["silent"].as_array()?.is_empty().then_some(())
+    });
+}
+
+#[test]
 fn program_is_stopped_when_the_output_of_exec_closes() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);

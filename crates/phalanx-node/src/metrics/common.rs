@@ -25,6 +25,9 @@ pub(super) fn collect_node(families: &mut Families, node: &Node, is_ready: bool)
     let (audit_errors, is_audit_failing) = node.operator_counts.audit_errors();
     families.count(names::AUDIT_WRITE_ERRORS, &[], audit_errors);
     families.count(names::AUDIT_LOG_FAILING, &[], is_audit_failing.into());
+    for (listener, unix_seconds) in node.operator_counts.certificate_expiries() {
+        families.count(names::TLS_EXPIRY, &[listener], unix_seconds);
+    }
     for ((action, result), count) in node.operator_counts.actions() {
         families.count(names::OPERATOR_ACTIONS, &[action, result], count);
     }

@@ -107,4 +107,6 @@ crate::metric_definitions! {
     OPERATOR_ACTIONS "phalanx_operator_actions_total" Counter All ["action" "result"] "Changes requested by operators, by action and result."
     AUDIT_WRITE_ERRORS "phalanx_audit_write_errors_total" Counter All [] "Entries that could not be written to the audit log."
     AUDIT_LOG_FAILING "phalanx_audit_log_failing" Gauge All [] "1 if the latest write to the audit log has failed."
+    TLS_EXPIRY "phalanx_tls_certificate_expiry_time_seconds" Gauge Control ["listener"]
+        "The Unix time at which the certificate of an agent's `http` or `mqtt` listeners expires."
 }

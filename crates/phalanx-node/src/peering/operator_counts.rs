@@ -16,6 +16,7 @@ pub struct OperatorCounts {
     actions: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
     audit_errors: AtomicU64,
     is_audit_failing: AtomicBool,
+    certificate_expiries: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 impl Default for OperatorCounts {
@@ -26,6 +27,7 @@ impl Default for OperatorCounts {
             actions: Mutex::new(none.collect()),
             audit_errors: AtomicU64::new(0),
             is_audit_failing: AtomicBool::new(false),
+            certificate_expiries: Mutex::default(),
         }
     }
 }
@@ -60,6 +62,19 @@ impl OperatorCounts {
     pub fn note_audit_write(&self, is_written: bool) {
         self.audit_errors.fetch_add(u64::from(!is_written), Ordering::Relaxed);
         self.is_audit_failing.store(!is_written, Ordering::Relaxed);
+    }
+
+    /// Records when the TLS certificate that a listener now uses expires.
+    #[doc(hidden)]
+    pub fn note_certificate_expiry(&self, listener: &'static str, unix_seconds: u64) {
+        self.certificate_expiries
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(listener, unix_seconds);
+    }
+
+    pub(crate) fn certificate_expiries(&self) -> BTreeMap<&'static str, u64> {
+        self.certificate_expiries.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the number of failed writes to the audit log, and whether the latest write has failed.

@@ -202,6 +202,8 @@ pub(crate) async fn report(worker: WorkerService, meter: Arc<dyn Meter>, spawn: 
         }));
         // A meter that panics is not called again.
         let Ok(metrics) = measured.await else { return };
+        // Disk usage has no spikes to smooth, and a full disk must show at once.
+        smoothed.disk = None;
         smoothed.follow(&metrics, INTERVAL);
         worker.set_usage(Usage::from(&smoothed)).await;
         sleep(INTERVAL).await;

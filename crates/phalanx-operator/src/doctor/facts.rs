@@ -31,6 +31,8 @@ pub struct Facts {
     pub(crate) stalled_batches: BTreeMap<String, String>,
     /// The problems of schedules: the schedule's name, and the problem's kind, description and remedy.
     pub(crate) schedule_problems: Vec<[String; 4]>,
+    /// The subject of a check that has failed or timed out.
+    pub(crate) unchecked: Option<&'static str>,
     /// Whether the queried node still gossips its records, and has not switched to Raft.
     pub(crate) is_on_gossip: bool,
 }

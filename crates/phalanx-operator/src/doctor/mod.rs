@@ -72,6 +72,7 @@ const RULES: &[Rule] = &[
     work::orphaned_tasks,
     work::stalled_batches,
     work::schedule_problems,
+    work::unchecked,
     work::short_batch_files,
     work::damaged_batch_files,
     data::unavailable,
@@ -92,7 +93,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Joins the first five names with commas, and appends the number of the remaining ones.
-fn name_list(names: &[String]) -> String {
+pub(crate) fn name_list(names: &[String]) -> String {
     const NAMED_MAX: usize = 5;
     let some = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(NAMED_MAX) {

@@ -185,6 +185,8 @@ fn control_node_problems_are_reported() {
         facts.notices.push(NodeNotice { kind: "unreached".into(), since_unix_ms: 1, text });
     });
     assert_eq!((&*explained.code, &*explained.words), ("unreached", "No control node was reached."));
+    let timed_out = |facts: &mut Facts| facts.unchecked = Some("the files of the schedules");
+    assert_eq!(fault(timed_out), expected("check-incomplete", &[]));
     let unresponsive = |facts: &mut Facts| facts.silent.push(id("c2"));
     assert_eq!(fault(unresponsive), expected("control-node-silent", &["c2"]));
 }

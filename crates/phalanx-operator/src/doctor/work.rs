@@ -96,6 +96,16 @@ pub(super) fn schedule_problems(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
+/// Reports a check that did not complete, so that its silence is not taken for health.
+pub(super) fn unchecked(facts: &Facts) -> Vec<Finding> {
+    let finding = |subject| {
+        let description = format!("Could not check {subject}: the query failed or timed out.");
+        let remedy = "Fix any other findings, and run `phalanx doctor` again.";
+        Finding::new("check-incomplete", Vec::new(), description, remedy)
+    };
+    facts.unchecked.map(finding).into_iter().collect()
+}
+
 /// Reports control nodes that hold files of batches with too few copies.
 pub(super) fn short_batch_files(facts: &Facts) -> Vec<Finding> {
     let nodes = facts.nodes_where("phalanx_batch_files_short", &[], |count| count > 0.0);

@@ -46,7 +46,7 @@ pub use exit_status::{Ending, UNJUDGED, exit_told_in};
 pub use health::health;
 pub use job::{is_redacted, when};
 pub(crate) use job_file::{BATCH_SYNONYMS, Section};
-pub use job_file::{JobFile, file_of, job_of};
+pub use job_file::{JobFile, file_of, job_of, job_warnings};
 #[cfg(feature = "docker")]
 pub use job_file::{MountWord, PortWord, PullWord};
 pub use merge::{Merge, ReorderBuffer, Window};

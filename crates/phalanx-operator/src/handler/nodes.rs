@@ -70,7 +70,7 @@ fn node(summary: phalanx::NodeSummary, cache: &mut ClassNameCache) -> Node {
 }
 
 pub(super) async fn describe(control: &Control, name: NodeId) -> Reply {
-    let listed = control.nodes().await.nodes;
+    let phalanx::Nodes { nodes: listed, silent } = control.nodes().await;
     let worker = listed.into_iter().find(|listed| listed.node == name);
     let worker = worker.map(|worker| node(worker, &mut ClassNameCache::default()));
     let member = members(control).into_iter().find(|member| member.node.node == name);
@@ -78,6 +78,15 @@ pub(super) async fn describe(control: &Control, name: NodeId) -> Reply {
     let missing = control.missing_worker(&name).map(|_| NodeStatus::NotConnected);
     let lost = known.map(|known| known.status).or(missing).filter(|_| worker.is_none());
     if worker.is_none() && member.is_none() && lost.is_none() {
+        let view = control.cluster().borrow().clone();
+        // The workers of a control node that the majority has declared down move, or are listed as missing.
+        if let Some(host) = silent.iter().find(|host| !view.majority || view.is_alive(host)) {
+            let message = format!(
+                "cannot tell whether the cluster has a node {name}, because the control node {host} did not \
+                 respond: retry, or ask another control node"
+            );
+            return Reply::failed(FailureKind::Busy, message);
+        }
         let message = format!("the cluster has no node {name}: list the nodes with `phalanx node ls`");
         return Reply::failed(FailureKind::NotFound, message);
     }

@@ -5,14 +5,15 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use std::{fs, io, iter};
+use std::{fmt, fs, io, iter};
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use opentelemetry_http::{HttpClient, HttpError, Request, Response};
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use prost::Message;
-use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
+use reqwest::Url;
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
@@ -92,6 +93,9 @@ struct Status {
 impl Reply {
     fn new(result: &Result<Response<Bytes>, HttpError>) -> Self {
         let (rejected, message) = match result {
+            Ok(response) if response.status().is_success() && is_html(response) => {
+                (usize::MAX, "the response is a web page: check that the URL is an OTLP endpoint".to_owned())
+            }
             Ok(response) if response.status().is_success() => {
                 let decoded = ExportTraceServiceResponse::decode(response.body().clone()).unwrap_or_default();
                 let partial = decoded.partial_success.unwrap_or_default();
@@ -112,21 +116,32 @@ impl Reply {
     }
 }
 
-#[derive(Debug)]
+fn is_html(response: &Response<Bytes>) -> bool {
+    response.headers().get(CONTENT_TYPE).is_some_and(|media| media.as_bytes().starts_with(b"text/html"))
+}
+
 pub(super) struct Client {
     http: reqwest::Client,
+    /// The URL of every request. Any user and password in it are sent as basic authentication.
+    url: Url,
     last_reply: LastReply,
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Client")
+    }
 }
 
 impl Client {
     pub(super) fn new(
-        endpoint: &str,
+        url: Url,
         variables: &Variables,
         deadline: Option<Duration>,
         last_reply: LastReply,
     ) -> Result<Self, ClientError> {
         let (mut roots, mut client_identity) = (RootCertStore::empty(), None);
-        if endpoint.to_ascii_lowercase().starts_with("https:") {
+        if url.scheme() == "https" {
             client_identity = identity(variables)?;
             let named = variables.exporter("CERTIFICATE").map(PathBuf::from);
             let system_bundle = || SYSTEM_CERTIFICATES.iter().map(PathBuf::from).find(|path| path.exists());
@@ -151,14 +166,15 @@ impl Client {
         if let Some(deadline) = deadline {
             http = http.timeout(deadline);
         }
-        Ok(Self { http: http.build()?, last_reply })
+        Ok(Self { http: http.build()?, url, last_reply })
     }
 
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let mut incoming =
-            self.http.execute(request.try_into()?).await.map_err(reqwest::Error::without_url)?;
+        let (parts, body) = request.into_parts();
+        let request = self.http.post(self.url.clone()).headers(parts.headers).body(body);
+        let mut incoming = request.send().await.map_err(reqwest::Error::without_url)?;
         let mut body = BytesMut::new();
-        while let Some(chunk) = incoming.chunk().await? {
+        while let Some(chunk) = incoming.chunk().await.map_err(reqwest::Error::without_url)? {
             if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
                 return Err("the collector's response is too large".into());
             }
@@ -177,7 +193,13 @@ fn headers(variables: &Variables) -> HeaderMap {
     let header = |(name, value): (&str, Vec<u8>)| {
         Some((name.parse::<HeaderName>().ok()?, HeaderValue::from_bytes(&value).ok()?))
     };
-    pairs(variables.exporter("HEADERS").unwrap_or_default()).flatten().filter_map(header).collect()
+    let headers: Vec<_> =
+        pairs(variables.exporter("HEADERS").unwrap_or_default()).map(|pair| pair.and_then(header)).collect();
+    if headers.contains(&None) {
+        // The entry may be a secret.
+        tracing::warn!("an entry of OTEL_EXPORTER_OTLP_HEADERS is ignored: write each header as name=value");
+    }
+    headers.into_iter().flatten().collect()
 }
 
 /// Loads the certificate chain and private key with which the exporter authenticates, if they are configured.
@@ -254,10 +276,16 @@ mod tests {
         }
     }
 
+    #[test]
+    fn web_page_counts_as_a_rejection() {
+        let page = Response::builder().header(CONTENT_TYPE, "text/html; charset=utf-8").body(Bytes::new());
+        assert!(Reply::new(&Ok(page.unwrap())).rejected > 0);
+    }
+
     #[tokio::test]
     async fn network_errors_keep_their_cause() {
         let (url, last) = (format!("http://127.0.0.1:{}", test_kit::free_port()), LastReply::default());
-        let client = Client::new(&url, &Variables::new([]), None, last.clone()).unwrap();
+        let client = Client::new(url.parse().unwrap(), &Variables::new([]), None, last.clone()).unwrap();
         client.send_bytes(Request::post(url).body(Bytes::new()).unwrap()).await.unwrap_err();
         let message = last.replace(Reply::default()).message;
         assert!(message.contains("refused"), "{message}");

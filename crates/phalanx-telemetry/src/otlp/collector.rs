@@ -13,7 +13,7 @@ use super::queue::Dropped;
 
 pub(super) struct Collector {
     pub(super) exporter: SpanExporter,
-    /// The collector's URL, for log messages.
+    /// The collector's URL without credentials, for log messages.
     pub(super) endpoint: String,
     pub(super) last_reply: LastReply,
     pub(super) batch_max: usize,
@@ -81,7 +81,8 @@ impl Collector {
         let spans = batch.len();
         let result = self.exporter.export(batch).await;
         let Reply { rejected, message } = self.last_reply.replace(Reply::default());
-        self.dropped.add(if result.is_err() { spans } else { rejected.min(spans) });
+        let rejected = rejected.min(spans);
+        self.dropped.add(if result.is_err() { spans } else { rejected });
         let (collector, dropped) = (&self.endpoint, self.dropped.count());
         match result {
             Err(error) if !logged.is_outage => {

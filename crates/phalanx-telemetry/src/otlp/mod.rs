@@ -17,6 +17,7 @@ use opentelemetry::trace::TracerProvider;
 use opentelemetry_otlp::{ExporterBuildError, Protocol, SpanExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider, SpanExporter as _};
 use phalanx_base::Entropy;
+use reqwest::Url;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -42,13 +43,13 @@ pub struct Otlp {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OtlpError {
-    /// An environment variable has an unsupported value. No longer returned: such a value is logged and ignored.
+    /// The collector's endpoint is not an HTTP or HTTPS URL.
     #[error("{variable}={value}: {words}")]
     #[non_exhaustive]
     Variable {
         /// The name of the environment variable.
         variable: &'static str,
-        /// The unsupported value.
+        /// The unsupported value, without any credentials.
         value: String,
         /// An explanation of how to fix the value.
         words: &'static str,
@@ -70,6 +71,33 @@ const DELAY: (&str, usize) = ("OTEL_BSP_SCHEDULE_DELAY", 5_000);
 /// The maximum queue size, which corresponds to a few hundred megabytes of spans.
 const QUEUE_MAX: usize = 1 << 18;
 
+fn environment() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+}
+
+/// Parses the collector's URL for traces. Returns `None` if none is configured or tracing is disabled.
+fn collector_url(variables: &Variables) -> Result<Option<Url>, OtlpError> {
+    let Some(endpoint) = variables.endpoint() else { return Ok(None) };
+    let url = Url::parse(&endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    url.map(Some).ok_or_else(|| {
+        let (variable, value) = variables.endpoint_variable();
+        let words = "give a URL such as http://127.0.0.1:4318, and percent-encode any password";
+        OtlpError::Variable { variable, value: redact(value), words }
+    })
+}
+
+/// Removes the user, password and query from a URL, which may be invalid.
+fn redact(url: &str) -> String {
+    let (scheme, rest) = ["http://", "https://"]
+        .into_iter()
+        .find_map(|scheme| Some((scheme, url.strip_prefix(scheme)?)))
+        .unwrap_or(("", url));
+    // Nothing is left if an `@` follows a `?`, because either may be part of a secret.
+    let host_and_path = rest.rfind('@').map_or(0, |at| at + 1)..rest.find('?').unwrap_or(rest.len());
+    format!("{scheme}{}", rest.get(host_and_path).unwrap_or_default())
+}
+
 impl Otlp {
     /// Starts an exporter as configured by this process's environment variables. Returns `None` if they name
     /// no collector or disable tracing.
@@ -84,9 +112,17 @@ impl Otlp {
         attributes: impl IntoIterator<Item = (&'static str, String)>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Option<Self>, OtlpError> {
-        let variables = std::env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-        Self::from_variables(variables, attributes, entropy)
+        Self::from_variables(environment(), attributes, entropy)
+    }
+
+    /// Fails if [`from_environment`](Self::from_environment) would, but starts nothing.
+    #[doc(hidden)]
+    pub fn check_environment() -> Result<(), OtlpError> {
+        let variables = Variables::new(environment());
+        if let Some(url) = collector_url(&variables)? {
+            Client::new(url, &variables, None, LastReply::default())?;
+        }
+        Ok(())
     }
 
     /// Starts an exporter like [`from_environment`](Self::from_environment), but with the given environment
@@ -100,14 +136,16 @@ impl Otlp {
         entropy: Arc<dyn Entropy>,
     ) -> Result<Option<Self>, OtlpError> {
         let variables = Variables::new(variables);
-        let Some(endpoint) = variables.endpoint() else { return Ok(None) };
+        let Some(url) = collector_url(&variables)? else { return Ok(None) };
         variables.warn_about_unsupported();
         let (deadline, last_reply) = (variables.timeout(), LastReply::default());
-        let client = Client::new(&endpoint, &variables, deadline, last_reply.clone())?;
+        // The exporter quotes its URL in errors and logs, so only the client gets the credentials.
+        let (origin, endpoint) = (url.origin().ascii_serialization(), redact(url.as_str()));
+        let client = Client::new(url, &variables, deadline, last_reply.clone())?;
         let mut exporter = SpanExporter::builder()
             .with_http()
             .with_protocol(Protocol::HttpBinary)
-            .with_endpoint(&endpoint)
+            .with_endpoint(origin)
             .with_http_client(client)
             .with_timeout(deadline.unwrap_or(Duration::MAX))
             .build()?;
@@ -163,6 +201,27 @@ impl Otlp {
         let abort = export_task.abort_handle();
         if timeout(flush_timeout, export_task).await.is_err() {
             abort.abort();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_stay_out_of_logs_and_errors() {
+        assert_eq!(
+            redact("http://u:hunter2@[::1]:4318/v1/traces?key=hunter2"),
+            "http://[::1]:4318/v1/traces"
+        );
+        for invalid in ["u:hunter2@host:4318", "http://u:hunter2/x@host", "http://u:hunter2?x@host"] {
+            let variables = Variables::new([("OTEL_EXPORTER_OTLP_ENDPOINT".to_owned(), invalid.to_owned())]);
+            let error = collector_url(&variables).unwrap_err().to_string();
+            assert!(
+                error.starts_with("OTEL_EXPORTER_OTLP_ENDPOINT=") && !error.contains("hunter2"),
+                "{error}"
+            );
         }
     }
 }

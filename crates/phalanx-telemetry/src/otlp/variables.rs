@@ -45,6 +45,12 @@ impl Variables {
         full.map(str::to_owned).or_else(|| Some(format!("{}/v1/traces", base?.trim_end_matches('/'))))
     }
 
+    /// Returns the name and value of the environment variable that [`endpoint`](Self::endpoint) uses.
+    pub(super) fn endpoint_variable(&self) -> (&'static str, &str) {
+        let names = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
+        names.into_iter().find_map(|name| Some((name, self.get(name)?))).unwrap_or_default()
+    }
+
     /// Returns the timeout of an export, or `None` if it is unlimited.
     pub(super) fn timeout(&self) -> Option<Duration> {
         let given = exporter_names("TIMEOUT").iter().find_map(|name| self.parse(name));

@@ -67,10 +67,10 @@ function Usage({ task }) {
   return usage ? html`${cpuOf(usage)}, ${memoryOf(usage)}` : cpuOf(null);
 }
 
-const columnsOf = ({ name, health, instances, task_version: current }) => [
+const columnsOf = ({ name, has_health_check: isChecked, instances, task_version: current }) => [
   { name: "Instance", cell: ({ instance }) => instanceName(name, instance) },
   { name: "State", cell: ({ state, failures }) => html`<${State} state=${state} />${failures > 0 && html` <small class="alarm wide">${count(failures, "failure")} in a row</small>`}` },
-  ...(health ? [{ name: "Health", cell: healthOf }] : []),
+  ...(isChecked ? [{ name: "Health", cell: healthOf }] : []),
   { name: "Worker", cell: ({ node }) => node && html`<a href=${linkTo("node", { name: node })}>${node}</a>` },
   { name: "Attempt", wide: true, numeric: true, cell: ({ attempt }) => attempt },
   { name: "Task version", wide: true, numeric: true, cell: ({ task_version: version }) => html`${version !== current && html`<small>outdated</small> `}${version}` },
@@ -104,7 +104,7 @@ function propertiesOf(job) {
     ["Job class", job.class],
     ["Selector", job.where && html`<a href=${linkTo("nodes", { where: job.where })}>${job.where}</a>`],
     ["Needs", job.needs],
-    ["Health check", job.health ? describeCheck(job.health) : "none"],
+    ["Health check", job.health ? describeCheck(job.health) : job.has_health_check ? "hidden" : "none"],
     ["Restart policy", `${restart.when}, backoff ${duration(restart.pause_initial_seconds * 1000)} to ${duration(restart.pause_max_seconds * 1000)}`],
     ["On worker loss", lost.replace_after_seconds !== null && `replace after ${duration(lost.replace_after_seconds * 1000)}`],
     ["Version", `${job.version} (task version ${job.task_version})`],

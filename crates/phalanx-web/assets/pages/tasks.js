@@ -1,6 +1,7 @@
 // The Tasks page: the tasks of all workers.
 
 import { html } from "../vendor/preact.js";
+import { useConnection } from "../parts/connection.js";
 import { Filter } from "../parts/filter.js";
 import { PageHeader } from "../parts/header.js";
 import { List } from "../parts/list.js";
@@ -43,7 +44,8 @@ const EMPTY = html`<p>No matching tasks. Start one with <code>phalanx task run -
 
 export function Tasks({ query }) {
   const { node, class: kind, status, all } = query;
+  const empty = useConnection().silent.length ? html`<p>No matching tasks are known. Unreachable nodes may run some.</p>` : EMPTY;
   return html`<${PageHeader} title="Tasks" />
     <${Filter} page="tasks" query=${query} fields=${FIELDS} />
-    <${List} name="tasks" noun="task" page="tasks" query=${{ node, class: kind, status, all }} params=${query} columns=${COLUMNS} empty=${EMPTY} />`;
+    <${List} name="tasks" noun="task" page="tasks" query=${{ node, class: kind, status, all }} params=${query} columns=${COLUMNS} empty=${empty} />`;
 }

@@ -36,7 +36,7 @@ metric_definitions! {
     JOB_TASKS "phalanx_job_tasks" Gauge Control ["name" "state"] "Instances of each job that this control node supervises, by state."
     JOB_TASKS_WANTED "phalanx_job_tasks_wanted" Gauge Control ["name"]
         "The desired number of instances of each supervised job. For a per-node job, this is the number \
-         of matching nodes."
+         of matching nodes, and at least 1 unless it is stopped."
     JOB_ATTEMPTS "phalanx_job_attempts_total" Counter Control [] "Attempts started for job instances."
     JOB_FAILURES "phalanx_job_failures_total" Counter Control ["name"]
         "Attempts of each job that failed while this control node supervised it."
@@ -119,7 +119,7 @@ fn summed<'a>(jobs: &'a [Job], failures: &BTreeMap<JobName, u64>) -> BTreeMap<&'
         let none = || Instances { wanted: 0, failures: 0, states: STATES.map(|state| (state, 0)).to_vec() };
         let sum = sums.entry(name).or_insert_with(none);
         let per_node = || job.instances.iter().filter(|record| record.is_wanted(&job.spec)).count() as u64;
-        sum.wanted += job.desired().map_or_else(per_node, u64::from);
+        sum.wanted += job.desired().map_or_else(|| per_node().max((!job.spec.stopped).into()), u64::from);
         sum.failures += failures.get(&job.spec.name).unwrap_or(&0);
         for (state, count) in &mut sum.states {
             *count += job.instances.iter().filter(|instance| instance.state == *state).count() as u64;

@@ -41,6 +41,7 @@ fn summary_lines(job: &JobDescription) -> Vec<String> {
         (_, Some(after)) => format!("replace after {}", format_seconds(after)),
         (None, None) => "keep".to_owned(),
     };
+    let hidden_check = if job.has_health_check { "hidden" } else { "" };
     let fields = [
         ("job", job.name.clone()),
         ("status", job.status.clone()),
@@ -51,7 +52,7 @@ fn summary_lines(job: &JobDescription) -> Vec<String> {
         ("count", if job.stopped { format!("{count}, stopped") } else { count }),
         ("where", job.r#where.clone()),
         ("needs", job.needs.clone()),
-        ("health", job.health.as_ref().map(ToString::to_string).unwrap_or_default()),
+        ("health", job.health.as_ref().map_or(hidden_check.to_owned(), ToString::to_string)),
         ("restart", restart(job)),
         ("on lost", on_lost),
     ];
@@ -67,13 +68,24 @@ fn restart(JobDescription { restart, .. }: &JobDescription) -> String {
     format!("{}, backoff {initial} to {max}{limit}", restart.when)
 }
 
+/// Returns an instance's state, with the result of its latest health check if it is running and has one.
+fn state(job: &JobDescription, instance: &JobInstance) -> String {
+    let health = match instance.healthy {
+        _ if !job.has_health_check || instance.state != "running" => "",
+        Some(true) => " (healthy)",
+        Some(false) => " (unhealthy)",
+        None => " (health unknown)",
+    };
+    format!("{}{health}", instance.state)
+}
+
 fn table(job: &JobDescription) -> Table {
     let mut table = Table::new(&["INSTANCE", "STATE", "ATTEMPT", "NODE", "RUN TIME", "TASK"])
         .key_columns(&["INSTANCE", "STATE", "TASK"]);
     for instance in &job.instances {
         table.row([
             instance_name(&job.name, &instance.instance),
-            instance.state.clone(),
+            state(job, instance),
             instance.attempt.to_string(),
             instance.node.clone().unwrap_or_default(),
             instance.running_ms.map(|ms| format_seconds((ms / 1_000) as f64)).unwrap_or_default(),

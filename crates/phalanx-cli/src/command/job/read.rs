@@ -8,6 +8,7 @@ use bytes::Bytes;
 use clap::Args;
 use phalanx::JobSpec;
 use phalanx_operator::api::jobs::{FILE_BYTES_MAX, parse_job_file};
+use phalanx_operator::forms::job_warnings;
 
 use crate::exit::Failure;
 
@@ -41,7 +42,11 @@ fn read(path: &Path) -> Result<(JobSpec, Bytes), Failure> {
         ),
     };
     result.map_err(|error| Failure::usage(format!("{source}: {error}")))?;
-    Ok((parse_job_file(&source, &bytes)?, bytes.into()))
+    let spec = parse_job_file(&source, &bytes)?;
+    for warning in job_warnings(&spec) {
+        errln!("phalanx: warning: {source}: {warning}");
+    }
+    Ok((spec, bytes.into()))
 }
 
 #[cfg(all(test, feature = "process"))]

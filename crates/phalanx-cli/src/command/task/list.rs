@@ -47,16 +47,15 @@ impl List {
         if let Some(job) = self.job {
             list.tasks.retain(|task| is_of_job(task, &job));
             // Tasks can outlive their job, so an unknown job is an error only if it has none.
-            if list.tasks.is_empty() && list.silent.is_empty() {
+            if list.tasks.is_empty() && list.errors.is_empty() {
                 cx.client().await?.job(job).await?;
             }
         }
         self.format.print(&list, |list| print_table(&table(&list.tasks, self.all)))?;
-        let Some(first) = list.silent.first() else { return Ok(()) };
+        let Some(first) = list.errors.first() else { return Ok(()) };
         Err(Failure::failed(format!(
-            "the list is incomplete: {} did not respond; {first}: {}",
-            plural(list.silent.len(), "node"),
-            list.errors.first().map_or("", String::as_str)
+            "the list is incomplete: {} did not respond; {first}",
+            plural(list.errors.len(), "node")
         )))
     }
 }

@@ -162,6 +162,8 @@ fn without_a_quorum_changes_are_refused_and_reads_are_marked_as_stale() {
     for command in ["status", "node ls", "doctor"] {
         assert_eq!(warnings(command), 0, "{command}");
     }
+    agent.cli(&["node", "describe", "worker-9"]).exits_with(4);
+    admin.get("v1/node?name=worker-9").json_with(503);
     let jobs = admin.get("v1/jobs");
     let job = &jobs.json_with(200)[0];
     assert_eq!((&job["version"], &job["status"]), (&1.into(), &"unknown".into()));

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::sync::Arc;
 
 use phalanx::TlsProvider;
@@ -11,7 +12,8 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::client::Site;
 use super::protection::agent_with;
-use crate::agents::TestEnv;
+use crate::agents::{TestEnv, eventually};
+use crate::cluster::probe_address;
 
 const NAME: &str = "cluster.test";
 
@@ -61,4 +63,43 @@ fn https_accepts_the_names_of_its_certificate_and_reloads_it() {
     agent.signal(Signal::HUP);
     agent.wait_until_logged("reloaded the HTTP certificate");
     assert_eq!([own(&first), own(&second)], [None, Some(200)]);
+}
+
+#[test]
+fn expired_certificate_is_refused_at_reload_and_expiry_is_a_metric() {
+    let env = TestEnv::new();
+    let write = |year| {
+        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        fs::write(env.path("c.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(env.path("k.pem"), key.serialize_pem()).unwrap();
+    };
+    let flags = "--probe 127.0.0.1:0 --http 127.0.0.1:0 --http-certificate c.pem --http-key k.pem \
+                 --mqtt-tls 127.0.0.1:0 --mqtt-certificate c.pem --mqtt-key k.pem";
+    let flags: Vec<_> = flags.split_whitespace().collect();
+    write(2001);
+    let check = ["config", "check", "--cluster", "media", "--secret-file", "secret"];
+    let checked = env.run(&[&check[..], &flags].concat()).exits_with(2);
+    assert!(checked.err.contains("expired at 2001-01-01T00:00:00Z"), "{checked:?}");
+    let agent = env.agent("control-1", &flags);
+    agent.wait_until_logged("expired at 2001");
+    let wait_for_expiry = |unix_seconds: &str| {
+        eventually("both listeners export the expiry", || {
+            let (mut stream, mut metrics) =
+                (TcpStream::connect(probe_address(&agent)).unwrap(), String::new());
+            write!(stream, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+            stream.read_to_string(&mut metrics).unwrap();
+            let lines = metrics.lines().filter(|line| line.starts_with("phalanx_tls_certificate_expiry"));
+            (lines.filter(|line| line.ends_with(unix_seconds)).count() == 2).then_some(())
+        });
+    };
+    wait_for_expiry(" 978307200");
+    write(2100);
+    agent.signal(Signal::HUP);
+    wait_for_expiry(" 4102444800");
+    write(2002);
+    agent.signal(Signal::HUP);
+    agent.wait_until_logged("cannot reload the MQTT certificate");
+    agent.wait_until_logged("cannot reload the HTTP certificate");
+    wait_for_expiry(" 4102444800");
 }

@@ -92,13 +92,9 @@ pub async fn gather(mut client: Client) -> Result<Facts, ApiError> {
         facts.jobs = jobs.into_iter().filter_map(job_facts).collect();
         let view = cx.invoke(GetStatus {}).await?;
         facts.is_on_gossip = view.gossip_backend;
-        // Other findings cover a node that cannot list the batches.
-        if view.cluster_state.as_ref().is_some_and(|state| state.leader.is_some())
-            && let Ok(Ok(batches)) =
-                tokio::time::timeout(QUERY_TIMEOUT, cx.invoke(ListBatches::default())).await
-        {
-            facts.stalled_batches = stalled_batches(&batches);
-            facts.schedule_problems = schedule_problems(&cx).await;
+        // Other findings cover a cluster state without a leader.
+        if view.cluster_state.as_ref().is_some_and(|state| state.leader.is_some()) {
+            facts.unchecked = check_batches(&cx, &mut facts).await.err();
         }
         // With gossiped records or a rival group, another control node may have jobs that this one lacks.
         if !view.gossip_backend && view.cluster_state.is_some_and(|state| state.rivals.is_empty()) {
@@ -113,24 +109,33 @@ pub async fn gather(mut client: Client) -> Result<Facts, ApiError> {
     Ok(facts)
 }
 
-/// Returns the problems of all schedules.
-async fn schedule_problems(cx: &Context) -> Vec<[String; 4]> {
-    let schedules = tokio::time::timeout(QUERY_TIMEOUT, cx.invoke(ListSchedules::default())).await;
-    let Some(schedules) = schedules.ok().and_then(Result::ok).filter(|all| !all.is_empty()) else {
-        return Vec::new();
-    };
-    let lost = tokio::time::timeout(QUERY_TIMEOUT, cx.invoke(ListSchedulesWithLostFiles {})).await;
-    let lost = lost.ok().and_then(Result::ok).unwrap_or_default().into_iter().map(|name| {
+/// Adds the problems of batches and schedules to `facts`. The error is the subject that could not be checked.
+async fn check_batches(cx: &Context, facts: &mut Facts) -> Result<(), &'static str> {
+    let batches = query(cx, ListBatches::default()).await.ok_or("the batches and schedules")?;
+    facts.stalled_batches = stalled_batches(&batches);
+    let schedules = query(cx, ListSchedules::default()).await.ok_or("the schedules")?;
+    if schedules.is_empty() {
+        return Ok(());
+    }
+    let problems = schedules.into_iter().flat_map(|schedule| {
+        let name = schedule.name;
+        schedule.problems.into_iter().map(move |it| [name.clone(), it.kind, it.text, it.remedy])
+    });
+    facts.schedule_problems = problems.collect();
+    let lost = query(cx, ListSchedulesWithLostFiles {}).await.ok_or("the files of the schedules")?;
+    let lost = lost.into_iter().map(|name| {
         let text = "its uploads or input files are lost, so its runs will fail";
         let remedy =
             "A snapshot does not contain these files. Capture them again with `phalanx schedule apply`.";
         [name, "files-lost".to_owned(), text.to_owned(), remedy.to_owned()]
     });
-    let problems = schedules.into_iter().flat_map(|schedule| {
-        let name = schedule.name;
-        schedule.problems.into_iter().map(move |it| [name.clone(), it.kind, it.text, it.remedy])
-    });
-    lost.chain(problems).collect()
+    facts.schedule_problems.splice(..0, lost);
+    Ok(())
+}
+
+/// Returns an operation's response, or `None` if it fails or times out.
+async fn query<O: ApiOperation>(cx: &Context, operation: O) -> Option<O::Response> {
+    tokio::time::timeout(QUERY_TIMEOUT, cx.invoke(operation)).await.ok()?.ok()
 }
 
 fn job_facts(job: JobSummary) -> Option<JobFacts> {

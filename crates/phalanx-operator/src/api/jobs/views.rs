@@ -45,7 +45,11 @@ pub struct JobDescription {
     /// The resources that each task reserves, such as cores=2,gpu=1.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub needs: String,
+    /// The health check's definition. Null if the operator may not run the class, or if the class defines the check.
     pub health: Option<HealthCheckView>,
+    /// Whether the tasks have a health check, even if `health` is null. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_health_check: bool,
     pub stopped: bool,
     pub stop_grace_seconds: f64,
     pub restart: RestartPolicyView,
@@ -183,6 +187,7 @@ impl JobDescription {
             r#where: spec.requirements.selector.of_labels().to_string(),
             needs: spec.requirements.needed().to_string(),
             health: health(spec),
+            has_health_check: spec.requirements.is_checked(),
             stopped: spec.stopped,
             stop_grace_seconds: spec.stop_grace.as_secs_f64(),
             restart: RestartPolicyView {

@@ -1,13 +1,14 @@
 //! The task list.
 
 use futures_util::StreamExt;
-use phalanx::{NodeId, Selector, TaskId};
+use phalanx::{Labels, NodeId, Selector, TaskId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::TaskView;
 use crate::Node;
-use crate::api::{ApiOperation, Context, Notice, Spec, Text};
+use crate::api::{ApiOperation, Context, Notice, Snapshot, Spec, Text};
+use crate::doctor::name_list;
 use crate::forms::{ASKED_AT_ONCE_MAX, ApiError, Row, TaskName, class, query_workers, unlisted};
 
 /// The maximum number of workers for which a page queries every worker. In a larger cluster, a page of running
@@ -38,9 +39,11 @@ pub struct ListTasks {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TaskList {
     pub tasks: Vec<TaskView>,
-    /// The workers and control nodes that did not respond, so that the list is incomplete.
+    /// The nodes that did not respond, and the disconnected workers that may still run tasks. Their tasks are not
+    /// listed.
     pub silent: Vec<String>,
-    /// The error of each node in `silent`, for the CLI.
+    /// The name and error of each node that did not respond, for the CLI. A disconnected worker has a warning
+    /// instead, because it stays listed for a day.
     #[serde(skip)]
     pub errors: Vec<String>,
 }
@@ -54,7 +57,7 @@ impl ApiOperation for ListTasks {
         let abbreviated = || ApiError::usage("after: give the full name of a task");
         let after = self.after.as_ref().map(|name| name.whole().ok_or_else(abbreviated)).transpose()?;
         let calls = cx.calls().await?;
-        let (mut workers, reported, mut silent) = self.workers(cx).await?;
+        let Scope { mut workers, reported, mut failed, disconnected } = self.scope(cx).await?;
         workers.retain(|worker| after.as_ref().is_none_or(|(first, _)| worker >= first));
         let queries = query_workers(calls, workers, self.all);
         // A page needs the workers in order, so that it can stop once it is full. A complete list does not let
@@ -73,11 +76,11 @@ impl ApiOperation for ListTasks {
                     rows.extend(tasks.into_iter().map(|row| (worker.clone(), row)));
                 }
                 Err(error) if self.node.is_some() => return Err(error.into()),
-                Err(error) => silent.push((worker, error.to_string())),
+                Err(error) => failed.push((worker, error.to_string())),
             }
         }
         rows.sort_by(|one, other| (&one.0, &one.1.task).cmp(&(&other.0, &other.1.task)));
-        silent.sort();
+        failed.sort();
         let has_more = rows.len() > limit;
         // If the page has the whole list, count its rows, because workers report their counts a few seconds late.
         let total = match has_more || after.is_some() {
@@ -90,31 +93,78 @@ impl ApiOperation for ListTasks {
             total,
             next: tasks.last().filter(|_| has_more).map(|last| last.task.clone()),
         });
-        let (silent, errors) = silent.into_iter().map(|(node, error)| (node.to_string(), error)).unzip();
+        if !disconnected.is_empty() {
+            cx.warn(format!(
+                "the list omits any tasks that still run on these unreachable workers: {}; use `phalanx node \
+                 forget` for a worker that will not return",
+                name_list(&disconnected)
+            ));
+        }
+        let errors = failed.iter().map(|(node, error)| format!("{node}: {error}")).collect();
+        let mut silent: Vec<_> =
+            failed.iter().map(|(node, _)| node.to_string()).chain(disconnected).collect();
+        silent.sort();
+        silent.dedup();
         Ok(TaskList { tasks, silent, errors })
     }
 }
 
+/// The nodes that a task list covers.
+#[derive(Default)]
+struct Scope {
+    /// The workers to query.
+    workers: Vec<NodeId>,
+    /// The number of running tasks that they last reported.
+    reported: usize,
+    /// The control nodes that did not list their workers, each with its error.
+    failed: Vec<(NodeId, String)>,
+    /// The workers that cannot be queried, and may run tasks.
+    disconnected: Vec<String>,
+}
+
 impl ListTasks {
-    /// Returns the workers to query, the number of running tasks that they last reported, and the control nodes
-    /// that did not list their workers.
-    async fn workers(&self, cx: &Context) -> Result<(Vec<NodeId>, usize, Vec<(NodeId, String)>), ApiError> {
-        // For the CLI, an unknown or disconnected worker is an error. For a page, it is a filter without matches.
+    async fn scope(&self, cx: &Context) -> Result<Scope, ApiError> {
+        // For the CLI, an unknown or disconnected worker is an error. For a page, it is a filter.
         if let (Some(only), None, None) = (&self.node, &self.r#where, self.limit) {
-            return Ok((vec![only.0.clone()], 0, Vec::new()));
+            return Ok(Scope { workers: vec![only.0.clone()], ..Scope::default() });
         }
         let snapshot = cx.snapshot().await?;
-        let matches = |node: &&Node| {
-            node.status.runs_requests()
-                && self.node.as_deref().is_none_or(|only| *only == node.node)
-                && self.r#where.as_ref().is_none_or(|selector| selector.matches(&node.labels))
-        };
+        let matches =
+            |node: &&Node| node.status.runs_requests() && self.selects(&node.node, Some(&node.labels));
         let mut workers: Vec<&Node> = snapshot.nodes.nodes.iter().filter(matches).collect();
         if self.limit.is_some() && !self.all && workers.len() > WORKERS_ALL_MAX {
             workers.retain(|node| node.tasks > 0);
         }
-        let reported = workers.iter().map(|node| node.tasks as usize).sum();
-        Ok((workers.iter().map(|node| node.node.clone()).collect(), reported, unlisted(&snapshot.nodes)))
+        Ok(Scope {
+            workers: workers.iter().map(|node| node.node.clone()).collect(),
+            reported: workers.iter().map(|node| node.tasks as usize).sum(),
+            failed: unlisted(&snapshot.nodes),
+            disconnected: self.disconnected(&snapshot),
+        })
+    }
+
+    /// Returns the selected workers that cannot be queried. One that was last known to be idle counts only if it is
+    /// selected by name.
+    fn disconnected(&self, snapshot: &Snapshot) -> Vec<String> {
+        let records = snapshot.records().into_iter();
+        let names = records.filter_map(|(name, records)| {
+            let (is_idle, labels) = match (records.worker, records.missing) {
+                (Some(node), _) if !node.status.runs_requests() => (node.tasks == 0, Some(&node.labels)),
+                // A record without a task count has no labels either.
+                (None, Some(node)) => {
+                    (node.tasks == Some(0) && node.running.is_empty(), node.tasks.map(|_| &node.labels))
+                }
+                _ => return None,
+            };
+            (self.selects(name, labels) && (!is_idle || self.node.is_some())).then(|| name.to_string())
+        });
+        names.collect()
+    }
+
+    /// Returns whether a worker passes the filters. Unknown labels may match any selector.
+    fn selects(&self, worker: &NodeId, labels: Option<&Labels>) -> bool {
+        self.node.as_deref().is_none_or(|only| only == worker)
+            && self.r#where.as_ref().zip(labels).is_none_or(|(selector, labels)| selector.matches(labels))
     }
 
     fn matches(&self, worker: &NodeId, row: &Row, after: Option<&(NodeId, TaskId)>) -> bool {

@@ -11,6 +11,7 @@ mod policies;
 mod process;
 mod section;
 mod unknown_keys;
+mod warnings;
 mod work;
 mod writer;
 
@@ -29,6 +30,7 @@ pub(super) use health::check_of;
 use policies::{duration, on_lost, restart, update};
 pub(crate) use section::Section;
 pub(crate) use unknown_keys::BATCH_SYNONYMS;
+pub use warnings::job_warnings;
 use work::work;
 pub use writer::{JobFile, file_of};
 

@@ -91,6 +91,9 @@ pub(crate) const BATCH_SYNONYMS: Synonyms = &[
 /// Returns what to write instead of the unknown `key` in `table`, which has the keys `known`. The top level's
 /// name is empty.
 pub(super) fn advice(key: &str, table: &str, known: &[&str], synonyms: Synonyms) -> String {
+    if table.is_empty() && key == "Job" {
+        return "Nomad's job format is not supported: start from `phalanx job init`".to_owned();
+    }
     let word = plain_letters(key);
     let meanings = synonyms.iter().filter_map(|(path, words)| {
         let (table, name) = path.rsplit_once('.').unwrap_or(("", path));
