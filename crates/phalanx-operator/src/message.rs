@@ -209,7 +209,9 @@ impl RequestV2 {
             | Self::Topics(
                 TopicRequest::Subscribe(_) | TopicRequest::Status { .. } | TopicRequest::Retained { .. },
             )
-            | Self::Mqtt(MqttRequest::Clients { .. } | MqttRequest::Rules { .. })
+            | Self::Mqtt(
+                MqttRequest::Clients { .. } | MqttRequest::Sessions { .. } | MqttRequest::Rules { .. },
+            )
             | Self::Passports(CertificateRequest::List { .. }) => return None,
             Self::Topics(TopicRequest::Publish(publication)) => {
                 ("publish_topic", publication.topic.to_string())

@@ -33,6 +33,8 @@ pub(crate) enum MqttRequest {
     Revoke(WireRule),
     /// Get the password for a user name.
     UserPassword(String),
+    /// The same as `Clients`, but the reply also shows which sessions are durable. Needs wire version 8.
+    Sessions { only: Option<String>, after: Option<String> },
 }
 
 /// A reply to an [`MqttRequest`]. The variant order is the wire format.
@@ -53,13 +55,15 @@ pub(crate) enum MqttReply {
         /// Whether another page follows.
         more: bool,
     },
+    /// One page of the reply to [`MqttRequest::Sessions`]: each client, and whether its session is durable.
+    Sessions(Vec<(MqttClient, bool)>),
 }
 
 impl MqttRequest {
     /// Returns whether a control node may forward this request to another one. That is allowed for listing
     /// and disconnecting clients, because those must run on the node that has the client.
     pub(crate) fn is_forwardable(&self) -> bool {
-        matches!(self, Self::Clients { .. } | Self::Kick(_))
+        matches!(self, Self::Clients { .. } | Self::Sessions { .. } | Self::Kick(_))
     }
 }
 

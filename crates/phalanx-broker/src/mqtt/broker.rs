@@ -17,7 +17,7 @@ use phalanx_topics::{Answer, Delivery, Exchange, Message, Now, PublishError, Rec
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::session_store::{SessionStore, Update};
+use super::session_store::{Reply, SessionStore, Update};
 use super::writers::{WriteOutcome, Writer, Writers};
 
 /// An input to the MQTT broker.
@@ -93,6 +93,11 @@ pub(crate) enum Completion {
     Replicated(u64),
 }
 
+fn confirm_applied(replies: Vec<Reply>) {
+    // A node that has stopped waiting needs no reply.
+    replies.into_iter().for_each(|reply| _ = reply.send(Some(Bytes::new())));
+}
+
 pub(crate) struct Broker {
     clients: Clients,
     writers: Writers,
@@ -103,6 +108,8 @@ pub(crate) struct Broker {
     /// The other live control nodes.
     peers: Vec<NodeId>,
     store: Option<SessionStore>,
+    /// The requests to apply a revision whose replies wait until this node's retained messages are replicated.
+    applied: BTreeMap<Receipt, Vec<Reply>>,
     /// Whether the log has reported that messages for durable sessions are refused.
     cannot_persist: bool,
     /// The kicked clients whose durable sessions are being deleted, each with its reply channel.
@@ -131,6 +138,7 @@ impl Broker {
             outgoing: FuturesUnordered::new(),
             peers: Vec::new(),
             store: None,
+            applied: BTreeMap::new(),
             cannot_persist: false,
             kicked: Vec::new(),
             incoming: BTreeMap::new(),
@@ -261,6 +269,7 @@ impl Broker {
     }
 
     pub(crate) fn settled(&mut self, now: Now, receipt: Receipt) {
+        confirm_applied(self.applied.remove(&receipt).unwrap_or_default());
         self.clients.settled(now, receipt);
     }
 
@@ -312,7 +321,8 @@ impl Broker {
         match (std::mem::replace(&mut self.cannot_persist, cannot_persist), cannot_persist) {
             (false, true) => tracing::warn!(
                 "MQTT: this node cannot store messages for persistent sessions, and refuses them; see \
-                 `phalanx state` for a lost quorum or a full quota, and `phalanx mqtt ls` for long queues"
+                 `phalanx state` for a lost quorum, a failing disk or a full quota, and `phalanx mqtt ls` \
+                 for long queues"
             ),
             (true, false) => tracing::info!("MQTT: this node stores messages for persistent sessions again"),
             _ => {}
@@ -330,8 +340,15 @@ impl Broker {
             let applied = timeout(REPLICATION_TIMEOUT, join_all(self.peers.iter().map(request)));
             self.outgoing.push(applied.map(move |_| Completion::Replicated(revision)).boxed());
         }
-        // A node that has stopped waiting needs no reply.
-        replies.into_iter().for_each(|reply| _ = reply.send(Some(Bytes::new())));
+        // A new subscription gets this node's later messages from the log, and the earlier ones only as
+        // retained messages.
+        match (!replies.is_empty()).then(|| exchange.flush_retained()).flatten() {
+            Some(receipt) => {
+                self.applied.retain(|_, replies| !replies.iter().all(Reply::is_closed));
+                self.applied.insert(receipt, replies);
+            }
+            None => confirm_applied(replies),
+        }
     }
 
     /// Sends pending requests and replies to other control nodes.

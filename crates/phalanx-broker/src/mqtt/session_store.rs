@@ -34,7 +34,7 @@ const APPLY: u8 = 0x80;
 const REQUESTS_MAX: usize = 1_024;
 
 /// The reply channel of another control node's request.
-type Reply = oneshot::Sender<Option<Bytes>>;
+pub(super) type Reply = oneshot::Sender<Option<Bytes>>;
 
 /// News from the cluster state.
 #[derive(Default)]
@@ -121,6 +121,7 @@ async fn run(
     let (mut marker, mut commit) = (Some(marker), pending().boxed());
     let mut catch_ups = FuturesUnordered::<BoxFuture<'static, Reply>>::new();
     let (mut update, mut reported) = (Update::default(), None::<StorageMode>);
+    let (mut has_failed, mut health_change) = (false, failure(state.clone()).boxed());
     loop {
         let RecordsStatus { is_on_raft, has_settled, has_quorum, .. } = *status.borrow_and_update();
         let was_current = reported.is_some_and(|mode| mode.is_current);
@@ -129,7 +130,8 @@ async fn run(
         let entries = replica.read().await;
         let is_read = entries.is_some();
         let is_current = was_current || (has_caught_up && (is_read || !has_disk));
-        let mode = StorageMode { is_current, creates_sessions: has_disk && is_on_raft, capacity };
+        let is_behind = is_on_raft && (has_failed || (!is_read && reported.is_some_and(|it| it.is_behind)));
+        let mode = StorageMode { is_current, is_behind, creates_sessions: has_disk && is_on_raft, capacity };
         update.entries = entries.unwrap_or_default();
         let has_news = !update.entries.is_empty() || update.result.is_some() || !update.replies.is_empty();
         if reported.replace(mode) != Some(mode) || (is_read && has_news) {
@@ -141,6 +143,11 @@ async fn run(
         }
         tokio::select! {
             biased;
+            () = &mut health_change => {
+                has_failed = !has_failed;
+                let state = state.clone();
+                health_change = if has_failed { recovery(state).boxed() } else { failure(state).boxed() };
+            }
             (used, result) = &mut commit => {
                 (marker, commit, update.result) = (Some(used), pending().boxed(), Some(result));
             }
@@ -157,6 +164,21 @@ async fn run(
             () = sleep(RETRY_DELAY), if !is_read => {}
             () = replica.changes.changed(), if is_read => {}
         }
+    }
+}
+
+/// Waits until a storage error stops the local replica.
+async fn failure(state: Consensus) {
+    let has_ended = state.status_changes().wait_for(|status| status.storage_error.is_some()).await.is_err();
+    if has_ended {
+        pending::<()>().await;
+    }
+}
+
+/// Waits until the local replica works again, and has the writes that it missed.
+async fn recovery(state: Consensus) {
+    while state.local_status().storage_error.is_some() || state.catch_up().await.is_err() {
+        sleep(RETRY_DELAY).await;
     }
 }
 

@@ -216,6 +216,7 @@ mod mosquitto {
             (&client["client"], &client["node"], version),
             (&"lamp-7".into(), &"control-1".into(), &"3.1.1".into())
         );
+        assert_eq!(client["durable"], false);
         let shown = second.cli(&["mqtt", "show", "lamp-7"]).exits_with(0).out;
         assert!(shown.contains("control-1") && shown.contains("MQTT 3.1.1"), "{shown}");
         eventually("the client's filter is listed", || (filters(&second) == ["plant/#"]).then_some(()));

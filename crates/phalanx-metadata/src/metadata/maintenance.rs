@@ -172,7 +172,9 @@ impl Metadata {
     }
 
     /// Returns whether other clocks have confirmed the time that this node uses.
-    fn is_time_confirmed(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_time_confirmed(&self) -> bool {
         self.clocks.status(self.now, self.wall_unix_ms) != ClockStatus::Unknown
     }
 

@@ -136,6 +136,8 @@ pub(super) struct Client {
     pub(super) takeover_streak: Option<TakeoverStreak>,
     /// Set if the session is stored in the cluster state. Such a client is always connected.
     pub(super) durable: Option<Box<DurableState>>,
+    /// The hashes of the last QoS 1 and 2 messages of a session that is about to become durable.
+    pub(super) recent: VecDeque<u64>,
     /// The backup node that mirrors the session in case this node fails.
     pub(super) backup: Option<NodeId>,
     /// Set while the session is migrating to another node.
@@ -173,6 +175,7 @@ impl Client {
             since_unix_ms: 0,
             takeover_streak: None,
             durable: None,
+            recent: VecDeque::new(),
             backup: None,
             outbound: None,
             gate: None,

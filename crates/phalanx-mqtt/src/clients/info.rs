@@ -76,8 +76,8 @@ pub struct ClientsStatus {
     pub log_bytes: usize,
     /// The limit on `log_bytes`.
     pub log_capacity: usize,
-    /// Whether this node refuses messages for durable sessions, because that limit is reached or it has been
-    /// unable to write to the cluster state for eight seconds.
+    /// Whether this node refuses messages for durable sessions, because that limit is reached, its disk has
+    /// failed, or it has been unable to write to the cluster state for eight seconds.
     pub cannot_persist: bool,
 }
 

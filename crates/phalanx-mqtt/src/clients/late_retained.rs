@@ -55,7 +55,9 @@ impl Clients {
         let mut deliveries = mem::take(&mut self.deliveries);
         exchange.find_subscribers(message, &mut deliveries);
         for delivery in deliveries.drain(..).filter(|delivery| delivery.to.0.is_multiple_of(2)) {
-            let seen = self.registry.get(delivery.to).and_then(|client| client.seen_retained.as_ref());
+            // The SUBACK of a durable session waits for earlier messages, and later ones are in the log.
+            let client = self.registry.get(delivery.to).filter(|client| client.durable.is_none());
+            let seen = client.and_then(|client| client.seen_retained.as_ref());
             if seen.is_some_and(|seen| seen.until > now.at && !seen.has(&message.topic)) {
                 self.accept(now, Delivery { retain: true, ..delivery });
             }

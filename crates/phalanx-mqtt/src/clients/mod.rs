@@ -231,8 +231,7 @@ impl Clients {
     /// subscriber IDs, and all other subscribers have odd ones.
     pub fn deliver(&mut self, now: Now, deliveries: &mut Vec<Delivery>) {
         for delivery in deliveries.extract_if(.., |delivery| delivery.to.0.is_multiple_of(2)) {
-            let client = (delivery.qos > Qos::AtMostOnce).then(|| self.registry.get_mut(delivery.to));
-            if !client.flatten().is_some_and(|client| client.awaits_log(now, &delivery)) {
+            if delivery.qos == Qos::AtMostOnce || !self.awaits_log(now, &delivery) {
                 self.accept(now, delivery);
             }
         }

@@ -35,6 +35,7 @@ impl Clients {
     /// [`written`](Self::written) is called. A chunk is up to 64 KiB, or one larger message.
     pub fn poll_output(&mut self, now: Now, exchange: &mut Exchange) -> Option<Output> {
         self.revert_false_wills(now, exchange);
+        self.apply_stored_times(now, exchange);
         self.advance_migrations(now, exchange);
         if let Some(output) = self.closing.pop_front() {
             return Some(output);

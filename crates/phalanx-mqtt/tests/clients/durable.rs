@@ -37,7 +37,8 @@ impl World {
     }
 
     fn with(count: usize, settings: ClientSettings) -> Self {
-        let mode = StorageMode { is_current: true, creates_sessions: true, capacity: 1 << 20 };
+        let mode =
+            StorageMode { is_current: true, is_behind: false, creates_sessions: true, capacity: 1 << 20 };
         let mut world =
             Self { state: State::new(), revision: 0, mode, settings, replicas: Vec::new(), boots: 0 };
         (0..count).for_each(|at| world.restart(at));
@@ -269,6 +270,26 @@ fn session_from_before_an_upgrade_is_adopted_with_its_queue() {
 }
 
 #[test]
+fn messages_at_both_ends_of_an_adoption_arrive_once() {
+    let mut world = World::new(1);
+    world.mode.creates_sessions = false;
+    world.settle();
+    let old = world.subscriber(0, persistent("old"), "q", Qos::AtLeastOnce);
+    world.mode.creates_sessions = true;
+    world.offline_subscriber("other", "q");
+    let (publisher, _) = world.join(0, transient("p"));
+    world.node(0).send(publisher, once("q", "first", 1));
+    world.node(0).send(old, Packet::PubAck(ack(1)));
+    world.settle();
+    world.tick(2_990);
+    world.node(0).send(publisher, once("q", "last", 2));
+    world.tick(20);
+    world.settle();
+    assert_eq!(world.node(0).texts(old), ["first", "last"]);
+    assert!(world.node(0).clients.find("old").unwrap().is_durable);
+}
+
+#[test]
 fn share_group_queues_while_its_durable_members_are_offline() {
     let mut world = World::new(1);
     world.offline_subscriber("member", "$share/g/q");
@@ -277,6 +298,75 @@ fn share_group_queues_while_its_durable_members_are_offline() {
     world.exchange(0, publisher, once("q", "order", 1));
     let (back, _) = world.join(0, persistent("member"));
     assert_eq!(world.node(0).texts(back), ["order"]);
+}
+
+#[test]
+fn retained_messages_continue_after_a_reconnect() {
+    let mut world = World::new(1);
+    let (publisher, _) = world.join(0, transient("p"));
+    for id in 1..=5 {
+        let publish = numbered(&format!("x/{id}"), id.to_string(), Qos::AtLeastOnce, id);
+        world.node(0).publish(publisher, Publish { retain: true, ..publish });
+    }
+    let (reader, _) = world.join(0, Connect { receive_maximum: 2, ..persistent("r") });
+    let filters = vec![wanted("x/#", Qos::AtLeastOnce)];
+    world.exchange(0, reader, Packet::Subscribe(Subscribe { id: 9, subscription_id: None, filters }));
+    world.node(0).send(reader, Packet::PubAck(ack(1)));
+    world.node(0).lose(reader);
+    let (back, _) = world.join(0, persistent("r"));
+    assert_eq!(world.node(0).texts(back), ["2", "3", "4", "5"]);
+}
+
+#[test]
+fn wrong_clock_expires_neither_sessions_nor_messages() {
+    for (wrong, ahead_secs) in [(0, -700_000), (0, 300), (1, -300), (1, 700_000)] {
+        let mut world = World::new(2);
+        let now = &mut world.node(wrong).now;
+        now.unix_ms = now.unix_ms.saturating_add_signed(ahead_secs * 1_000);
+        let connect = || Connect { session_expiry: 60, ..persistent("s") };
+        let away = world.subscriber(1, connect(), "q", Qos::AtLeastOnce);
+        world.node(1).lose(away);
+        let (publisher, _) = world.join(1, transient("p"));
+        let publish = Publish { expiry: Some(60), ..numbered("q", "kept", Qos::AtLeastOnce, 1) };
+        world.exchange(1, publisher, Packet::Publish(publish));
+        world.advance_secs(50);
+        let (back, is_present) = world.join(0, connect());
+        assert_eq!((is_present, world.node(0).texts(back)), (true, vec!["kept".to_owned()]));
+        world.node(0).lose(back);
+        world.advance_secs(62);
+        assert!(world.state.is_empty());
+    }
+}
+
+#[test]
+fn expiry_continues_through_a_restart() {
+    let mut world = World::new(1);
+    world.offline_subscriber("one", "q");
+    world.offline_subscriber("two", "q");
+    let (publisher, _) = world.join(0, transient("p"));
+    let publish = Publish { expiry: Some(60), ..numbered("q", "old", Qos::AtLeastOnce, 1) };
+    world.exchange(0, publisher, Packet::Publish(publish));
+    world.tick(3_590_000);
+    world.restart(0);
+    let (back, is_present) = world.join(0, persistent("one"));
+    assert!(is_present && world.node(0).texts(back).is_empty());
+    world.advance_secs(11);
+    assert!(world.node(0).clients.find("two").is_none());
+}
+
+#[test]
+fn stopped_replica_refuses_messages_unless_the_node_is_alone() {
+    let mut world = World::new(1);
+    let (publisher, _) = world.join(0, transient("p"));
+    world.mode.is_behind = true;
+    world.settle();
+    assert_eq!(world.exchange(0, publisher, once("q", "alone", 1)), [ServerPacket::PubAck(1, 0)]);
+    let Replica { node, boot: me, .. } = &mut world.replicas[0];
+    node.clients.handle_peers(node.now, &mut node.exchange, me, &[me.clone(), boot("c1")], true);
+    assert_eq!(world.exchange(0, publisher, once("q", "behind", 2)), [ServerPacket::PubAck(2, 0x97)]);
+    world.mode.is_behind = false;
+    world.settle();
+    assert_eq!(world.exchange(0, publisher, once("q", "current", 3)), [ServerPacket::PubAck(3, 0)]);
 }
 
 /// A client that publishes numbered QoS 2 messages, or receives them, and follows the specification.

@@ -11,16 +11,25 @@ impl Operated {
             Self::Control(control) => control.topics(),
             Self::Worker { worker, .. } => return Err(control_only(worker)),
         };
+        let topics = &topics;
+        let sessions = |only: Option<String>, after: Option<String>| async move {
+            let clients = match only {
+                Some(id) if after.is_none() => topics.mqtt_client(&id).await.into_iter().collect(),
+                Some(_) => Vec::new(),
+                None => topics.mqtt_clients(after.as_deref()).await,
+            };
+            let rows = clients.into_iter().map(|client| {
+                let is_durable = client.is_durable;
+                (MqttClient::from(client), is_durable)
+            });
+            next_page(&mut rows.peekable()).items
+        };
         match request {
-            MqttRequest::Clients { only: Some(id), after } => {
-                let client = if after.is_none() { topics.mqtt_client(&id).await } else { None };
-                Ok(MqttReply::Clients(client.map(MqttClient::from).into_iter().collect()))
+            MqttRequest::Clients { only, after } => {
+                let page = sessions(only, after).await;
+                Ok(MqttReply::Clients(page.into_iter().map(|(client, _)| client).collect()))
             }
-            MqttRequest::Clients { only: None, after } => {
-                let clients = topics.mqtt_clients(after.as_deref()).await;
-                let Page { items, .. } = next_page(&mut clients.into_iter().map(MqttClient::from).peekable());
-                Ok(MqttReply::Clients(items))
-            }
+            MqttRequest::Sessions { only, after } => Ok(MqttReply::Sessions(sessions(only, after).await)),
             MqttRequest::Kick(id) => Ok(MqttReply::Removed(topics.kick_mqtt_client(&id).await)),
             MqttRequest::Password(id) => Ok(MqttReply::Password(MqttPassword(topics.mqtt_password(&id)))),
             MqttRequest::UserPassword(user) => {

@@ -119,7 +119,7 @@ fn v2_requirement(request: &RequestV2) -> Requirement {
             }
         },
         RequestV2::Mqtt(request) => match request {
-            MqttRequest::Clients { .. } | MqttRequest::Rules { .. } => READ,
+            MqttRequest::Clients { .. } | MqttRequest::Sessions { .. } | MqttRequest::Rules { .. } => READ,
             MqttRequest::Kick(_)
             | MqttRequest::Password(_)
             | MqttRequest::UserPassword(_)

@@ -69,7 +69,8 @@ fn after_mqtt(last: Option<&MqttRequest>) -> Option<MqttRequest> {
         Some(MqttRequest::Rules { .. }) => MqttRequest::Allow(rule()),
         Some(MqttRequest::Allow(_)) => MqttRequest::Revoke(rule()),
         Some(MqttRequest::Revoke(_)) => MqttRequest::UserPassword("u".into()),
-        Some(MqttRequest::UserPassword(_)) => return None,
+        Some(MqttRequest::UserPassword(_)) => MqttRequest::Sessions { only: None, after: None },
+        Some(MqttRequest::Sessions { .. }) => return None,
     })
 }
 

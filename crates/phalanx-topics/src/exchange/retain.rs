@@ -71,6 +71,23 @@ impl Exchange {
         self.retained.poll_displaced()
     }
 
+    /// Returns a receipt that settles once all live nodes have this node's retained messages, unless they do.
+    pub fn flush_retained(&mut self) -> Option<Receipt> {
+        (self.unconfirmed.len() < UNCONFIRMED_MAX).then(|| self.confirm_retained(None)).flatten()
+    }
+
+    /// Corrects `now` if the wall clocks of most nodes agree on another time.
+    #[must_use]
+    pub fn cluster_time(&self, now: Now) -> Now {
+        self.retained.cluster_time(now)
+    }
+
+    /// Returns whether the clocks of other nodes confirm the [`cluster_time`](Self::cluster_time).
+    #[must_use]
+    pub fn is_time_confirmed(&self) -> bool {
+        self.retained.is_time_confirmed()
+    }
+
     /// Returns the logical time of the latest retained message that this node has written or seen.
     #[must_use]
     pub fn retained_time(&self) -> (u64, u32) {

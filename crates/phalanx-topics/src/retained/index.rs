@@ -30,6 +30,19 @@ impl RetainedPlace {
         self.is_passed = true;
     }
 
+    /// Returns the cursor's state, from which [`from_parts`](Self::from_parts) restores it on any node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_parts(&self) -> (String, bool) {
+        (self.key.clone(), self.is_passed)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_parts((key, is_passed): (String, bool)) -> Self {
+        Self { key, is_passed }
+    }
+
     pub(super) fn after(topic: &TopicName) -> Self {
         Self { key: key(topic).into(), is_passed: true }
     }

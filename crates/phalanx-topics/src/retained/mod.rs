@@ -365,8 +365,12 @@ impl Retained {
 
     /// Corrects `now` to the time that most nodes agree on, so that a node with a wrong clock neither expires
     /// messages early nor keeps them forever.
-    fn cluster_time(&self, now: Now) -> Now {
+    pub(crate) fn cluster_time(&self, now: Now) -> Now {
         Now { unix_ms: now.unix_ms.saturating_add_signed(self.metadata.time_ahead_ms()), ..now }
+    }
+
+    pub(crate) fn is_time_confirmed(&self) -> bool {
+        self.metadata.is_time_confirmed()
     }
 
     /// Applies the metadata table's pending change events to the index.

@@ -6,7 +6,7 @@ use crate::output::{Table, escape, plural};
 use crate::size::Size;
 
 pub(super) fn table(clients: &[MqttClientView]) -> Table {
-    let mut table = Table::new(&[
+    let columns = [
         "CLIENT",
         "NODE",
         "ADDRESS",
@@ -15,16 +15,25 @@ pub(super) fn table(clients: &[MqttClientView]) -> Table {
         "SUBSCRIPTIONS",
         "QUEUED",
         "LOST",
-    ])
-    .key_columns(&["CLIENT", "NODE"]);
+        "DURABLE",
+    ];
+    let is_persistent = |it: &MqttSessionView| it.session_expiry_seconds > 0 && it.durable.is_some();
+    let count = columns.len() - usize::from(!clients.iter().any(|view| is_persistent(&view.session)));
+    let mut table = Table::new(&columns[..count]).key_columns(&["CLIENT", "NODE"]);
     for MqttClientView { client, session } in clients.iter().cloned() {
         let connection = session.connection.map(|it| (it.address, it.version, it.since));
         let (address, version, since) = connection.unwrap_or_default();
         let [subscriptions, queued, lost] =
             [session.subscriptions, session.queued, session.lost].map(|count| count.to_string());
-        table.row([client, session.node, address, version, since, subscriptions, queued, lost]);
+        let durable = durability(session.durable).to_owned();
+        let row = [client, session.node, address, version, since, subscriptions, queued, lost, durable];
+        table.row(row.into_iter().take(count));
     }
     table
+}
+
+fn durability(durable: Option<bool>) -> &'static str {
+    durable.map_or("-", |is_durable| if is_durable { "yes" } else { "no" })
 }
 
 pub(super) fn description(client: &str, session: &MqttSessionView) -> String {
@@ -40,6 +49,7 @@ pub(super) fn description(client: &str, session: &MqttSessionView) -> String {
         ("user", session.user.clone().unwrap_or_else(|| "-".to_owned())),
         ("connection", connection),
         ("expiry", format!("{} s after disconnecting", session.session_expiry_seconds)),
+        ("durable", durability(session.durable).to_owned()),
         ("subscriptions", session.subscriptions.to_string()),
         ("queued", format!("{}, {}", plural(session.queued, "message"), Size(session.queued_bytes))),
         ("in flight", plural(session.in_flight, "message")),

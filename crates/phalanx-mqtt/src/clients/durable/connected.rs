@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use phalanx_topics::{Delivery, Exchange, Filter, Message, Now, Qos, SubscriberId, Subscription};
+use phalanx_topics::{
+    Delivery, Exchange, Filter, Message, Now, Qos, RetainedPlace, SubscriberId, Subscription,
+};
 
 use super::Parting;
 use super::record::{InFlight, Owner, Position, Record, Source, StoredSubscription, StoredWill};
@@ -31,6 +33,9 @@ const FILTER_OVERHEAD: usize = 24;
 /// The limit on the size of the messages in flight that a record stores itself.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
+/// The limit on the size of a record's places in retained messages. Searches beyond it start over.
+const PLACES_BYTES_MAX: usize = 64 << 10;
+
 /// The limits on the messages in flight to a client, and on the Subscription Identifiers stored with each.
 const WINDOW_MAX: usize = 1_024;
 const IDS_MAX: usize = 32;
@@ -43,6 +48,15 @@ const ADOPTION_DELAY: Duration = Duration::from_millis(500);
 
 /// The maximum number of distinct messages that an [`Overlap`] tracks.
 const OVERLAP_MESSAGES_MAX: usize = 1 << 16;
+
+/// The number of messages from before an adoption with which an [`Overlap`] begins.
+const RECENT_MAX: usize = 64;
+
+fn content_hash(message: &Message) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (message.topic.as_str(), &message.payload).hash(&mut hasher);
+    hasher.finish()
+}
 
 /// The period in which a session that was in memory changes to the log. Until all nodes have its record, only
 /// some of the messages that come through the exchange are logged too, so it takes the first copy of each.
@@ -123,14 +137,17 @@ impl DurableState {
 
     /// Returns whether to deliver a QoS 1 or 2 message that has come from the log, or through the exchange.
     fn takes(&mut self, now: Now, message: &Message, is_logged: bool) -> bool {
-        self.overlap.take_if(|overlap| overlap.until.is_some_and(|until| until <= now.at));
-        let Some(Overlap { balances, .. }) = &mut self.overlap else { return is_logged };
+        self.overlap.take_if(|overlap| overlap.until.is_some_and(|until| until + OVERLAP <= now.at));
+        let Some(Overlap { balances, until }) = &mut self.overlap else { return is_logged };
+        // The log may still bring second copies of the last messages from the exchange.
+        let hash = content_hash(message);
+        if until.is_some_and(|until| until <= now.at) && !balances.contains_key(&hash) {
+            return is_logged;
+        }
         if balances.len() >= OVERLAP_MESSAGES_MAX {
             balances.clear();
         }
-        let mut hasher = DefaultHasher::new();
-        (message.topic.as_str(), &message.payload).hash(&mut hasher);
-        let (balance, sign) = (balances.entry(hasher.finish()).or_default(), if is_logged { -1 } else { 1 });
+        let (balance, sign) = (balances.entry(hash).or_default(), if is_logged { -1 } else { 1 });
         *balance += sign;
         *balance * sign > 0
     }
@@ -172,17 +189,6 @@ impl Client {
         true
     }
 
-    /// Returns whether to ignore a QoS 1 or 2 delivery from the exchange, because the log has it too.
-    pub(in crate::clients) fn awaits_log(&mut self, now: Now, delivery: &Delivery) -> bool {
-        let Some(state) = &mut self.durable else { return false };
-        // Before the SUBACK, the message may not be logged, and is still needed as a retained one.
-        let is_subscribed = self.connection.as_ref().is_some_and(|link| link.subacks.is_empty());
-        if let Some(seen) = self.seen_retained.as_mut().filter(|_| delivery.message.retain && is_subscribed) {
-            seen.add(&delivery.message.topic);
-        }
-        !state.takes(now, &delivery.message, false)
-    }
-
     /// Discards the output that reveals changes which are not saved, because the connection is ending.
     pub(in crate::clients) fn discard_unsaved_output(&mut self) {
         let (Some(state), Some(link)) = (&mut self.durable, &mut self.connection) else { return };
@@ -193,6 +199,20 @@ impl Client {
         }
         link.out.clear();
         state.saved = state.version;
+    }
+
+    fn retained_places(&self) -> BTreeMap<Filter, (Filter, (String, bool))> {
+        let mut bytes = 0;
+        let places = self.retained.iter().filter_map(|(filter, cursor)| {
+            let searched = cursor.topics.last()?;
+            if searched == filter && cursor.place == RetainedPlace::default() {
+                return None;
+            }
+            let place = cursor.place.to_parts();
+            bytes += DurableState::filter_bytes([filter, searched].into_iter()) + place.0.len();
+            (bytes <= PLACES_BYTES_MAX).then(|| (filter.clone(), (searched.clone(), place)))
+        });
+        places.collect()
     }
 
     /// Returns the session's current state. The starts of its subscriptions are not filled in.
@@ -231,18 +251,41 @@ impl Client {
             is_open: self.identity.is_open,
             expiry: self.session_expiry,
             connected_unix_ms: self.since_unix_ms,
-            offline_unix_ms: (!is_connected).then_some(now.unix_ms),
+            offline_unix_ms: (!is_connected).then(|| exchange.cluster_time(now).unix_ms),
+            backdated_ms: 0,
             will: self.will.as_ref().map(|will| StoredWill::new(now, will)),
             subscriptions: subscriptions.collect(),
             cursor: if state.queue.is_empty() { state.fed_until } else { state.cursor },
             in_flight: in_flight.collect(),
             last_packet_id: self.window.last_id,
+            retained_places: self.retained_places(),
             received: received.collect(),
         }
     }
 }
 
 impl Clients {
+    /// Returns whether to ignore a QoS 1 or 2 delivery from the exchange, because the log has it too.
+    pub(in crate::clients) fn awaits_log(&mut self, now: Now, delivery: &Delivery) -> bool {
+        let (Some(durable), Some(client)) = (&self.durable, self.registry.get_mut(delivery.to)) else {
+            return false;
+        };
+        if let Some(state) = &mut client.durable {
+            return !state.takes(now, &delivery.message, false);
+        }
+        // The message may be logged for another session, and be committed after this one has been adopted.
+        if durable.mode.creates_sessions
+            && client.session_expiry > 0
+            && !WorkerClient::is_reserved(&client.id)
+        {
+            if client.recent.len() == RECENT_MAX {
+                client.recent.pop_front();
+            }
+            client.recent.push_back(content_hash(&delivery.message));
+        }
+        false
+    }
+
     /// Schedules the write that a packet from a durable session's client needs. Call it before the packet is
     /// handled.
     pub(in crate::clients) fn note_packet(&mut self, now: Now, subscriber: SubscriberId, packet: &Packet) {
@@ -326,8 +369,11 @@ impl Clients {
         if filter_bytes <= FILTER_BYTES_MAX {
             durable.last_epoch += 1;
             let state = DurableState::new(durable.last_epoch, durable.ledger.head);
-            client.durable =
-                Some(Box::new(DurableState { filter_bytes, overlap: Some(Overlap::default()), ..state }));
+            let mut overlap = Overlap::default();
+            for hash in mem::take(&mut client.recent) {
+                *overlap.balances.entry(hash).or_default() += 1;
+            }
+            client.durable = Some(Box::new(DurableState { filter_bytes, overlap: Some(overlap), ..state }));
             durable.schedule.urgently(&client.id);
         }
     }
@@ -348,6 +394,9 @@ impl Clients {
             let delivery =
                 session.record.delivery(client.subscriber, *position, &logged.message, logged.is_from(id));
             if let Some(delivery) = delivery.filter(|delivery| state.takes(now, &delivery.message, true)) {
+                if let Some(seen) = client.seen_retained.as_mut().filter(|_| delivery.message.retain) {
+                    seen.add(&delivery.message.topic);
+                }
                 state.queue.push_back((*position, delivery));
             }
         }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
+use std::time::Instant;
 
 use phalanx_base::Boot;
 use phalanx_topics::{Filter, FilterIndex, Now, SubscriberId, TopicName};
@@ -31,9 +32,21 @@ pub(super) struct Session {
     pub(super) queue_bytes: usize,
     /// The number of messages that this node has counted as dropped from the queue.
     pub(super) dropped: u64,
+    /// When this node read that the client is offline, and the time then by the clock that dated the record.
+    clock: Option<(Instant, u64)>,
+    /// Whether that was in a backlog, so that `clock` is slow by an unknown time.
+    is_backlog: bool,
 }
 
 impl Session {
+    /// Returns the time with which to compare an offline session's deadlines. It advances with the monotonic
+    /// clock, so that no node's wall clock can end the session early.
+    pub(super) fn unix_ms(&self, now: Now) -> u64 {
+        self.clock.map_or(0, |(at, unix_ms)| {
+            unix_ms.saturating_add(now.at.saturating_duration_since(at).as_millis() as u64)
+        })
+    }
+
     fn pop(&mut self, log: &mut Log) -> Option<Position> {
         let (position, bytes) = self.queue.pop_front()?;
         self.queue_bytes -= bytes;
@@ -91,6 +104,8 @@ pub(super) struct Ledger {
     pub(super) head: Position,
     /// The stored size of all records.
     pub(super) bytes: usize,
+    /// Whether sessions or messages wait for [`apply_stored_times`](Self::apply_stored_times).
+    pub(super) has_backlog: bool,
 }
 
 impl Ledger {
@@ -106,6 +121,7 @@ impl Ledger {
             groups: BTreeMap::new(),
             log: Log::default(),
             head: Position::default(),
+            has_backlog: false,
             bytes: 0,
         }
     }
@@ -156,12 +172,15 @@ impl Ledger {
     }
 
     /// Applies changed keys. With each chunk, they must include all keys that changed before it.
+    /// `is_backlog` is set if the changes may be old, as after a restart.
     pub(super) fn apply(
         &mut self,
         now: Now,
         settings: &ClientSettings,
         entries: Vec<StoredEntry>,
+        is_backlog: bool,
     ) -> Applied {
+        self.has_backlog |= is_backlog && !entries.is_empty();
         let (mut applied, mut added) = (Applied::default(), Vec::new());
         for StoredEntry { key, stored } in entries {
             if let Some(id) = key.strip_prefix(SESSIONS) {
@@ -169,7 +188,15 @@ impl Ledger {
                 self.unreadable.remove(&id);
                 match stored.map(|(revision, value)| (revision, value.len(), decode::<Record>(&value))) {
                     Some((revision, bytes, Some(record))) => {
-                        self.put(&id, revision, bytes, record, &mut applied)
+                        let is_same = self.get(&id).is_some_and(|Session { record: old, .. }| {
+                            (&old.owner, old.offline_unix_ms) == (&record.owner, record.offline_unix_ms)
+                        });
+                        let clock =
+                            record.offline_unix_ms.map(|at| (now.at, at.saturating_add(record.backdated_ms)));
+                        self.put(&id, revision, bytes, record, &mut applied);
+                        if let Some(session) = self.get_mut(&id).filter(|_| !is_same) {
+                            (session.clock, session.is_backlog) = (clock, is_backlog);
+                        }
                     }
                     other => {
                         self.remove(&id, &mut applied);
@@ -179,7 +206,7 @@ impl Ledger {
                 applied.changed.push(id);
             } else if let Some(Ok(number)) = key.strip_prefix(CHUNKS).map(|hex| u64::from_str_radix(hex, 16))
             {
-                self.log.update(now, number, stored, &mut added);
+                self.log.update(now, number, stored, is_backlog, &mut added);
             }
         }
         added.sort_unstable();
@@ -194,6 +221,17 @@ impl Ledger {
             self.enqueue(settings, position, position > before, &mut applied);
         }
         applied
+    }
+
+    /// Ages the sessions and messages from a backlog by comparing their timestamps with the wall clock.
+    pub(super) fn apply_stored_times(&mut self, now: Now) {
+        self.has_backlog = false;
+        for session in self.sessions.values_mut() {
+            if mem::take(&mut session.is_backlog) && session.clock.is_some() {
+                session.clock = Some((now.at, session.unix_ms(now).max(now.unix_ms)));
+            }
+        }
+        self.log.apply_stored_times(now);
     }
 
     fn remove(&mut self, id: &Arc<str>, applied: &mut Applied) {
@@ -223,6 +261,8 @@ impl Ledger {
             queue: VecDeque::new(),
             queue_bytes: 0,
             dropped: 0,
+            clock: None,
+            is_backlog: false,
         });
         self.bytes = self.bytes + bytes - session.bytes;
         (session.revision, session.bytes) = (revision, bytes);

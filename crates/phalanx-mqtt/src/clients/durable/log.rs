@@ -16,6 +16,8 @@ pub(super) struct Logged {
     /// The publisher's client ID, if it has a durable session.
     pub(super) from: Option<String>,
     chunk: u64,
+    /// The stored expiry of a message from a backlog, until it has been compared with the wall clock.
+    expires_unix_ms: Option<u64>,
 }
 
 impl Logged {
@@ -67,6 +69,7 @@ impl Log {
         now: Now,
         number: u64,
         stored: Option<(u64, Bytes)>,
+        is_backlog: bool,
         added: &mut Vec<Position>,
     ) {
         let mut known = BTreeMap::new();
@@ -82,7 +85,12 @@ impl Log {
             let position = Position { revision: origin.unwrap_or(revision), serial: stored.serial };
             let logged = known.remove(&position).or_else(|| {
                 added.push(position);
-                restore(now, number, stored)
+                Some(Logged {
+                    message: Arc::new(Message::from_bytes(now, &stored.message)?),
+                    from: stored.from,
+                    chunk: number,
+                    expires_unix_ms: stored.expires_unix_ms.filter(|_| is_backlog),
+                })
             });
             if let Some(logged) = logged {
                 self.messages.insert(position, logged);
@@ -92,6 +100,16 @@ impl Log {
         self.bytes += value.len();
         self.chunks.insert(number, Chunk { revision, bytes: value.len(), positions });
         self.candidates.insert(number);
+    }
+
+    /// Brings the expiry of the messages from a backlog forward to their stored times.
+    pub(super) fn apply_stored_times(&mut self, now: Now) {
+        for logged in self.messages.values_mut() {
+            let Some(unix_ms) = logged.expires_unix_ms.take() else { continue };
+            let at = now.at.checked_add(Duration::from_millis(unix_ms.saturating_sub(now.unix_ms)));
+            let message = Arc::make_mut(&mut logged.message);
+            message.expires_at = message.expires_at.into_iter().chain(at).min();
+        }
     }
 
     pub(super) fn pin(&mut self, position: Position) {
@@ -121,17 +139,11 @@ impl Log {
             return None;
         }
         let store = |(position, logged): &(Position, &Logged)| {
-            StoredMessage::new(now, position.serial, logged.from.as_deref(), &logged.message)
+            let stored = StoredMessage::new(now, position.serial, logged.from.as_deref(), &logged.message);
+            StoredMessage { expires_unix_ms: logged.expires_unix_ms.or(stored.expires_unix_ms), ..stored }
         };
         let compacted =
             StoredChunk { origin: Some(first.revision), messages: needed.iter().map(store).collect() };
         Some(Trim::Compact(chunk.revision, encode(&compacted)))
     }
-}
-
-fn restore(now: Now, chunk: u64, stored: StoredMessage) -> Option<Logged> {
-    let mut message = Message::from_bytes(now, &stored.message)?;
-    let left = stored.expires_unix_ms.map(|at| Duration::from_millis(at.saturating_sub(now.unix_ms)));
-    message.expires_at = left.and_then(|left| now.at.checked_add(left));
-    Some(Logged { message: Arc::new(message), from: stored.from, chunk })
 }

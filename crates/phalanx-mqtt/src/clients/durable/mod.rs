@@ -82,6 +82,8 @@ pub enum WriteResult {
 pub struct StorageMode {
     /// Whether the replica has caught up since the node started. Until then, a missing record proves nothing.
     pub is_current: bool,
+    /// Whether a storage error has stopped the replica, and it has not caught up since.
+    pub is_behind: bool,
     /// Whether new persistent sessions become durable on this node.
     pub creates_sessions: bool,
     /// The limit on the size of the log in bytes. The same limit applies to all session records together.
@@ -161,6 +163,11 @@ impl Durable {
         self.pending_since.is_some_and(|since| since + STALLED_AFTER <= now.at)
     }
 
+    /// Returns whether other nodes may have stored subscriptions that this node's stopped replica lacks.
+    fn may_miss_subscriptions(&self) -> bool {
+        self.mode.is_behind && self.live.len() > 1
+    }
+
     fn is_log_full(&self) -> bool {
         self.ledger.log.bytes + self.append_bytes >= self.mode.capacity
     }
@@ -234,8 +241,9 @@ impl Clients {
         if mode.is_current && !durable.mode.is_current {
             durable.pending_since = None;
         }
+        let is_backlog = !durable.mode.is_current || durable.mode.is_behind;
         durable.mode = mode;
-        let applied = durable.ledger.apply(now, &self.settings, entries);
+        let applied = durable.ledger.apply(now, &self.settings, entries, is_backlog);
         durable.schedule_trim(now);
         for group in &applied.groups {
             if durable.ledger.groups.contains_key(group) {
@@ -272,11 +280,14 @@ impl Clients {
         }
     }
 
-    /// Returns whether the log is full, or writes have been failing for longer than an election takes.
+    /// Returns whether the log is full, the replica has stopped, or writes have been failing for longer than
+    /// an election takes.
     #[must_use]
     pub fn cannot_persist(&self, now: Now) -> bool {
         let durable = self.durable.as_ref();
-        durable.is_some_and(|it| it.is_stalled(now) || (it.mode.is_current && it.is_log_full()))
+        durable.is_some_and(|it| {
+            it.is_stalled(now) || it.may_miss_subscriptions() || (it.mode.is_current && it.is_log_full())
+        })
     }
 }
 
@@ -288,6 +299,16 @@ impl Clients {
         durable.has_majority = has_majority;
         durable.absent_since.retain(|boot, _| has_majority && !live.contains(boot));
         durable.review(now);
+    }
+
+    /// Deducts the time that passed before this node read a backlog, once its wall clock can be trusted.
+    pub(super) fn apply_stored_times(&mut self, now: Now, exchange: &Exchange) {
+        let durable = self.durable.as_deref_mut().filter(|it| it.ledger.has_backlog && it.mode.is_current);
+        let Some(durable) = durable else { return };
+        if exchange.is_time_confirmed() || (durable.live.len() == 1 && durable.has_majority) {
+            durable.ledger.apply_stored_times(exchange.cluster_time(now));
+            durable.review(now);
+        }
     }
 
     /// Reacts to a changed or deleted record.

@@ -48,6 +48,8 @@ pub(super) struct Record {
     pub(super) connected_unix_ms: u64,
     /// When the connection ended, or `None` while it lasts.
     pub(super) offline_unix_ms: Option<u64>,
+    /// How long before its write `offline_unix_ms` was.
+    pub(super) backdated_ms: u64,
     pub(super) will: Option<StoredWill>,
     pub(super) subscriptions: BTreeMap<Filter, StoredSubscription>,
     /// The last message that was sent. The session's queue consists of the later ones that match.
@@ -55,6 +57,9 @@ pub(super) struct Record {
     /// The unacknowledged messages to the client with their packet IDs, in the order of sending.
     pub(super) in_flight: Vec<(u16, InFlight)>,
     pub(super) last_packet_id: u16,
+    /// For each subscription whose retained messages are partly sent, the filter that is being searched and
+    /// the place in it.
+    pub(super) retained_places: BTreeMap<Filter, (Filter, (String, bool))>,
     /// The packet IDs of the client's unreleased QoS 2 messages. The flag is set once the message no longer
     /// depends on the owner to reach the subscribers that are not durable.
     pub(super) received: BTreeMap<u16, bool>,
@@ -159,11 +164,13 @@ impl Record {
             expiry: 0,
             connected_unix_ms: 0,
             offline_unix_ms: None,
+            backdated_ms: 0,
             will: None,
             subscriptions: BTreeMap::new(),
             cursor,
             in_flight: Vec::new(),
             last_packet_id: 0,
+            retained_places: BTreeMap::new(),
             received: BTreeMap::new(),
         }
     }

@@ -207,12 +207,12 @@ impl Clients {
             match kind % 3 {
                 0 if restriction == 0 => self.add_appends(now, exchange, &mut round),
                 1 if restriction <= 1 => self.add_steps(now, exchange, &mut round),
-                2 => self.durable.as_deref_mut()?.add_trims(now, &mut round),
+                2 => self.durable.as_deref_mut()?.add_trims(exchange.cluster_time(now), &mut round),
                 _ => {}
             }
         }
         let durable = self.durable.as_deref_mut()?;
-        let write = durable.encode_round(now, &round);
+        let write = durable.encode_round(exchange.cluster_time(now), &round);
         if write.changes.is_empty() {
             durable.ledger.forget_expected(round.expected);
             round.appends.iter().for_each(|append| durable.release(exchange, append));
@@ -248,7 +248,9 @@ impl Clients {
             (from.map(|(subscriber, _)| subscriber), from.and_then(|(_, packet)| packet));
         let durable = self.durable.as_deref_mut().filter(|durable| {
             message.qos > Qos::AtMostOnce
-                && (!durable.mode.is_current || durable.ledger.matches(&message.topic))
+                && (!durable.mode.is_current
+                    || durable.may_miss_subscriptions()
+                    || durable.ledger.matches(&message.topic))
         });
         let Some(durable) = durable else { return exchange.publish(now, subscriber, message, deliveries) };
         let client = subscriber.and_then(|subscriber| self.registry.get(subscriber));
@@ -264,7 +266,8 @@ impl Clients {
             return exchange.publish(now, subscriber, message, deliveries);
         }
         let is_full = durable.mode.is_current && durable.is_log_full();
-        if !is_will && (is_full || is_backlogged || durable.is_stalled(now)) {
+        let is_failing = durable.is_stalled(now) || durable.may_miss_subscriptions();
+        if !is_will && (is_full || is_backlogged || is_failing) {
             return Err(if is_full { PublishError::LogFull } else { PublishError::NotDurable });
         }
         let waiting = exchange.publish(now, subscriber, message.clone(), deliveries)?;

@@ -13,7 +13,7 @@ use crate::clients::client::Client;
 /// How long the clients of a dead node have to reconnect before they count as offline.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// The longest wait before the deadlines of an offline session are compared with the wall clock again.
+/// The longest wait before the deadlines of an offline session are checked again.
 const RECHECK_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A conditional write to a session's record.
@@ -61,7 +61,7 @@ impl Durable {
         }
     }
 
-    fn plan_parting(&mut self, now: Now, id: &Arc<str>) -> Option<Step> {
+    fn plan_parting(&mut self, id: &Arc<str>) -> Option<Step> {
         let parting = self.parting.get(id)?;
         let (mut record, epoch) = (parting.record.clone(), parting.record.owner.epoch);
         if !self.owns(id, epoch, parting.is_stored) {
@@ -72,13 +72,14 @@ impl Durable {
         if self.unlogged.range((epoch, 0)..=(epoch, u16::MAX)).next().is_some() {
             return Some(Step::new(Some(Record { offline_unix_ms: None, ..record }), Action::Write));
         }
-        Some(self.plan_offline(now, id, record, Action::Part))
+        Some(self.plan_offline(record.offline_unix_ms.unwrap_or(0), id, record, Action::Part))
     }
 
     /// Plans the write of an offline session. A due will takes two: the first proves that the client has not
-    /// reconnected, and the second removes the will after it was published.
-    fn plan_offline(&self, now: Now, id: &str, mut record: Record, action: Action) -> Step {
-        let has_passed = |unix_ms: Option<u64>| unix_ms.is_some_and(|at| at <= now.unix_ms);
+    /// reconnected, and the second removes the will after it was published. `unix_ms` is the current
+    /// time by the clock that dated the record.
+    fn plan_offline(&self, unix_ms: u64, id: &str, mut record: Record, action: Action) -> Step {
+        let has_passed = |at: Option<u64>| at.is_some_and(|at| at <= unix_ms);
         let is_over = record.expiry == 0
             || has_passed(record.ends_unix_ms())
             || self.ending.get(id) == Some(&record.owner);
@@ -97,7 +98,8 @@ impl Durable {
 
     /// Plans the write of a session that has no connection to this process, if this node is responsible.
     fn plan_unattended(&mut self, now: Now, id: &Arc<str>) -> Option<Step> {
-        let stored = &self.ledger.get(id)?.record;
+        let session = self.ledger.get(id)?;
+        let (stored, mut unix_ms) = (&session.record, session.unix_ms(now));
         let (boot, me) = (&stored.owner.boot, &self.ledger.me);
         let is_own_work = self.ending.contains_key(id) || self.fired.contains_key(id);
         if !is_own_work && !(self.is_responsible(stored) && (self.has_majority || boot.node == me.node)) {
@@ -120,12 +122,13 @@ impl Durable {
                 }
                 offline_for = GRACE;
             }
-            record.offline_unix_ms = Some(now.unix_ms.saturating_sub(offline_for.as_millis() as u64));
+            (unix_ms, record.backdated_ms) = (now.unix_ms, offline_for.as_millis() as u64);
+            record.offline_unix_ms = Some(unix_ms.saturating_sub(record.backdated_ms));
         }
         let due = record.will_unix_ms().or(record.ends_unix_ms())?;
-        let step = self.plan_offline(now, id, record, Action::Write);
+        let step = self.plan_offline(unix_ms, id, record, Action::Write);
         if step.will_of.is_none() && step.record.as_ref() == Some(stored) {
-            let left = Duration::from_millis(due.saturating_sub(now.unix_ms).max(1));
+            let left = Duration::from_millis(due.saturating_sub(unix_ms).max(1));
             self.schedule.at(now.at + left.min(RECHECK_MAX), id);
             return None;
         }
@@ -151,13 +154,13 @@ impl Clients {
             return self.plan_save(now, exchange, id);
         }
         let durable = self.durable.as_deref_mut()?;
-        if let Some(step) = durable.plan_parting(now, id) {
+        if let Some(step) = durable.plan_parting(id) {
             return Some(step);
         }
         if durable.connecting.contains_key(id) {
             return self.plan_takeover(now, exchange, id);
         }
-        durable.plan_unattended(now, id)
+        durable.plan_unattended(exchange.cluster_time(now), id)
     }
 
     /// Acts on a committed step. Returns its action if the rest must wait until the other nodes have applied

@@ -109,8 +109,9 @@ impl Clients {
             durable.schedule.at(*since + RELEASE_TIMEOUT, id);
             return None;
         }
+        let unix_ms = durable.ledger.get(id).map_or(0, |session| session.unix_ms(now));
         let resumed = stored.filter(|record| {
-            let is_over = record.ends_unix_ms().is_some_and(|at| at <= now.unix_ms) || record.expiry == 0;
+            let is_over = record.ends_unix_ms().is_some_and(|at| at <= unix_ms) || record.expiry == 0;
             let is_ending = durable.ending.get(id) == Some(&record.owner);
             !connect.clean_start && record.user == from.identity.user && !is_over && !is_ending
         });
@@ -136,11 +137,12 @@ impl Clients {
             expiry: connect.session_expiry.min(expiry_max),
             connected_unix_ms: now.unix_ms,
             offline_unix_ms: None,
+            backdated_ms: 0,
             will: connect.will.as_ref().map(|will| StoredWill::new(now, will)),
             ..resumed.cloned().unwrap_or_else(fresh)
         });
         // The end of a session cuts the delay of its will short.
-        let is_delayed = |record: &&Record| record.will_unix_ms().is_some_and(|at| at > now.unix_ms);
+        let is_delayed = |record: &&Record| record.will_unix_ms().is_some_and(|at| at > unix_ms);
         let will_of = stored.filter(is_delayed).filter(|_| resumed.is_none()).cloned().map(Box::new);
         let action = Action::Connect { epoch, is_resumed: resumed.is_some(), is_new: stored.is_none() };
         Some(Step { record, action, will_of })
@@ -252,8 +254,18 @@ impl Client {
         }
         self.durable = Some(Box::new(state));
         let subscriptions = record.subscriptions.iter();
-        subscriptions
-            .fold(None, |last, (filter, stored)| self.resubscribe(now, exchange, filter, stored).or(last))
+        let routes = subscriptions
+            .fold(None, |last, (filter, stored)| self.resubscribe(now, exchange, filter, stored).or(last));
+        for (filter, (searched, place)) in &record.retained_places {
+            // The search starts over if the access rules have changed its filters.
+            if let Some(cursor) = self.retained.get_mut(filter)
+                && let Some(index) = cursor.topics.iter().position(|topics| topics == searched)
+            {
+                cursor.topics.truncate(index + 1);
+                cursor.place = RetainedPlace::from_parts(place.clone());
+            }
+        }
+        routes
     }
 
     /// Restores a subscription. It stays even if the rules deny it now, because messages are checked anyway.

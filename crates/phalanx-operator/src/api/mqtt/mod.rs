@@ -21,6 +21,9 @@ use crate::message::{ReplyV2, RequestV2};
 use crate::mqtt::{MqttReply, MqttRequest};
 use crate::{AskError, Calls, Failure, FailureKind, MqttClient};
 
+/// The first wire version that has [`MqttRequest::Sessions`].
+const SESSIONS_WIRE_MIN: u16 = 8;
+
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListMqttClients>(),
     Entry::of::<DescribeMqttClient>(),
@@ -44,6 +47,8 @@ pub struct MqttSessionView {
     /// Null while the client is disconnected.
     pub connection: Option<MqttConnectionView>,
     pub session_expiry_seconds: u32,
+    /// Whether the session survives a crash or restart of the control nodes. Null before version 0.1.13.
+    pub durable: Option<bool>,
     pub subscriptions: u64,
     pub queued: u64,
     pub queued_bytes: u64,
@@ -81,6 +86,7 @@ impl MqttClientView {
                 since: time(connection.since_unix_ms),
             }),
             session_expiry_seconds: client.session_expiry_seconds,
+            durable: None,
             subscriptions: client.subscriptions,
             queued: client.queued,
             queued_bytes: client.queued_bytes,
@@ -132,17 +138,41 @@ impl ListMqttClients {
         let mut clients: Vec<MqttClientView> = Vec::new();
         while self.limit.is_none_or(|limit| clients.len() <= limit) {
             let after = clients.last().map(|last| &last.client).or(self.after.as_ref()).cloned();
-            let request = RequestV2::Mqtt(MqttRequest::Clients { only: None, after });
-            let ReplyV2::Mqtt(MqttReply::Clients(page)) = calls.request_node(&node, &request, 0).await?
-            else {
-                return Err(Failure::new(FailureKind::NotUnderstood, AskError::Unexpected.to_string()));
-            };
+            let page = fetch_page(&calls, &node, None, after).await?;
             if page.is_empty() {
                 break;
             }
-            clients.extend(page.into_iter().map(|client| MqttClientView::new(&node, client)));
+            clients.extend(page);
         }
         Ok(clients)
+    }
+}
+
+/// Fetches one page of a node's clients, or `only` one of them.
+async fn fetch_page(
+    calls: &Calls,
+    node: &NodeId,
+    only: Option<String>,
+    after: Option<String>,
+) -> Result<Vec<MqttClientView>, Failure> {
+    let view = |client, durable| {
+        let mut view = MqttClientView::new(node, client);
+        view.session.durable = durable;
+        view
+    };
+    if calls.wire() >= SESSIONS_WIRE_MIN {
+        let request = RequestV2::Mqtt(MqttRequest::Sessions { only: only.clone(), after: after.clone() });
+        match calls.request_node(node, &request, 0).await {
+            Ok(ReplyV2::Mqtt(MqttReply::Sessions(page))) => {
+                return Ok(page.into_iter().map(|(client, durable)| view(client, Some(durable))).collect());
+            }
+            Err(failure) if failure.kind != FailureKind::NotUnderstood => return Err(failure),
+            _ => {}
+        }
+    }
+    match calls.request_node(node, &RequestV2::Mqtt(MqttRequest::Clients { only, after }), 0).await? {
+        ReplyV2::Mqtt(MqttReply::Clients(page)) => Ok(page.into_iter().map(|it| view(it, None)).collect()),
+        _ => Err(Failure::new(FailureKind::NotUnderstood, AskError::Unexpected.to_string())),
     }
 }
 
@@ -174,12 +204,12 @@ impl ApiOperation for DescribeMqttClient {
 
     async fn run(self, cx: &Context) -> Result<MqttClientDescription, ApiError> {
         let id = self.client.as_str();
-        let responses =
-            Responses::query(cx, |calls, node| async move { calls.mqtt_client_of(&node, id).await });
+        let responses = Responses::query(cx, |calls, node| async move {
+            fetch_page(&calls, &node, Some(id.to_owned()), None).await
+        });
         let responses = responses.await?.skip_unsupported(|text| cx.warn(text))?;
         let (silent, received) = (responses.unreachable(cx).await?, responses.received.into_iter());
-        let sessions: Vec<_> =
-            received.filter_map(|(node, client)| Some(MqttClientView::new(&node, client?).session)).collect();
+        let sessions: Vec<_> = received.flat_map(|(_, page)| page).map(|view| view.session).collect();
         if sessions.is_empty() {
             check_complete(&silent)?;
             return Err(not_found(id));
