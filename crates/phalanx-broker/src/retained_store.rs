@@ -44,6 +44,10 @@ impl RetainedStore {
         Self { store_writer, changes: exchange.retained_changes(), at: None, interval: STORE_INTERVAL }
     }
 
+    pub(super) fn is_failing(&self) -> bool {
+        self.store_writer.is_failing()
+    }
+
     /// Persists changes if a write is due. Returns the time of the next scheduled write.
     pub(super) fn store_if_due(&mut self, now: Now, exchange: &Exchange) -> Option<Instant> {
         if self.at.is_some_and(|at| at.into_std() <= now.at) {

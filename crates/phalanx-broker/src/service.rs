@@ -186,6 +186,7 @@ impl Service {
                 () = alarm.wait(next) => {}
             }
             now = self.now();
+            self.broker.set_store_failing(self.retained_store.is_failing());
             while !self.is_stopped
                 && let Some(input) = batch.next()
             {

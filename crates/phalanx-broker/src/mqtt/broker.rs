@@ -154,6 +154,10 @@ impl Broker {
         self.store = Some(store);
     }
 
+    pub(crate) fn set_store_failing(&mut self, is_failing: bool) {
+        self.clients.set_store_failing(is_failing);
+    }
+
     /// Returns statistics about all clients.
     pub(crate) fn status(&self, now: Now) -> ClientsStatus {
         self.clients.status_with_storage(now)

@@ -52,6 +52,13 @@ impl Metadata {
         self.replica.winner(key).map(|(_, record)| record.order).filter(|tag| *tag != Order::default())
     }
 
+    /// Returns the tag of the record that `origin` has written for `key`, even if another record wins.
+    #[must_use]
+    pub fn tag_from(&self, key: &Key, origin: &Boot) -> Option<Order> {
+        let record = self.replica.logs().get(origin)?.record(key)?;
+        Some(record.order).filter(|tag| *tag != Order::default())
+    }
+
     /// Returns the milliseconds and the counter of the latest timestamp that this node has issued or seen.
     #[must_use]
     pub fn logical_time(&self) -> (u64, u32) {

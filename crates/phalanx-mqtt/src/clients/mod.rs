@@ -112,6 +112,8 @@ pub struct Clients {
     migrations: Migrations,
     /// The durable sessions, on a node that has access to the cluster state.
     durable: Option<Box<durable::Durable>>,
+    /// Whether the node cannot write the retained messages to its disk.
+    is_store_failing: bool,
     wills: wills::Wills,
     id_conflicts: VecDeque<Contested>,
     refusals: refusals::Refusals,
@@ -146,12 +148,20 @@ impl Clients {
             counters: ClientsStatus::default(),
             migrations: Migrations::default(),
             durable: None,
+            is_store_failing: false,
             wills: wills::Wills::default(),
             id_conflicts: VecDeque::new(),
             refusals: refusals::Refusals::default(),
             sys: sys::Sys::default(),
             shutdown: None,
         }
+    }
+
+    /// Reports whether the node's writes to its disk fail. Without other live nodes, it then refuses retained
+    /// QoS 1 and QoS 2 messages.
+    #[doc(hidden)]
+    pub fn set_store_failing(&mut self, is_failing: bool) {
+        self.is_store_failing = is_failing;
     }
 
     /// Resets the Keep Alive timer of an accepted client that has sent part of a packet.
@@ -163,6 +173,9 @@ impl Clients {
         else {
             return;
         };
+        if self.migrations.has_abandoned(now, client) {
+            return;
+        }
         client.grace_until = None;
         if let Some(link) = &mut client.connection {
             link.last_received_at = now.at;
@@ -173,6 +186,9 @@ impl Clients {
     pub fn handle(&mut self, now: Now, exchange: &mut Exchange, connection: ConnectionId, packet: Packet) {
         let Some(subscriber) = self.registry.find_by_connection(connection) else { return };
         let Some(client) = self.registry.get_mut(subscriber) else { return };
+        if self.migrations.has_abandoned(now, client) {
+            return self.close(now, exchange, subscriber, Reason::KEEP_ALIVE_TIMEOUT);
+        }
         client.refresh_permissions(&self.access);
         client.grace_until = None;
         let Some(link) = &mut client.connection else { return };
@@ -303,7 +319,8 @@ impl Clients {
 
     /// Handles the confirmation that other nodes have received the message or subscription that `receipt`
     /// stands for. The acknowledgements to clients that waited for this confirmation can then be sent.
-    pub fn settled(&mut self, _now: Now, receipt: Receipt) {
+    pub fn settled(&mut self, now: Now, receipt: Receipt) {
+        self.handle_will_settled(now, receipt);
         self.handle_routes_announced(receipt);
         self.handle_durable_routes(receipt);
         while let Some(waiter) = self.waiting.take(receipt) {

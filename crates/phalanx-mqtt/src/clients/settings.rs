@@ -28,6 +28,10 @@ pub(super) const SCAN_BUDGET: usize = 1_000;
 /// that the client sent in time can still be unread.
 pub(super) const TIMEOUT_GRACE: Duration = Duration::from_millis(500);
 
+/// How long after its Keep Alive timeout a client is assumed to have moved to another node. Only a node that
+/// was frozen still has the connection then.
+pub(super) const ABANDONED_AFTER: Duration = Duration::from_secs(5);
+
 /// The maximum number of Topic Aliases per connection, in each direction.
 pub(super) const TOPIC_ALIASES_MAX: u16 = 128;
 

@@ -37,6 +37,7 @@ impl Clients {
             self.resume_scan_at,
             self.next_shutdown_batch(),
             self.durable_timeout(),
+            self.wills.poll_timeout(),
         ];
         others
             .into_iter()
@@ -54,6 +55,7 @@ impl Clients {
         self.expire_inbound(now, exchange);
         self.expire_takeovers(now);
         self.fail_over_sessions(now, exchange);
+        self.handle_will_timeout(now, exchange);
         while let Some(waiter) = self.waiting.overdue(now.at) {
             if self.registry.find_by_connection(waiter.connection) == Some(waiter.subscriber) {
                 self.close(now, exchange, waiter.subscriber, Reason::SERVER_BUSY);

@@ -5,21 +5,41 @@
 //! therefore tagged with its connection. When the will reaches a node on which the client is connected, that
 //! node publishes the message that the will replaced again. Its write follows the will, so it wins on every
 //! node, whatever the clocks show.
+//!
+//! Subscribers can receive a will last although it has not replaced the retained message: from the log, or
+//! from a node that returns after a partition. The client's node then repeats the retained message.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use phalanx_base::Boot;
 use phalanx_topics::{
-    Displaced, Exchange, Message, Now, PublishError, Qos, SubscriberId, TopicName, WillTag,
+    Displaced, Exchange, Filter, Message, Now, PublishError, Qos, Receipt, SubscriberId, TopicName, WillTag,
 };
 
 use super::Clients;
 use super::client::Client;
 
-/// The connected clients that have a retained will, by the hash of their client ID. The value is whether the
-/// client has published a retained message on the will's topic since it connected.
+/// How long a client that connects to another node waits for the will of its previous connection.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The time that a node has after a partition to deliver the wills that it has published meanwhile.
+const RETURN_DELAY: Duration = Duration::from_secs(3);
+
 #[derive(Debug, Default)]
-pub(super) struct Wills(BTreeMap<u64, (SubscriberId, bool)>);
+pub(super) struct Wills {
+    /// The connected clients that have a retained will, by the hash of their client ID. The value is whether
+    /// the client has published a retained message on the will's topic since it connected.
+    connected: BTreeMap<u64, (SubscriberId, bool)>,
+    /// The wills that are not yet delivered or logged, each with the hash of its client ID, and the reverse.
+    unsettled: BTreeMap<Receipt, u64>,
+    receipts: BTreeMap<u64, Receipt>,
+    /// The replies to claims that wait for a will, in the order of their deadlines.
+    delayed: VecDeque<(Instant, Receipt, (u64, Bytes))>,
+    /// The nodes that have become reachable again, each with the time at which to look for its wills.
+    returned: VecDeque<(Instant, Boot)>,
+}
 
 impl Client {
     fn will_tag(&self) -> WillTag {
@@ -34,23 +54,39 @@ impl Client {
 impl Wills {
     pub(super) fn handle_connect(&mut self, client: &Client) {
         if client.retained_will_topic().is_some() {
-            self.0.insert(client.will_tag().client(), (client.subscriber, false));
+            self.connected.insert(client.will_tag().client(), (client.subscriber, false));
         }
     }
 
     pub(super) fn handle_disconnect(&mut self, client: &Client) {
         if client.retained_will_topic().is_some() {
-            self.0.remove(&client.will_tag().client());
+            self.connected.remove(&client.will_tag().client());
         }
     }
 
     /// Records that a client publishes a retained message on `topic`.
     pub(super) fn handle_retained(&mut self, client: &Client, topic: &TopicName) {
         if client.retained_will_topic() == Some(topic)
-            && let Some((_, has_published)) = self.0.get_mut(&client.will_tag().client())
+            && let Some((_, has_published)) = self.connected.get_mut(&client.will_tag().client())
         {
             *has_published = true;
         }
+    }
+
+    /// Returns the connected client with this hash, if it has published on its will's topic.
+    pub(super) fn announced(&self, client: u64) -> Option<SubscriberId> {
+        self.connected.get(&client).filter(|(_, has_published)| *has_published).map(|(client, _)| *client)
+    }
+
+    pub(super) fn handle_return(&mut self, now: Now, boot: &Boot) {
+        if !self.connected.is_empty() {
+            self.returned.push_back((now.at + RETURN_DELAY, boot.clone()));
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        let delayed = self.delayed.front().map(|(at, ..)| *at);
+        delayed.into_iter().chain(self.returned.front().map(|(at, _)| *at)).min()
     }
 }
 
@@ -63,10 +99,15 @@ impl Clients {
         subscriber: SubscriberId,
         will: Message,
     ) -> bool {
-        let tag = self.registry.get(subscriber).filter(|_| will.retain).map(Client::will_tag);
+        let tag = self.registry.get(subscriber).map(Client::will_tag);
         match self.route_message(now, exchange, subscriber, will.clone()) {
-            Ok(_) => {
-                if let Some(tag) = tag {
+            Ok(receipt) => {
+                if let Some((receipt, tag)) = receipt.zip(tag) {
+                    self.wills.unsettled.insert(receipt, tag.client());
+                    self.wills.receipts.insert(tag.client(), receipt);
+                    self.tag_logged_will(receipt, tag);
+                }
+                if let Some(tag) = tag.filter(|_| will.retain) {
                     exchange.tag_will(now, &will.topic, tag);
                     self.migrations.will_time = Some(exchange.retained_time());
                 }
@@ -80,10 +121,87 @@ impl Clients {
         }
     }
 
+    /// Holds back the reply to a claim while the will of the ended session is in flight, so that subscribers
+    /// receive the will before the messages of the client's next connection.
+    pub(super) fn delay_reply_for_will(&mut self, now: Now, request: u64, id: &str) {
+        if let Some(receipt) = self.wills.receipts.get(&WillTag::new(id, 0).client()).copied()
+            && self.registry.find(id).is_none()
+            && let Some(reply) = self.migrations.replies.pop_back_if(|(number, _)| *number == request)
+        {
+            self.wills.delayed.push_back((now.at + SETTLE_TIMEOUT, receipt, reply));
+        }
+    }
+
+    pub(super) fn handle_will_settled(&mut self, now: Now, receipt: Receipt) {
+        let Some(client) = self.wills.unsettled.remove(&receipt) else { return };
+        if self.wills.receipts.get(&client) == Some(&receipt) {
+            self.wills.receipts.remove(&client);
+        }
+        self.release_replies(now);
+    }
+
+    fn release_replies(&mut self, now: Now) {
+        let Wills { delayed, unsettled, .. } = &mut self.wills;
+        while let Some((.., reply)) =
+            delayed.pop_front_if(|(at, receipt, _)| *at <= now.at || !unsettled.contains_key(receipt))
+        {
+            self.migrations.replies.push_back(reply);
+        }
+    }
+
+    pub(super) fn handle_will_timeout(&mut self, now: Now, exchange: &mut Exchange) {
+        self.release_replies(now);
+        while let Some((_, boot)) = self.wills.returned.pop_front_if(|(at, _)| *at <= now.at) {
+            let announced = self.wills.connected.iter().filter(|(_, (_, has_published))| *has_published);
+            let outdated = announced.filter_map(|(hash, (subscriber, _))| {
+                let client = self.registry.get(*subscriber)?;
+                let topic = client.retained_will_topic()?;
+                let will = exchange.will_from(topic, &boot)?;
+                (will.client() == *hash && will != client.will_tag()).then(|| (*subscriber, topic.clone()))
+            });
+            for (subscriber, topic) in outdated.collect::<Vec<_>>() {
+                self.repeat_retained(now, exchange, subscriber, topic);
+            }
+        }
+    }
+
+    /// Publishes the retained message on the topic of a client's will again, because subscribers may have
+    /// received an outdated will after it.
+    pub(super) fn repeat_retained(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        subscriber: SubscriberId,
+        topic: TopicName,
+    ) {
+        self.revert_false_wills(now, exchange);
+        let Ok(filter) = Filter::new(topic.as_str()) else { return };
+        if self.registry.get(subscriber).and_then(Client::retained_will_topic) == Some(&topic) {
+            let current = exchange.next_retained(now, &filter, None);
+            self.republish(now, exchange, subscriber, topic, current.as_deref());
+        }
+    }
+
+    /// Publishes a retained message, or a removal, with a QoS that lets it follow a will through the log.
+    fn republish(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        subscriber: SubscriberId,
+        topic: TopicName,
+        message: Option<&Message>,
+    ) {
+        let message = message.cloned().unwrap_or_else(|| Message::new(topic, Bytes::new()));
+        let message = Message { qos: message.qos.max(Qos::AtLeastOnce), retain: true, ..message };
+        if self.route_message(now, exchange, subscriber, message).is_err() {
+            self.counters.refused += 1;
+        }
+    }
+
     /// Undoes the retained wills that other nodes have published for clients that are connected here.
     pub(super) fn revert_false_wills(&mut self, now: Now, exchange: &mut Exchange) {
         while let Some(Displaced { topic, will, previous }) = exchange.poll_displaced() {
-            let Some((subscriber, has_published)) = self.wills.0.get(&will.client()).copied() else {
+            let Some((subscriber, has_published)) = self.wills.connected.get(&will.client()).copied() else {
                 continue;
             };
             let Some(client) = self.registry.get(subscriber).filter(|it| it.connection.is_some()) else {
@@ -94,12 +212,7 @@ impl Clients {
             if !is_false || client.retained_will_topic() != Some(&topic) {
                 continue;
             }
-            let removal =
-                || Message { qos: Qos::AtLeastOnce, retain: true, ..Message::new(topic, Bytes::new()) };
-            let message = previous.map_or_else(removal, |previous| Message::clone(&previous));
-            if self.route_message(now, exchange, subscriber, message).is_err() {
-                self.counters.refused += 1;
-            }
+            self.republish(now, exchange, subscriber, topic, previous.as_deref());
         }
     }
 }

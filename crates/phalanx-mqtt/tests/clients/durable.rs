@@ -480,3 +480,59 @@ fn qos_2_arrives_once_and_in_order_through_kills_moves_and_stale_replicas() {
         assert_eq!(devices[1].received, expected, "seed {seed}");
     }
 }
+
+/// Adds a retained will of "off" on the topic `status`.
+fn with_status(connect: Connect) -> Connect {
+    let will = crate::migration::will("status", 0);
+    let will = Will { retain: true, qos: Qos::AtLeastOnce, payload: "off".into(), ..will };
+    Connect { will: Some(will), ..connect }
+}
+
+fn status_on() -> Packet {
+    Packet::Publish(Publish { retain: true, ..numbered("status", "on", Qos::AtLeastOnce, 1) })
+}
+
+#[test]
+fn will_that_is_logged_after_a_newer_status_is_corrected() {
+    for (order, expected) in [([0, 1], &["off", "on"][..]), ([1, 0], &["on", "off", "on"])] {
+        let mut world = World::new(2);
+        let watcher = world.subscriber(0, persistent("watcher"), "status", Qos::AtLeastOnce);
+        let (old, _) = world.join(0, with_status(transient("d")));
+        world.tick(1);
+        let (new, _) = world.join(1, with_status(transient("d")));
+        world.node(0).lose(old);
+        world.node(1).send(new, status_on());
+        (0..2).for_each(|at| world.follow(at));
+        for at in order {
+            assert!(world.commit(at));
+            world.follow(1);
+        }
+        world.settle();
+        assert_eq!(world.node(0).texts(watcher), expected);
+    }
+}
+
+#[test]
+fn takeover_waits_until_the_previous_will_is_logged() {
+    let mut world = World::new(2);
+    world.subscriber(0, persistent("watcher"), "status", Qos::AtLeastOnce);
+    let (old, _) = world.join(0, with_status(persistent("d")));
+    world.node(0).lose(old);
+    world.follow(0);
+    assert!(world.commit(0));
+    world.follow(1);
+    // The claim fails, and leaves only the record to order the two connections.
+    let live: Vec<Boot> = world.replicas.iter().map(|replica| replica.boot.clone()).collect();
+    let node = world.node(1);
+    node.clients.handle_peers(node.now, &mut node.exchange, &live[1], &live, true);
+    let new = node.connect(with_status(persistent("d")));
+    while let Some(request) = node.clients.poll_question() {
+        let failed = phalanx_topics::Answer::Failed;
+        node.clients.handle_answer(node.now, &mut node.exchange, request.number, &failed);
+    }
+    node.pump();
+    world.follow(1);
+    assert!(!world.commit(1));
+    world.settle();
+    assert!(world.node(1).take_connack(new));
+}

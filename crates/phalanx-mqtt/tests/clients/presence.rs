@@ -1,5 +1,7 @@
 //! Tests of retained messages and wills in a cluster: replication, partitions, clock skew and quick restarts.
 
+use std::time::Duration;
+
 use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_mqtt::{ClientSettings, Connect, Packet, Publish, Will};
 use phalanx_topics::{Exchange, Filter, Message, Qos, TopicName};
@@ -85,6 +87,90 @@ fn message_that_cannot_be_retained_is_refused_and_removes_the_previous_one() {
     assert_eq!(retained(&node, "t"), None);
     node.send(old, retain("t", vec![0; 70_000]));
     assert!(node.closed.contains(&old) && node.seen(old).is_empty());
+}
+
+#[test]
+fn only_node_refuses_retained_messages_while_its_disk_fails() {
+    let mut node = Node::new();
+    let client = node.join(transient("c"));
+    for (is_failing, payload, reason, stored) in
+        [(false, "old", 0, "old"), (true, "lost", 0x97, "old"), (false, "new", 0, "new")]
+    {
+        node.clients.set_store_failing(is_failing);
+        node.send(client, retain("t", payload));
+        assert_eq!(node.seen(client), [ServerPacket::PubAck(1, reason)]);
+        assert_eq!(retained(&node, "t").unwrap(), stored);
+    }
+}
+
+fn watch_status(cluster: &mut Cluster, at: usize) -> Device {
+    let mut watcher = Device::new(cluster, at, transient("watcher"));
+    wait_for_connack(cluster, &mut watcher);
+    watcher.send(cluster, subscribe("status", Qos::AtLeastOnce));
+    cluster.run(100);
+    watcher
+}
+
+fn texts(cluster: &mut Cluster, watcher: &mut Device) -> Vec<String> {
+    watcher.read(cluster);
+    watcher.received.iter().map(|message| message.text()).collect()
+}
+
+#[test]
+fn will_precedes_the_messages_of_the_next_connection() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::new(3, seed);
+        let mut watcher = watch_status(&mut cluster, 2);
+        let mut device = connect(&mut cluster, 0, transient("d"), OFFLINE);
+        device.reconnect(&mut cluster, 1);
+        wait_for_connack(&mut cluster, &mut device);
+        device.send(&mut cluster, retain("status", "online"));
+        cluster.run(200);
+        assert_eq!(texts(&mut cluster, &mut watcher), [OFFLINE, "online"], "seed {seed}");
+    }
+}
+
+#[test]
+fn older_will_that_arrives_after_a_partition_is_corrected() {
+    let mut cluster = Cluster::new(3, 1);
+    let mut watcher = watch_status(&mut cluster, 2);
+    let mut device = connect(&mut cluster, 0, transient("d"), OFFLINE);
+    cluster.partition(0);
+    cluster.nodes[0].lose(device.connection);
+    cluster.run(300);
+    device.reconnect(&mut cluster, 1);
+    wait_for_connack(&mut cluster, &mut device);
+    device.send(&mut cluster, retain("status", "online"));
+    cluster.run(300);
+    cluster.heal();
+    cluster.run(1_000);
+    let seen = texts(&mut cluster, &mut watcher);
+    assert_eq!(seen[seen.len() - 3..], ["online", OFFLINE, "online"]);
+}
+
+#[test]
+fn frozen_node_discards_the_messages_of_a_client_that_has_timed_out() {
+    let mut cluster = Cluster::new(3, 1);
+    let mut device = connect(&mut cluster, 0, transient("d"), OFFLINE);
+    let node = &mut cluster.nodes[0];
+    node.now.at += Duration::from_secs(100);
+    node.clients.heard(node.now, device.connection);
+    device.send(&mut cluster, retain("t", "stale"));
+    device.read(&mut cluster);
+    assert_eq!((device.codes, retained(&cluster.nodes[0], "t")), (vec![0x8d], None));
+}
+
+#[test]
+fn superseded_connection_gets_a_reason_string_only_if_it_fits() {
+    for (maximum_packet_size, has_text) in [(None, true), (Some(200), true), (Some(20), false)] {
+        let mut cluster = Cluster::new(2, 1);
+        let node = &mut cluster.nodes[0];
+        let older = node.connect(Connect { maximum_packet_size, ..transient("d") });
+        node.connect(transient("d"));
+        let seen = node.seen(older);
+        let [ServerPacket::ConnAck { reason: 0x89, properties, .. }] = &seen[..] else { panic!("{seen:?}") };
+        assert_eq!(properties.iter().any(|(id, _)| *id == 0x1f), has_text);
+    }
 }
 
 #[test]

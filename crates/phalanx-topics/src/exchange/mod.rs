@@ -77,6 +77,9 @@ pub enum PublishError {
         "the queues of persistent MQTT sessions are full: see `phalanx mqtt ls`, or raise the state quota"
     )]
     LogFull,
+    /// A QoS 1 or QoS 2 message has the retain flag, but the only live control node cannot write to its disk.
+    #[error("cannot retain the message, because the control node cannot write to disk: see `phalanx status`")]
+    StoreFailing,
 }
 
 /// A request to send to another control node. Pass its outcome to [`Exchange::handle_answer`].

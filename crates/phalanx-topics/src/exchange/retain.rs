@@ -1,5 +1,7 @@
 //! The exchange's writes of retained messages, and their confirmation by the other control nodes.
 
+use phalanx_base::Boot;
+
 use super::{Exchange, PublishError, Receipt, settle};
 use crate::message::{Message, Qos};
 use crate::now::Now;
@@ -64,6 +66,13 @@ impl Exchange {
     pub fn tag_will(&mut self, now: Now, topic: &TopicName, tag: WillTag) {
         self.retained.tag_will(now, topic, tag);
         self.replicate_retained();
+    }
+
+    /// Returns the will that `origin` has retained on `topic`. It stays known for a few minutes after a newer
+    /// message has replaced it.
+    #[must_use]
+    pub fn will_from(&self, topic: &TopicName, origin: &Boot) -> Option<WillTag> {
+        self.retained.will_from(topic, origin)
     }
 
     /// Returns the next retained message that a will from another node has replaced.

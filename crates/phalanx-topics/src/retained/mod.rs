@@ -223,6 +223,11 @@ impl Retained {
         self.apply_events(now);
     }
 
+    pub(crate) fn will_from(&self, topic: &TopicName, origin: &Boot) -> Option<WillTag> {
+        let Order(client, since_unix_ms) = self.metadata.tag_from(&self.key(topic), origin)?;
+        Some(WillTag { client, since_unix_ms })
+    }
+
     pub(crate) fn poll_displaced(&mut self) -> Option<Displaced> {
         self.displaced.pop_first().map(|(_, displaced)| displaced)
     }

@@ -102,6 +102,8 @@ pub(super) struct Ledger {
     pub(super) log: Log,
     /// The last position that this node has seen.
     pub(super) head: Position,
+    /// The topics whose last retained message in the log is a new will, each with its `Logged::will_of`.
+    pub(super) last_wills: BTreeMap<TopicName, (u64, u64)>,
     /// The stored size of all records.
     pub(super) bytes: usize,
     /// Whether sessions or messages wait for [`apply_stored_times`](Self::apply_stored_times).
@@ -122,6 +124,7 @@ impl Ledger {
             log: Log::default(),
             head: Position::default(),
             has_backlog: false,
+            last_wills: BTreeMap::new(),
             bytes: 0,
         }
     }
@@ -307,6 +310,10 @@ impl Ledger {
         self.head = self.head.max(position);
         let Some(logged) = self.log.get(position) else { return };
         let (message, from) = (logged.message.clone(), logged.from.clone());
+        if is_new && message.retain {
+            self.last_wills.remove(&message.topic);
+            self.last_wills.extend(logged.will_of.map(|will| (message.topic.clone(), will)));
+        }
         let bytes = message.bytes();
         self.index.for_each_match(&message.topic, |slot, filter| {
             let Some(session) = self.sessions.get_mut(&slot) else { return };

@@ -15,6 +15,8 @@ pub(super) struct Logged {
     pub(super) message: Arc<Message>,
     /// The publisher's client ID, if it has a durable session.
     pub(super) from: Option<String>,
+    /// For a will, the hash of the client ID and the Unix time in milliseconds at which it connected.
+    pub(super) will_of: Option<(u64, u64)>,
     chunk: u64,
     /// The stored expiry of a message from a backlog, until it has been compared with the wall clock.
     expires_unix_ms: Option<u64>,
@@ -88,6 +90,7 @@ impl Log {
                 Some(Logged {
                     message: Arc::new(Message::from_bytes(now, &stored.message)?),
                     from: stored.from,
+                    will_of: stored.will_of,
                     chunk: number,
                     expires_unix_ms: stored.expires_unix_ms.filter(|_| is_backlog),
                 })

@@ -256,7 +256,9 @@ impl Clients {
         applied.changed.iter().for_each(|id| self.handle_record(now, exchange, id));
         applied.dropped.iter().for_each(|(id, position)| self.count_dropped(now, id, *position));
         applied.fed.iter().for_each(|id| self.feed(now, id));
-        self.finish_round(now, exchange, result?)
+        let revision = result.and_then(|result| self.finish_round(now, exchange, result));
+        self.correct_logged_wills(now, exchange);
+        revision
     }
 
     /// Returns whether a session that was [kicked](Self::kick) has yet to be deleted from the cluster state.

@@ -119,6 +119,8 @@ pub(super) struct StoredMessage {
     /// The publisher's client ID if it has a durable session, for the No Local option.
     pub(super) from: Option<String>,
     pub(super) expires_unix_ms: Option<u64>,
+    /// For a will, the hash of the client ID and the Unix time in milliseconds at which it connected.
+    pub(super) will_of: Option<(u64, u64)>,
     pub(super) message: Bytes,
 }
 
@@ -126,7 +128,13 @@ impl StoredMessage {
     pub(super) fn new(now: Now, serial: u64, from: Option<&str>, message: &Message) -> Self {
         let left = message.expires_at.map(|at| at.saturating_duration_since(now.at).as_millis());
         let expires_unix_ms = left.map(|ms| now.unix_ms.saturating_add(ms.try_into().unwrap_or(u64::MAX)));
-        Self { serial, from: from.map(str::to_owned), expires_unix_ms, message: message.to_bytes(now) }
+        Self {
+            serial,
+            from: from.map(str::to_owned),
+            expires_unix_ms,
+            will_of: None,
+            message: message.to_bytes(now),
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use phalanx_base::planted;
-use phalanx_topics::{Delivery, Exchange, Message, Now, PublishError, Qos, Receipt, SubscriberId};
+use phalanx_topics::{Delivery, Exchange, Message, Now, PublishError, Qos, Receipt, SubscriberId, WillTag};
 
 use super::log::Trim;
 use super::record::{SESSIONS, StoredChunk, StoredMessage, chunk_key, encode};
@@ -43,6 +43,8 @@ pub(super) struct Append {
     from: Option<Arc<str>>,
     /// The publisher's epoch and the packet ID, for a QoS 2 message from a durable session.
     packet: Option<(u64, u16)>,
+    /// For a will, the hash of the client ID and the Unix time in milliseconds at which it connected.
+    will_of: Option<(u64, u64)>,
 }
 
 /// The contents of a transaction.
@@ -133,7 +135,8 @@ impl Durable {
         let mut messages = Vec::new();
         for append in round.appends.iter().filter(|append| self.ledger.matches(&append.message.topic)) {
             self.last_serial += 1;
-            messages.push(StoredMessage::new(now, self.last_serial, append.from.as_deref(), &append.message));
+            let stored = StoredMessage::new(now, self.last_serial, append.from.as_deref(), &append.message);
+            messages.push(StoredMessage { will_of: append.will_of, ..stored });
         }
         if !messages.is_empty() {
             let chunk = encode(&StoredChunk { origin: None, messages });
@@ -246,6 +249,12 @@ impl Clients {
     ) -> Result<Option<Receipt>, PublishError> {
         let (subscriber, packet) =
             (from.map(|(subscriber, _)| subscriber), from.and_then(|(_, packet)| packet));
+        // Nobody would resend a will, so it is never refused, and waits for as long as memory allows.
+        let is_will = subscriber.is_some() && packet.is_none();
+        let needs_disk = message.retain && message.qos > Qos::AtMostOnce && !is_will;
+        if needs_disk && self.is_store_failing && !self.has_capable_peers() {
+            return Err(PublishError::StoreFailing);
+        }
         let durable = self.durable.as_deref_mut().filter(|durable| {
             message.qos > Qos::AtMostOnce
                 && (!durable.mode.is_current
@@ -255,8 +264,6 @@ impl Clients {
         let Some(durable) = durable else { return exchange.publish(now, subscriber, message, deliveries) };
         let client = subscriber.and_then(|subscriber| self.registry.get(subscriber));
         let state = client.and_then(|client| client.durable.as_deref());
-        // Nobody would resend a will, so it is never refused, and waits for as long as memory allows.
-        let is_will = subscriber.is_some() && packet.is_none();
         let packet = packet.filter(|_| message.qos == Qos::ExactlyOnce);
         let is_backlogged = durable.append_bytes >= APPEND_BYTES_MAX;
         if (is_will && is_backlogged)
@@ -276,8 +283,35 @@ impl Clients {
         let packet = state.map(|state| state.epoch).zip(packet);
         durable.unlogged.extend(packet);
         durable.append_bytes += message.bytes();
-        durable.appends.push_back(Append { message, receipt, from, packet });
+        durable.appends.push_back(Append { message, receipt, from, packet, will_of: None });
         Ok(receipt.or(waiting))
+    }
+
+    /// Marks the message that was just published with `receipt` as a will, if it waits to be logged.
+    pub(in crate::clients) fn tag_logged_will(&mut self, receipt: Receipt, tag: WillTag) {
+        let last = self.durable.as_mut().and_then(|durable| durable.appends.back_mut());
+        if let Some(append) = last.filter(|append| append.receipt == Some(receipt)) {
+            append.will_of = Some((tag.client(), tag.since_unix_ms));
+        }
+    }
+
+    /// Repeats the retained message of each connected client whose earlier will follows it in the log.
+    pub(super) fn correct_logged_wills(&mut self, now: Now, exchange: &mut Exchange) {
+        let Some(durable) = self.durable.as_deref_mut() else { return };
+        let mut outdated = Vec::new();
+        durable.ledger.last_wills.retain(|topic, (client, since_unix_ms)| {
+            // A will of the current connection is reverted when it replaces the retained message.
+            let client = self.wills.announced(*client).and_then(|subscriber| self.registry.get(subscriber));
+            let Some(client) = client.filter(|it| it.since_unix_ms != *since_unix_ms) else { return false };
+            // The client's message may yet be logged after the will.
+            let mut pending = durable.appends.iter().chain(durable.round.iter().flat_map(|it| &it.appends));
+            let is_open = pending.any(|append| append.message.retain && append.message.topic == *topic);
+            outdated.extend((!is_open).then(|| (client.subscriber, topic.clone())));
+            is_open
+        });
+        for (subscriber, topic) in outdated {
+            self.repeat_retained(now, exchange, subscriber, topic);
+        }
     }
 
     fn add_steps(&mut self, now: Now, exchange: &mut Exchange, round: &mut Round) {

@@ -25,7 +25,8 @@ use crate::codec::{ConnAck, Connect, Reason, refusal};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a connection waits for another live node to store the final state of the previous connection.
-/// Without that state, acknowledged QoS 1 messages may be sent again.
+/// Without that state, acknowledged QoS 1 messages may be sent again. The wait includes the logging of that
+/// connection's will, so that the will precedes the new connection's messages.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection that waits for a write to its session's record.
@@ -103,7 +104,10 @@ impl Clients {
         let (stored, epoch) = (durable.ledger.get(id).map(|session| &session.record), *epoch);
         let is_held = |record: &Record| {
             let boot = &record.owner.boot;
-            record.offline_unix_ms.is_none() && *boot != durable.ledger.me && durable.live.contains(boot)
+            let is_will_due = record.will.as_ref().is_some_and(|will| will.delay == 0);
+            (record.offline_unix_ms.is_none() || is_will_due)
+                && *boot != durable.ledger.me
+                && durable.live.contains(boot)
         };
         if stored.is_some_and(is_held) && now.at < *since + RELEASE_TIMEOUT {
             durable.schedule.at(*since + RELEASE_TIMEOUT, id);

@@ -22,6 +22,8 @@ use phalanx_base::{Boot, NodeId};
 use phalanx_topics::{Answer, Exchange, Now, SubscriberId};
 
 use super::Clients;
+use super::client::Client;
+use super::settings::ABANDONED_AFTER;
 use backup::Backups;
 pub(super) use inbound::{Gate, PendingConnection};
 use inbound::{InboundMigration, PendingRequest, Step};
@@ -68,7 +70,7 @@ pub(super) struct Migrations {
     pub(super) backups: Backups,
     in_flight: BTreeMap<u64, PendingRequest>,
     requests: VecDeque<ClientQuestion>,
-    replies: VecDeque<(u64, Bytes)>,
+    pub(super) replies: VecDeque<(u64, Bytes)>,
     /// The node whose messages are being delivered, or `None` for this node.
     pub(super) sender: Option<NodeId>,
     /// The logical time of the last retained will that this node published. Replies carry it, so that
@@ -89,6 +91,13 @@ impl Migrations {
     /// Returns the other live nodes that support migration.
     fn capable_peers(&self) -> impl Iterator<Item = &NodeId> {
         self.peers.iter().filter(|(_, is_supported)| **is_supported).map(|(boot, _)| &boot.node)
+    }
+
+    /// Returns whether a connected client has probably moved to another node while this one was frozen. Its
+    /// unread messages are then outdated.
+    pub(super) fn has_abandoned(&self, now: Now, client: &Client) -> bool {
+        client.due().is_some_and(|at| at + ABANDONED_AFTER <= now.at)
+            && !(self.peers.is_empty() && self.gone.is_empty())
     }
 
     /// Returns the backup node for a client of this node.
@@ -163,6 +172,8 @@ impl Clients {
         live: &[Boot],
         has_majority: bool,
     ) {
+        let returned = live.iter().filter(|boot| self.migrations.gone.contains_key(*boot));
+        returned.for_each(|boot| self.wills.handle_return(now, boot));
         let others = live.iter().filter(|boot| boot.node != me.node);
         let known = &self.migrations.peers;
         let peers = others.map(|boot| (boot.clone(), known.get(boot).copied().unwrap_or(true))).collect();
@@ -219,7 +230,11 @@ impl Clients {
     pub fn handle_question(&mut self, now: Now, exchange: &mut Exchange, number: u64, body: &[u8]) -> bool {
         let Some(request) = wire::decode::<Request>(body) else { return false };
         match request {
-            Request::Claim(claim) => self.handle_claim(now, exchange, number, claim),
+            Request::Claim(claim) => {
+                let id = claim.client.clone();
+                self.handle_claim(now, exchange, number, claim);
+                self.delay_reply_for_will(now, number, &id);
+            }
             Request::Page { migration, page, marks } => {
                 self.send_page(now, exchange, number, &migration, page, marks)
             }

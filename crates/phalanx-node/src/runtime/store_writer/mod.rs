@@ -80,6 +80,12 @@ impl StoreWriter {
         })
     }
 
+    /// Returns whether a write has failed, and no retry has succeeded yet.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        self.errors() > 0 && self.0.notices.read().borrow().iter().any(|it| it.store_behind_since().is_some())
+    }
+
     /// Returns the number of failed writes since the node started.
     pub(crate) fn errors(&self) -> u64 {
         self.0.errors.load(Ordering::Relaxed)
