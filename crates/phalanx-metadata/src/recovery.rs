@@ -224,6 +224,13 @@ impl Recovery {
         Decision::Rewrite { all: false }
     }
 
+    /// Shortens the wait for the peers' shares, because this node has synced with all live nodes by now.
+    pub(crate) fn hurry(&mut self, now: Instant) {
+        if let Phase::Sharing(at) = &mut self.phase {
+            *at = (*at).min(now + SHARE_WAIT);
+        }
+    }
+
     /// Ends the recovery after a restart. Called once every record that was restored from disk is in a
     /// metadata log again.
     pub(crate) fn finish(&mut self) {

@@ -113,15 +113,20 @@ impl Metadata {
         }
     }
 
-    /// Returns whether the live control nodes are a majority, and this node has synced with each of them.
-    /// Each must also have reported its tombstone coverage: the time range in which it has seen all
-    /// tombstones.
+    /// Returns whether this node has synced with a majority, and each live node has reported its tombstone
+    /// coverage: the time range in which it has seen all tombstones.
     pub(super) fn has_synced_all(&self) -> bool {
+        let mut others = self.origins.live().iter().filter(|node| **node != self.boot.node);
+        self.is_synced_with_majority() && others.all(|node| self.recovery.has_coverage_of(node))
+    }
+
+    /// Returns whether the live control nodes are a majority, and this node has synced with each of them.
+    pub(super) fn is_synced_with_majority(&self) -> bool {
         let live = self.origins.live();
         let mut others = live.iter().filter(|node| **node != self.boot.node);
         live.len() > 1
             && self.origins.is_majority(live.len())
-            && others.all(|node| self.peers.is_synced(node) && self.recovery.has_coverage_of(node))
+            && others.all(|node| self.peers.is_synced(node))
     }
 
     /// Updates the sync status from the live nodes and the sync state of each peer.

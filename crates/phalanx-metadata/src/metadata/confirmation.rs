@@ -59,6 +59,16 @@ impl Metadata {
         Some(record.order).filter(|tag| *tag != Order::default())
     }
 
+    /// Returns whether this node has just started, and a live peer has yet to share the records that it
+    /// restored from its disk. They may be newer than this node's.
+    #[must_use]
+    pub fn awaits_restored(&self) -> bool {
+        let is_withholding = |node| self.peers.is_synced(node) && !self.peers.is_fully_synced(node);
+        !self.sync_status.has_synced()
+            && self.recovery.is_fresh(self.now)
+            && self.origins.live().iter().any(is_withholding)
+    }
+
     /// Returns the milliseconds and the counter of the latest timestamp that this node has issued or seen.
     #[must_use]
     pub fn logical_time(&self) -> (u64, u32) {

@@ -101,6 +101,9 @@ impl Metadata {
     pub(super) fn advance_recovery(&mut self) {
         let has_synced_all = self.recovery.is_listening() && self.has_synced_all();
         let alone = self.origins.is_alone();
+        if self.recovery.is_fresh(self.now) && self.is_synced_with_majority() {
+            self.recovery.hurry(self.now);
+        }
         match self.recovery.decide(self.now, self.unix_ms, alone, has_synced_all) {
             Decision::Wait => {}
             Decision::Discard => self.replica.set_restored(BTreeMap::new()),

@@ -520,11 +520,12 @@ fn takeover_waits_until_the_previous_will_is_logged() {
     world.node(0).lose(old);
     world.follow(0);
     assert!(world.commit(0));
-    world.follow(1);
     // The claim fails, and leaves only the record to order the two connections.
     let live: Vec<Boot> = world.replicas.iter().map(|replica| replica.boot.clone()).collect();
     let node = world.node(1);
     node.clients.handle_peers(node.now, &mut node.exchange, &live[1], &live, true);
+    world.follow(1);
+    let node = world.node(1);
     let new = node.connect(with_status(persistent("d")));
     while let Some(request) = node.clients.poll_question() {
         let failed = phalanx_topics::Answer::Failed;

@@ -64,7 +64,8 @@ impl Exchange {
     }
 
     /// Returns whether this node has received the retained messages of the other nodes. This is false just
-    /// after startup, and subscribers then wait up to ten seconds for those messages.
+    /// after startup, and subscribers then wait for those messages: up to ten seconds, or twenty while a node
+    /// that has responded has yet to share what it restored from its disk.
     #[must_use]
     pub fn knows_retained(&self) -> bool {
         self.retained.is_synced()

@@ -299,7 +299,7 @@ impl Retained {
 
     /// Returns whether the initial sync with the other nodes has finished or timed out.
     pub(crate) fn is_synced(&self) -> bool {
-        self.metadata.has_asked()
+        self.metadata.has_asked() && !self.metadata.awaits_restored()
     }
 
     /// Updates the set of known control nodes and which of them are alive.

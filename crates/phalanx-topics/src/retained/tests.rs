@@ -246,3 +246,30 @@ fn malformed_update_is_counted() {
     cluster.nodes[0].handle_message(cluster.now, &from, b"nonsense");
     assert_eq!(cluster.nodes[0].refused(), 1);
 }
+
+#[test]
+fn restarted_node_waits_for_the_newer_messages_that_a_peer_has_restored() {
+    let mut cluster = Cluster::new(3);
+    let topics = ["a", "b", "c", "d", "e", "f"];
+    let snapshots = ["old", "new"].map(|payload| {
+        topics.iter().for_each(|topic| cluster.set(0, topic, payload));
+        cluster.nodes[0].snapshot(cluster.now)
+    });
+    let restarted = |n: u8| Boot { generation: Generation::from_u64(2), ..boot(n) };
+    let known = [restarted(0), restarted(1), boot(2)];
+    cluster.nodes = (0..2).map(|n| Retained::new(cluster.now, restarted(n), u64::from(n))).collect();
+    for (node, snapshot) in cluster.nodes.iter_mut().zip(&snapshots) {
+        node.restore(cluster.now, snapshot).unwrap();
+    }
+    // The third node stays down, and counts as alive for eleven seconds.
+    for second in 0..16 {
+        let live = known[..if second < 11 { 3 } else { 2 }].iter().map(|boot| boot.node.clone());
+        let live: Vec<NodeId> = live.collect();
+        cluster.nodes.iter_mut().for_each(|node| node.handle_peers(cluster.now, &known, &live));
+        cluster.advance(Duration::from_secs(1));
+        if cluster.nodes[0].is_synced() || second == 15 {
+            assert_eq!(cluster.visible("#"), topics.map(|topic| format!("{topic}=new")), "after {second} s");
+        }
+    }
+    assert!(cluster.nodes[0].is_synced());
+}
