@@ -256,15 +256,21 @@ impl Driver {
         }
     }
 
+    /// Commits results. A commit that has begun is not cancelled: a batch's last commit makes this node drop the
+    /// batch, and its results must still be counted.
     fn record(&self, id: BatchId, epoch: u64, commit: Box<Commit>, delay: Option<Duration>) {
+        let Some(scope) = self.scopes.get(&id).map(watch::Sender::subscribe) else { return };
         let catalog = self.catalog.clone();
-        self.spawn(id, async move {
+        self.work.push(Box::pin(async move {
             if let Some(delay) = delay {
                 sleep(delay).await;
             }
+            if scope.has_changed().is_err() {
+                return Done::Cancelled;
+            }
             let result = catalog.record(id, epoch, &commit).await;
-            Done::Recorded(id, epoch, commit, result)
-        });
+            scope.has_changed().map_or(Done::Cancelled, |_| Done::Recorded(id, epoch, commit, result))
+        }));
     }
 
     /// Processes finished work. Returns whether the batches must be compared with the catalog again.
