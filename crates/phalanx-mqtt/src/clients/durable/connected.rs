@@ -43,9 +43,6 @@ const IDS_MAX: usize = 32;
 /// How long after its first write an adopted session still takes QoS 1 and 2 messages from the exchange.
 const OVERLAP: Duration = Duration::from_secs(3);
 
-/// How long after that write all live nodes are assumed to log the session's messages.
-const ADOPTION_DELAY: Duration = Duration::from_millis(500);
-
 /// The maximum number of distinct messages that an [`Overlap`] tracks.
 const OVERLAP_MESSAGES_MAX: usize = 1 << 16;
 
@@ -490,10 +487,10 @@ impl Clients {
         let Some(state) = client.durable.as_deref() else { return };
         let record = client.to_record(now, exchange, state, durable.owner(state.epoch));
         let is_incomplete = |overlap: &Overlap| {
-            !client.mailbox.is_empty()
-                || overlap.until.is_none_or(|until| now.at + OVERLAP < until + ADOPTION_DELAY)
+            client.mailbox.after(0).1.any(|delivery| delivery.qos > Qos::AtMostOnce)
+                || overlap.until.is_none_or(|until| now.at < until)
         };
-        // If the log may lack messages of a session that is being adopted, the session stays in memory.
+        // A session that is being adopted stays in memory, because the log may lack or repeat its messages.
         let stays = state.overlap.as_ref().is_some_and(is_incomplete)
             && durable.owns(&client.id, state.epoch, state.is_stored);
         let record = if stays { Record { expiry: 0, will: None, ..record } } else { record };
