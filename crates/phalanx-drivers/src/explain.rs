@@ -18,7 +18,7 @@ pub(crate) async fn explained<C: JobClass, T, E>(
 }
 
 /// Records the first line of `why` as the reason why a task has failed. The rest goes only to the task's log,
-/// which needs a permission of its own.
+/// because reading task output needs a separate permission.
 #[cfg(any(feature = "process", feature = "docker"))]
 pub(crate) async fn explain_failure<C: JobClass>(cx: &TaskContext<C>, why: &str) {
     let (reason, details) = why.split_once('\n').unwrap_or((why, ""));

@@ -187,7 +187,7 @@ async fn stored_account_admits_clients_until_it_is_removed_or_revoked() {
     assert_eq!(Device::tcp(address).await.connect("phone", Some("wrong")).await, BAD_CREDENTIALS);
     let mut device = connected().await;
     topics.put_mqtt_accounts(&accounts).await.unwrap();
-    assert_eq!(device.subscribe("clients/anna:phone").await, 0, "a repeated import disconnects nobody");
+    assert_eq!(device.subscribe("clients/anna:phone").await, 0, "a repeated import keeps the client");
     assert!(topics.remove_mqtt_account("anna").await.unwrap() && is_closed(device).await);
     assert_eq!(Device::tcp(address).await.connect("phone", Some("secret")).await, BAD_CREDENTIALS);
 

@@ -113,7 +113,7 @@ impl Clients {
                 }
                 true
             }
-            // Nobody can publish the will again, so the current subscribers get it regardless.
+            // The client is gone and cannot retry, so deliver the will without retaining it.
             Err(PublishError::NotRetained(_)) => {
                 self.route_message(now, exchange, subscriber, Message { retain: false, ..will }).is_ok()
             }

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::drains::Drains;
 use super::operation::{ErasedOperation, ErasedResult, Spec};
 use super::snapshot::NodeCache;
-use super::staging::StagedChunks;
+use super::staged_chunks::StagedChunks;
 use super::{ApiOperation, Requirement, Snapshot, envelope};
 use crate::caller::Caller;
 use crate::client::Target;

@@ -26,7 +26,7 @@ mod operation;
 mod quorum_tests;
 pub mod schedules;
 mod snapshot;
-mod staging;
+mod staged_chunks;
 pub mod state;
 pub mod tasks;
 mod text;

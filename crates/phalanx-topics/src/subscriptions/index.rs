@@ -21,7 +21,7 @@ impl FilterIndex {
     /// Adds a subscriber's filter. Returns whether it is new.
     pub fn insert(&mut self, subscriber: SubscriberId, filter: &Filter) -> bool {
         let is_new = self.0.insert(subscriber, filter, Subscription::default());
-        // No node is told of the routes, so their changes must not accumulate.
+        // These routes are never sent to peers, so discard their changes.
         self.0.take_changes();
         is_new
     }

@@ -33,7 +33,7 @@ use self::takeover::Connecting;
 use super::{ClientInfo, Clients, ClientsStatus};
 
 /// How long writes may fail before the node reports it and refuses the messages that it would have to log.
-/// It outlasts an election.
+/// A leader election takes less time.
 const STALLED_AFTER: Duration = Duration::from_secs(8);
 
 /// The delay before unneeded messages are trimmed, so that one transaction trims many.

@@ -249,7 +249,7 @@ impl Clients {
     ) -> Result<Option<Receipt>, PublishError> {
         let (subscriber, packet) =
             (from.map(|(subscriber, _)| subscriber), from.and_then(|(_, packet)| packet));
-        // Nobody would resend a will, so it is never refused, and waits for as long as memory allows.
+        // A will has no publisher that could retry, so it is queued for as long as memory allows.
         let is_will = subscriber.is_some() && packet.is_none();
         let needs_disk = message.retain && message.qos > Qos::AtMostOnce && !is_will;
         if needs_disk && self.is_store_failing && !self.has_capable_peers() {
