@@ -201,6 +201,8 @@ def test_invalid_options_are_refused(pool: phalanx.Executor) -> None:
     for mistake in mistakes:
         with pytest.raises(ValueError):
             mistake()
+    with pytest.raises(ValueError, match="max_workers must be greater than 0"):
+        phalanx.Executor.local(max_workers=0)
     text: Any = "5s"
     with pytest.raises(TypeError, match="timeout must be a number"):
         pool.options(timeout=text)

@@ -76,6 +76,9 @@ class Executor(concurrent.futures.Executor):
 
         It runs `max_workers` calls at once, by default one per core, with this interpreter and `sys.path`.
         """
+        if isinstance(max_workers, int) and max_workers <= 0:
+            # The standard library's executors have this message.
+            raise ValueError("max_workers must be greater than 0")
         _check_count("max_workers", max_workers)
         path = os.pathsep.join(os.path.abspath(entry) for entry in sys.path)
         environment = {**os.environ, "PHALANX_PYTHON": sys.executable, "PYTHONPATH": path}
