@@ -13,6 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use phalanx_base::NodeId;
 use phalanx_jobs::ControlService;
+use phalanx_jobs::internal::WorkerFeed;
 use phalanx_jobs::items::BatchId;
 use phalanx_membership::{ClusterView, Liveness};
 use phalanx_node::internal::{Alarm, Authority, ControlContext, Owned, hashed_key};
@@ -39,11 +40,8 @@ const FEED_INTERVAL: Duration = Duration::from_millis(20);
 /// ring.
 const RECLAIM_DELAY: Duration = Duration::from_secs(3);
 
-/// The interval at which the workers are listed while the node has batches.
-const LIST_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The number of workers for each of which that interval is added again.
-const LIST_INTERVAL_WORKERS: usize = 200;
+/// The interval at which the changes to the workers are fetched while the node has batches.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limit on the ranges in a list of running items.
 const RUNNING_RANGES_MAX: usize = 16_384;
@@ -70,7 +68,7 @@ enum Done {
     Recorded(BatchId, u64, Box<Commit>, Result<u64, CommitError>),
     Loaded(BatchId, Result<(u64, Items), BatchError>),
     Transferred(NodeId, BatchId),
-    Listed(Vec<Candidate>),
+    Refreshed(WorkerFeed, Vec<(NodeId, Option<Candidate>)>),
     Fed(BatchId),
     Cancelled,
 }
@@ -95,8 +93,8 @@ pub(super) struct Driver {
     /// The steps of pipelines that are being advanced.
     feeding: BTreeSet<BatchId>,
     cancellations: Vec<Cancellation>,
-    /// When to list the workers, or `None` while a list is on its way.
-    list_at: Option<Instant>,
+    /// The list of workers and the time of its next refresh, or `None` during a refresh.
+    workers: Option<(WorkerFeed, Instant)>,
     work: FuturesUnordered<BoxFuture<'static, Done>>,
 }
 
@@ -118,7 +116,7 @@ impl Driver {
             transfers: BTreeMap::new(),
             feeding: BTreeSet::new(),
             cancellations: Vec::new(),
-            list_at: Some(Instant::now()),
+            workers: Some((WorkerFeed::default(), Instant::now())),
             work: FuturesUnordered::new(),
         }
     }
@@ -230,7 +228,9 @@ impl Driver {
                 self.scopes.remove(&id);
             } else if let btree_map::Entry::Vacant(scope) = self.scopes.entry(id) {
                 scope.insert(watch::Sender::new(()));
-                self.list_at = self.list_at.map(|_| now);
+                if let Some((_, refresh_at)) = &mut self.workers {
+                    *refresh_at = now;
+                }
                 self.spawn(id, acquire(self.catalog.clone(), id, self.reclaim_at.get(&id).copied()));
             }
         }
@@ -258,21 +258,25 @@ impl Driver {
     fn advance(&mut self) -> Option<Instant> {
         if self.scopes.is_empty() {
             self.cancellations.clear();
-            self.core.handle_candidates(Vec::new());
+            // An idle node fetches no changes, so the next batch must start with a complete list.
+            if let Some((workers, _)) = &mut self.workers {
+                *workers = WorkerFeed::default();
+                self.core.clear_candidates();
+            }
             return None;
         }
         let now = self.now();
         if self.core.poll_timeout().is_some_and(|at| at <= now.at) {
             self.core.handle_timeout(now, self.service.may_replace());
         }
-        if self.list_at.take_if(|at| *at <= now.at).is_some() {
-            self.work.push(Box::pin(list(self.service.clone())));
+        if let Some((workers, _)) = self.workers.take_if(|(_, at)| *at <= now.at) {
+            self.work.push(Box::pin(refresh(self.service.clone(), workers)));
         }
         self.advance_cancellations();
         while let Some(action) = self.core.poll_action(now.at) {
             self.perform(action);
         }
-        self.core.poll_timeout().into_iter().chain(self.list_at).min()
+        self.core.poll_timeout().into_iter().chain(self.workers.as_ref().map(|(_, at)| *at)).min()
     }
 
     fn perform(&mut self, action: Action) {
@@ -360,10 +364,9 @@ impl Driver {
                     self.perform(Action::Transfer(worker, id));
                 }
             }
-            Done::Listed(candidates) => {
-                self.list_at =
-                    Some(now.at + LIST_INTERVAL * (1 + candidates.len() / LIST_INTERVAL_WORKERS) as u32);
-                self.core.handle_candidates(candidates);
+            Done::Refreshed(workers, changes) => {
+                self.workers = Some((workers, now.at + REFRESH_INTERVAL));
+                self.core.handle_candidates(changes);
             }
             Done::Fed(id) => return self.feeding.remove(&id),
             Done::Cancelled => {}
@@ -372,14 +375,15 @@ impl Driver {
     }
 }
 
-async fn list(service: ControlService) -> Done {
-    let nodes = service.nodes().await.nodes.into_iter();
-    let runners = nodes.filter(|node| node.status.runs_requests() && has_runner(&node.classes));
-    Done::Listed(
-        runners
-            .map(|node| Candidate { worker: node.node, labels: node.labels, classes: node.classes })
-            .collect(),
-    )
+async fn refresh(service: ControlService, mut workers: WorkerFeed) -> Done {
+    let changed = workers.refresh(&service).await.changed;
+    let change = |worker| {
+        let node =
+            workers.get(&worker).filter(|node| node.status.runs_requests() && has_runner(&node.classes));
+        (worker, node.map(|node| Candidate { labels: node.labels, classes: node.classes }))
+    };
+    let changes = changed.into_iter().map(change).collect();
+    Done::Refreshed(workers, changes)
 }
 
 async fn feed(catalog: Catalog, id: BatchId) -> Done {

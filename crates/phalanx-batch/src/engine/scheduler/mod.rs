@@ -47,7 +47,6 @@ const MASS_FAILURE_WAIT: Duration = Duration::from_secs(120);
 /// A connected worker that has a runner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Candidate {
-    pub(super) worker: NodeId,
     pub(super) labels: Labels,
     pub(super) classes: Vec<ClassId>,
 }
@@ -97,7 +96,9 @@ pub(super) struct Scheduler {
     batches: BTreeMap<BatchId, Batch>,
     links: BTreeMap<NodeId, Link>,
     silent: BTreeMap<NodeId, Silence>,
-    candidates: Vec<Candidate>,
+    candidates: BTreeMap<NodeId, Candidate>,
+    /// The workers that a batch has lost since the last update of the candidates.
+    lost: BTreeSet<NodeId>,
     sequence: u64,
     /// The batches and links that may have something to do.
     stirred: BTreeSet<BatchId>,
@@ -172,14 +173,33 @@ impl Scheduler {
         }
     }
 
-    /// Applies a list of the connected workers. Absence from it means nothing, because it may be incomplete.
-    pub(super) fn handle_candidates(&mut self, candidates: Vec<Candidate>) {
-        self.batches.values_mut().for_each(|batch| batch.has_worker_list = true);
-        if candidates != self.candidates {
-            self.batches.values_mut().for_each(|batch| match_workers(batch, &candidates));
-            self.stirred.extend(self.batches.keys());
-            self.candidates = candidates;
+    /// Applies changes to the list of connected workers. A worker that is no longer listed keeps its items,
+    /// because its control node may only have failed to respond.
+    pub(super) fn handle_candidates(&mut self, changes: Vec<(NodeId, Option<Candidate>)>) {
+        // A lost worker that is still listed rejoins its batches, although its entry has not changed.
+        let mut unmatched = std::mem::take(&mut self.lost);
+        for (worker, candidate) in changes {
+            match candidate {
+                Some(candidate) if self.candidates.get(&worker) == Some(&candidate) => {}
+                Some(candidate) => {
+                    self.candidates.insert(worker.clone(), candidate);
+                    unmatched.insert(worker);
+                }
+                None => _ = self.candidates.remove(&worker),
+            }
         }
+        for (id, batch) in &mut self.batches {
+            batch.has_worker_list = true;
+            if !unmatched.is_empty() {
+                match_workers(batch, unmatched.iter().filter_map(|it| self.candidates.get_key_value(it)));
+                self.stirred.insert(*id);
+            }
+        }
+    }
+
+    /// Empties the list of connected workers, for a driver that stops updating it.
+    pub(super) fn clear_candidates(&mut self) {
+        self.candidates.clear();
     }
 
     pub(super) fn handle_items(&mut self, id: BatchId, page: Result<(u64, Items), String>) {
@@ -320,8 +340,7 @@ impl Scheduler {
             self.batches.get_mut(&id).into_iter().for_each(|batch| batch.lose(now, &worker, false));
             self.unlink(&worker, id);
             self.stirred.insert(id);
-            // The next list adds the worker again, even if the list has not changed.
-            self.candidates.clear();
+            self.lost.insert(worker);
         }
         self.next_tick = (!self.silent.is_empty()).then_some(now.at + TICK);
     }
@@ -414,9 +433,9 @@ impl Scheduler {
     }
 }
 
-fn match_workers(batch: &mut Batch, candidates: &[Candidate]) {
+fn match_workers<'a>(batch: &mut Batch, candidates: impl IntoIterator<Item = (&'a NodeId, &'a Candidate)>) {
     let Ok(selector) = selector(&batch.header.spec) else { return };
-    for Candidate { worker, labels, classes } in candidates {
+    for (worker, Candidate { labels, classes }) in candidates {
         let matches = selector.as_ref().is_none_or(|selector| selector.matches(labels));
         batch.set_eligible(worker, matches && classes.contains(&batch.header.spec.class));
     }

@@ -266,6 +266,20 @@ fn an_ended_batch_stops_and_ignores_its_old_scheduler() {
 }
 
 #[test]
+fn a_lost_worker_rejoins_whether_or_not_it_has_left_the_list() {
+    for stays_listed in [false, true] {
+        let mut world = World::new(0, 1, 1.0, |_, _| succeed(1_000));
+        let id = world.submit("ann", 3, |spec| spec.lost_after = ms(5_000));
+        world.run_for(ms(500));
+        (world.lists_cut_workers, world.workers[0].is_cut) = (stays_listed, true);
+        world.run_for(ms(60_000));
+        world.workers[0].is_cut = false;
+        world.finish();
+        assert_eq!(world.batches[&id].progress.totals.succeeded, 3);
+    }
+}
+
+#[test]
 fn no_worker_is_lost_during_a_mass_failure() {
     let mut world = World::new(0, 5, 1.0, |_, _| succeed(1_000));
     world.submit("ann", 10, |spec| spec.lost_after = ms(5_000));

@@ -99,6 +99,8 @@ pub(super) struct World {
     /// The probability that a message is lost, that it is late, and that it is duplicated.
     pub(super) fault_rate: f64,
     pub(super) has_quorum: bool,
+    /// Whether workers stay in the list while the scheduler cannot reach them.
+    pub(super) lists_cut_workers: bool,
     pub(super) workers: Vec<Worker>,
     pub(super) batches: BTreeMap<BatchId, Stored>,
     pub(super) starts: Vec<Started>,
@@ -135,6 +137,7 @@ impl World {
             random: fastrand::Rng::with_seed(seed),
             fault_rate: 0.0,
             has_quorum: true,
+            lists_cut_workers: false,
             workers: (0..workers).map(|number| new_worker(number, 1, cores)).collect(),
             batches: BTreeMap::new(),
             starts: Vec::new(),
@@ -297,17 +300,12 @@ impl World {
             }
             Event::WakeWorker(worker) => self.with_worker(worker, |_, _| {}),
             Event::List => {
-                let connected = self
+                let candidate = || Candidate { labels: Labels::default(), classes: vec![CLASS] };
+                let list: Vec<_> = self
                     .workers
                     .iter()
-                    .filter(|worker| !worker.is_cut)
-                    .map(|worker| worker.boot.node.clone());
-                let list = connected.map(|worker| Candidate {
-                    worker,
-                    labels: Labels::default(),
-                    classes: vec![CLASS],
-                });
-                let list: Vec<_> = list.collect();
+                    .map(|it| (it.boot.node.clone(), (!it.is_cut || self.lists_cut_workers).then(candidate)))
+                    .collect();
                 (0..self.schedulers.len())
                     .for_each(|at| self.with_scheduler(at, |core, _| core.handle_candidates(list.clone())));
                 self.after(ms(1_000), Event::List);
