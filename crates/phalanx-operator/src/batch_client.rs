@@ -18,8 +18,12 @@ use crate::limits::REPLY_BYTES_MAX;
 use crate::message::{Envelope, RequestV2};
 use crate::{AskError, Client, ConnectError, Denied, FailureKind, Part, wire};
 
-/// The number of requests in flight. As many again may wait for results.
+/// The number of requests in flight. As many again may wait for results. Each takes one of the 64 streams of a
+/// network link, which calls and transfers share.
 const IN_FLIGHT_MAX: usize = 16;
+
+/// The number of connections that stay open for reuse. They count toward the node's limit for all operators.
+const IDLE_MAX: usize = 8;
 
 /// The timeout for connecting, and for a response in addition to the request's own wait.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -74,7 +78,7 @@ impl BatchClient {
 
 /// A backend that sends each request once.
 struct Remote {
-    /// The lock also keeps new connections from overflowing the node's accept queue.
+    /// The lock is held while connecting, so that concurrent requests share one failover.
     route: Arc<tokio::sync::Mutex<Route>>,
     /// The routes with a lower number have failed.
     failed: AtomicU64,
@@ -211,7 +215,10 @@ impl Remote {
         };
         let result = match timeout(TIMEOUT + wait, exchange).await.unwrap_or(Err(AskError::TimedOut)) {
             Ok(result) => {
-                self.idle().push(Connection { client, route, used: Instant::now() });
+                let mut idle = self.idle();
+                if idle.len() < IDLE_MAX {
+                    idle.push(Connection { client, route, used: Instant::now() });
+                }
                 result
             }
             Err(error) => Err(request_error(error)),

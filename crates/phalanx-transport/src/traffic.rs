@@ -11,6 +11,9 @@ pub(crate) const ABORTED: u32 = 0;
 /// The error code of a stream that was stopped because one of its frames was rejected.
 pub(crate) const FRAME_REFUSED: u32 = 2;
 
+/// The first wire version in which an operator may have more than 16 streams open.
+const MORE_OPERATOR_STREAMS_SINCE: u16 = 8;
+
 /// Returns the priority of a lane's streams. Higher values are sent first.
 pub(crate) fn priority(lane: Lane) -> i32 {
     match lane {
@@ -29,8 +32,8 @@ pub(crate) struct StreamsMax {
 }
 
 impl StreamsMax {
-    pub(crate) fn between(ours: Role, theirs: Role) -> Self {
-        Self { ours: opened_max(theirs, ours), theirs: opened_max(ours, theirs) }
+    pub(crate) fn between(ours: Role, theirs: Role, wire: u16) -> Self {
+        Self { ours: opened_max(theirs, ours, wire), theirs: opened_max(ours, theirs, wire) }
     }
 }
 
@@ -40,12 +43,14 @@ impl StreamsMax {
 /// end for 1,024 streams, 21 kB for 256, and 1.4 kB for 24. Workers get few streams, because a control node
 /// has thousands of links to them and they open only their session's lanes. Control nodes get more, because
 /// there are only about a hundred of them.
-fn opened_max(ours: Role, theirs: Role) -> u16 {
+fn opened_max(ours: Role, theirs: Role, wire: u16) -> u16 {
     match (ours, theirs) {
         (Role::Control, Role::Control) => 1024,
         (Role::Control, Role::Worker) => 24,
         (Role::Worker, _) | (_, Role::Worker) => 256,
-        // An operator's client makes only a few requests at a time.
-        (Role::Operator, _) | (_, Role::Operator) => 16,
+        // Over TCP, the limit is not negotiated, and exceeding the peer's closes the link.
+        (Role::Operator, _) | (_, Role::Operator) if wire < MORE_OPERATOR_STREAMS_SINCE => 16,
+        // A client of batches has up to 32 requests in flight, besides its calls and transfers.
+        (Role::Operator, _) | (_, Role::Operator) => 64,
     }
 }

@@ -206,15 +206,12 @@ impl Operators {
             );
         }
         while let Ok((lane, sender, receiver)) = link.accept().await {
-            let stream = OperatorStream { link: link.clone(), sender, receiver };
-            let is_queued = match lane {
-                Lane::Request => self.streams.try_send(stream).is_ok(),
-                // A bulk connection allows more streams than the queue holds.
-                Lane::Bulk => self.streams.send(stream).await.is_ok(),
-                Lane::Control | Lane::Event => false,
-            };
-            if !is_queued {
-                return refuse("too many concurrent operator requests: try again");
+            if matches!(lane, Lane::Control | Lane::Event) {
+                return refuse("operators may open only request and bulk streams");
+            }
+            // While the queue is full, the link's stream limit holds the operator back.
+            if self.streams.send(OperatorStream { link: link.clone(), sender, receiver }).await.is_err() {
+                return refuse("this node is shutting down");
             }
         }
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use phalanx::{
     Address, Class, ClusterEvent, Config, Control, Count, JobName, JobSpec, NodeId, NodeStatus, OperatorRole,
     Permissions, Secret, StaticPeers, SystemEntropy, Worker,
@@ -201,6 +202,17 @@ async fn events_are_replayed_and_followed_from_any_number() {
         };
         assert_eq!(second.1, "second");
         assert!(second.0 > number);
+    }
+}
+
+/// The Python package has up to 32 requests about batches in flight, and eight transfers of two streams each.
+#[tokio::test]
+async fn network_client_opens_many_streams_at_once() {
+    let node = Node::start().await;
+    for address in [node.address(), format!("{};transport=tls", node.address()).parse().unwrap()] {
+        let client = Client::connect_network("media", &node.secret, &[address]).await.unwrap();
+        let opened = timeout(TIMEOUT, try_join_all((0..48).map(|_| client.calls()))).await.unwrap().unwrap();
+        assert!(opened.iter().all(|calls| !calls.is_lost()));
     }
 }
 

@@ -150,7 +150,7 @@ impl Authenticator {
         match outcome {
             Ok(Proven { boot, role, wire }) => {
                 let signals_max = if self.bulk_connector.is_some() { SIGNALS_MAX } else { 0 };
-                raise_limits(&connection, end, StreamsMax::between(self.local.role, role), signals_max);
+                raise_limits(&connection, end, StreamsMax::between(self.local.role, role, wire), signals_max);
                 let remote = Some(canonical(connection.remote_address()));
                 let peer = Peer { boot, role, remote, dialled: end == End::Dialler, wire };
                 let bulk = BulkSlot::new(self.bulk_connector.clone(), end, role, wire);
@@ -371,7 +371,7 @@ impl Authenticator {
             Ok(Proven { boot, role, wire }) => {
                 let peer =
                     Peer { boot, role, remote: Some(route.remote), dialled: end == End::Dialler, wire };
-                let carrier = links.begin(io, end, route, (self.local.role, role));
+                let carrier = links.begin(io, end, route, (self.local.role, role), wire);
                 if let Some(reason) = self.endpoint_closed.get() {
                     // The endpoint is closing, and the closing task may have missed this link.
                     carrier.close(reason.clone());

@@ -104,7 +104,7 @@ impl Link {
     /// authentication takes place, since the caller holds both ends.
     #[must_use]
     pub fn pair(a: Peer, b: Peer) -> (Link, Link) {
-        let (carrier_a, carrier_b) = MemoryCarrier::pair(StreamsMax::between(a.role, b.role));
+        let (carrier_a, carrier_b) = MemoryCarrier::pair(StreamsMax::between(a.role, b.role, a.wire));
         let link =
             |carrier, peer| Self::new(Carrier::Memory(Arc::new(carrier)), peer, HandshakeInfo::default());
         (link(carrier_a, b), link(carrier_b, a))

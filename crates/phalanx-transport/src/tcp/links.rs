@@ -69,13 +69,14 @@ impl TcpLinks {
         end: End,
         route: Route,
         (ours, theirs): (Role, Role),
+        wire: u16,
     ) -> Arc<MuxCarrier> {
         let keep_alive_interval = match (ours, theirs) {
             (Role::Worker, _) | (_, Role::Worker) => self.0.config.worker_keep_alive_interval,
             _ => self.0.config.keep_alive_interval,
         };
         let config = CoreConfig {
-            streams_max: StreamsMax::between(ours, theirs),
+            streams_max: StreamsMax::between(ours, theirs, wire),
             idle_timeout: self.0.config.idle_timeout,
             keep_alive_interval,
             bulk_scale: BulkScale::NONE,
