@@ -6,6 +6,7 @@ import dataclasses
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import CancelledError, TimeoutError
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,18 +26,20 @@ PAGE_BYTES_MAX = 230 << 10
 # The time without results after which, and the interval at which, a reader asks why the items wait.
 _STALL_INTERVAL = 2.0
 _SLOW_REPLY_TIME = 20.0
+_SLOW_REPLY_WAITS = 10
 
 
 def _await(reply: Reply, timeout: float | None = None) -> tuple[Any, bytearray]:
     """Waits for a reply, and logs a warning if it is overdue."""
     if timeout is None or timeout > _SLOW_REPLY_TIME:
-        try:
-            return reply.result(_SLOW_REPLY_TIME)
-        except TimeoutError:
-            logger.warning(
-                "phalanx: the cluster is slow or unreachable; retrying for up to five minutes, but unnamed "
-                "work is cancelled after one minute without contact"
-            )
+        # Another thread may hold the GIL for minutes. That uses up only one of these waits.
+        for _ in range(_SLOW_REPLY_WAITS):
+            with suppress(TimeoutError):
+                return reply.result(_SLOW_REPLY_TIME / _SLOW_REPLY_WAITS)
+        logger.warning(
+            "phalanx: the cluster is slow or unreachable; retrying for up to five minutes, but unnamed "
+            "work is cancelled after one minute without contact"
+        )
         timeout = None if timeout is None else timeout - _SLOW_REPLY_TIME
     return reply.result(timeout)
 
