@@ -46,6 +46,17 @@ impl Meter for Constant {
     }
 }
 
+/// Waits until `peer` hosts its share of the workers. A worker is ready as soon as any control node hosts it, and
+/// may be handed over later.
+async fn wait_for_handovers(peer: &Control, workers: &[Worker]) {
+    until("each worker is at its owner", async || {
+        let ownership = peer.ownership().borrow().clone();
+        workers.iter().all(|worker| worker.owner() == ownership.acting_owner(worker.id()))
+            && workers.iter().filter(|worker| worker.owner().as_ref() == Some(peer.id())).count() > 1
+    })
+    .await;
+}
+
 async fn follow_cluster(peer_wire: u16) {
     let (secret, environment) = (Secret::random(), || Environment::real().unwrap().with_meter(Constant));
     let control = |name: &str| {
@@ -63,8 +74,8 @@ async fn follow_cluster(peer_wire: u16) {
         let builder = builder.listen("127.0.0.1:0").config(Config::local()).environment(environment());
         workers.push(builder.discover(peers()).start().await.unwrap());
     }
+    wait_for_handovers(&peer, &workers).await;
     follower.agrees(&first, 8, is_ready).await;
-    assert!(follower.workers.values().filter(|node| node.owner == *peer.id()).count() > 1);
 
     for worker in &workers {
         first.worker(worker.id()).set_labels("gpu".parse().unwrap()).await.unwrap();
@@ -73,6 +84,7 @@ async fn follow_cluster(peer_wire: u16) {
 
     drop(peer);
     peer = second().await;
+    wait_for_handovers(&peer, &workers).await;
     follower.agrees(&first, 8, is_ready).await;
     drop(workers);
     follower.agrees(&first, 2, |_| true).await;
