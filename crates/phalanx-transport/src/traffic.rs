@@ -54,3 +54,16 @@ fn opened_max(ours: Role, theirs: Role, wire: u16) -> u16 {
         (Role::Operator, _) | (_, Role::Operator) => 64,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn operator_link_to_a_released_version_keeps_its_stream_limit() {
+        for (ours, theirs) in [(Role::Operator, Role::Control), (Role::Control, Role::Operator)] {
+            let limits = StreamsMax::between(ours, theirs, 7);
+            assert_eq!((limits.ours, limits.theirs), (16, 16));
+        }
+    }
+}

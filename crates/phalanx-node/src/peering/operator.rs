@@ -210,7 +210,12 @@ impl Operators {
                 return refuse("operators may open only request and bulk streams");
             }
             // While the queue is full, the link's stream limit holds the operator back.
-            if self.streams.send(OperatorStream { link: link.clone(), sender, receiver }).await.is_err() {
+            let queued = tokio::select! {
+                biased;
+                queued = self.streams.send(OperatorStream { link: link.clone(), sender, receiver }) => queued,
+                _ = link.closed() => return,
+            };
+            if queued.is_err() {
                 return refuse("this node is shutting down");
             }
         }
