@@ -77,6 +77,8 @@ struct Driver<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     async fn run(mut self) {
+        // A timer belongs to the runtime that created it. The dialling task's runtime may block or shut down.
+        self.sleep.set(sleep_until(self.sleep.deadline()));
         poll_fn(|cx| self.poll(cx)).await;
         // The peer closes the connection after it has read the close frame. Closing it first could make the
         // operating system send a reset, which the peer might see instead of the close frame.
@@ -351,5 +353,31 @@ impl<S> Drop for Driver<S> {
     fn drop(&mut self) {
         // This also runs if the runtime shuts down first, so that no task waits forever.
         self.mark_lost(LinkLost::Carrier("the link's I/O task was stopped".to_owned()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_base::TransportKind;
+    use tokio::runtime::Builder;
+
+    use super::*;
+    use crate::mux::windows::BulkScale;
+    use crate::traffic::StreamsMax;
+
+    #[test]
+    fn timers_outlive_the_runtime_that_started_the_link() {
+        let runtime = || Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        let route = Route { remote: "127.0.0.1:1".parse().unwrap(), transport: TransportKind::Tls };
+        let config = CoreConfig {
+            streams_max: StreamsMax { ours: 1, theirs: 1 },
+            idle_timeout: Duration::from_secs(10),
+            keep_alive_interval: Duration::from_secs(1),
+            bulk_scale: BulkScale::NONE,
+        };
+        let (io, _silent_peer) = tokio::io::duplex(BATCH_BYTES);
+        let (carrier, work) = runtime().block_on(async { begin(io, End::Dialler, route, config) });
+        runtime().block_on(work);
+        assert_eq!(carrier.close_reason(), Some(LinkLost::TimedOut));
     }
 }
