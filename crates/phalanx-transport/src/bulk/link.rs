@@ -13,6 +13,7 @@ use super::BulkConnector;
 use super::negotiation::establish;
 use super::task::serve;
 use crate::auth::bulk::Name;
+use crate::close::LinkLost;
 use crate::handshake::End;
 use crate::mux::carrier::{Halves, MuxCarrier};
 use crate::quic::carrier::QuicCarrier;
@@ -25,8 +26,8 @@ const SETUP_GRACE: Duration = Duration::from_millis(300);
 /// identifies the new connection, the TCP and TLS handshakes, exchanging the authentication tags, and
 /// resending one lost packet.
 const ROUND_TRIPS: u32 = 6;
-/// How long bulk streams stay on QUIC after a bulk connection could not be established. Firewalls rarely
-/// change, and each attempt delays one transfer.
+/// How long bulk streams stay on QUIC after a bulk connection could not be established, or has stalled.
+/// Firewalls rarely change, and each attempt delays one transfer.
 const RETRY_BACKOFF: Duration = Duration::from_secs(300);
 /// The maximum number of bulk connections per link, counting the current one and those about to close.
 /// Further ones are rejected.
@@ -57,6 +58,8 @@ pub(crate) struct BulkSlot {
 pub(super) struct State {
     current: Option<Arc<MuxCarrier>>,
     attempt: Attempt,
+    /// When a bulk connection last timed out.
+    stalled_at: Option<Instant>,
     /// Streams received on bulk connections and not yet accepted. Bounded by the number of streams that the
     /// peer may have open.
     arrivals: VecDeque<Halves>,
@@ -87,9 +90,19 @@ enum StreamPath {
 }
 
 impl State {
+    /// Returns whether a bulk connection has timed out recently, although its link survived. This happens on a
+    /// path that silently drops large packets, where QUIC adapts and a new TCP connection would stall again.
+    pub(super) fn has_stalled(&self, now: Instant) -> bool {
+        self.current.as_deref().is_some_and(has_timed_out)
+            || self.stalled_at.is_some_and(|at| now < at + RETRY_BACKOFF)
+    }
+
     fn choose_path(&mut self, now: Instant) -> StreamPath {
         if let Some(mux) = self.current.as_ref().filter(|mux| may_open(mux, now)) {
             return StreamPath::Bulk(mux.clone());
+        }
+        if self.has_stalled(now) {
+            return StreamPath::Quic;
         }
         match self.attempt {
             Attempt::InFlight => StreamPath::Wait { begin: false },
@@ -105,6 +118,10 @@ impl State {
 /// Returns whether new streams may be opened on the bulk connection `mux`.
 fn may_open(mux: &MuxCarrier, now: Instant) -> bool {
     mux.close_reason().is_none() && mux.idle_since().is_none_or(|since| now < since + IDLE_MAX)
+}
+
+fn has_timed_out(mux: &MuxCarrier) -> bool {
+    mux.close_reason() == Some(LinkLost::TimedOut)
 }
 
 impl BulkSlot {
@@ -192,6 +209,9 @@ impl BulkSlot {
         let mut state = self.state();
         state.current.take_if(|current| Arc::ptr_eq(current, mux));
         state.connection_count -= 1;
+        if has_timed_out(mux) {
+            state.stalled_at = Some(Instant::now());
+        }
         drop(state);
         self.arrived.notify_one();
     }

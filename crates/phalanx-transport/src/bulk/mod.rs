@@ -21,7 +21,7 @@
 //!
 //! If no bulk connection can be established, bulk streams use QUIC. This happens when a firewall allows only
 //! UDP, the peer does not listen, or an older peer refuses the signal stream. The failure is remembered for a
-//! few minutes.
+//! few minutes, and so is a bulk connection that has timed out.
 
 mod link;
 mod negotiation;

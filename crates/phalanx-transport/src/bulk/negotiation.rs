@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use quinn::{Connection, RecvStream, SendStream};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{BulkConnector, Name, SIGNAL};
 use crate::handshake::End;
@@ -36,6 +36,10 @@ pub(super) fn establish(
 pub(crate) fn handle_signal(link: &Arc<QuicCarrier>, streams: (SendStream, RecvStream)) {
     // Dropping the stream declines the request.
     let Some(connector) = link.bulk().connector.clone() else { return };
+    // If only one direction has stalled, the peer has seen no timeout.
+    if link.bulk().state().has_stalled(Instant::now()) {
+        return;
+    }
     let (connection, end) = (link.connection().clone(), link.bulk().end);
     let is_first = link.bulk().join_attempt();
     let link = Arc::downgrade(link);

@@ -37,6 +37,7 @@ struct TcpControl {
 #[derive(Default)]
 struct CutSwitch {
     is_cut: AtomicBool,
+    discards_writes: AtomicBool,
     reader: AtomicWaker,
 }
 
@@ -111,6 +112,9 @@ impl AsyncRead for CuttableStream {
 
 impl AsyncWrite for CuttableStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if self.cut.discards_writes.load(Ordering::Acquire) {
+            return Poll::Ready(Ok(bytes.len()));
+        }
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }
 
@@ -271,6 +275,21 @@ async fn lost_bulk_connection_fails_only_its_streams() {
     assert!(!c.is_closed() && !w.is_closed());
     exchange_bulk(w, c).await;
     assert_eq!(fixture.tcp_control.connected(), 2, "the next stream opened a new bulk connection");
+}
+
+#[tokio::test]
+async fn both_ends_fall_back_to_quic_after_one_direction_stalls() {
+    let fixture = fixture(TcpMode::Allowed).await;
+    let (c, w) = (&fixture.at_control, &fixture.at_worker);
+    let (mut opened, mut accepted_end, _) = exchange_bulk(w, c).await;
+    fixture.tcp_control.cut.lock().unwrap()[0].discards_writes.store(true, Ordering::Release);
+    assert_eq!(accepted_end.1.next(&CAPS).await, Err(StreamError::AnnexLost));
+    assert_eq!(opened.1.next(&CAPS).await, Err(StreamError::AnnexLost));
+    exchange_bulk(w, c).await;
+    exchange_bulk(c, w).await;
+    for endpoint in [&fixture.control, &fixture.worker] {
+        assert!(carrier(endpoint).bulk().current().is_none());
+    }
 }
 
 /// When a peer is killed, its kernel closes its TCP connections at once but sends nothing on the QUIC link.
