@@ -122,8 +122,8 @@ pub enum FilesError {
     /// The transfer was interrupted. The received data is kept, and the next attempt resumes from it.
     #[error("the transfer was interrupted: try again to resume it")]
     Interrupted,
-    /// A later call took over sending the same content to the same destination.
-    #[error("superseded by a later copy of the same content to the same destination")]
+    /// A later call took over sending to the same destination.
+    #[error("superseded by a later copy to the same destination")]
     Superseded,
     /// The destination is locked, either by another process or by an earlier call that has not released it
     /// yet.
