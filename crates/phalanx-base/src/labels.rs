@@ -105,6 +105,9 @@ impl Labels {
     /// The label that marks a worker as draining, so that its job instances move elsewhere. The label takes
     /// effect only while the worker accepts no new tasks.
     pub const DRAINING: &str = "phalanx.draining";
+    /// The label that marks a worker whose labels differ from its permanent ones on purpose.
+    #[doc(hidden)]
+    pub const OVERRIDDEN: &str = "phalanx.overridden";
     /// The key of the label that says which stored object a worker holds. Its value has the form `SET/NAME`.
     /// Workers never carry this label themselves: the scheduler adds it temporarily for a single placement
     /// decision.

@@ -123,14 +123,17 @@ fn encode(labels: &Labels) -> Bytes {
     postcard::to_stdvec(labels).expect("labels are a string, which always encodes").into()
 }
 
-/// Merges the assigned labels into each worker's own labels, and shows drained workers as draining.
+/// Merges the assigned labels into each worker's own labels, unless an operator has overridden them, and shows
+/// drained workers as draining.
 ///
 /// A worker that has just connected receives its labels and its drain only a moment later. In the meantime,
 /// tasks that depend on the labels would be stopped, and a drained worker would get new tasks.
 pub(crate) fn with_assigned_labels(records: &Records, mut nodes: Nodes) -> Nodes {
     let drains = DrainTable::new(records.clone());
     for node in &mut nodes.nodes {
-        for item in assigned(records, &node.node).iter().flat_map(Labels::items) {
+        let assigned =
+            assigned(records, &node.node).filter(|_| node.labels.item(Labels::OVERRIDDEN).is_none());
+        for item in assigned.iter().flat_map(Labels::items) {
             // Skip an item that does not fit. The assigned labels replace the worker's own a moment later.
             let _ = node.labels.update(item.clone());
         }

@@ -93,6 +93,20 @@ fn instances_without_a_worker_are_listed_and_a_wait_can_time_out() {
 }
 
 #[test]
+fn temporary_label_overrides_a_permanent_one() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    cluster.cli(&["node", "label", "worker-1", "zone=a", "group-"]).exits_with(0);
+    let relabel =
+        |zone| cluster.cli(&["node", "label", "worker-1", zone, "--until-restart"]).exits_with(0).out;
+    write(&env, 1, "true", "where = 'zone=b'");
+    cluster.cli(&["job", "apply", "job.toml"]).exits_with(0);
+    assert_eq!(relabel("zone=b"), "core,zone=b,phalanx.overridden\n");
+    cluster.cli(&["job", "wait", "job", "--timeout", "1m"]).exits_with(0);
+    assert_eq!(relabel("zone=a"), "core,zone=a\n");
+}
+
+#[test]
 fn a_wait_fails_if_its_update_is_stopped() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);

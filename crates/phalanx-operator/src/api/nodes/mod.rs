@@ -214,9 +214,12 @@ impl ApiOperation for LabelNode {
             let labels = change_atomically(control, &worker, &current, &self.change).await?;
             return Ok(NodeLabels { node, labels: Some(Text(labels)), reset: None });
         }
-        let labels = changed(current, &self.change).map_err(ApiError::usage)?;
+        let mut labels = changed(current, &self.change).map_err(ApiError::usage)?;
         if !self.until_restart {
-            cx.client().await?.set_labels(name, Some(without_drain(labels.clone()))).await?;
+            cx.client().await?.set_labels(name, Some(without_markers(labels.clone()))).await?;
+        } else if let Ok(control) = cx.control() {
+            control.records().refresh().await;
+            mark_override(&mut labels, &control.labels_of(&name).await.unwrap_or_default())?;
         }
         worker.set_labels(labels.clone()).await?;
         Ok(NodeLabels { node, labels: Some(Text(labels)), reset: None })
@@ -227,9 +230,21 @@ fn changed(labels: Labels, changes: &[Text<LabelChange>]) -> Result<Labels, Stri
     changes.iter().try_fold(labels, |labels, change| change.apply(labels))
 }
 
-/// Removes the label that marks a drain, which must not become permanent.
-fn without_drain(mut labels: Labels) -> Labels {
+/// Marks temporary labels that contradict the permanent ones. Supervisors would otherwise assume that the worker
+/// has yet to receive its permanent labels.
+fn mark_override(labels: &mut Labels, permanent: &Labels) -> Result<(), ApiError> {
+    labels.remove(Labels::OVERRIDDEN);
+    if permanent.items().iter().any(|item| labels.item(item.name()) != Some(item)) {
+        let marker = phalanx_base::Item::new(Labels::OVERRIDDEN).map_err(ApiError::failed)?;
+        labels.update(marker).map_err(ApiError::usage)?;
+    }
+    Ok(())
+}
+
+/// Removes the labels that mark a drain or an override, which must not become permanent.
+fn without_markers(mut labels: Labels) -> Labels {
     labels.remove(Labels::DRAINING);
+    labels.remove(Labels::OVERRIDDEN);
     labels
 }
 
@@ -242,7 +257,7 @@ async fn change_atomically(
     changes: &[Text<LabelChange>],
 ) -> Result<Labels, ApiError> {
     let change = |stored: Option<Labels>| {
-        changed(stored.unwrap_or_else(|| current.clone()), changes).map(without_drain)
+        changed(stored.unwrap_or_else(|| current.clone()), changes).map(without_markers)
     };
     let stored = control.change_labels(worker.id(), change).await.map_err(ApiError::failed)?;
     let mut stored = stored.map_err(ApiError::usage)?;
