@@ -97,5 +97,5 @@ fn page_publishes_and_subscribes_only_from_an_allowed_origin() {
     let foreign = format!("http://localhost:{}", site.port);
     let dom = dumped_dom(open(browser, &env, &format!("{foreign}/?{plain}")));
     assert!(dom.contains("<li>closed</li>") && !dom.contains("<li>connected</li>"), "{dom}");
-    control.wait_until_logged(&format!("origin={foreign}"));
+    control.wait_until_logged(&format!("Origin: {foreign}"));
 }
