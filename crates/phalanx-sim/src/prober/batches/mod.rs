@@ -184,12 +184,16 @@ impl BatchWorkload {
             }
         }
         let accepted = lock(&self.accepted).clone();
-        for control in cluster.running_controls() {
+        for mut control in cluster.running_controls() {
             for batch in &accepted {
                 while let Err(why) = self.read(cluster, &control, batch).await {
                     if !keeps_trying(why).await {
                         return;
                     }
+                    // A node that was leaving when the faults ended returns as a new process.
+                    let current =
+                        cluster.running_controls().into_iter().find(|node| node.id() == control.id());
+                    control = current.unwrap_or(control);
                 }
             }
         }
