@@ -4,6 +4,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
@@ -16,20 +17,20 @@ use crate::seed::SeedResult;
 const RESULTS_MAX: usize = 64;
 
 /// Runs `seeds` in child processes, with `mutant` enabled if there is one. Calls `each` with every result in
-/// order of completion, and stops when it returns false.
+/// order of completion, and kills the remaining runs when it returns false.
 pub(crate) fn run(
     options: &Options,
     mutant: Option<&str>,
     seeds: impl Iterator<Item = u64> + Send,
     mut each: impl FnMut(SeedResult) -> bool,
 ) -> Result<(), String> {
-    let seeds = Mutex::new(seeds);
+    let (seeds, is_cancelled) = (Mutex::new(seeds), &AtomicBool::new(false));
     let (sender, results) = sync_channel(RESULTS_MAX);
     std::thread::scope(|scope| {
         let mut workers = Vec::new();
         for _ in 0..options.jobs {
             let (seeds, sender) = (&seeds, sender.clone());
-            workers.push(scope.spawn(move || work(options, mutant, seeds, &sender)));
+            workers.push(scope.spawn(move || work(options, mutant, seeds, &sender, is_cancelled)));
         }
         drop(sender);
         for result in &results {
@@ -39,6 +40,7 @@ pub(crate) fn run(
         }
         // Closing the channel makes the worker threads exit.
         drop(results);
+        is_cancelled.store(true, Ordering::Relaxed);
         for worker in workers {
             worker.join().map_err(|_| "a thread panicked".to_owned())??;
         }
@@ -52,11 +54,12 @@ fn work(
     mutant: Option<&str>,
     seeds: &Mutex<impl Iterator<Item = u64>>,
     results: &SyncSender<SeedResult>,
+    is_cancelled: &AtomicBool,
 ) -> Result<(), String> {
     let next = || seeds.lock().unwrap_or_else(std::sync::PoisonError::into_inner).next();
     let mut process = Process::start(options, mutant)?;
     while let Some(seed) = next() {
-        let result = process.run(seed)?;
+        let Some(result) = process.run(seed, is_cancelled)? else { break };
         if result.hash.is_empty() {
             // An empty hash means that the process crashed or was killed, so start a new one.
             process = Process::start(options, mutant)?;
@@ -75,8 +78,8 @@ fn work(
 /// cores.
 const MINUTE_TIME_MAX: Duration = Duration::from_secs(if cfg!(debug_assertions) { 100 } else { 20 });
 
-/// The interval at which a child's CPU time is checked.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval at which a child's CPU time and its cancellation are checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long a child may go without using any CPU time before it counts as hung.
 const STALL_MAX: Duration = Duration::from_secs(120);
@@ -124,7 +127,8 @@ impl Process {
         })
     }
 
-    fn run(&mut self, seed: u64) -> Result<SeedResult, String> {
+    /// Runs one seed. Returns `None` if the run is cancelled.
+    fn run(&mut self, seed: u64, is_cancelled: &AtomicBool) -> Result<Option<SeedResult>, String> {
         let input = self.input.as_mut().ok_or("the simulator process has no stdin pipe")?;
         writeln!(input, "{seed}").and_then(|()| input.flush()).map_err(|error| error.to_string())?;
         let (begun, mut last, mut stalled) = (self.cpu_time(), self.cpu_time(), Duration::ZERO);
@@ -135,13 +139,17 @@ impl Process {
                     let result: SeedResult = serde_json::from_str(&line)
                         .map_err(|error| format!("cannot parse the result of seed {seed}: {error}"))?;
                     if !result.is_explained_later {
-                        return Ok(result);
+                        return Ok(Some(result));
                     }
                     unexplained = Some(SeedResult { hash: String::new(), ..result });
                 }
                 Err(RecvTimeoutError::Disconnected) => {
                     let broken = || SeedResult::broken(seed, "the simulator process crashed");
-                    return Ok(unexplained.unwrap_or_else(broken));
+                    return Ok(Some(unexplained.unwrap_or_else(broken)));
+                }
+                Err(RecvTimeoutError::Timeout) if is_cancelled.load(Ordering::Relaxed) => {
+                    let _ = self.child.kill();
+                    return Ok(None);
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     let used = self.cpu_time();
@@ -150,7 +158,7 @@ impl Process {
                     if used.saturating_sub(begun) > self.time_limit || stalled > STALL_MAX {
                         let _ = self.child.kill();
                         let broken = || SeedResult::broken(seed, "the simulation hung, and was killed");
-                        return Ok(unexplained.unwrap_or_else(broken));
+                        return Ok(Some(unexplained.unwrap_or_else(broken)));
                     }
                 }
             }
