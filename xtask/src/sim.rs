@@ -24,6 +24,7 @@ struct TestedMutant {
 
 const MQTT_CLIENTS: &str = "--package phalanx-mqtt --test clients";
 const CONSENSUS: &str = "--package phalanx-consensus --lib";
+const DATA: &str = "--package phalanx-data --lib";
 const METADATA: &str = "--package phalanx-metadata --test suite";
 const NODE: &str = "--package phalanx-node --lib";
 const SIMULATOR: &str = "--package phalanx-sim --test suite";
@@ -67,6 +68,11 @@ const IN_TESTS: &[TestedMutant] = &[
         tests: &["tests::modes::pair_survives_the_loss_of_either_node"],
     },
     TestedMutant {
+        name: "closing-state-lost",
+        target: SIMULATOR,
+        tests: &["regressions::busy_event_handler_keeps_its_state_when_the_worker_restarts"],
+    },
+    TestedMutant {
         name: "write-without-epoch",
         target: SIMULATOR,
         tests: &["epochs::late_write_of_a_deposed_supervisor_is_rejected"],
@@ -95,6 +101,11 @@ const IN_TESTS: &[TestedMutant] = &[
         name: "tick-without-condition",
         target: SIMULATOR,
         tests: &["schedules::tick_that_is_in_flight_loses_against_another_write"],
+    },
+    TestedMutant {
+        name: "data-released-at-once",
+        target: DATA,
+        tests: &["store::tests::writes_and_releases_follow_the_newest_replica_set"],
     },
     TestedMutant {
         name: "nothing-remembered",

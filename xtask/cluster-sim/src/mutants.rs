@@ -3,6 +3,8 @@
 //! Mutants are compiled only with `--cfg phalanx_planted`, and are selected by name when a process starts.
 //! One build therefore contains all of them, and no other build contains any.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::options::Options;
 use crate::outcome::MutantResult;
 use crate::pool;
@@ -72,11 +74,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "lost-cursor",
         description: "a new owner ignores the event cursors of the previous owner",
         scenario: "soak",
-    },
-    Mutant {
-        name: "closing-state-lost",
-        description: "an owner loses a handler's state when the worker restarts",
-        scenario: "restarts",
     },
     Mutant {
         name: "offer-while-busy",
@@ -185,11 +182,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "data-blackouts",
     },
     Mutant {
-        name: "data-released-at-once",
-        description: "a worker deletes a replica although the replica set changed after it passed on its data",
-        scenario: "data",
-    },
-    Mutant {
         name: "data-sums-apart",
         description: "a worker changes an entry without updating its replica's checksum",
         scenario: "data",
@@ -246,10 +238,32 @@ pub(crate) fn run(options: &Options) -> Result<Vec<MutantResult>, String> {
     }
     let wanted =
         |mutant: &&Mutant| options.mutant.is_empty() || options.mutant.iter().any(|name| name == mutant.name);
-    MUTANTS.iter().filter(wanted).map(|mutant| detect(options, mutant)).collect()
+    let (mut results, mut detecting) = (Vec::new(), BTreeMap::new());
+    for mutant in MUTANTS.iter().filter(wanted) {
+        results.push(detect(options, mutant, detecting.entry(mutant.scenario).or_default())?);
+    }
+    check_without_mutants(options, detecting)?;
+    Ok(results)
 }
 
-fn detect(options: &Options, mutant: &Mutant) -> Result<MutantResult, String> {
+/// Checks that the given seeds of each scenario pass without a mutant. Otherwise their failure proves nothing.
+fn check_without_mutants(options: &Options, seeds: BTreeMap<&str, BTreeSet<u64>>) -> Result<(), String> {
+    let mut failures = Vec::new();
+    for (scenario, seeds) in seeds {
+        let options = Options { scenario: scenario.to_owned(), ..options.clone() };
+        pool::run(&options, None, seeds.into_iter(), |result| {
+            if let Some(violation) = result.violations.first() {
+                failures
+                    .push(format!("seed {} of {scenario} fails without a mutant: {violation}", result.seed));
+            }
+            true
+        })?;
+    }
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
+}
+
+/// Runs seeds until one violates a property, and adds that seed to `detecting`.
+fn detect(options: &Options, mutant: &Mutant, detecting: &mut BTreeSet<u64>) -> Result<MutantResult, String> {
     let options = Options { scenario: mutant.scenario.to_owned(), ..options.clone() };
     let (mut seeds_needed, mut property) = (0, None);
     if mutant.name == UNSORTED {
@@ -258,6 +272,7 @@ fn detect(options: &Options, mutant: &Mutant) -> Result<MutantResult, String> {
     pool::run(&options, Some(mutant.name), options.first..options.first + SEEDS_MAX, |result| {
         seeds_needed += 1;
         property = result.property;
+        detecting.extend(property.is_some().then_some(result.seed));
         property.is_none()
     })?;
     let found = property.is_some();
