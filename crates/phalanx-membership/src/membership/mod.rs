@@ -662,6 +662,7 @@ impl Membership {
     }
 
     /// Removes the nodes that are down and still count toward a majority, even without one. Returns their names.
+    #[cfg(feature = "tokio")]
     pub(crate) fn remove_dead(&mut self, now: Instant) -> Vec<NodeId> {
         let view = self.view();
         let dead = view.members.iter().filter(|member| member.liveness == Liveness::Down);

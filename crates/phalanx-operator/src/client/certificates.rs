@@ -52,6 +52,7 @@ impl Client {
     }
 
     /// Creates a join token, which admits at most `count` new workers, or any number if that is `None`.
+    #[cfg(any(test, feature = "json"))]
     pub(crate) async fn invite_workers(
         &mut self,
         life: Duration,
