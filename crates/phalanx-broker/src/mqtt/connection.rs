@@ -10,7 +10,7 @@ use std::time::Duration;
 use phalanx_mqtt::{Clients, Connect, ConnectionId, Packet, Peer, Refused};
 use phalanx_transport::ByteStream;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
@@ -60,20 +60,45 @@ impl Acceptor {
         connection: ConnectionId,
         stream: Box<dyn ByteStream>,
         address: SocketAddr,
-        mut handshake_slot: HandshakeSlot,
+        handshake_slot: HandshakeSlot,
     ) {
+        // Boxed, so that an established connection does not keep the memory that its admission needed.
+        let Some(Admitted { incoming, closed, login, slot: _slot }) =
+            Box::pin(self.admit(connection, stream, address, handshake_slot)).await
+        else {
+            return;
+        };
+        tokio::select! {
+            biased;
+            () = logged_out(login) => drop(self.inbox.send(Input::Lost(connection).into()).await),
+            () = self.forward(connection, incoming, closed) => {}
+        }
+    }
+
+    /// Authenticates a client, and waits until the service admits it. Returns `None` if the connection ends
+    /// first.
+    async fn admit(
+        &self,
+        connection: ConnectionId,
+        stream: Box<dyn ByteStream>,
+        address: SocketAddr,
+        mut handshake_slot: HandshakeSlot,
+    ) -> Option<Admitted> {
         let handshake = tokio::select! {
             biased;
             // Boxed, so that the large TLS handshake state is freed afterwards.
             handshake = timeout(HANDSHAKE_TIMEOUT, Box::pin(self.handshake(stream, address))) => handshake,
             // A newer client has taken the handshake slot.
-            _ = &mut handshake_slot => return,
+            _ = &mut handshake_slot => return None,
         };
         let Handshake { mut incoming, mut writer, mut connect, names, address, is_proxied } = match handshake
         {
             Ok(Ok(handshake)) => handshake,
-            Ok(Err(_)) => return,
-            Err(_) => return self.report(TIMED_OUT, address, &"").await,
+            Ok(Err(_)) => return None,
+            Err(_) => {
+                self.report(TIMED_OUT, address, &"").await;
+                return None;
+            }
         };
         let context = self.inbox.context();
         let is_foreign = is_proxied && !address.ip().to_canonical().is_loopback();
@@ -81,15 +106,17 @@ impl Acceptor {
         let identity = tokio::select! {
             biased;
             () = async {}, if is_foreign && matches!(self.auth, AuthMethod::None) => Err(NOT_LOCAL),
-            identity = Box::pin(self.auth.authenticate(context, &mut connect, &names)) => identity,
+            identity = self.auth.authenticate(context, &mut connect, &names) => identity,
             _ = &mut handshake_slot => Err(HASHERS_BUSY),
         };
         drop((handshake_slot, names));
         let admission = identity.and_then(|identity| Ok((identity, self.slots.try_admit().ok_or(NO_SLOT)?)));
-        // The slot is held until the connection closes.
-        let ((identity, login), _slot) = match admission {
+        let ((identity, login), slot) = match admission {
             Ok(admission) => admission,
-            Err(denial) => return Box::pin(self.refuse(&mut writer, &connect, address, denial)).await,
+            Err(denial) => {
+                self.refuse(&mut writer, &connect, address, denial).await;
+                return None;
+            }
         };
         incoming.accepted();
         if !matches!(self.auth, AuthMethod::Worker(_)) {
@@ -98,18 +125,14 @@ impl Acceptor {
         let ((alive, mut closed), (admitted, is_admitted)) = (oneshot::channel(), oneshot::channel());
         let from = Peer { address, identity };
         let opened = Input::Opened { connection, from, connect, writer, admitted, alive };
-        if self.inbox.send(opened.into()).await.is_err() {
-            return;
-        }
+        self.inbox.send(opened.into()).await.ok()?;
         tokio::select! {
             biased;
-            _ = &mut closed => return incoming.drain().await,
-            _ = is_admitted => {}
-        }
-        tokio::select! {
-            biased;
-            () = logged_out(login) => drop(self.inbox.send(Input::Lost(connection).into()).await),
-            () = self.forward(connection, incoming, closed) => {}
+            _ = &mut closed => {
+                incoming.drain().await;
+                None
+            }
+            _ = is_admitted => Some(Admitted { incoming, closed, login, slot }),
         }
     }
 
@@ -236,6 +259,16 @@ struct Handshake {
     /// The client's address. If the client `is_proxied`, it comes from the PROXY header.
     address: SocketAddr,
     is_proxied: bool,
+}
+
+/// A connection that the service has admitted.
+struct Admitted {
+    incoming: Incoming,
+    /// Resolves when the service has closed the connection.
+    closed: oneshot::Receiver<()>,
+    login: Option<Login>,
+    /// Must be held until the connection closes.
+    slot: OwnedSemaphorePermit,
 }
 
 /// Waits until a client's stored account is removed or gets another password, or forever if it has none.
