@@ -105,7 +105,8 @@ pub struct CommandStream(pub CallId);
 /// the `Class` type of `phalanx-placement` instead.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClassId {
-    /// The class's name. It is borrowed for classes defined in this program, so calls do not copy it.
+    /// The class's name. It is usually borrowed, so calls and lists of workers do not copy it.
+    #[serde(deserialize_with = "super::class_name::deserialize")]
     pub name: Cow<'static, str>,
     /// The class's version.
     pub version: u32,

@@ -8,6 +8,7 @@ mod call;
 #[cfg(feature = "tokio")]
 mod changes;
 mod claim;
+mod class_name;
 mod encoding;
 mod event;
 mod extended;
