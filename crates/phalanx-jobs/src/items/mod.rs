@@ -67,7 +67,7 @@ pub struct ItemEnd {
 pub const END_BYTES_MAX: usize = 128 << 10;
 
 /// The prefix of a [`Cause::NotStarted`] message by which the scheduler recognizes a shortage, and lets the item wait.
-pub const SHORTAGE: &str = "the worker is out of resources: ";
+pub const SHORTAGE: &str = "the worker cannot start the item for now: ";
 
 /// The reason why an attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

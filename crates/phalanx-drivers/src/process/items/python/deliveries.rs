@@ -75,7 +75,7 @@ impl Deliveries {
             blocking(move || directory.descend(parent, None)?.remove(path)).await?;
         }
         // A draining worker refuses the client's task, so another worker must get the item.
-        let message = format!("{SHORTAGE}the client cannot send the call's arguments to it");
+        let message = format!("{SHORTAGE}the client cannot send the call's arguments");
         Err(ItemFailure::new(Cause::NotStarted, &message))
     }
 
