@@ -1,5 +1,6 @@
 //! The cost of supervising jobs: per task as a job grows, and while idle as the cluster grows.
 
+use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ const LARGE_JOB: u32 = 5_000;
 /// How long to wait for the activity of joining workers to end.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// How long the idle cluster is observed at each size.
+/// How long the idle clusters are observed in each round.
 const IDLE: Duration = Duration::from_secs(8);
 
 /// Measures a control node's CPU time to start and stop one task of a job.
@@ -53,28 +54,33 @@ fn task_rounds(rounds: usize) -> Result<Vec<(f64, f64)>, Failure> {
 }
 
 /// Measures the CPU use of three idle control nodes with one job, at 10,000 workers against 1,000.
-pub(super) fn supervise_idle(_: &Arguments) -> Vec<Row> {
+pub(super) fn supervise_idle(arguments: &Arguments) -> Vec<Row> {
     let (name, peer, unit, bar) =
         ("supervise_idle", "1,000 workers", Unit::PercentOfACore, Bar::RatioMax(1.2));
-    vec![match idle_percents() {
-        Ok(percents) => Row::compared(name, peer, unit, bar, &[percents]),
+    vec![match idle_rounds(arguments.rounds) {
+        Ok(rounds) => Row::compared(name, peer, unit, bar, &rounds),
         Err(error) => Row::missing(name, peer, unit, bar, &error.to_string()),
     }]
 }
 
-fn idle_percents() -> Result<(f64, f64), Failure> {
-    let directory = tempfile::tempdir()?;
-    let mut cluster = Supervisors::start(3, directory.path())?;
-    cluster.attach(1_000)?;
-    cluster.run_job(3)?;
-    let small = idle_percent(&cluster);
-    cluster.attach(10_000)?;
-    Ok((idle_percent(&cluster), small))
+/// Observes both clusters at the same time, so that a disturbance affects both.
+fn idle_rounds(rounds: usize) -> Result<Vec<(f64, f64)>, Failure> {
+    let directories = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let large = idle_cluster(10_000, directories.0.path())?;
+    let small = idle_cluster(1_000, directories.1.path())?;
+    sleep(SETTLE);
+    let round = |_| {
+        let (begin, before) = (Instant::now(), (large.cpu_us(), small.cpu_us()));
+        sleep(IDLE);
+        let percent = |cpu_us: f64| cpu_us / begin.elapsed().as_secs_f64() / 1e4;
+        (percent(large.cpu_us() - before.0), percent(small.cpu_us() - before.1))
+    };
+    Ok((0..rounds).map(round).collect())
 }
 
-fn idle_percent(cluster: &Supervisors) -> f64 {
-    sleep(SETTLE);
-    let (begin, before) = (Instant::now(), cluster.cpu_us());
-    sleep(IDLE);
-    (cluster.cpu_us() - before) / begin.elapsed().as_secs_f64() / 1e4
+fn idle_cluster(workers: usize, directory: &Path) -> Result<Supervisors, Failure> {
+    let mut cluster = Supervisors::start(3, directory)?;
+    cluster.attach(workers)?;
+    cluster.run_job(3)?;
+    Ok(cluster)
 }

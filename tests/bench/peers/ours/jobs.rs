@@ -36,7 +36,6 @@ pub(crate) fn rare_heartbeats() -> Config {
 pub(crate) struct Supervisors {
     controls: Vec<Helper>,
     host: Helper,
-    workers: usize,
 }
 
 impl Supervisors {
@@ -48,13 +47,12 @@ impl Supervisors {
             controls.push(Helper::role("supervisor", &[&store, &secret, &name, &peers, &count.to_string()])?);
         }
         let host = Helper::role("workers-quiet", &[&secret, &addresses(&controls), "-", "127.0.0.1:0"])?;
-        Ok(Self { controls, host, workers: 0 })
+        Ok(Self { controls, host })
     }
 
-    /// Adds workers until there are `total`.
-    pub(crate) fn attach(&mut self, total: usize) -> Result<(), Failure> {
-        let from = std::mem::replace(&mut self.workers, total);
-        self.host.execute(&Order::Attach { count: total - from, from }).map(drop)
+    /// Starts the cluster's workers.
+    pub(crate) fn attach(&mut self, count: usize) -> Result<(), Failure> {
+        self.host.execute(&Order::Attach { count, from: 0 }).map(drop)
     }
 
     /// Creates a job, and waits until all of its instances run.
