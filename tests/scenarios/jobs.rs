@@ -95,14 +95,38 @@ async fn job_is_scaled_stopped_started_and_removed_from_any_control_node() {
     settled(&cluster, 1).await;
 
     other.remove(&name()).await.unwrap();
-    let again = other.apply(spec(Count::Exactly(1), &Work::Listen)).await;
-    assert_eq!(again, Err(JobChangeError::BeingRemoved(name())));
     until("the job is removed from both control nodes", async || {
         one.list().await.is_empty() && other.list().await.is_empty()
     })
     .await;
     assert!(tasks(cluster.control("jobs-c1")).await.is_empty());
     assert_eq!(other.remove(&name()).await, Err(JobChangeError::NotFound(name())));
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn name_of_removed_job_is_reserved_until_its_tasks_have_ended() {
+    let cluster = cluster(&["reuse-c1", "reuse-c2"], &["reuse-w1"]).await;
+    let [one, other] = ["reuse-c1", "reuse-c2"].map(|control| cluster.control(control).jobs());
+    // The task ignores the stop signal, so the removal cannot finish until the test ends the task.
+    let stop_grace = Duration::from_secs(3_600);
+    one.apply(JobSpec { stop_grace, ..spec(Count::Exactly(1), &Work::Deaf(1)) }).await.unwrap();
+    settled(&cluster, 1).await;
+
+    other.remove(&name()).await.unwrap();
+    until("the instance is stopping", async || {
+        let Some(job) = one.job(&name()).await else { return false };
+        job.instances.iter().any(|instance| instance.state == InstanceState::Stopping)
+    })
+    .await;
+    let successor = spec(Count::Exactly(0), &Work::Listen);
+    for jobs in [&one, &other] {
+        assert_eq!(jobs.apply(successor.clone()).await, Err(JobChangeError::BeingRemoved(name())));
+    }
+
+    cluster.worker("reuse-w1").stop_tasks(Duration::ZERO).await;
+    until("the job is gone", async || one.list().await.is_empty()).await;
+    assert_eq!(one.apply(successor).await.unwrap().version, 1);
     cluster.shutdown().await;
 }
 
