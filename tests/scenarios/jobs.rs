@@ -113,13 +113,14 @@ async fn name_of_removed_job_is_reserved_until_its_tasks_have_ended() {
     one.apply(JobSpec { stop_grace, ..spec(Count::Exactly(1), &Work::Deaf(1)) }).await.unwrap();
     settled(&cluster, 1).await;
 
+    let successor = spec(Count::Exactly(0), &Work::Listen);
     other.remove(&name()).await.unwrap();
+    assert_eq!(other.apply(successor.clone()).await, Err(JobChangeError::BeingRemoved(name())));
     until("the instance is stopping", async || {
         let Some(job) = one.job(&name()).await else { return false };
         job.instances.iter().any(|instance| instance.state == InstanceState::Stopping)
     })
     .await;
-    let successor = spec(Count::Exactly(0), &Work::Listen);
     for jobs in [&one, &other] {
         assert_eq!(jobs.apply(successor.clone()).await, Err(JobChangeError::BeingRemoved(name())));
     }
