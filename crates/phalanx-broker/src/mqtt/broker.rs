@@ -27,12 +27,16 @@ pub(crate) enum Input {
         connection: ConnectionId,
         from: Peer,
         connect: Box<Connect>,
+        /// Whether the client has closed the connection already, without publishing.
+        is_abandoned: bool,
         writer: Writer,
         /// Signalled once the client's packets may be read. Before that, the client's session may have to be
         /// fetched from another node.
         admitted: oneshot::Sender<()>,
         alive: oneshot::Sender<()>,
     },
+    /// The client with this ID has closed its connection before its admission, without publishing.
+    Abandoned(ConnectionId, String),
     Packets(ConnectionId, Vec<Packet>),
     Malformed(ConnectionId, Malformed),
     Lost(ConnectionId),
@@ -189,12 +193,17 @@ impl Broker {
 
     pub(crate) fn handle(&mut self, now: Now, exchange: &mut Exchange, input: Input) {
         match input {
-            Input::Opened { connection, from, connect, writer, admitted, alive } => {
+            Input::Opened { connection, from, connect, is_abandoned, writer, admitted, alive } => {
                 self.writers.add(connection, writer);
                 self.waiting.insert(connection, admitted);
                 self.alive.insert(connection, alive);
-                self.clients.connect(now, exchange, connection, from, *connect);
+                if is_abandoned {
+                    self.clients.dismiss(now, connection, &from, &connect);
+                } else {
+                    self.clients.connect(now, exchange, connection, from, *connect);
+                }
             }
+            Input::Abandoned(connection, id) => self.clients.cancel_connect(connection, &id),
             // Part of a packet has arrived, which shows that the client is alive.
             Input::Packets(connection, packets) if packets.is_empty() => self.clients.heard(now, connection),
             Input::Packets(connection, packets) => {

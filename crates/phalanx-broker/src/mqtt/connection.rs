@@ -1,5 +1,6 @@
 //! One MQTT client's connection: authenticates the client, then forwards its packets to the service.
 
+use std::convert::Infallible;
 use std::fmt::Display;
 use std::future::pending;
 use std::io;
@@ -7,11 +8,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use phalanx_mqtt::{Clients, Connect, ConnectionId, Packet, Peer, Refused};
 use phalanx_transport::ByteStream;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::accounts::Login;
@@ -30,6 +32,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a refused client may take to read the refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long an admission takes before the node watches for the client to give up. Until then, a health check
+/// that has closed only its sending side still gets its CONNACK.
+const SLOW_ADMISSION: Duration = Duration::from_millis(250);
 
 const HASHERS_BUSY: Denial =
     (Refused::Busy, "refused a client because too many passwords wait to be verified");
@@ -124,7 +130,9 @@ impl Acceptor {
         }
         let ((alive, mut closed), (admitted, is_admitted)) = (oneshot::channel(), oneshot::channel());
         let from = Peer { address, identity };
-        let opened = Input::Opened { connection, from, connect, writer, admitted, alive };
+        let client = connect.client_id.clone();
+        let is_abandoned = incoming.is_abandoned().now_or_never() == Some(true);
+        let opened = Input::Opened { connection, from, connect, is_abandoned, writer, admitted, alive };
         self.inbox.send(opened.into()).await.ok()?;
         tokio::select! {
             biased;
@@ -133,7 +141,22 @@ impl Acceptor {
                 None
             }
             _ = is_admitted => Some(Admitted { incoming, closed, login, slot }),
+            never = self.watch_pending(connection, client, &mut incoming) => match never {},
         }
+    }
+
+    /// Notifies the service if a client gives up while it waits for its session.
+    async fn watch_pending(
+        &self,
+        connection: ConnectionId,
+        client: String,
+        incoming: &mut Incoming,
+    ) -> Infallible {
+        sleep(SLOW_ADMISSION).await;
+        if incoming.is_abandoned().await {
+            let _ = self.inbox.send(Input::Abandoned(connection, client).into()).await;
+        }
+        pending().await
     }
 
     /// Logs the refusal of a client that has sent CONNECT, and sends it a CONNACK.

@@ -25,6 +25,9 @@ thread_local! {
 /// this connection, which eventually makes the client wait.
 const PACKETS_MAX: usize = 256;
 
+/// The maximum number of reads that look for the end of a connection before its admission.
+const EARLY_READS_MAX: usize = 4;
+
 /// The minimum interval between reports to the service that a packet is still arriving.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -36,6 +39,8 @@ pub(super) struct Incoming {
     reader: ReadHalf<Box<dyn ByteStream>>,
     decoder: Decoder,
     bytes: BytesMut,
+    /// The decoded packets that the service has not received yet.
+    packets: Vec<Packet>,
     /// When a partial packet was last reported to the service.
     progress_reported_at: Instant,
 }
@@ -54,7 +59,13 @@ impl From<io::Error> for ReadError {
 
 impl Incoming {
     pub(super) fn new(reader: ReadHalf<Box<dyn ByteStream>>) -> Self {
-        Self { reader, decoder: Decoder::new(), bytes: BytesMut::new(), progress_reported_at: Instant::now() }
+        Self {
+            reader,
+            decoder: Decoder::new(),
+            bytes: BytesMut::new(),
+            packets: Vec::new(),
+            progress_reported_at: Instant::now(),
+        }
     }
 
     /// Waits for the first packet. Anything that the client sends after it stays buffered until the client is
@@ -78,22 +89,40 @@ impl Incoming {
         self.decoder.restrict(limits.packet_bytes_max, limits.levels_max);
     }
 
+    /// Waits for the client to close the connection, and returns whether it has done so without publishing.
+    /// Returns `false` at once if it publishes or sends much, since some devices do not wait for CONNACK.
+    /// [`next`](Self::next) returns the packets that were read. Cancellation safe.
+    pub(super) async fn is_abandoned(&mut self) -> bool {
+        for _ in 0..EARLY_READS_MAX {
+            if self.decode().is_err()
+                || self.packets.len() == PACKETS_MAX
+                || self.packets.iter().any(|packet| matches!(packet, Packet::Publish(_)))
+            {
+                break;
+            }
+            if self.read().await.is_err() {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Waits for packets and returns those that have arrived. An empty list means that a large packet is
     /// still arriving, so the client is alive. Cancellation safe.
     pub(super) async fn next(&mut self) -> Result<Vec<Packet>, ReadError> {
         let mut has_read = false;
         loop {
-            let packets = self.decode()?;
-            if !packets.is_empty() || (has_read && self.should_report_progress()) {
-                return Ok(packets);
+            self.decode()?;
+            if !self.packets.is_empty() || (has_read && self.should_report_progress()) {
+                return Ok(std::mem::take(&mut self.packets));
             }
             self.read().await?;
             has_read = true;
         }
     }
 
-    fn decode(&mut self) -> Result<Vec<Packet>, ReadError> {
-        let mut packets = Vec::new();
+    fn decode(&mut self) -> Result<(), ReadError> {
+        let packets = &mut self.packets;
         while packets.len() < PACKETS_MAX {
             match self.decoder.decode(&mut self.bytes) {
                 Ok(Some(packet)) => packets.push(packet),
@@ -103,7 +132,7 @@ impl Incoming {
                 Err(_) => break,
             }
         }
-        Ok(packets)
+        Ok(())
     }
 
     /// Returns whether it is time to report that part of a packet has arrived. If so, restarts the interval
@@ -189,6 +218,20 @@ mod tests {
         client.write_all(PING).await.unwrap();
         let packets = incoming.next().await.ok().unwrap();
         assert!(matches!(packets[..], [Packet::Publish(_), Packet::PingReq]));
+    }
+
+    #[tokio::test]
+    async fn closed_connection_is_abandoned_unless_it_has_published() {
+        const PUBLISH: &[u8] = &[0x30, 3, 0, 1, b'a'];
+        const DISCONNECT: &[u8] = &[0xE0, 0];
+        for packets in [&[][..], &[PING, DISCONNECT], &[PING, PUBLISH, DISCONNECT]] {
+            let (mut incoming, mut client) = connected().await;
+            assert_eq!(incoming.is_abandoned().now_or_never(), None);
+            client.write_all(&packets.concat()).await.unwrap();
+            drop(client);
+            assert_eq!(incoming.is_abandoned().await, !packets.contains(&PUBLISH));
+            assert_eq!(incoming.next().await.unwrap_or_default().len(), packets.len());
+        }
     }
 
     #[tokio::test]

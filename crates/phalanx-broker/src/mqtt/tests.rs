@@ -14,6 +14,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use super::auth::AuthMethod;
+use super::connection::Acceptor;
+use super::slots::ConnectionSlots;
 use crate::tests::{Control, cluster, setup};
 use crate::{Mqtt, MqttAccount, MqttError, Topic};
 
@@ -116,6 +119,42 @@ async fn mqtt_clients_and_applications_exchange_messages() {
         0,
         "the connection must be closed"
     );
+}
+
+/// Serves a connection whose client has already sent `packets` and closed its side, as a node finds it after
+/// a pause. Returns the response.
+async fn serve_closed(control: &Control, packets: &[u8]) -> Vec<u8> {
+    let (ours, mut theirs) = tokio::io::duplex(1_024);
+    theirs.write_all(packets).await.unwrap();
+    theirs.shutdown().await.unwrap();
+    let (inbox, slots) = (control.topics().0.clone(), ConnectionSlots::global());
+    let (connection, slot) = (inbox.next_connection(), slots.begin_handshake().await);
+    let acceptor =
+        Acceptor { proxies: Vec::new(), tls: None, web: None, auth: AuthMethod::None, slots, inbox };
+    timeout(TIMEOUT, Arc::new(acceptor).serve(connection, Box::new(ours), loopback(), slot)).await.unwrap();
+    let mut response = Vec::new();
+    timeout(TIMEOUT, theirs.read_to_end(&mut response)).await.unwrap().unwrap();
+    response
+}
+
+#[tokio::test]
+async fn closed_connection_has_no_effect_unless_it_publishes() {
+    let control = control().await;
+    let address = control.topics().listen_mqtt(Mqtt::tcp(loopback()).open()).await.unwrap();
+    let mut device = Device::tcp(address).await;
+    assert_eq!(device.connect("device", None).await, ACCEPTED);
+    assert_eq!(device.subscribe("t").await, 0);
+
+    let connect = |id, flags| {
+        packet(0x10, &[&text("MQTT")[..], &[4, flags, 0, 60], &text(id), &text("t"), &text("will")].concat())
+    };
+    let (persistent, clean) = (0b100, 0b110);
+    assert!(serve_closed(&control, &connect("device", persistent)).await.is_empty());
+    assert_eq!(serve_closed(&control, &connect("device", clean)).await, [0x20, 2, 0, ACCEPTED]);
+    let publish = packet(0x30, &[&text("t")[..], b"21"].concat());
+    serve_closed(&control, &[connect("sensor", clean), publish].concat()).await;
+    // The device is still connected, and no will has preceded the message.
+    device.expect_message("t", "21").await;
 }
 
 #[tokio::test]

@@ -81,6 +81,33 @@ impl Clients {
         }
     }
 
+    /// Answers the CONNECT of a client that has closed its connection already, and changes no session. The
+    /// packet may have waited while this node was paused, and the client may be connected elsewhere by now.
+    #[doc(hidden)]
+    pub fn dismiss(&mut self, now: Now, connection: ConnectionId, from: &Peer, connect: &Connect) {
+        let response = match self.check_connect(now, connect, from) {
+            Some(reason) => refuse(connect, reason),
+            None if connect.session_expiry > 0 => Bytes::new(),
+            // A health check may have closed only its sending side.
+            None => {
+                let mut out = BytesMut::new();
+                connack(&mut out, connect.version, &self.with_limits(&connect.client_id, ConnAck::default()));
+                out.freeze()
+            }
+        };
+        self.closing.push_back(Output::Close(connection, response));
+    }
+
+    /// Closes a connection that the client `id` has given up, if it still waits for its session.
+    #[doc(hidden)]
+    pub fn cancel_connect(&mut self, connection: ConnectionId, id: &str) {
+        if self.detach_from_claim(connection, id)
+            || self.durable.as_mut().is_some_and(|durable| durable.cancel_takeover(connection, id))
+        {
+            self.closing.push_back(Output::Close(connection, Bytes::new()));
+        }
+    }
+
     /// Accepts a pending connection once the migration of its session has finished.
     pub(super) fn admit(
         &mut self,

@@ -185,6 +185,28 @@ fn acknowledgement_waits_for_the_commit_and_the_message_survives_a_restart() {
 }
 
 #[test]
+fn abandoned_connect_does_not_replace_a_newer_connection() {
+    for stale in [persistent("d"), transient("d"), Connect { clean_start: true, ..persistent("d") }] {
+        let mut world = World::new(2);
+        world.offline_subscriber("d", "q");
+        // The write of node 0 is delayed until the client has connected to node 1.
+        let abandoned = world.node(0).connect(stale);
+        world.follow(0);
+        let delayed = world.replicas[0].write.take();
+        assert!(delayed.is_some());
+        world.node(0).clients.cancel_connect(abandoned, "d");
+        let (live, _) = world.join(1, persistent("d"));
+        world.replicas[0].write = delayed;
+        world.advance_secs(3);
+        assert!(world.node(0).closed.contains(&abandoned) && !world.node(1).closed.contains(&live));
+
+        let (publisher, _) = world.join(0, transient("p"));
+        world.exchange(0, publisher, once("q", "kept", 1));
+        assert_eq!(world.node(1).messages(live).len(), 1);
+    }
+}
+
+#[test]
 fn clean_start_and_kick_delete_the_session() {
     let mut world = World::new(1);
     world.offline_subscriber("one", "q");

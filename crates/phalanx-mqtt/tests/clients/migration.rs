@@ -47,6 +47,32 @@ fn session_can_be_resumed_on_any_node() {
 }
 
 #[test]
+fn session_survives_a_connect_that_is_abandoned_during_its_migration() {
+    for steps in 0..40 {
+        let mut cluster = Cluster::new(3, 1);
+        let mut device = Device::new(&mut cluster, 0, persistent("d"));
+        let publisher = Device::new(&mut cluster, 0, transient("p"));
+        cluster.run(200);
+        device.read(&mut cluster);
+        device.send(&mut cluster, subscribe("t/#", Qos::AtLeastOnce));
+        cluster.run(200);
+        cluster.nodes[0].lose(device.connection);
+        publisher.send(&mut cluster, Packet::Publish(numbered("t/1", "1", Qos::AtLeastOnce, 1)));
+
+        let abandoned = Device::new(&mut cluster, 1, persistent("d")).connection;
+        cluster.run(steps);
+        cluster.nodes[1].clients.cancel_connect(abandoned, "d");
+        cluster.nodes[1].lose(abandoned);
+        cluster.run(500);
+        assert!(cluster.nodes[1].clients.find("d").unwrap().connection.is_none(), "after {steps} steps");
+        device.reconnect(&mut cluster, 2);
+        cluster.run(500);
+        device.read(&mut cluster);
+        assert_eq!(numbers(&device.received, 1), [1], "after {steps} steps");
+    }
+}
+
+#[test]
 fn newer_connection_with_the_same_client_id_wins() {
     let mut cluster = Cluster::new(3, 2);
     let mut first = Device::new(&mut cluster, 0, persistent("d"));

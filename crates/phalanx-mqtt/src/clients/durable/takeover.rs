@@ -47,6 +47,13 @@ impl Durable {
         connecting.map(|connecting| connecting.is_committed = true).is_some()
     }
 
+    /// Ends the takeover by `connection`, so that its write is not planned again after a conflict. Returns
+    /// whether the connection was waiting.
+    pub(in crate::clients) fn cancel_takeover(&mut self, connection: ConnectionId, id: &str) -> bool {
+        let connecting = self.connecting.get(id).filter(|it| it.pending.connection == connection);
+        connecting.map(|it| it.epoch).is_some_and(|epoch| self.take_connecting(&id.into(), epoch).is_some())
+    }
+
     /// Removes a waiting connection, and the deadlines that no longer apply.
     fn take_connecting(&mut self, id: &Arc<str>, epoch: u64) -> Option<Connecting> {
         let is_waiting = self.connecting.get(id).is_some_and(|connecting| connecting.epoch == epoch);

@@ -10,7 +10,7 @@ use phalanx_topics::{Exchange, Now, SubscriberId};
 use super::inbound::{InboundMigration, PendingConnection, PendingRequest, Step};
 use super::wire::{self, Claim, MigrationId, Reply, Request};
 use super::{ClientQuestion, Migrations};
-use crate::clients::Clients;
+use crate::clients::{Clients, ConnectionId};
 
 /// How long an inbound migration may go without progress. The client then gets whatever has arrived.
 pub(super) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(8);
@@ -71,6 +71,12 @@ impl Clients {
         };
         self.begin(now, claim, others, Some(pending), None);
         None
+    }
+
+    /// Lets a migration finish without `connection`. Returns whether the connection was waiting for it.
+    pub(in crate::clients) fn detach_from_claim(&mut self, connection: ConnectionId, id: &str) -> bool {
+        let Some(arrival) = self.arrival_mut(id) else { return false };
+        arrival.pending.take_if(|pending| pending.connection == connection).is_some()
     }
 
     /// Migrates a client's session from the node `from`. If the session also exists here, only the queued
