@@ -1,5 +1,5 @@
-//! Programs on a worker with a full disk. They still run, and the CLI reports any output that could not be
-//! stored.
+//! Programs on a worker with a full disk. Tasks still run, and the CLI reports any output that could not be
+//! stored. Batch items wait.
 
 use std::fs;
 use std::process::{Command, Output, Stdio};
@@ -24,7 +24,7 @@ preset = "local"
 
 [drivers.process]
 programs = ["sh"]
-roots = ["ROOT"]
+roots = ["ROOT/disk", "ROOT"]
 "#;
 
 /// A control node on the host's disk, and a worker on a small disk that the test fills.
@@ -129,4 +129,34 @@ fn programs_run_when_the_disk_has_no_free_inodes() {
         let full = fixture.run_cli(&version);
         assert_eq!((outcome(&full).0, outcome(&full).2), ("version 7\n", 3), "{full:?}");
     }
+}
+
+#[test]
+fn batch_items_wait_until_the_disk_has_space() {
+    let fixture = Fixture::start("16m");
+    fixture.disk.fill();
+    // The script ignores a failed write, so an item that ran now would leave an empty file.
+    let command = "batch run --name b --detach --range 1..4 -- sh -c".split(' ');
+    let command: Vec<_> = command.chain([r#"echo "$1" >"$2"; true"#, "sh", "{}", "{out}"]).collect();
+    let submitted = fixture.run_cli(&command);
+    assert!(submitted.status.success(), "{submitted:?}");
+    fixture.until("the batch names the disk and the worker", &["batch", "describe", "b"], |output| {
+        ["disk is full", "(w1)"].iter().all(|text| outcome(output).0.contains(text))
+    });
+    fixture.disk.free_space();
+    let saved = fixture.run_cli(&["batch", "get", "b", "results", "--follow"]);
+    assert!(saved.status.success(), "{saved:?}");
+    for item in 1..=4 {
+        let path = fixture.directory.path().join(format!("results/{item}"));
+        assert_eq!(fs::read_to_string(path).unwrap(), format!("{item}\n"));
+    }
+}
+
+#[test]
+fn item_that_fails_as_the_disk_fills_up_is_a_storage_error() {
+    let fixture = Fixture::start("16m");
+    let script = format!("cat /dev/zero >{}/disk/fill 2>/dev/null", fixture.directory.path().display());
+    fixture.run_cli(&["batch", "run", "--name", "b", "--range", "1..1", "--", "sh", "-c", &script]);
+    let described = fixture.run_cli(&["batch", "describe", "b"]);
+    assert!(outcome(&described).0.contains("exit code 1 with a full disk"), "{described:?}");
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_base::{Generation, NodeId};
 use phalanx_jobs::internal::SecretValues;
-use phalanx_jobs::items::{BatchId, Cause, END_BYTES_MAX, ItemEnd, ItemFailure, SHORTAGE};
+use phalanx_jobs::items::{BatchId, Cause, END_BYTES_MAX, ItemEnd, ItemFailure};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{CallOptions, ControlService, JobClass};
 use phalanx_node::internal::builtin_class;
@@ -209,13 +209,7 @@ pub(super) fn worker_fault(end: &ItemEnd) -> Option<Cause> {
     end.failure
         .as_ref()
         .map(|failure| failure.cause)
-        .filter(|cause| matches!(cause, Cause::NotStarted | Cause::Storage))
-}
-
-/// Returns whether an item could not start because the worker lacks disk space, descriptors, processes or
-/// memory.
-pub(super) fn is_shortage(failure: &ItemFailure) -> bool {
-    failure.cause == Cause::NotStarted && failure.message.starts_with(SHORTAGE)
+        .filter(|cause| matches!(cause, Cause::NotStarted | Cause::Shortage | Cause::Storage))
 }
 
 /// Enforces the limits on an outcome that a launcher or a worker has returned.

@@ -17,7 +17,7 @@ use phalanx_node::internal::{Alarm, Node, NodeContext, Service, StopPhase};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::protocol::{Call, RunnerClass, encode, failure, shortened};
+use super::protocol::{Call, RunnerClass, encode, failure, shortened, worker_fault};
 use super::runner::{Action, Mode, Runner, Start};
 use crate::files::Courier;
 use crate::model::Spec;
@@ -27,6 +27,9 @@ const INBOX_MAX: usize = 256;
 
 /// How long a shutdown waits for the schedulers to take back the worker's items.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The minimum interval between warnings about items that this worker cannot start or store.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 enum Input {
     Attach(watch::Receiver<WorkerView>),
@@ -54,6 +57,7 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier) {
         sender: sender.clone(),
         attempts: BTreeMap::new(),
         leaving: Vec::new(),
+        warned_at: None,
     };
     cx.spawn.spawn(Box::pin(driver.run(inbox)));
     cx.class::<RunnerClass>(Handle(sender.clone()));
@@ -131,6 +135,7 @@ struct Driver {
     sender: mpsc::Sender<Input>,
     attempts: BTreeMap<u64, AbortHandle>,
     leaving: Vec<oneshot::Sender<()>>,
+    warned_at: Option<Instant>,
 }
 
 impl Driver {
@@ -187,6 +192,13 @@ impl Driver {
             }
             Input::End(batch, run, end) => {
                 self.attempts.remove(&run);
+                // The message stays out of the log, because it may contain the program's output.
+                if let Some(cause @ (Cause::Shortage | Cause::Storage)) = worker_fault(&end)
+                    && self.warned_at.is_none_or(|at| at + WARNING_INTERVAL <= now)
+                {
+                    self.warned_at = Some(now);
+                    tracing::warn!(%batch, %cause, "cannot run a batch item; `phalanx batch describe` shows why");
+                }
                 self.core.handle_end(now, batch, run, end);
             }
             Input::Leave(sender) => {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use phalanx_jobs::items::{Cause, ItemEnd, ItemFailure, ItemRun, SHORTAGE};
+use phalanx_jobs::items::{Cause, ItemEnd, ItemFailure, ItemRun};
 use rustix::io::Errno;
 
 pub(crate) use capture::{Capture, FileQuota};
@@ -36,7 +36,21 @@ pub(crate) fn before_start(failure: ItemFailure) -> ItemFailure {
     let message = &failure.message;
     let is_shortage = message.contains("no space left on device")
         || errors.iter().any(|error| message.contains(&format!("(os error {})", error.raw_os_error())));
-    if is_shortage { ItemFailure::new(Cause::NotStarted, &format!("{SHORTAGE}{message}")) } else { failure }
+    if is_shortage { ItemFailure { cause: Cause::Shortage, ..failure } } else { failure }
+}
+
+/// Blames the disk for a program's exit if the disk `is_full`, or if the program's last error line says so.
+/// Otherwise a worker that fails quickly would take, and fail, most items of a batch.
+pub(crate) fn after_exit(failure: ItemFailure, is_full: bool) -> ItemFailure {
+    let ItemFailure { cause: cause @ (Cause::Exit(_) | Cause::Signal(_)), message } = &failure else {
+        return failure;
+    };
+    let line = message.to_ascii_lowercase();
+    if is_full || line.contains("no space left on device") || line.contains("disk quota exceeded") {
+        let message = format!("{cause} with a full disk: {message}");
+        return ItemFailure::new(Cause::Storage, message.trim_end_matches(": "));
+    }
+    failure
 }
 
 pub(crate) fn disk_failure(error: impl std::fmt::Display) -> ItemFailure {
@@ -91,11 +105,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_exit_is_a_storage_error_only_with_a_full_disk() {
+        let exit = |line| ItemFailure::new(Cause::Exit(1), line);
+        assert_eq!(after_exit(exit("bad input"), false), exit("bad input"));
+        assert_eq!(
+            after_exit(exit(""), true),
+            ItemFailure::new(Cause::Storage, "exit code 1 with a full disk")
+        );
+        assert_eq!(after_exit(exit("cp: No space left on device"), false).cause, Cause::Storage);
+        assert_eq!(after_exit(ItemFailure::new(Cause::OutOfMemory, ""), true).cause, Cause::OutOfMemory);
+    }
+
+    #[test]
     fn only_a_lack_of_resources_is_a_shortage() {
-        let full = before_start(disk_failure(io::Error::from(Errno::NOSPC)));
-        assert!(full.cause == Cause::NotStarted && full.message.starts_with(SHORTAGE));
-        assert!(not_started(io::Error::from(Errno::MFILE)).message.starts_with(SHORTAGE));
-        assert!(!not_started(io::Error::from(Errno::NOENT)).message.starts_with(SHORTAGE));
+        assert_eq!(before_start(disk_failure(io::Error::from(Errno::NOSPC))).cause, Cause::Shortage);
+        assert_eq!(not_started(io::Error::from(Errno::MFILE)).cause, Cause::Shortage);
+        assert_eq!(not_started(io::Error::from(Errno::NOENT)).cause, Cause::NotStarted);
         assert_eq!(before_start(disk_failure(io::Error::from(Errno::IO))).cause, Cause::Storage);
     }
 }

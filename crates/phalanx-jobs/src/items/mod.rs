@@ -66,9 +66,6 @@ pub struct ItemEnd {
 /// The size limit of an encoded [`ItemEnd`].
 pub const END_BYTES_MAX: usize = 128 << 10;
 
-/// The prefix of a [`Cause::NotStarted`] message by which the scheduler recognizes a shortage, and lets the item wait.
-pub const SHORTAGE: &str = "the worker cannot start the item for now: ";
-
 /// The reason why an attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ItemFailure {
@@ -129,6 +126,8 @@ pub enum Cause {
     WorkerLost,
     /// The batch's owner cancelled the item.
     Cancelled,
+    /// The worker cannot start the item for now, for example for lack of disk space. The item waits.
+    Shortage,
 }
 
 impl fmt::Display for Cause {
@@ -145,6 +144,7 @@ impl fmt::Display for Cause {
             Self::Storage => "storage error",
             Self::WorkerLost => "worker lost",
             Self::Cancelled => "cancelled",
+            Self::Shortage => "resource shortage",
         })
     }
 }

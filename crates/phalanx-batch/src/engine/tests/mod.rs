@@ -4,7 +4,7 @@ mod queues;
 mod world;
 
 use phalanx_base::Resources;
-use phalanx_jobs::items::{Cause, Content, ItemEnd, SHORTAGE};
+use phalanx_jobs::items::{Cause, Content, ItemEnd};
 
 use self::world::{Outcome, World, fail, ms, succeed};
 use super::protocol::{Finished, failure};
@@ -178,7 +178,7 @@ fn a_faulty_worker_fails_no_item_while_others_work() {
 }
 
 fn shortage() -> Outcome {
-    Outcome::End(ms(1), failure(Cause::NotStarted, format!("{SHORTAGE}the disk is full")))
+    Outcome::End(ms(1), failure(Cause::Shortage, "the disk is full"))
 }
 
 #[test]

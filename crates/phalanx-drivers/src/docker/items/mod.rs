@@ -28,7 +28,9 @@ use super::handler::{STOP_SIGNAL, Shared};
 use super::images;
 use super::policy::Permit;
 use super::run::Run;
-use crate::items::{Capture, GRACE, ITEM_BYTES_MAX, Invocation, Template, before_start, not_started};
+use crate::items::{
+    Capture, GRACE, ITEM_BYTES_MAX, Invocation, Template, after_exit, before_start, not_started,
+};
 use crate::output::Stream;
 
 /// The smallest memory limit that the daemon accepts.
@@ -168,7 +170,7 @@ async fn watch(
     match state.exit_code.filter(|_| state.running != Some(true)) {
         Some(0) => Ok(()),
         Some(_) if state.oom_killed == Some(true) => Err(capture.failure(Cause::OutOfMemory)),
-        Some(code) => Err(capture.failure(Cause::Exit(code as i32))),
+        Some(code) => Err(after_exit(capture.failure(Cause::Exit(code as i32)), false)),
         None => {
             Err(ItemFailure::new(Cause::Aborted, "the Docker daemon did not report the container's exit"))
         }

@@ -34,7 +34,7 @@ use self::supervision::{Request, Spawn};
 pub(super) use self::supervision::{exec_limited, run as supervise};
 use super::class::{Exit, Limits, ProcessError, Run};
 use super::policy::{Permit, Policy, SEARCH};
-use crate::items::{Capture, Invocation, Template, before_start, blocking, not_started};
+use crate::items::{Capture, Invocation, Template, after_exit, before_start, blocking, not_started};
 use crate::output::Stream;
 use crate::secrets::SecretStore;
 
@@ -184,7 +184,7 @@ impl ProcessLauncher {
         let (policy, template) = (&self.policy, &batch.template);
         let mut slot = loop {
             let Some(mut slot) = batch.take(run) else { break Box::pin(self.new_slot(template, run)).await? };
-            if slot.ready().await.is_ok() {
+            if slot.ready().await.is_ok() && !slot.site.is_disk_full() {
                 break slot;
             }
         };
@@ -210,7 +210,7 @@ impl ProcessLauncher {
                 files
             }
             Ok(Outcome::Exited { exit, .. }) if !exit.is_success() => {
-                Err(capture.failure(cause(exit, &slot)))
+                Err(after_exit(capture.failure(cause(exit, &slot)), slot.site.is_disk_full()))
             }
             outcome => outcome.map(|_| Vec::new()),
         };
@@ -249,7 +249,7 @@ impl ProcessLauncher {
                     if failure.message.is_empty() {
                         failure.message = "the pooled process exited without writing a result".to_owned();
                     }
-                    (&exchange.response[..], Some(failure))
+                    (&exchange.response[..], Some(after_exit(failure, slot.site.is_disk_full())))
                 }
                 Ok(_) => exchange.result(),
                 Err(failure) => (&[][..], Some(failure)),
@@ -279,6 +279,10 @@ async fn start_slot(
     let need = run.needs.get("memory").map(|bytes| bytes as u64).filter(|bytes| *bytes > 0);
     let (shared, own) = (policy.clone(), limits.min(Limits { memory_bytes: need, ..Limits::default() }));
     let site = blocking(move || Site::create(&shared, own)).await.map_err(before_start)?;
+    if let Some(root) = policy.roots().first().filter(|_| site.is_disk_full()) {
+        let message = format!("the worker's disk is full; free space in {}", root.display());
+        return Err(ItemFailure::new(Cause::Shortage, &message));
+    }
     files::stage_uploads(&site, template, &*run.store, policy.user).await.map_err(before_start)?;
     let resources = policy.rlimits(limits, &site.groups);
     let slot = Slot::start(site, policy, resources, template.command.pool.is_some()).await;

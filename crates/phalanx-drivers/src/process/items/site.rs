@@ -23,6 +23,9 @@ use crate::secrets::SecretFiles;
 const EXIT_CHECKS: u32 = 500;
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
+/// A disk is full if less than this, and less than a twentieth of its size, is free.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+
 /// Returns the directory that holds this worker's slots.
 fn base_path(policy: &Policy) -> io::Result<PathBuf> {
     worker_directory(policy, ".phalanx-items-")
@@ -110,6 +113,15 @@ impl Site {
             site.directory.descend(name.as_ref(), Some(policy.user))?;
         }
         Ok(site)
+    }
+
+    /// Returns whether the disk lacks space or inodes. Creating a directory may succeed nevertheless.
+    pub(super) fn is_disk_full(&self) -> bool {
+        // Some file systems report no sizes, or no inodes.
+        rustix::fs::fstatvfs(&self.base.0).is_ok_and(|disk| {
+            let is_low = disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN;
+            (is_low && disk.f_bavail < disk.f_blocks / 20) || (disk.f_files > 0 && disk.f_favail == 0)
+        })
     }
 
     /// Returns the path of the named pipe that is the standard input of a pooled process.

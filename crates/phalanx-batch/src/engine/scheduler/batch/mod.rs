@@ -20,8 +20,8 @@ use super::journal::{Checkpoint, Journal};
 use super::pool::{Pages, Pool, backoff};
 use crate::catalog::{Commit, Header, Phase, Progress};
 use crate::engine::protocol::{
-    Finished, Order, PAYLOAD_BYTES, QUEUED_MAX, RUNNING_MAX, Report, Ticket, bounded, failure, is_shortage,
-    shortened, size, worker_fault,
+    Finished, Order, PAYLOAD_BYTES, QUEUED_MAX, RUNNING_MAX, Report, Ticket, bounded, failure, shortened,
+    size, worker_fault,
 };
 use crate::engine::ranges::{Ranges, clip, single};
 use crate::model::{ItemResult, Items};
@@ -390,7 +390,8 @@ impl Batch {
         if live.done.contains(index) || (end.failure.is_some() && is_counted) {
             return;
         }
-        let (fault, is_short) = (worker_fault(&end), end.failure.as_ref().is_some_and(is_shortage));
+        let fault = worker_fault(&end);
+        let is_short = fault == Some(Cause::Shortage);
         let can_move = fault.is_some() && self.has_healthy_worker_besides(worker);
         post.faults = if fault.is_some() { post.faults.saturating_add(1) } else { 0 };
         post.backoff_until = None;

@@ -9,7 +9,7 @@ use std::io::Read;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use phalanx_jobs::items::{Cause, InputRequest, ItemFailure, ItemRun, SHORTAGE};
+use phalanx_jobs::items::{Cause, InputRequest, ItemFailure, ItemRun};
 use phalanx_jobs::{TaskContext, Transfer};
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio::sync::{mpsc, oneshot};
@@ -75,8 +75,7 @@ impl Deliveries {
             blocking(move || directory.descend(parent, None)?.remove(path)).await?;
         }
         // A draining worker refuses the client's task, so another worker must get the item.
-        let message = format!("{SHORTAGE}the client cannot send the call's arguments");
-        Err(ItemFailure::new(Cause::NotStarted, &message))
+        Err(ItemFailure::new(Cause::Shortage, "the client cannot send the call's arguments"))
     }
 
     /// Requests the item until the client begins a transfer, or `requests` is used up.
