@@ -280,7 +280,7 @@ async fn start_slot(
     let (shared, own) = (policy.clone(), limits.min(Limits { memory_bytes: need, ..Limits::default() }));
     let site = blocking(move || Site::create(&shared, own)).await.map_err(before_start)?;
     if let Some(root) = policy.roots().first().filter(|_| site.is_disk_full()) {
-        let message = format!("the worker's disk is full; free space in {}", root.display());
+        let message = format!("the worker's disk is full; free space or inodes in {}", root.display());
         return Err(ItemFailure::new(Cause::Shortage, &message));
     }
     files::stage_uploads(&site, template, &*run.store, policy.user).await.map_err(before_start)?;
