@@ -203,7 +203,7 @@ impl Broker {
                     self.clients.connect(now, exchange, connection, from, *connect);
                 }
             }
-            Input::Abandoned(connection, id) => self.clients.cancel_connect(connection, &id),
+            Input::Abandoned(connection, id) => self.clients.cancel_connect(now, connection, &id),
             // Part of a packet has arrived, which shows that the client is alive.
             Input::Packets(connection, packets) if packets.is_empty() => self.clients.heard(now, connection),
             Input::Packets(connection, packets) => {

@@ -13,7 +13,7 @@ use phalanx_mqtt::{Clients, Connect, ConnectionId, Packet, Peer, Refused};
 use phalanx_transport::ByteStream;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use super::accounts::Login;
@@ -32,10 +32,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a refused client may take to read the refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long an admission takes before the node watches for the client to give up. Until then, a health check
-/// that has closed only its sending side still gets its CONNACK.
-const SLOW_ADMISSION: Duration = Duration::from_millis(250);
 
 const HASHERS_BUSY: Denial =
     (Refused::Busy, "refused a client because too many passwords wait to be verified");
@@ -152,7 +148,6 @@ impl Acceptor {
         client: String,
         incoming: &mut Incoming,
     ) -> Infallible {
-        sleep(SLOW_ADMISSION).await;
         if incoming.is_abandoned().await {
             let _ = self.inbox.send(Input::Abandoned(connection, client).into()).await;
         }

@@ -98,13 +98,12 @@ impl Clients {
         self.closing.push_back(Output::Close(connection, response));
     }
 
-    /// Closes a connection that the client `id` has given up, if it still waits for its session.
+    /// Dismisses a connection that the client `id` has given up, if it still waits for its session.
     #[doc(hidden)]
-    pub fn cancel_connect(&mut self, connection: ConnectionId, id: &str) {
-        if self.detach_from_claim(connection, id)
-            || self.durable.as_mut().is_some_and(|durable| durable.cancel_takeover(connection, id))
-        {
-            self.closing.push_back(Output::Close(connection, Bytes::new()));
+    pub fn cancel_connect(&mut self, now: Now, connection: ConnectionId, id: &str) {
+        let claiming = self.detach_from_claim(connection, id);
+        if let Some(pending) = claiming.or_else(|| self.durable.as_mut()?.cancel_takeover(connection, id)) {
+            self.dismiss(now, connection, &pending.from, &pending.connect);
         }
     }
 

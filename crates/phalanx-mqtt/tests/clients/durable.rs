@@ -194,7 +194,7 @@ fn abandoned_connect_does_not_replace_a_newer_connection() {
         world.follow(0);
         let delayed = world.replicas[0].write.take();
         assert!(delayed.is_some());
-        world.node(0).clients.cancel_connect(abandoned, "d");
+        world.node(0).abandon(abandoned, "d");
         let (live, _) = world.join(1, persistent("d"));
         world.replicas[0].write = delayed;
         world.advance_secs(3);

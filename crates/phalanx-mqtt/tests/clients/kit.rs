@@ -177,6 +177,12 @@ impl Node {
         codes
     }
 
+    /// Gives up a connection before its CONNACK.
+    pub(crate) fn abandon(&mut self, connection: ConnectionId, id: &str) {
+        self.clients.cancel_connect(self.now, connection, id);
+        self.pump();
+    }
+
     pub(crate) fn lose(&mut self, connection: ConnectionId) {
         self.clients.lost(self.now, &mut self.exchange, connection);
         self.pump();

@@ -61,7 +61,7 @@ fn session_survives_a_connect_that_is_abandoned_during_its_migration() {
 
         let abandoned = Device::new(&mut cluster, 1, persistent("d")).connection;
         cluster.run(steps);
-        cluster.nodes[1].clients.cancel_connect(abandoned, "d");
+        cluster.nodes[1].abandon(abandoned, "d");
         cluster.nodes[1].lose(abandoned);
         cluster.run(500);
         assert!(cluster.nodes[1].clients.find("d").unwrap().connection.is_none(), "after {steps} steps");
@@ -70,6 +70,15 @@ fn session_survives_a_connect_that_is_abandoned_during_its_migration() {
         device.read(&mut cluster);
         assert_eq!(numbers(&device.received, 1), [1], "after {steps} steps");
     }
+}
+
+#[test]
+fn half_closed_health_check_is_answered_while_another_node_is_unreachable() {
+    let mut cluster = Cluster::new(3, 1);
+    cluster.kill_silently(2);
+    let check = cluster.nodes[0].connect(transient("check"));
+    cluster.nodes[0].abandon(check, "check");
+    assert!(!cluster.nodes[0].take_connack(check) && cluster.nodes[0].closed.contains(&check));
 }
 
 #[test]

@@ -113,7 +113,7 @@ fn prepare(stream: TcpStream) -> Box<dyn ByteStream> {
     if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
         tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT; the kernel may buffer a lot of unsent data");
     }
-    Box::new(Connection { runtime_id: Handle::current().id(), stream: Some(stream) })
+    Box::new(Connection { runtime_id: Handle::current().id(), stream: Some(stream), has_caught_up: false })
 }
 
 fn keep_alive(stream: &TcpStream) -> io::Result<()> {
@@ -132,6 +132,8 @@ struct Connection {
     runtime_id: runtime::Id,
     /// The socket, or `None` if moving it to another runtime failed.
     stream: Option<TcpStream>,
+    /// Whether a read has found the socket empty.
+    has_caught_up: bool,
 }
 
 impl Connection {
@@ -153,6 +155,16 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        // After a short read, tokio's `poll_read` waits for the next event. A server would then act on a request
+        // from the listen backlog before it could see that the client has closed the connection.
+        if !self.has_caught_up {
+            let stream = self.on_current_runtime()?;
+            ready!(stream.poll_read_ready(cx))?;
+            match stream.try_read_buf(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.has_caught_up = true,
+                read => return Poll::Ready(read.map(drop)),
+            }
+        }
         self.on_current_runtime()?.poll_read(cx, buffer)
     }
 }
@@ -185,7 +197,25 @@ impl AsyncWrite for Connection {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
+    use futures_util::FutureExt;
+    use tokio::io::AsyncReadExt;
+
     use super::*;
+
+    #[tokio::test]
+    async fn close_in_the_listen_backlog_is_seen_without_waiting() {
+        let listener = TokioTcp.listen(([127, 0, 0, 1], 0).into()).unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.write_all(b"request").unwrap();
+        // Closing blocks until the other side has received everything.
+        SockRef::from(&client).set_linger(Some(Duration::from_secs(30))).unwrap();
+        drop(client);
+        let (mut stream, _) = std::future::poll_fn(|cx| listener.poll_accept(cx)).await.unwrap();
+        assert_eq!(stream.read(&mut [0; 64]).await.unwrap(), 7);
+        assert!(matches!(stream.read(&mut [0; 64]).now_or_never(), Some(Ok(0))));
+    }
 
     #[tokio::test]
     async fn tcp_keep_alive_is_enabled() {

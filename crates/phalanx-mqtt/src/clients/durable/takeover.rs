@@ -48,10 +48,14 @@ impl Durable {
     }
 
     /// Ends the takeover by `connection`, so that its write is not planned again after a conflict. Returns
-    /// whether the connection was waiting.
-    pub(in crate::clients) fn cancel_takeover(&mut self, connection: ConnectionId, id: &str) -> bool {
-        let connecting = self.connecting.get(id).filter(|it| it.pending.connection == connection);
-        connecting.map(|it| it.epoch).is_some_and(|epoch| self.take_connecting(&id.into(), epoch).is_some())
+    /// the connection if it was waiting.
+    pub(in crate::clients) fn cancel_takeover(
+        &mut self,
+        connection: ConnectionId,
+        id: &str,
+    ) -> Option<PendingConnection> {
+        let epoch = self.connecting.get(id).filter(|it| it.pending.connection == connection)?.epoch;
+        self.take_connecting(&id.into(), epoch).map(|connecting| connecting.pending)
     }
 
     /// Removes a waiting connection, and the deadlines that no longer apply.

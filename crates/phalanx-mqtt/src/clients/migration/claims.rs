@@ -73,10 +73,13 @@ impl Clients {
         None
     }
 
-    /// Lets a migration finish without `connection`. Returns whether the connection was waiting for it.
-    pub(in crate::clients) fn detach_from_claim(&mut self, connection: ConnectionId, id: &str) -> bool {
-        let Some(arrival) = self.arrival_mut(id) else { return false };
-        arrival.pending.take_if(|pending| pending.connection == connection).is_some()
+    /// Lets a migration finish without `connection`. Returns the connection if it was waiting.
+    pub(in crate::clients) fn detach_from_claim(
+        &mut self,
+        connection: ConnectionId,
+        id: &str,
+    ) -> Option<PendingConnection> {
+        self.arrival_mut(id)?.pending.take_if(|pending| pending.connection == connection)
     }
 
     /// Migrates a client's session from the node `from`. If the session also exists here, only the queued
