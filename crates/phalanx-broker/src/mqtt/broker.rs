@@ -236,23 +236,31 @@ impl Broker {
                     let _ = reply.send(false);
                 }
             }
-            Input::PeerRequest(request, reply) => {
-                let reply = match &self.store {
-                    Some(store) => store.handle_request(&request, reply),
-                    None => Some(reply),
-                };
-                let Some(reply) = reply else { return };
-                self.request_count += 1;
-                if self.clients.handle_question(now, exchange, self.request_count, &request) {
-                    self.incoming.insert(self.request_count, reply);
-                } else {
-                    let _ = reply.send(None);
-                }
-            }
+            Input::PeerRequest(request, reply) => self.handle_peer_request(now, exchange, &request, reply),
             Input::Stop(gone) => {
                 self.clients.stop(now, exchange);
                 self.stopping = Some(gone);
             }
+        }
+    }
+
+    fn handle_peer_request(
+        &mut self,
+        now: Now,
+        exchange: &mut Exchange,
+        request: &Bytes,
+        reply: oneshot::Sender<Option<Bytes>>,
+    ) {
+        let reply = match &self.store {
+            Some(store) => store.handle_request(request, reply),
+            None => Some(reply),
+        };
+        let Some(reply) = reply else { return };
+        self.request_count += 1;
+        if self.clients.handle_question(now, exchange, self.request_count, request) {
+            self.incoming.insert(self.request_count, reply);
+        } else {
+            let _ = reply.send(None);
         }
     }
 

@@ -93,15 +93,12 @@ impl Acceptor {
             // A newer client has taken the handshake slot.
             _ = &mut handshake_slot => return None,
         };
-        let Handshake { mut incoming, mut writer, mut connect, names, address, is_proxied } = match handshake
-        {
-            Ok(Ok(handshake)) => handshake,
-            Ok(Err(_)) => return None,
-            Err(_) => {
-                self.report(TIMED_OUT, address, &"").await;
-                return None;
-            }
+        let Ok(handshake) = handshake else {
+            self.report(TIMED_OUT, address, &"").await;
+            return None;
         };
+        let Handshake { mut incoming, mut writer, mut connect, names, address, is_proxied } =
+            handshake.ok()?;
         let context = self.inbox.context();
         let is_foreign = is_proxied && !address.ip().to_canonical().is_loopback();
         // The handshake slot also bounds the clients that wait for a password hash.
