@@ -4,6 +4,8 @@
 //! (whether programs may outlive the worker), and optionally a cgroup. A line on standard input shuts the
 //! worker down. The environment variable `SILENCE_MS` shortens the time after which the worker considers its
 //! control node unreachable.
+//!
+//! If `EARLY_THREAD` is set, the program has a second thread before it acts as a supervisor.
 
 use std::error::Error;
 
@@ -15,6 +17,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     use phalanx::{Config, Secret, StaticPeers, Worker};
     use phalanx_drivers::process::{Policy, Process, Programs, Supervisor, supervise_if_asked};
 
+    if std::env::var_os("EARLY_THREAD").is_some() {
+        std::thread::spawn(|| {
+            loop {
+                std::thread::park();
+            }
+        });
+    }
     supervise_if_asked();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [secret, address, name, directory, exit_mode, group @ ..] = arguments.as_slice() else {

@@ -1,7 +1,10 @@
 //! A program starts with a clean signal state and only the standard file descriptors, however the worker was
 //! started.
 
-use phalanx_drivers::process::{Exit, run};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use phalanx_drivers::process::{Exit, Policy, Supervisor, run};
 use tests::{first, soon};
 
 use super::fixture::{Fixture, shell};
@@ -40,6 +43,30 @@ async fn programs_inherit_no_signal_state_or_descriptors() {
             assert_eq!(signals & !LIBC_SIGNALS, 0, "{finished:?}");
         }
         assert_eq!(finished.last_lines[2..], ["0", "1", "2", "3"], "{finished:?}");
+    }
+    fixture.cluster.shutdown().await;
+}
+
+/// A supervisor forks its launcher, unless it already has a second thread.
+#[tokio::test(flavor = "multi_thread")]
+async fn forked_and_spawned_programs_lead_a_group_and_have_only_the_standard_streams() {
+    let directory = tempfile::tempdir().unwrap();
+    let (plain, threaded) = (env!("CARGO_BIN_EXE_program-worker"), directory.path().join("threaded"));
+    fs::write(&threaded, format!("#!/bin/sh\nexport EARLY_THREAD=1\nexec '{plain}' \"$@\"\n")).unwrap();
+    fs::set_permissions(&threaded, fs::Permissions::from_mode(0o700)).unwrap();
+    let workers = [("forked", plain.into()), ("spawned", threaded)].map(|(name, program)| {
+        let policy = Policy::new(directory.path().join(name), Supervisor::Program(program));
+        (name, policy.allow_program("sh").allow_root(directory.path()))
+    });
+    let fixture = Fixture::start("launcher-c", directory.path().to_owned(), workers).await;
+    let script = "read pid _ _ _ group _ </proc/$$/stat; [ $pid = $group ] && ls -1 /proc/self/fd >&2";
+    for worker in ["forked", "spawned"] {
+        for program in [shell(script), shell(script).terminal(24, 80)] {
+            let program = fixture.run(worker, program).await;
+            let finished = soon("the program ends", program.finished()).await.unwrap();
+            let descriptors: Vec<_> = finished.last_lines.iter().map(|line| line.trim()).collect();
+            assert_eq!(descriptors, ["0", "1", "2", "3"], "{worker}: {finished:?}");
+        }
     }
     fixture.cluster.shutdown().await;
 }

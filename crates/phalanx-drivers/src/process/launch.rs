@@ -1,8 +1,8 @@
 //! The launcher: a process that applies a program's limits to itself and then execs the program.
 //!
-//! Limits and cgroups must apply before the program's first instruction, but not to the supervisor. Safe Rust
-//! cannot run code between `fork` and `exec`, so the launcher is a separate process. It reads its
-//! instructions unbuffered from standard input, which leaves the remaining input for the program.
+//! Limits and cgroups must apply before the program's first instruction, but not to the supervisor. The
+//! launcher reads its instructions unbuffered from standard input, which leaves the remaining input for the
+//! program.
 
 use std::fs;
 use std::io::{self, Read, Write};

@@ -14,6 +14,7 @@
 //! [`Policy::run_as`] and the resource limits.
 
 mod cgroup;
+mod child;
 mod class;
 mod client;
 mod deadlines;

@@ -9,11 +9,11 @@
 //! program's standard streams, and the main thread, which waits for the program.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, PipeWriter, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,20 +21,20 @@ use std::thread::{sleep, spawn};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustix::process::{Pid, getpid, set_child_subreaper};
+use rustix::process::{getpid, set_child_subreaper};
 use rustix::thread::set_no_new_privs;
 use tokio::time::Instant;
 
+use super::child::Child;
 use super::class::{Chunk, Exit, STDIN_WRITES_MAX, Stream};
 use super::deadlines::Watchdog;
 use super::flow::Outlet;
 use super::log::{CHUNK_BYTES_MAX, LogWriter};
 use super::protocol::{Ended, Expiry, Report, Request, StartSpec, SupervisorStatus, encode, read};
 use super::requests::{RequestHandler, Stdin, listen};
-use super::supervisor::{LAUNCH, OWN_PROGRAM};
 use super::task_dir::{is_abandoned, write_end};
 use super::tree::{Tree, sweep};
-use super::{cgroup, inheritance, terminal};
+use super::{cgroup, inheritance};
 use crate::output::Tail;
 
 /// How long to wait for an exited program's streams to close if an unrelated process holds them open.
@@ -176,27 +176,19 @@ fn supervise(begin: &StartSpec, sink: &Arc<Sink>) -> io::Result<Ended> {
     }
     let listener = if begin.keeps { Some(listen(&begin.directory)?) } else { None };
     set_child_subreaper(Some(getpid()))?;
-    let (terminal, mut child) = start(begin)?;
-    let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-    let tree =
-        Arc::new(Tree::new(pid.ok_or_else(|| io::Error::other("the program has no valid process ID"))?));
+    // Start the child before any thread, so that it can be forked.
+    let Child { pid, input, outputs, terminal } = Child::start(begin.terminal)?;
+    let tree = Arc::new(Tree::new(pid));
     let worker = sink.clone();
     let watchdog = Watchdog::start(begin.deadlines, tree.clone(), move || worker.send(&Report::Expired));
     sink.send(&Report::Started { pid: tree.pid(), enforces_deadlines: true });
 
     let outlet = if begin.is_attached { Some(Arc::new(Outlet::take()?)) } else { None };
     let mut pumps = Pumps::new(sink, outlet.as_ref(), begin.output_bytes_per_step);
-    if let Some(terminal) = &terminal {
-        pumps.start(terminal.try_clone()?, Stream::Stdout);
-    }
-    if let Some(stdout) = child.stdout.take() {
-        pumps.start(stdout, Stream::Stdout);
-    }
-    if let Some(stderr) = child.stderr.take() {
-        pumps.start(stderr, Stream::Stderr);
+    for (output, stream) in outputs {
+        pumps.start(output, stream);
     }
     let stdin = Arc::new(Stdin::default());
-    let input = child.stdin.take().ok_or_else(|| io::Error::other("the program has no standard input"))?;
     let writes = feed(begin, input, terminal.as_ref(), &stdin, sink)?;
     let handler = RequestHandler {
         writes,
@@ -227,21 +219,6 @@ fn supervise(begin: &StartSpec, sink: &Arc<Sink>) -> io::Result<Ended> {
     Ok(ended)
 }
 
-/// Spawns the launcher as the leader of a new process group. Also returns the terminal's master side, if the
-/// program has a terminal.
-fn start(begin: &StartSpec) -> io::Result<(Option<File>, Child)> {
-    let mut command = Command::new(OWN_PROGRAM);
-    command.arg0("phalanx-launch").arg(LAUNCH).env_clear().stdin(Stdio::piped());
-    let Some(size) = begin.terminal else {
-        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).spawn()?;
-        return Ok((None, child));
-    };
-    let (ours, theirs) = terminal::open(size)?;
-    // The launcher starts a new session, and thus a new process group, when it takes the terminal.
-    let child = command.stdout(theirs.try_clone()?).stderr(theirs).spawn()?;
-    Ok((Some(ours), child))
-}
-
 /// The threads that read the program's output streams to their end.
 struct Pumps {
     sink: Arc<Sink>,
@@ -261,7 +238,7 @@ impl Pumps {
         Self { sink, outlet, step_bytes, started: 0, busy: Arc::default(), end, ended }
     }
 
-    fn start(&mut self, mut source: impl Read + Send + 'static, stream: Stream) {
+    fn start(&mut self, mut source: File, stream: Stream) {
         self.started += 1;
         let (sink, busy, end) = (self.sink.clone(), self.busy.clone(), self.end.clone());
         let (outlet, step_bytes) = (self.outlet.clone(), self.step_bytes);
@@ -314,7 +291,7 @@ impl Pumps {
 /// open.
 fn feed(
     begin: &StartSpec,
-    mut input: ChildStdin,
+    mut input: PipeWriter,
     terminal: Option<&File>,
     stdin: &Arc<Stdin>,
     sink: &Arc<Sink>,
