@@ -12,8 +12,8 @@ use super::worker_process::WorkerProcess;
 
 /// A script that runs its arguments with signals ignored and blocked, like `nohup`, and with a leaked file
 /// descriptor.
-const LEAKY_LAUNCHER: &str =
-    "exec 9</dev/null; exec env --ignore-signal=HUP,INT,QUIT,PIPE --block-signal=TERM,USR1 -- \"$0\" \"$@\"";
+const LEAKY_LAUNCHER: &str = "exec 9</dev/null; exec env --ignore-signal=HUP,INT,QUIT,PIPE,CHLD \
+     --block-signal=TERM,USR1 -- \"$0\" \"$@\"";
 
 /// The mask of signals 32 and 33, which the C library reserves and a program cannot reset.
 const LIBC_SIGNALS: u64 = 0b11 << 31;
@@ -43,6 +43,38 @@ async fn programs_inherit_no_signal_state_or_descriptors() {
             assert_eq!(signals & !LIBC_SIGNALS, 0, "{finished:?}");
         }
         assert_eq!(finished.last_lines[2..], ["0", "1", "2", "3"], "{finished:?}");
+    }
+    fixture.cluster.shutdown().await;
+}
+
+/// A script that runs its arguments with a controlling terminal.
+const TERMINAL_LAUNCHER: &str = r#"exec python3 -c '
+import os, sys
+os.setpgid(0, os.getpgid(os.getppid()))
+os.setsid()
+master, slave = os.openpty()
+os.set_inheritable(master, True)
+os.open(os.ttyname(slave), os.O_RDWR)
+os.open("/dev/tty", os.O_RDWR)
+os.execv(sys.argv[1], sys.argv[1:])
+' "$0" "$@""#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn programs_cannot_open_the_workers_terminal() {
+    let directory = tempfile::tempdir().unwrap();
+    let fixture = Fixture::start("tty-c", directory.path().to_owned(), []).await;
+    let _worker = WorkerProcess::start_with_script(
+        TERMINAL_LAUNCHER,
+        &fixture,
+        "tty-w",
+        directory.path(),
+        "kill",
+        None,
+    );
+    let (handle, script) = (fixture.worker("tty-w"), "true </dev/tty || exit 7");
+    for (program, code) in [(shell(script), 7), (shell(script).terminal(24, 80), 0)] {
+        let program = first("the program starts", async || run(&handle, program.clone()).await.ok()).await;
+        assert_eq!(soon("the program ends", program.finished()).await.unwrap().exit, Exit::Code(code));
     }
     fixture.cluster.shutdown().await;
 }

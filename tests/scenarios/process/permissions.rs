@@ -179,6 +179,9 @@ async fn as_another_user_programs_get_configured_ids() {
     assert_eq!(means, Means::Rlimit);
     let program = fixture.shell("user-w", "id -u; id -g; id -G").await;
     assert_eq!(finished(&program).await.unwrap().last_lines, ["65534", "65534", "65534 54322"]);
+    let program =
+        fixture.shell("user-w", "true </dev/stdin 2>/dev/stderr && echo reopened >/dev/stdout").await;
+    assert_eq!(finished(&program).await.unwrap().last_lines, ["reopened"]);
     fixture.cluster.shutdown().await;
 }
 

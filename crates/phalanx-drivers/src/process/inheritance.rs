@@ -1,5 +1,5 @@
-//! Resets the state that a program would inherit from the worker's parent: open file descriptors, and signals
-//! that `nohup` or a shell has ignored or blocked.
+//! Resets the state that a program would inherit from the worker's parent: open file descriptors, the
+//! controlling terminal, and signals that `nohup` or a shell has ignored or blocked.
 
 use std::fs;
 use std::io;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use nix::sys::signal::SigSet;
+use nix::unistd::{Pid, getpgid, setpgid, setsid};
 use signal_hook::consts::FORBIDDEN;
 
 /// The highest file descriptor of the standard streams.
@@ -25,6 +26,16 @@ pub(super) fn close_files() {
     for file in open.into_iter().filter(|file| *file > STANDARD_ERROR) {
         // The descriptor used for the listing is already closed.
         let _ = nix::unistd::close(file);
+    }
+}
+
+/// Detaches from the worker's controlling terminal, if possible. Otherwise a program that prompts for a
+/// password there would be stopped by SIGTTIN and never finish.
+pub(super) fn leave_terminal() {
+    if fs::File::open("/dev/tty").is_ok() {
+        // A process group leader cannot start a session, so join the worker's group first.
+        let joined = getpgid(Some(Pid::parent())).and_then(|group| setpgid(Pid::this(), group));
+        let _ = joined.and_then(|()| setsid());
     }
 }
 

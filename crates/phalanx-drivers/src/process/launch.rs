@@ -6,13 +6,15 @@
 
 use std::fs;
 use std::io::{self, Read, Write};
+use std::os::unix::fs::fchown;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rustix::process::{
     Gid, Pid, Resource, Rlimit, Signal, Uid, getppid, set_parent_process_death_signal, setrlimit,
 };
+use rustix::stdio::{stderr, stdin, stdout};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
 use super::protocol::{Launch, Resources, read};
@@ -56,7 +58,7 @@ fn prepare(launch: &Launch, groups: &[u32], supervisor: Option<Pid>) -> io::Resu
         orphans::mark(directory);
     }
     if launch.has_terminal {
-        terminal::take(launch.user).map_err(|error| with_context("cannot set up the terminal", &error))?;
+        terminal::take().map_err(|error| with_context("cannot set up the terminal", &error))?;
     }
     join_cgroups(&launch.cgroup_joins)?;
     let directory = launch.working_directory.display().to_string();
@@ -76,6 +78,11 @@ fn prepare(launch: &Launch, groups: &[u32], supervisor: Option<Pid>) -> io::Resu
 
 /// Switches to another user. The kernel then clears the parent-death signal, so it is set again.
 fn become_user(user: u32, group: u32, groups: &[u32], supervisor: Option<Pid>) -> io::Result<()> {
+    for stream in [stdin(), stdout(), stderr()] {
+        // Only the owner can reopen a stream by a name such as `/dev/stderr`. Most programs never do, so a
+        // worker without CAP_CHOWN still starts them.
+        let _ = fchown(stream, Some(user), Some(group));
+    }
     switch_user(user, group, groups)?;
     set_parent_process_death_signal(Some(Signal::KILL))?;
     if getppid() == supervisor { Ok(()) } else { Err(io::Error::other("the supervisor has exited")) }
@@ -100,30 +107,33 @@ pub(super) fn with_context(context: &str, error: &io::Error) -> io::Error {
 
 pub(super) fn limit(resources: &Resources) -> io::Result<()> {
     let pairs = [
-        (Resource::As, resources.memory_bytes),
-        (Resource::Nproc, resources.processes),
-        (Resource::Cpu, resources.cpu_seconds),
-        (Resource::Nofile, resources.open_files),
+        (Resource::As, resources.memory_bytes, "bytes of memory"),
+        (Resource::Nproc, resources.processes, "processes"),
+        (Resource::Cpu, resources.cpu_seconds, "CPU seconds"),
+        (Resource::Nofile, resources.open_files, "open files"),
         // Disable core dumps, so that the program's memory never reaches the disk.
-        (Resource::Core, Some(0)),
+        (Resource::Core, Some(0), "bytes of core dump"),
     ];
-    for (resource, value) in pairs {
-        if value.is_some() {
-            setrlimit(resource, Rlimit { current: value, maximum: value })?;
+    for (resource, value, unit) in pairs {
+        if let Some(limit) = value {
+            setrlimit(resource, Rlimit { current: value, maximum: value })
+                .map_err(|error| with_context(&format!("{limit} {unit}"), &error.into()))?;
         }
     }
     Ok(())
 }
 
 fn exec_program(launch: Launch) -> io::Error {
-    if let Err(error) = inheritance::reset_signals() {
-        return with_context("cannot reset signals", &error);
-    }
     let mut command = Command::new(&launch.program);
     command.arg0(launch.name).args(launch.arguments).env_clear().envs(launch.environment);
-    let (error, mut context) = (command.exec(), launch.program.display().to_string());
-    if error.kind() == io::ErrorKind::NotFound && launch.program.is_file() {
+    exec_error(&launch.program, &command.exec())
+}
+
+/// Adds the program's path to an error from `exec`, and explains "not found" for a program that exists.
+pub(super) fn exec_error(program: &Path, error: &io::Error) -> io::Error {
+    let mut context = program.display().to_string();
+    if error.kind() == io::ErrorKind::NotFound && program.is_file() {
         context += ": its interpreter is missing, or its `#!` line ends with CRLF";
     }
-    with_context(&context, &error)
+    with_context(&context, error)
 }

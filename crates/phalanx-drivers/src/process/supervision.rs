@@ -47,6 +47,7 @@ pub(super) const OUTPUT_STEP: Duration = Duration::from_millis(50);
 pub(super) fn run(no_new_privileges: bool) -> i32 {
     // The supervisor may outlive the worker, so it must not hold descriptors that others wait on.
     inheritance::close_files();
+    inheritance::leave_terminal();
     let Ok(worker) = io::stdout().as_fd().try_clone_to_owned() else { return 1 };
     let sink = Arc::new(Sink::new(File::from(worker)));
     let mut requests = io::stdin();
@@ -176,6 +177,8 @@ fn supervise(begin: &StartSpec, sink: &Arc<Sink>) -> io::Result<Ended> {
     }
     let listener = if begin.keeps { Some(listen(&begin.directory)?) } else { None };
     set_child_subreaper(Some(getpid()))?;
+    // The supervisor needs this too: while SIGCHLD is ignored, the kernel discards exit statuses.
+    inheritance::reset_signals()?;
     // Start the child before any thread, so that it can be forked.
     let Child { pid, input, outputs, terminal } = Child::start(begin.terminal)?;
     let tree = Arc::new(Tree::new(pid));

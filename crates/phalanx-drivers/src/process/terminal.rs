@@ -35,13 +35,9 @@ pub(super) fn resize(ours: impl AsFd, size: TerminalSize) -> io::Result<()> {
 
 /// Makes the terminal on standard output this process's controlling terminal and standard input. The process
 /// becomes a session leader, and the session gets SIGHUP when the supervisor's side closes.
-pub(super) fn take(user: Option<(u32, u32)>) -> io::Result<()> {
+pub(super) fn take() -> io::Result<()> {
     setsid()?;
     let terminal = io::stdout();
     ioctl_tiocsctty(terminal.as_fd())?;
-    if let Some((user, group)) = user {
-        // Change the owner so that the program can open the terminal by name.
-        std::os::unix::fs::fchown(terminal.as_fd(), Some(user), Some(group))?;
-    }
     Ok(dup2_stdin(terminal.as_fd())?)
 }

@@ -1,6 +1,7 @@
 //! The policy, paths and limits hold for every item.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use phalanx_drivers::process::Policy;
 use phalanx_jobs::items::{Cause, Command};
@@ -96,4 +97,15 @@ async fn flooding_or_disk_filling_item_fails_alone() {
         assert_eq!((failure(&end).0, &*other), (Cause::OutputLimit, "fine\n"), "{script}");
         assert!(end.output.size() + end.log.size() <= 64 << 10);
     }
+}
+
+#[tokio::test]
+async fn start_error_names_a_missing_interpreter() {
+    let programs = tempfile::tempdir().unwrap();
+    let script = format!("{}/script", programs.path().display());
+    fs::write(&script, "#!/no/such/interpreter\n").unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o700)).unwrap();
+    let (batch, _directory) = start(command(&[&script]), |policy| policy.allow_program(script.as_str()));
+    let end = batch.run("").await;
+    assert!(failure(&end).1.contains("its interpreter is missing"), "{:?}", failure(&end));
 }

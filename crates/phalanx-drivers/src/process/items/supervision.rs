@@ -134,6 +134,7 @@ impl Workspace {
 /// Runs the supervisor until the worker closes the socket. Exit code 0 means that no process is left.
 pub(in crate::process) fn run() -> i32 {
     inheritance::close_files();
+    inheritance::leave_terminal();
     let Ok(socket) = io::stdin().as_fd().try_clone_to_owned().map(File::from) else { return 1 };
     let mut requests = BufReader::new(&socket);
     let Ok(Some(setup)) = read::<Setup>(&mut requests) else { return 1 };
@@ -231,7 +232,7 @@ fn start(spawn: Spawn, stdin: &File, resources: Resources) -> io::Result<Tree> {
         command.arg0(words.next().unwrap_or_default());
     }
     let environment = spawn.environment.into_iter().map(|(name, value)| (name, OsString::from_vec(value)));
-    command.args(words).env_clear().envs(environment).current_dir(spawn.directory);
+    command.args(words).env_clear().envs(environment).current_dir(&spawn.directory);
     command.stdin(stdin.try_clone()?).process_group(0);
     // Unlike `try_clone`, `dup` returns a descriptor that the program inherits.
     let frames = if spawn.has_private_frames { Some((dup(stdin)?, dup(io::stdout())?)) } else { None };
@@ -247,7 +248,11 @@ fn start(spawn: Spawn, stdin: &File, resources: Resources) -> io::Result<Tree> {
             Err(error) if error.kind() == ErrorKind::ExecutableFileBusy && attempts.next().is_some() => {
                 std::thread::sleep(BUSY_DELAY);
             }
-            Err(error) => return Err(launch::with_context(&format!("cannot start {program:?}"), &error)),
+            // Looking up `.` requires the same permission as entering the directory.
+            Err(error) if !spawn.directory.join(".").exists() => {
+                return Err(launch::with_context(&spawn.directory.display().to_string(), &error));
+            }
+            Err(error) => return Err(launch::exec_error(Path::new(&program), &error)),
         }
     }
 }
@@ -258,10 +263,11 @@ pub(in crate::process) fn exec_limited() -> i32 {
     let mut words = std::env::args_os().skip(2);
     let [memory_bytes, processes, cpu_seconds, open_files] =
         [(); 4].map(|()| words.next()?.to_str()?.parse().ok());
-    let mut command = Command::new(words.next().unwrap_or_default());
+    let program = PathBuf::from(words.next().unwrap_or_default());
+    let mut command = Command::new(&program);
     command.arg0(words.next().unwrap_or_default()).args(words);
     let limited = launch::limit(&Resources { memory_bytes, processes, cpu_seconds, open_files });
-    let error = limited.err().unwrap_or_else(|| command.exec());
+    let error = limited.err().unwrap_or_else(|| launch::exec_error(&program, &command.exec()));
     let _ = writeln!(io::stderr(), "cannot start the program: {error}");
     launch::FAILED
 }
