@@ -1,6 +1,7 @@
 //! The fixture for the process tests: a cluster whose workers run programs, and a log of their events.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -124,6 +125,19 @@ pub(crate) fn policy(directory: &Path) -> Policy {
     ["sh", "cat", "env", "pwd", "sleep", "/bin/echo", "id", "stty", "tty"]
         .into_iter()
         .fold(policy, Policy::allow_program)
+}
+
+/// Returns a policy for `sh` whose supervisor is started by `script`, which gets the supervisor's command
+/// line as its arguments and runs in `directory`.
+pub(crate) fn policy_with_wrapper(directory: &Path, script: &str) -> Policy {
+    let (wrapper, supervisor) = (directory.join("wrapper"), env!("CARGO_BIN_EXE_program-worker"));
+    fs::create_dir_all(directory).unwrap();
+    let script = format!("#!/bin/sh\ncd \"${{0%/*}}\"\nset -- '{supervisor}' \"$@\"\n{script}\n");
+    fs::write(&wrapper, script).unwrap();
+    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o700)).unwrap();
+    Policy::new(directory.join("logs"), Supervisor::Program(wrapper))
+        .allow_program("sh")
+        .allow_root(directory)
 }
 
 /// A cluster of one control node and workers that run programs.

@@ -1,13 +1,10 @@
 //! A program starts with a clean signal state and only the standard file descriptors, however the worker was
 //! started.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-
-use phalanx_drivers::process::{Exit, Policy, Supervisor, run};
+use phalanx_drivers::process::{Exit, run};
 use tests::{first, soon};
 
-use super::fixture::{Fixture, shell};
+use super::fixture::{Fixture, policy_with_wrapper, shell};
 use super::worker_process::WorkerProcess;
 
 /// A script that runs its arguments with signals ignored and blocked, like `nohup`, and with a leaked file
@@ -47,6 +44,16 @@ async fn programs_inherit_no_signal_state_or_descriptors() {
     fixture.cluster.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn exit_status_is_reported_if_the_supervisor_inherits_an_ignored_sigchld() {
+    let directory = tempfile::tempdir().unwrap();
+    let policy = policy_with_wrapper(directory.path(), r#"exec env --ignore-signal=CHLD "$@""#);
+    let fixture = Fixture::start("sigchld-c", directory.path().to_owned(), [("sigchld-w", policy)]).await;
+    let program = fixture.shell("sigchld-w", "exit 3").await;
+    assert_eq!(soon("the program ends", program.finished()).await.unwrap().exit, Exit::Code(3));
+    fixture.cluster.shutdown().await;
+}
+
 /// A script that runs its arguments with a controlling terminal.
 const TERMINAL_LAUNCHER: &str = r#"exec python3 -c '
 import os, sys
@@ -83,13 +90,8 @@ async fn programs_cannot_open_the_workers_terminal() {
 #[tokio::test(flavor = "multi_thread")]
 async fn forked_and_spawned_programs_lead_a_group_and_have_only_the_standard_streams() {
     let directory = tempfile::tempdir().unwrap();
-    let (plain, threaded) = (env!("CARGO_BIN_EXE_program-worker"), directory.path().join("threaded"));
-    fs::write(&threaded, format!("#!/bin/sh\nexport EARLY_THREAD=1\nexec '{plain}' \"$@\"\n")).unwrap();
-    fs::set_permissions(&threaded, fs::Permissions::from_mode(0o700)).unwrap();
-    let workers = [("forked", plain.into()), ("spawned", threaded)].map(|(name, program)| {
-        let policy = Policy::new(directory.path().join(name), Supervisor::Program(program));
-        (name, policy.allow_program("sh").allow_root(directory.path()))
-    });
+    let workers = [("forked", r#"exec "$@""#), ("spawned", r#"exec env EARLY_THREAD=1 "$@""#)]
+        .map(|(name, script)| (name, policy_with_wrapper(&directory.path().join(name), script)));
     let fixture = Fixture::start("launcher-c", directory.path().to_owned(), workers).await;
     let script = "read pid _ _ _ group _ </proc/$$/stat; [ $pid = $group ] && ls -1 /proc/self/fd >&2";
     for worker in ["forked", "spawned"] {

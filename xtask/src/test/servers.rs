@@ -36,6 +36,7 @@ const SERVERS: &[Server] = &[
     },
     Server { program: "faketime", package: "faketime", tests: &[Within("stored::version_0_1_12")] },
     Server { program: "chromium", package: "chromium", tests: &[Binary("browser")] },
+    Server { program: "python3", package: "python3", tests: &[Within("cannot_open_the_workers_terminal")] },
     Server { program: PAHO, package: "python3-paho-mqtt", tests: &[Binary("paho"), Binary("clients")] },
     Server {
         program: "mosquitto_sub",
