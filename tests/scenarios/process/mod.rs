@@ -9,6 +9,7 @@ mod inherited;
 mod kept_programs;
 mod output_limits;
 mod permissions;
+mod startup;
 mod streams;
 mod terminals;
 mod termination;

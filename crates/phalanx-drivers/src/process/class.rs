@@ -159,7 +159,8 @@ pub struct Follow {
     pub from: u64,
     /// The maximum number of bytes to return, capped at [`PAGE_BYTES_MAX`]. The value 0 asks why output is
     /// missing: the request fails with [`ProcessError::Disk`] if the worker could not write the output at
-    /// `from` to disk.
+    /// `from` to disk. Such a request also waits up to 20 seconds for a program that is still starting, and
+    /// fails with [`ProcessError::NoSuchLog`] if it does not start.
     pub bytes_max: u32,
     /// How long to wait, in milliseconds, if there is no output yet and the program is running. Capped at 20
     /// seconds.

@@ -44,8 +44,11 @@ impl<'a> EventEmitter<'a> {
         }
     }
 
-    /// Emits an event.
+    /// Emits an event, and records the program's start if the event reports it.
     pub(super) async fn emit(&self, event: Said) -> Result<(), ProcessError> {
+        if matches!(event, Said::Started { .. } | Said::Kept { .. }) {
+            self.live.note_started();
+        }
         match self.cx.emit(event).await {
             Ok(()) => Ok(()),
             Err(EmitError::ShuttingDown) => Err(ProcessError::ShuttingDown),

@@ -241,6 +241,13 @@ impl JobHandler<Process> for Programs {
             let (live, is_running) = self.shared.tasks().find(&name).unzip();
             let (from, bytes_max, is_running) =
                 (follow.from, follow.bytes_max as usize, is_running == Some(true));
+            // Clients take the reply as confirmation that the program has started.
+            if bytes_max == 0
+                && let Some(live) = &live
+                && timeout(WAIT_MAX, live.started()).await != Ok(true)
+            {
+                return Err(ProcessError::NoSuchLog);
+            }
             let known = live.as_ref().map(|live| LogStatus { end: live.end(), ended: live.ended().cloned() });
             let more = live.map(|live| live.beyond(from));
             let directory = self.shared.policy.logs.join(&name);

@@ -34,6 +34,8 @@ impl fmt::Display for LogFailure {
 #[derive(Debug, Clone, Copy, Default)]
 struct Progress {
     end: u64,
+    /// Whether a supervisor has created the program's process.
+    has_started: bool,
     /// Whether the log has ended.
     is_closed: bool,
 }
@@ -49,6 +51,17 @@ pub(super) struct LiveTask {
 }
 
 impl LiveTask {
+    pub(super) fn note_started(&self) {
+        self.progress.send_modify(|progress| progress.has_started = true);
+    }
+
+    /// Waits until the program has started or its task has ended, and returns whether it has started.
+    pub(super) async fn started(&self) -> bool {
+        let mut progress = self.progress.subscribe();
+        let settled = progress.wait_for(|progress| progress.has_started || progress.is_closed).await;
+        settled.is_ok_and(|progress| progress.has_started)
+    }
+
     /// Records the log's new end offset.
     pub(super) fn note_end(&self, end: u64) {
         self.progress.send_modify(|progress| progress.end = end);

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use phalanx::{CallError, CallOptions, NodeId, OperatorRole, Reason, Resources, TaskId, WorkerHandle};
 use phalanx_data::object_of;
 use phalanx_drivers::process::{
-    Limits, Page, Process, ProcessError, Program, ProgramError, Run, WRITE_BYTES_MAX, follow, run,
-    why_missing,
+    Follow, Limits, LogState, Page, Process, ProcessError, Program, ProgramError, Run, WRITE_BYTES_MAX,
+    follow, run, why_missing,
 };
 use phalanx_placement::Class;
 use schemars::JsonSchema;
@@ -228,12 +228,16 @@ async fn wait_until_running(
     warn: impl FnOnce(String),
 ) -> Result<Program, ApiError> {
     let reader = worker.clone().with(CallOptions { patience: RETRY_TIMEOUT, ..CallOptions::default() });
+    // The worker answers a request for no bytes once the program has started.
+    let probe = Follow { task: program.task().id().clone(), from: 0, bytes_max: 0, wait_ms: 0 };
     let started = async {
         loop {
-            match why_missing(&reader, program.task().id(), 0).await {
-                // The log exists only after the worker's policy has accepted the program.
-                Err(CallError::Failed(ProcessError::NoSuchLog)) => sleep(START_POLL_INTERVAL).await,
-                started => return started,
+            match reader.request::<Process>(probe.clone()).await {
+                Ok(page) if page.state != LogState::Lost => return Ok(None),
+                Err(CallError::Failed(ProcessError::Disk(error))) => return Ok(Some(error)),
+                // The program is yet to start, or the task's result will say why it did not.
+                Ok(_) | Err(CallError::Failed(ProcessError::NoSuchLog)) => sleep(START_POLL_INTERVAL).await,
+                Err(error) => return Err(error),
             }
         }
     };
