@@ -53,15 +53,17 @@ impl Fixture {
         let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
         let text = WORKER.replace("ADDRESS", status["listen"].as_str().unwrap());
         fs::write(root.join("w1.toml"), text.replace("ROOT", root.to_str().unwrap())).unwrap();
-        let mut worker = fixture.disk.command(&program());
-        worker.args(["agent", "--config"]).arg(root.join("w1.toml"));
-        fixture.run(worker, "w1.log");
-        fixture.until(
-            "the worker runs programs",
-            &["exec", "w1", "-n", "--", "sh", "-c", "exit 0"],
-            |output| output.status.success(),
-        );
+        fixture.start_worker();
         fixture
+    }
+
+    fn start_worker(&mut self) {
+        let mut worker = self.disk.command(&program());
+        worker.args(["agent", "--config"]).arg(self.directory.path().join("w1.toml"));
+        self.run(worker, "w1.log");
+        self.until("the worker runs programs", &["exec", "w1", "-n", "--", "sh", "-c", "exit 0"], |output| {
+            output.status.success()
+        });
     }
 
     fn run(&mut self, mut agent: Command, log: &str) {
@@ -113,6 +115,22 @@ fn programs_run_on_a_full_disk_and_lost_output_is_reported() {
         fixture.run_cli(&["task", "run", "w1", "--follow", "--", "sh", "-c", "echo version 9; exit 5"]);
     let (out, stderr, code) = outcome(&followed);
     assert!((out, code) == ("", 5) && stderr.contains("could not write 10 bytes"), "{stderr}");
+}
+
+#[test]
+fn exit_status_is_stored_although_the_program_fills_the_disk() {
+    let mut fixture = Fixture::start("4m");
+    // The last lines of this output exceed the space that is reserved for the status.
+    let script = "seq -f %500g 50; cat /dev/zero >fill; exit 7";
+    let run = fixture.run_cli(&["task", "run", "w1", "--", "sh", "-c", script]);
+    let logs = ["task", "logs", "-f", outcome(&run).0.trim()];
+    let has_status = |output: &Output| outcome(output).1.contains("exit code 7");
+    fixture.until("the program has exited", &logs, has_status);
+    fixture.agents.pop();
+    fixture.disk.free_space();
+    fixture.start_worker();
+    let stored = fixture.run_cli(&logs);
+    assert!(has_status(&stored), "{stored:?}");
 }
 
 /// If a new task's directory cannot be created, the worker deletes the directory of the oldest finished task

@@ -400,8 +400,8 @@ impl Shared {
             CreateDirError::Disk(error) => disk(&error),
         })?;
         let live = tasks.begin(name);
-        // Detect a full disk before the program starts, rather than at its first output.
-        if let Err(error) = task_dir::probe_free_space(&directory) {
+        // This also detects a full disk before the program starts, rather than at its first output.
+        if let Err(error) = task_dir::reserve_end(&directory) {
             live.note_log_failure(error.to_string());
         }
         Ok((directory, live))

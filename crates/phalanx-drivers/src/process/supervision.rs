@@ -352,7 +352,7 @@ fn finish(
         Ended { exit, stdout_bytes, stderr_bytes, last_lines, out_of_memory, sent: state.sent, expiry }
     });
     if begin.log_bytes_max > 0 {
-        // On a full disk the exit status is missing from the log, but the task still receives it.
+        // If this fails, the exit status is missing from the log, but the task still receives it.
         let _ = write_end(&begin.directory, &ended);
     }
     Ok(ended)

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -23,14 +24,17 @@ const LOCK: &str = "lock";
 /// The file that holds the program's exit status.
 const END: &str = "end";
 
+/// The file that reserves space for the exit status, and is renamed to [`END`] once it holds the status.
+const END_RESERVED: &str = "end.new";
+
 /// The file that holds the reason why the program could not be started.
 const LAUNCH_ERROR: &str = "launch-error";
 
 /// The name prefix of task directories, which ensures that nothing else is ever removed.
 const PREFIX: &str = "task-";
 
-/// The size of the test write made before a program starts: one typical file system block.
-const SPACE_PROBE_BYTES: usize = 4 << 10;
+/// The space reserved for the exit status: one typical file system block.
+const END_RESERVED_BYTES: usize = 4 << 10;
 
 /// Returns the name of a task's directory.
 pub(super) fn name(task: &TaskId) -> String {
@@ -85,10 +89,16 @@ pub(super) fn is_locked(directory: &Path) -> bool {
 
 /// Writes a task's exit status atomically and durably, because a worker may read it after a reboot.
 pub(super) fn write_end(directory: &Path, ended: &Ended) -> io::Result<()> {
-    let bytes = postcard::to_stdvec(ended).map_err(io::Error::other)?;
-    let temporary = directory.join("end.new");
-    let mut file = private::create(&temporary)?;
-    file.write_all(&bytes)?;
+    let temporary = directory.join(END_RESERVED);
+    // Truncating first would release the reserved space.
+    let file = private::options().write(true).create(true).truncate(false).open(&temporary)?;
+    let overwrite = |ended: &Ended| {
+        let bytes = postcard::to_stdvec(ended).map_err(io::Error::other)?;
+        file.write_all_at(&bytes, 0)?;
+        file.set_len(bytes.len() as u64)
+    };
+    // Without the last lines of output, the status always fits into the reserved space.
+    overwrite(ended).or_else(|_| overwrite(&Ended { last_lines: Vec::new(), ..*ended }))?;
     file.sync_all()?;
     fs::rename(temporary, directory.join(END))?;
     File::open(directory)?.sync_all()
@@ -99,13 +109,9 @@ pub(super) fn has_end(directory: &Path) -> bool {
     directory.join(END).exists()
 }
 
-/// Checks with a test write that the disk has free space.
-pub(super) fn probe_free_space(directory: &Path) -> io::Result<()> {
-    let file = directory.join("room");
-    let written = private::create(&file).and_then(|mut file| file.write_all(&[0; SPACE_PROBE_BYTES]));
-    // If this fails, the file is removed with the directory.
-    let _ = fs::remove_file(file);
-    written
+/// Reserves space for a task's exit status, in case the disk fills up while the program runs.
+pub(super) fn reserve_end(directory: &Path) -> io::Result<()> {
+    private::create(&directory.join(END_RESERVED))?.write_all(&[0; END_RESERVED_BYTES])
 }
 
 /// Marks a task as abandoned by the worker.
