@@ -328,7 +328,7 @@ fn dropped_log_output_is_reported() {
 }
 
 /// When the agent is killed, `exec` must fail immediately, because its program dies with the agent. A program
-/// started with `--keep` survives, so `task logs -f` for it must resume after the agent restarts.
+/// started with `--keep` survives, so its readers must resume after the agent restarts.
 #[test]
 fn output_readers_report_a_killed_agent() {
     let env = TestEnv::new();
@@ -338,7 +338,8 @@ fn output_readers_report_a_killed_agent() {
     let name = env.run(&run).exits_with(0).out.trim().to_owned();
     let logs = via_control(&["task", "logs", "-f", &name], &[]);
     let exec = via_control(&["exec", "-n", "worker-1"], &["sh", "-c", "echo first; sleep 100"]);
-    let [(mut kept, mut rest), (killed, _)] = [logs, exec].map(|arguments| {
+    let follow = via_control(&["task", "run", "worker-1", "--keep", "--follow"], &["sh", "-c", script]);
+    let [(mut kept, mut rest), (killed, _), (following, followed)] = [logs, exec, follow].map(|arguments| {
         let mut running = env.start(&arguments, Stdio::null());
         let mut output = BufReader::new(running.child().stdout.take().unwrap());
         let mut line = String::new();
@@ -361,4 +362,6 @@ fn output_readers_report_a_killed_agent() {
     errors.read_to_string(&mut ends).unwrap();
     assert!(last == "last\n" && ends.contains("exit code 6"), "{last:?} {ends:?}");
     kept.wait().exits_with(0);
+    assert_eq!(std::io::read_to_string(followed).unwrap(), "last\n");
+    following.wait().exits_with(6);
 }

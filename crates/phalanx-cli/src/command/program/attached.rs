@@ -61,7 +61,7 @@ pub(crate) async fn read(
     writer: &mut Writer,
 ) -> Result<ProgramExit, Failure> {
     let Attached { program, output: Some(output) } = attached else {
-        let exit = stream_until_exit(worker, &attached.program, writer).await?;
+        let exit = stream_until_exit(worker, &attached.program, false, writer).await?;
         return writer.check_complete().map_err(into_cli_failure).map(|()| exit);
     };
     tokio::select! {

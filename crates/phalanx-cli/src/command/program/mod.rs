@@ -15,7 +15,9 @@ use tokio::time::timeout;
 pub(crate) use attached::{Attached, attach, read};
 pub(crate) use input::forward_stdin;
 
-use super::remote::{Interruptible, Why, Writer, exit_with, reader, variable};
+use super::remote::{
+    Interruptible, Why, Writer, exit_with, persistent_reader, reader, variable, wait_for_worker,
+};
 use crate::exit::Failure;
 use crate::size::MemoryLimit;
 
@@ -102,14 +104,23 @@ pub(crate) async fn pump(
     }
 }
 
-/// Writes a program's output until it exits, and returns its exit status.
+/// Writes a program's output until it exits, and returns its exit status. If the program `is_kept`, waits
+/// for a worker that restarts.
 pub(crate) async fn stream_until_exit(
     worker: &WorkerHandle,
     program: &Program,
+    is_kept: bool,
     writer: &mut Writer,
 ) -> Result<ProgramExit, Failure> {
     let mut next = 0;
-    match pump(&reader(worker), program.task().id(), &mut next, true, writer).await? {
+    let reader = if is_kept { persistent_reader(worker) } else { reader(worker) };
+    let end = loop {
+        match pump(&reader, program.task().id(), &mut next, true, writer).await {
+            Err(failure) if is_kept && failure.is_unreachable() => wait_for_worker(&reader, failure).await?,
+            end => break end?,
+        }
+    };
+    match end {
         LogEnd::Ended(exit) => Ok(exit),
         LogEnd::Running | LogEnd::Lost => match timeout(TASK_END_TIMEOUT, program.finished()).await {
             Ok(finished) => {

@@ -67,7 +67,7 @@ impl Run {
             return Ok(());
         }
         let mut writer = Writer::new(self.format.output, true);
-        let exit = stream_until_exit(&worker, &program, &mut writer).await?;
+        let exit = stream_until_exit(&worker, &program, self.keep, &mut writer).await?;
         write_exit(&mut writer, exit)?;
         propagate_exit(exit)
     }

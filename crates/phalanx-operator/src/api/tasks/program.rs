@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx::{CallError, CallOptions, NodeId, OperatorRole, Reason, Resources, TaskId, WorkerHandle};
+use phalanx::{
+    CallError, CallOptions, NodeId, OperatorRole, Reason, Resources, TaskError, TaskId, WorkerHandle,
+};
 use phalanx_data::object_of;
 use phalanx_drivers::process::{
     Follow, Limits, LogState, Page, Process, ProcessError, Program, ProgramError, Run, WRITE_BYTES_MAX,
@@ -194,6 +196,9 @@ async fn place(
             Err(CallError::NotExecuted(reason)) if reason.is_no_capacity() => {
                 refusal = Some(format!("{candidate}: {reason}"));
             }
+            Err(error @ CallError::Unknown(_)) => {
+                return Err(unconfirmed(error.into(), &format!("ls --all --node {candidate}")));
+            }
             started => return Ok(Ok((worker, started?))),
         }
     }
@@ -241,15 +246,26 @@ async fn wait_until_running(
             }
         }
     };
+    let unknown = |error| unconfirmed(error, &format!("describe {}", shown(worker.id(), &probe.task)));
     let disk_error = tokio::select! {
         biased;
-        end = program.finished() => end.map(|_| None).map_err(|error| ApiError::of_task(&error))?,
-        started = started => started?,
+        end = program.finished() => match end {
+            Ok(_) => None,
+            Err(error @ TaskError::Unknown(_)) => return Err(unknown(ApiError::of_task(&error))),
+            Err(error) => return Err(ApiError::of_task(&error)),
+        },
+        started = started => started.map_err(|error| unknown(error.into()))?,
     };
     if let Some(error) = disk_error {
         warn(format!("the worker cannot write the program's output to disk: {error}"));
     }
     Ok(program)
+}
+
+/// Adds a warning that a retry may run the program twice, and names the subcommand to `check` with.
+fn unconfirmed(ApiError { code, message }: ApiError, check: &str) -> ApiError {
+    let advice = format!("check `phalanx task {check}` before you retry");
+    ApiError { code, message: format!("the program may have started: {advice} ({message})") }
 }
 
 /// Send a signal to a task's program.
