@@ -148,7 +148,8 @@ pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
         step(Foreground, "inputs", Action::Run(fuzz_briefly())),
         step(Background, "sim", run("xtask sim --seeds 200 --minutes 5")),
         step(Background, "mutants", run("xtask sim --mutants")),
-        step(Background, "ignored models", ignored(workspace, tools, &models, "none()")),
+        // These tests are CPU-bound and have a timeout, so they must not run at low priority.
+        step(Foreground, "ignored models", ignored(workspace, tools, &models, "none()")),
         step(Background, "semver", semver(tools)),
         // Users build these two with their default features, and without the rest of the workspace.
         step(Background, "default phalanx", run("clippy --package phalanx -- -D warnings")),
