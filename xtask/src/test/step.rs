@@ -17,7 +17,7 @@ pub(super) struct Step {
 pub(super) enum Lane {
     /// Before all other steps.
     First,
-    /// Steps that run real clusters, and often wait.
+    /// Steps that run real clusters and often wait, and tests that would time out at a lower priority.
     Foreground,
     /// Steps that only compute. They run at a lower priority, and print their output when they end.
     Background,
