@@ -250,7 +250,8 @@ async fn wait_until_running(
     let disk_error = tokio::select! {
         biased;
         end = program.finished() => match end {
-            Ok(_) => None,
+            // The result omits log failures. The program has run, so a failed query must not fail the start.
+            Ok(_) => why_missing(worker, &probe.task, 0).await.ok().flatten(),
             Err(error @ TaskError::Unknown(_)) => return Err(unknown(ApiError::of_task(&error))),
             Err(error) => return Err(ApiError::of_task(&error)),
         },
