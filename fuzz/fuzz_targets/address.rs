@@ -1,9 +1,9 @@
 //! Fuzzes the parsers of hosts, addresses and address lists. Accepted input must round-trip through
 //! `Display`.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_base::{Address, AddressList, Host};
 
 fuzz_target!(|text: &str| {

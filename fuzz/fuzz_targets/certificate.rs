@@ -1,11 +1,11 @@
 //! Fuzzes certificate parsing. Forged bytes must never be accepted as a certificate or login, and arbitrary
 //! fields with a valid signature must be parsed or rejected without a panic.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 
 use std::sync::LazyLock;
 
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_base::Role;
 use phalanx_transport::{Credential, Login, Secret, SignedPassport};
 

@@ -1,9 +1,9 @@
 //! Fuzzes the decoders of object storage requests and responses. A decoded message must round-trip through
 //! its encoding.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_data::sets::{SetAnswer, SetQuestion};
 
 fuzz_target!(|bytes: &[u8]| {

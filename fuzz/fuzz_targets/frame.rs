@@ -1,9 +1,9 @@
 //! Fuzzes the frame decoder. The result must not depend on how the stream is split into chunks, and no frame
 //! may exceed the size limit of its kind.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_transport::{Frame, FrameCaps, FrameDecoder, FrameError};
 
 static CAPS: FrameCaps = FrameCaps::new().with(1, 16).with(2, 1 << 16);

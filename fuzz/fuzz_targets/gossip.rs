@@ -1,12 +1,12 @@
 //! Fuzzes the membership protocol by corrupting the gossip between two control nodes. Both nodes must keep
 //! running and stay within their size limits.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 #![expect(clippy::disallowed_methods, reason = "the state machines need some instant to count from")]
 
 use std::time::Instant;
 
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_base::{AddressList, Boot, Generation, NodeId};
 use phalanx_membership::{
     Channel, Config, DATAGRAM_BYTES_MAX, LocalMember, Membership, ROSTER_NODES_MAX, RosterSnapshot,

@@ -1,11 +1,11 @@
 //! Fuzzes the handshake. An unauthenticated peer must never be admitted, and a hello must be answered
 //! whatever bytes follow its known fields.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 
 use std::sync::LazyLock;
 
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_base::{Boot, Generation, NodeId, Role};
 use phalanx_transport::{
     Credential, EXPORTER_BYTES, End, Handshake, HandshakeEvent, LocalNode, Login, MESSAGE_BYTES_MAX,

@@ -1,9 +1,9 @@
 //! Fuzzes the parsers of job files and peer lists. A valid job must be representable as a job file again, and
 //! an invalid one must yield at least one error.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_base::saved_text;
 use phalanx_discovery::StaticPeers;
 use phalanx_operator::forms::{file_of, job_of};

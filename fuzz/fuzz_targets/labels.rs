@@ -1,9 +1,9 @@
 //! Fuzzes the label parser. Accepted labels must round-trip through `Display`, also after an update and a
 //! removal.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_base::{Item, Labels};
 
 fuzz_target!(|texts: (&str, &str)| {

@@ -1,13 +1,13 @@
 //! Fuzzes the messages of worker sessions. A decoded frame must round-trip through its encoding, and no frame
 //! may panic either side of a session.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 #![expect(clippy::disallowed_methods, reason = "the state machines need some instant to count from")]
 
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_base::{Boot, Fence, Generation, NodeId};
 use phalanx_jobs::internal::Extensions;
 use phalanx_jobs::wire::{Frame, Message, Opening, TransferEnd, TransferReply, rule};

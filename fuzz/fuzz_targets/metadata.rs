@@ -1,13 +1,13 @@
 //! Fuzzes metadata replication by corrupting the messages between two control nodes. Both nodes must keep
 //! running and stay within their size limits.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 #![expect(clippy::disallowed_methods, reason = "the state machines need some instant to count from")]
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_metadata::{Key, MESSAGE_BYTES_MAX, Message, Metadata, MetadataConfig, Rule, Table};
 

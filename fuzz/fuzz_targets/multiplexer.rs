@@ -1,9 +1,9 @@
 //! Fuzzes the multiplexer that carries a link over TCP. The result must not depend on where the input is
 //! split.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_transport::multiplexed;
 
 fuzz_target!(|input: (&[u8], u16)| {

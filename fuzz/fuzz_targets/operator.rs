@@ -1,9 +1,9 @@
 //! Fuzzes the decoders of operator requests and replies. A decoded message must round-trip through its
 //! encoding.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_operator::{Reply, Request, rewritten_reply, rewritten_request};
 
 fuzz_target!(|bytes: &[u8]| {

@@ -2,10 +2,10 @@
 //! packets must be within their limits. Malformed input must be answered with a CONNACK, a DISCONNECT or
 //! nothing.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 
 use bytes::BytesMut;
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_mqtt::{Decoder, FILTERS_MAX, Malformed, PACKET_BYTES_MAX, Packet, USER_PROPERTIES_MAX};
 
 /// CONNECT packets of MQTT 3.1.1 and MQTT 5. The fuzz input is decoded as the traffic that follows one of

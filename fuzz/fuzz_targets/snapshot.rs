@@ -1,13 +1,13 @@
 //! Fuzzes the loading of corrupt snapshots. The node must restore or reject each one, and stay within its
 //! size limits.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 #![expect(clippy::disallowed_methods, reason = "the state machines need some instant to count from")]
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_membership::RosterSnapshot;
 use phalanx_metadata::{Key, Metadata, MetadataConfig, Rule, Table};

@@ -1,10 +1,10 @@
 //! Fuzzes the server side of the WebSocket transport. The output must not be longer than the input, and must
 //! not depend on where the input is split.
 
-#![no_main]
+#![cfg_attr(libfuzzer, no_main)]
 
 use futures_util::FutureExt;
-use libfuzzer_sys::fuzz_target;
+use fuzz::fuzz_target;
 use phalanx_transport::UpgradeRequest;
 use tokio::io::{AsyncReadExt, join, sink};
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::{Instant, WatchReceiver};
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{ChangeMembers, Config, ReadPolicy, SnapshotPolicy};
 use phalanx_base::Entropy;
@@ -35,7 +35,7 @@ use types::{Encoded, Types};
 
 type Raft = openraft::Raft<Types, StateMachine>;
 
-/// The leader's heartbeat interval in milliseconds. openraft also uses it as the heartbeat's timeout, so it limits
+/// The leader's heartbeat interval in milliseconds. It is also the heartbeat's timeout, so it limits
 /// the round-trip time between voters.
 const HEARTBEAT_MS: u64 = 300;
 
@@ -232,15 +232,17 @@ impl Member {
                     leader_commit: committed.map(types::log_id),
                 };
                 match self.raft.append_entries(request).await.ok()? {
-                    AppendEntriesResponse::Success => Response::Done,
-                    AppendEntriesResponse::PartialSuccess(_) => Response::Unknown,
-                    AppendEntriesResponse::Conflict => Response::Conflict,
-                    AppendEntriesResponse::HigherVote(vote) => Response::Ballot(types::ballot(vote)),
+                    Ok(_) => Response::Done,
+                    Err(AppendError::Conflict { .. }) => Response::Conflict,
+                    Err(AppendError::HigherVote(vote)) => Response::Ballot(types::ballot(vote)),
                 }
             }
             Rpc::Vote { vote, last, is_pre_vote, is_transfer } => {
                 let (vote, last_log_id) = (types::vote(vote), last.map(types::log_id));
-                let request = VoteRequest { vote, last_log_id, leadership_transfer: is_transfer };
+                // The message does not name the leader that began a transfer, so assume the current one. A delayed
+                // transfer can then end a later leader's lease, on which no read relies.
+                let leadership_transfer_from = is_transfer.then(|| self.raft.metrics().borrow_watched().vote);
+                let request = VoteRequest { vote, last_log_id, leadership_transfer_from };
                 let voted = match is_pre_vote {
                     true => self.raft.pre_vote(request).await.ok()?,
                     false => self.raft.vote(request).await.ok()?,
@@ -315,7 +317,7 @@ fn config(time_scale: u64) -> Arc<Config> {
         broadcast_submitted_on_append: Some(true),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(KEPT_ENTRIES / 4),
         max_in_snapshot_log_to_keep: KEPT_ENTRIES,
-        backoff: format!("20ms 40ms ...{HEARTBEAT_MS}ms"),
+        backoff: Some(format!("20ms 40ms ...{HEARTBEAT_MS}ms")),
         ..Config::default()
     };
     Arc::new(config.validate().expect("the constants are valid"))

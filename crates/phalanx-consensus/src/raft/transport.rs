@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
@@ -111,7 +111,8 @@ impl Channel {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let (vote, last) = (types::ballot(request.vote), request.last_log_id.map(types::position));
-        let rpc = Rpc::Vote { vote, last, is_pre_vote, is_transfer: request.leadership_transfer };
+        let rpc =
+            Rpc::Vote { vote, last, is_pre_vote, is_transfer: request.leadership_transfer_from.is_some() };
         match self.send(rpc, option.hard_ttl()).await? {
             Response::Voted { vote, is_granted, last } => {
                 Ok(VoteResponse::new(types::vote(vote), last.map(types::log_id), is_granted))
@@ -147,8 +148,8 @@ impl RaftNetworkV2<Types> for Channel {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
-        _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        option: RPCOption,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let (vote, previous) = (types::ballot(request.vote), request.prev_log_id.map(types::position));
         let (committed, sent_at) = (request.leader_commit.map(types::position), Instant::now());
         if self.is_redundant(vote, committed) {
@@ -159,14 +160,18 @@ impl RaftNetworkV2<Types> for Channel {
         // A heartbeat names the last entry that the member has acknowledged.
         let has_previous = self.is_heartbeat
             || self.acknowledged.is_some_and(|known| known.vote == vote && known.last >= previous);
-        match self.send(Rpc::Append { vote, previous, entries, committed }, APPEND_TIMEOUT).await? {
+        // openraft sends no heartbeat while one is in flight, so a lost one must fail before an election starts.
+        let limit = if self.is_heartbeat { option.hard_ttl() } else { APPEND_TIMEOUT };
+        match self.send(Rpc::Append { vote, previous, entries, committed }, limit).await? {
             Response::Done => {
                 self.acknowledged = Some(Acknowledged { sent_at, vote, last, committed });
-                return Ok(AppendEntriesResponse::Success);
+                return Ok(Ok(last.map(types::log_id)));
             }
-            Response::Ballot(vote) => return Ok(AppendEntriesResponse::HigherVote(types::vote(vote))),
-            Response::Conflict if has_previous => drop(self.send(Rpc::LogReverted, APPEND_TIMEOUT).await),
-            Response::Conflict => return Ok(AppendEntriesResponse::Conflict),
+            Response::Ballot(vote) => return Ok(Err(AppendError::HigherVote(types::vote(vote)))),
+            Response::Conflict if has_previous => drop(self.send(Rpc::LogReverted, limit).await),
+            Response::Conflict if let Some(log_id) = request.prev_log_id => {
+                return Ok(Err(AppendError::Conflict { log_id, hint: None }));
+            }
             _ => {}
         }
         Err(unreachable(RequestError::Lost).into())

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use phalanx_base::NodeId;
+use phalanx_base::{Boot, Generation, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -12,7 +12,7 @@ use crate::command::{
     Ballot, Command, Import, LogEntry, Members, Merge, Outcome, Payload, Proposal, Restore, RestoreRules,
     Row, Stamp, Version, encode,
 };
-use crate::message::{Request, RequestError, Response, Rpc};
+use crate::message::{Bulletin, Request, RequestError, Response, Rpc};
 use crate::rules::announcement::{Announcement, Standing, StorageState};
 use crate::rules::group::{Group, Position};
 
@@ -114,6 +114,14 @@ fn announcements_are_stable() {
         wants_group: false,
     };
     check(&announcement, &[1, b'z', 1, 0, 1, 2, 3, 4, 1, 1, 5, 6, 1, 7, 1, 8, 1, 9, 2, 1, 1, 2, 3, 0, 1, 0]);
+    let (node, recorded) = (NodeId::new("n").unwrap(), encode(&announcement));
+    let boot = Boot { node, generation: Generation::from_u64(7) };
+    let bulletin = Box::new(Bulletin { boot, number: 8, announcement });
+    check(&Request::Announce(bulletin.clone()), &[&[0, 1, b'n', 7, 8], &recorded[..]].concat());
+    check(
+        &Response::Announced { is_recorded: true, bulletin },
+        &[&[4, 1, 1, b'n', 7, 8], &recorded[..]].concat(),
+    );
     check(&[StorageState::Failing, StorageState::Unreadable, StorageState::Damaged], &[1, 2, 3]);
     check(&[Standing::Leading, Standing::Following], &[0, 1]);
 }

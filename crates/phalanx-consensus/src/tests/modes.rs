@@ -35,6 +35,19 @@ async fn three_durable_nodes_reach_quorum_mode_without_a_write() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lost_heartbeat_causes_no_election() {
+    let cluster = Cluster::formed("abc").await;
+    let leader = cluster.leader();
+    for _ in 0..5 {
+        cluster.cut(&leader.to_string(), &cluster.others(leader));
+        sleep(Duration::from_millis(350)).await;
+        cluster.heal();
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(cluster.leader(), leader);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn group_grows_to_five_voters_and_shrinks_to_one() {
     let cluster = Cluster::formed("a").await;
     for (node, count) in [("b", 1), ("c", 3), ("d", 3), ("e", 5), ("f", 5)] {
