@@ -5,9 +5,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use test_kit::Process;
+use test_kit::{Launcher, Process};
 
-/// A tmpfs that only processes started with [`Disk::command`] can see. It is unmounted on drop.
+/// A tmpfs that only processes started with [`Disk::attach`] can see. It is unmounted on drop.
 pub(crate) struct Disk {
     /// An idle process that keeps the mount namespace alive.
     holder: Process,
@@ -31,12 +31,10 @@ impl Disk {
         Self { holder, directory }
     }
 
-    /// Returns a command that runs `program` in the disk's mount namespace. `nsenter` uses `exec`, so the
-    /// child process is the program itself.
-    pub(crate) fn command(&self, program: &Path) -> Command {
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--mount=/proc/{}/ns/mnt", self.holder.id())).arg("--").arg(program);
-        command
+    /// Returns a launcher whose agents run in the disk's mount namespace.
+    pub(crate) fn attach(&self, launcher: &Launcher) -> Launcher {
+        let namespace = format!("--mount=/proc/{}/ns/mnt", self.holder.id());
+        launcher.wrapped(&["nsenter", &namespace, "env", "--chdir", launcher.directory.to_str().unwrap()])
     }
 
     /// Uses up all free space with one file.

@@ -10,14 +10,11 @@ mod disk;
 mod programs;
 
 use std::fs;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::Value;
-use test_kit::{Process, within};
+use test_kit::{Agent, Launcher, within};
 use tests::program;
 
 use disk::Disk;
@@ -31,19 +28,11 @@ fn job(name: &str, bytes: usize) -> String {
     format!("name = \"{name}\"\ncount = 0\n[process]\nprogram = \"sh\"\narguments = [\"{padding}\"]\n")
 }
 
-/// Runs `phalanx` with `arguments` and writes its stdout to a file that only the owner can read.
-fn write_secret(directory: &Path, file: &str, arguments: &[&str]) {
-    let secret = Command::new(program()).args(arguments).current_dir(directory).output().unwrap();
-    let mut options = fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).mode(0o600).open(directory.join(file)).unwrap();
-    file.write_all(&secret.stdout).unwrap();
-}
-
 /// A control node whose store is on a small disk that survives agent restarts.
 struct Fixture {
-    agent: Option<Process>,
+    agent: Option<Agent>,
     disk: Disk,
-    directory: tempfile::TempDir,
+    launcher: Launcher,
 }
 
 impl Fixture {
@@ -52,14 +41,12 @@ impl Fixture {
     }
 
     fn with_disk(size: &str) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        write_secret(directory.path(), "secret", &["secret", "generate"]);
-        let disk = Disk::mount(&directory.path().join("disk"), size);
-        Self { directory, disk, agent: None }
+        let launcher = Launcher::temporary(program()).with_secrets().unwrap();
+        Self { disk: Disk::mount(&launcher.path("disk"), size), launcher, agent: None }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
+        self.launcher.path(name)
     }
 
     fn start(&mut self) {
@@ -67,22 +54,8 @@ impl Fixture {
     }
 
     fn start_with(&mut self, arguments: &[&str]) {
-        let mut agent = self.disk.command(&program());
-        agent.args([
-            "agent",
-            "--cluster",
-            "disks",
-            "--node",
-            "c1",
-            "--listen",
-            "127.0.0.1:0",
-            "--preset",
-            "local",
-        ]);
-        agent.arg("--secret-file").arg(self.path("secret")).arg("--socket").arg(self.path("c1.sock"));
-        agent.arg("--data-dir").arg(self.path("disk").join("c1")).args(arguments);
-        self.agent = Some(Process::logged(&mut agent, self.path("log")).unwrap());
-        self.until("the node is ready", |fixture| fixture.status()["ready"] == true);
+        let arguments = [&["--data-dir", "disk/c1"], arguments].concat();
+        self.agent.insert(self.disk.attach(&self.launcher).agent("c1", &arguments)).wait_until_ready();
     }
 
     fn kill(&mut self) {
@@ -91,9 +64,7 @@ impl Fixture {
 
     /// Runs a CLI command against the node and returns its stdout, ignoring the exit status.
     fn cli(&self, arguments: &[&str]) -> String {
-        let mut command = Command::new(program());
-        command.args(arguments).arg("--socket").arg(self.path("c1.sock")).stdin(Stdio::null());
-        String::from_utf8(command.output().unwrap().stdout).unwrap()
+        self.launcher.cli("c1", arguments).out
     }
 
     fn status(&self) -> Value {
@@ -108,7 +79,7 @@ impl Fixture {
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap_or_default()
+        fs::read_to_string(self.path("c1.log")).unwrap_or_default()
     }
 
     fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {

@@ -2,24 +2,21 @@
 //! stored. Batch items wait.
 
 use std::fs;
-use std::process::{Command, Output, Stdio};
 
-use test_kit::{Process, within};
+use test_kit::{Agent, CommandOutput, Launcher, within};
 use tests::program;
 
+use crate::TIMEOUT;
 use crate::disk::Disk;
-use crate::{TIMEOUT, write_secret};
 
 /// The worker's configuration, with placeholders for the test directory and the control node's address.
 const WORKER: &str = r#"
-cluster = "disks"
+cluster = "media"
 role = "worker"
-node = "w1"
-worker-credential-file = "ROOT/credential"
+worker-credential-file = "ROOT/worker"
 listen = "127.0.0.1:0"
 discover = ["phalanx://ADDRESS"]
 data-dir = "ROOT/disk/w1"
-socket = "ROOT/w1.sock"
 preset = "local"
 
 [drivers.process]
@@ -29,55 +26,38 @@ roots = ["ROOT/disk", "ROOT"]
 
 /// A control node on the host's disk, and a worker on a small disk that the test fills.
 struct Fixture {
-    agents: Vec<Process>,
+    agents: Vec<Agent>,
     disk: Disk,
-    directory: tempfile::TempDir,
+    launcher: Launcher,
 }
 
 impl Fixture {
     fn start(size: &str) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let root = directory.path().to_owned();
-        write_secret(&root, "secret", &["secret", "generate"]);
-        write_secret(&root, "credential", &["secret", "generate", "--worker", "secret"]);
-        let disk = Disk::mount(&root.join("disk"), size);
-        let mut fixture = Self { directory, disk, agents: Vec::new() };
-        let mut control = Command::new(program());
-        control.args(["agent", "--cluster", "disks", "--node", "c1", "--listen", "127.0.0.1:0"]);
-        control.args(["--preset", "local", "--secret-file", "secret", "--socket", "c1.sock"]);
-        fixture.run(control, "c1.log");
-        let status = fixture.until("the control node is ready", &["status", "-o", "json"], |output| {
-            serde_json::from_slice::<serde_json::Value>(&output.stdout)
-                .is_ok_and(|status| status["ready"] == true)
-        });
-        let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
-        let text = WORKER.replace("ADDRESS", status["listen"].as_str().unwrap());
-        fs::write(root.join("w1.toml"), text.replace("ROOT", root.to_str().unwrap())).unwrap();
+        let launcher = Launcher::temporary(program()).with_secrets().unwrap();
+        let disk = Disk::mount(&launcher.path("disk"), size);
+        let control = launcher.agent_in_memory("c1", &[]);
+        control.wait_until_ready();
+        let text = WORKER.replace("ADDRESS", &control.listen());
+        launcher.write("w1.toml", &text.replace("ROOT", launcher.directory.to_str().unwrap())).unwrap();
+        let mut fixture = Self { launcher, disk, agents: vec![control] };
         fixture.start_worker();
         fixture
     }
 
     fn start_worker(&mut self) {
-        let mut worker = self.disk.command(&program());
-        worker.args(["agent", "--config"]).arg(self.directory.path().join("w1.toml"));
-        self.run(worker, "w1.log");
+        let worker = self.disk.attach(&self.launcher).configured_agent("w1").unwrap();
+        worker.wait_until_ready();
+        self.agents.push(worker);
         self.until("the worker runs programs", &["exec", "w1", "-n", "--", "sh", "-c", "exit 0"], |output| {
-            output.status.success()
+            output.code == 0
         });
     }
 
-    fn run(&mut self, mut agent: Command, log: &str) {
-        let directory = self.directory.path();
-        self.agents.push(Process::logged(agent.current_dir(directory), directory.join(log)).unwrap());
+    fn run_cli(&self, arguments: &[&str]) -> CommandOutput {
+        self.launcher.cli("c1", arguments)
     }
 
-    fn run_cli(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new(program());
-        command.args(arguments).env("PHALANX_SOCKET", "c1.sock").current_dir(self.directory.path());
-        command.stdin(Stdio::null()).output().unwrap()
-    }
-
-    fn until(&self, what: &str, arguments: &[&str], holds: impl Fn(&Output) -> bool) -> Output {
+    fn until(&self, what: &str, arguments: &[&str], holds: impl Fn(&CommandOutput) -> bool) -> CommandOutput {
         within(TIMEOUT, what, || match self.run_cli(arguments) {
             output if holds(&output) => Ok(output),
             output => Err(format!("{output:?}")),
@@ -86,9 +66,8 @@ impl Fixture {
 }
 
 /// Returns a command's stdout, stderr and exit code.
-fn outcome(output: &Output) -> (&str, &str, i32) {
-    let text = |bytes| std::str::from_utf8(bytes).unwrap();
-    (text(&output.stdout), text(&output.stderr), output.status.code().unwrap())
+fn outcome(output: &CommandOutput) -> (&str, &str, i32) {
+    (&output.out, &output.err, output.code)
 }
 
 #[test]
@@ -124,7 +103,7 @@ fn exit_status_is_stored_although_the_program_fills_the_disk() {
     let script = "seq -f %500g 50; cat /dev/zero >fill; exit 7";
     let run = fixture.run_cli(&["task", "run", "w1", "--", "sh", "-c", script]);
     let logs = ["task", "logs", "-f", outcome(&run).0.trim()];
-    let has_status = |output: &Output| outcome(output).1.contains("exit code 7");
+    let has_status = |output: &CommandOutput| outcome(output).1.contains("exit code 7");
     fixture.until("the program has exited", &logs, has_status);
     fixture.agents.pop();
     fixture.disk.free_space();
@@ -157,15 +136,15 @@ fn batch_items_wait_until_the_disk_has_space() {
     let command = "batch run --name b --detach --range 1..4 -- sh -c".split(' ');
     let command: Vec<_> = command.chain([r#"echo "$1" >"$2"; true"#, "sh", "{}", "{out}"]).collect();
     let submitted = fixture.run_cli(&command);
-    assert!(submitted.status.success(), "{submitted:?}");
+    assert_eq!(submitted.code, 0, "{submitted:?}");
     fixture.until("the batch names the disk and the worker", &["batch", "describe", "b"], |output| {
         ["disk is full", "(w1)"].iter().all(|text| outcome(output).0.contains(text))
     });
     fixture.disk.free_space();
     let saved = fixture.run_cli(&["batch", "get", "b", "results", "--follow"]);
-    assert!(saved.status.success(), "{saved:?}");
+    assert_eq!(saved.code, 0, "{saved:?}");
     for item in 1..=4 {
-        let path = fixture.directory.path().join(format!("results/{item}"));
+        let path = fixture.launcher.directory.join(format!("results/{item}"));
         assert_eq!(fs::read_to_string(path).unwrap(), format!("{item}\n"));
     }
 }
@@ -173,7 +152,7 @@ fn batch_items_wait_until_the_disk_has_space() {
 #[test]
 fn item_that_fails_as_the_disk_fills_up_is_a_storage_error() {
     let fixture = Fixture::start("16m");
-    let script = format!("cat /dev/zero >{}/disk/fill 2>/dev/null", fixture.directory.path().display());
+    let script = format!("cat /dev/zero >{}/disk/fill 2>/dev/null", fixture.launcher.directory.display());
     fixture.run_cli(&["batch", "run", "--name", "b", "--range", "1..1", "--", "sh", "-c", &script]);
     let described = fixture.run_cli(&["batch", "describe", "b"]);
     assert!(outcome(&described).0.contains("exit code 1 with a full disk"), "{described:?}");

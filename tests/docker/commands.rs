@@ -1,13 +1,11 @@
 //! Tests of the agent's Docker configuration and the `phalanx docker` commands.
 
-use std::fs::{self, OpenOptions};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::process::{Command, Stdio};
+use std::fs;
+use std::io::{BufRead, BufReader, Read};
+use std::process::Stdio;
 
 use serde_json::Value;
-use tempfile::TempDir;
-use test_kit::{Process, eventually};
+use test_kit::{Agent, CommandOutput, Launcher, Process, eventually};
 use tests::program;
 
 use crate::archive::{IMAGE, archive, image};
@@ -17,9 +15,6 @@ use crate::daemon::Daemon;
 const WORKER: &str = "worker-1";
 
 const POLICY: &str = r#"
-cluster = "media"
-role = "worker"
-node = "worker-1"
 worker-credential-file = "worker"
 
 [drivers.docker]
@@ -31,85 +26,35 @@ kept-max = 1
 memory-max = "64MiB"
 "#;
 
-/// The exit code and output of a CLI command.
-#[derive(Debug)]
-struct CliOutput {
-    code: Option<i32>,
-    out: String,
-    err: String,
-}
-
-impl CliOutput {
-    fn assert_code(self, code: i32) -> Self {
-        assert_eq!(self.code, Some(code), "{self:?}");
-        self
-    }
-
-    fn json(self) -> Value {
-        serde_json::from_str(&self.assert_code(0).out).unwrap()
-    }
-}
-
-/// A control node process and a worker process, which are killed on drop.
+/// A control node and a worker. The executable must have the feature `docker`.
 struct Agents {
-    processes: Vec<Process>,
-    directory: TempDir,
+    control: Agent,
+    _worker: Agent,
+    launcher: Launcher,
 }
 
 impl Agents {
     fn start(daemon: &Daemon) -> Self {
-        let mut agents = Self { directory: tempfile::tempdir().unwrap(), processes: Vec::new() };
-        agents.write("secret", &agents.run(&["secret", "generate"]).assert_code(0).out);
-        agents.write("worker", &agents.run(&["secret", "generate", "--worker", "secret"]).assert_code(0).out);
-        agents.write("worker.toml", &POLICY.replace("SOCKET", daemon.socket().to_str().unwrap()));
-        agents.agent("c.sock", &["--cluster", "media", "--node", "control-1", "--secret-file", "secret"]);
-        let status = agents.cli(&["status", "-o", "json"]).json();
-        let listen = status["listen"].as_str().unwrap().to_owned();
-        agents.agent("w.sock", &["--config", "worker.toml", "--discover", &listen]);
-        let nodes = agents.cli(&["node", "ls", "-o", "json"]).json();
+        let launcher = Launcher::temporary(program()).with_secrets().unwrap();
+        launcher.write("worker.toml", &POLICY.replace("SOCKET", daemon.socket().to_str().unwrap())).unwrap();
+        let control = launcher.agent_in_memory("control-1", &[]);
+        control.wait_until_ready();
+        let flags = ["--role", "worker", "--config", "worker.toml", "--discover", &control.listen()];
+        let worker = launcher.agent_in_memory(WORKER, &flags);
+        worker.wait_until_ready();
+        let nodes = control.cli(&["node", "ls", "-o", "json"]).json();
         assert!(nodes["nodes"].to_string().contains(WORKER), "{nodes}");
-        agents
-    }
-
-    fn write(&self, name: &str, text: &str) {
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        options.open(self.directory.path().join(name)).unwrap().write_all(text.as_bytes()).unwrap();
-    }
-
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(program());
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("PHALANX_")) {
-            command.env_remove(name);
-        }
-        command.args(arguments).current_dir(self.directory.path()).stdin(Stdio::null());
-        command
-    }
-
-    /// Starts an agent and waits until it is ready.
-    fn agent(&mut self, socket: &str, arguments: &[&str]) {
-        let mut command = self.command(&["agent", "--preset", "local", "--listen", "127.0.0.1:0"]);
-        let log = self.directory.path().join(socket).with_extension("log");
-        self.processes
-            .push(Process::logged(command.args(["--socket", socket]).args(arguments), log).unwrap());
-        let ready = self.run(&["status", "--wait", "60s", "--socket", socket]);
-        assert_eq!(ready.code, Some(0), "{ready:?} (phalanx must be built with --features docker)");
-    }
-
-    fn run(&self, arguments: &[&str]) -> CliOutput {
-        let output = self.command(arguments).output().unwrap();
-        let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-        CliOutput { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+        Self { control, _worker: worker, launcher }
     }
 
     /// Runs a CLI command against the control node.
-    fn cli(&self, arguments: &[&str]) -> CliOutput {
-        self.run(&[arguments, &["--socket", "c.sock"]].concat())
+    fn cli(&self, arguments: &[&str]) -> CommandOutput {
+        self.control.cli(arguments)
     }
 
     /// Runs a shell script in a container on the worker, with `flags` added to `phalanx docker run`.
-    fn shell(&self, flags: &[&str], script: &str) -> CliOutput {
-        self.run(&shell(flags, script))
+    fn shell(&self, flags: &[&str], script: &str) -> CommandOutput {
+        self.cli(&shell(flags, script))
     }
 
     fn containers(&self) -> Vec<Value> {
@@ -119,7 +64,7 @@ impl Agents {
 }
 
 fn shell<'a>(flags: &[&'a str], script: &'a str) -> Vec<&'a str> {
-    let run = ["docker", "run", WORKER, IMAGE, "--socket", "c.sock"];
+    let run = ["docker", "run", WORKER, IMAGE];
     [&run[..], flags, &["--", "sh", "-c", script]].concat()
 }
 
@@ -127,8 +72,8 @@ fn shell<'a>(flags: &[&'a str], script: &'a str) -> Vec<&'a str> {
 async fn setup() -> (Daemon, Agents) {
     let daemon = Daemon::start().await;
     let agents = Agents::start(&daemon);
-    fs::write(agents.directory.path().join("image.tar"), archive(&image("first"), &[IMAGE])).unwrap();
-    let loaded = agents.cli(&["docker", "load", WORKER, "image.tar"]).assert_code(0);
+    fs::write(agents.launcher.path("image.tar"), archive(&image("first"), &[IMAGE])).unwrap();
+    let loaded = agents.cli(&["docker", "load", WORKER, "image.tar"]).exits_with(0);
     assert_eq!(loaded.out, format!("docker.io/library/{IMAGE}\n"));
     (daemon, agents)
 }
@@ -139,12 +84,12 @@ async fn docker_run_forwards_output_exit_code_and_signals() {
     let images = agents.cli(&["docker", "images", WORKER, "-o", "json"]).json();
     assert_eq!(images[0]["image"], format!("docker.io/library/{IMAGE}"), "{images}");
 
-    let result = agents.shell(&["--env", "A=b c"], "echo out $A; echo err >&2; exit 7").assert_code(7);
+    let result = agents.shell(&["--env", "A=b c"], "echo out $A; echo err >&2; exit 7").exits_with(7);
     assert_eq!((result.out.as_str(), result.err.as_str()), ("out b c\n", "err\n"));
-    let json = agents.shell(&["-o", "json"], "echo a; exit 2").assert_code(2);
+    let json = agents.shell(&["-o", "json"], "echo a; exit 2").exits_with(2);
     let lines: Vec<Value> = json.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!((&lines[0]["text"], &lines[1]["exit"]["code"]), (&"a\n".into(), &2.into()), "{json:?}");
-    let large = agents.shell(&[], "yes | head -c 8000000").assert_code(0);
+    let large = agents.shell(&[], "yes | head -c 8000000").exits_with(0);
     assert_eq!(
         large.out.len(),
         8_000_000,
@@ -153,21 +98,22 @@ async fn docker_run_forwards_output_exit_code_and_signals() {
     );
     assert_eq!(large.err, "");
 
-    let other = agents.cli(&["docker", "run", WORKER, "alpine"]).assert_code(255);
+    let other = agents.cli(&["docker", "run", WORKER, "alpine"]).exits_with(255);
     assert!(other.err.contains("does not allow the image"), "{other:?}");
     for (flag, expected) in
         [("--privileged", "privileged"), ("--network=host", "host"), ("--mount=/:/m", "directory")]
     {
-        let refused = agents.shell(&[flag], "true").assert_code(255);
+        let refused = agents.shell(&[flag], "true").exits_with(255);
         assert!(refused.err.contains(expected), "{refused:?}");
     }
-    let pulled = agents.cli(&["docker", "pull", WORKER, "busybox:none"]).assert_code(1);
+    let pulled = agents.cli(&["docker", "pull", WORKER, "busybox:none"]).exits_with(1);
     assert!(pulled.err.contains("does not allow pulling images"), "{pulled:?}");
-    let absent = agents.cli(&["docker", "run", WORKER, "busybox:none", "--pull", "never"]).assert_code(255);
+    let absent = agents.cli(&["docker", "run", WORKER, "busybox:none", "--pull", "never"]).exits_with(255);
     assert!(absent.err.contains("not found: pull it"), "{absent:?}");
 
     let script = "trap 'echo caught; exit 9' INT; echo ready; while :; do sleep 0.05; done";
-    let mut running = Process::spawn(agents.command(&shell(&[], script)).stdout(Stdio::piped())).unwrap();
+    let mut command = agents.launcher.command_for("control-1", &shell(&[], script));
+    let mut running = Process::spawn(command.stdout(Stdio::piped())).unwrap();
     let mut output = BufReader::new(running.stdout.take().unwrap());
     let mut line = String::new();
     output.read_line(&mut line).unwrap();
@@ -181,7 +127,7 @@ async fn docker_run_forwards_output_exit_code_and_signals() {
 async fn detached_container_can_be_managed_as_a_task() {
     let (daemon, agents) = setup().await;
     let script = "trap 'echo ended; exit 5' TERM; echo ready; while :; do sleep 0.05; done";
-    let name = agents.shell(&["--detach"], script).assert_code(0).out.trim().to_owned();
+    let name = agents.shell(&["--detach"], script).exits_with(0).out.trim().to_owned();
     let listed = agents.containers();
     assert_eq!(
         (&listed[0]["task"], &listed[0]["state"]),
@@ -189,10 +135,10 @@ async fn detached_container_can_be_managed_as_a_task() {
         "{listed:?}"
     );
     eventually("the container logs its first line", || {
-        (agents.cli(&["docker", "logs", &name]).assert_code(0).out == "ready\n").then_some(())
+        (agents.cli(&["docker", "logs", &name]).exits_with(0).out == "ready\n").then_some(())
     });
-    let inside = ["docker", "exec", &name, "--socket", "c.sock", "--", "sh", "-c", "cat /mark; exit 3"];
-    assert_eq!(agents.run(&inside).assert_code(3).out, "first");
+    let inside = ["docker", "exec", &name, "--", "sh", "-c", "cat /mark; exit 3"];
+    assert_eq!(agents.cli(&inside).exits_with(3).out, "first");
     let stats = agents.cli(&["docker", "stats", "-o", "json"]).json();
     assert_eq!(
         (&stats[0]["task"], &stats[0]["memory_bytes_max"]),
@@ -201,20 +147,20 @@ async fn detached_container_can_be_managed_as_a_task() {
     );
     let stopped = agents.cli(&["docker", "stop", &name, "-o", "json"]).json();
     assert_eq!((&stopped["state"], &stopped["exit_code"]), (&"killed".into(), &5.into()), "{stopped}");
-    let listed = agents.cli(&["task", "ls", "--all"]).assert_code(0).out;
+    let listed = agents.cli(&["task", "ls", "--all"]).exits_with(0).out;
     assert!(listed.contains("it was told to stop: exited with code 5"), "{listed}");
     assert!(listed.contains("busybox:test sh -c"), "{listed}");
-    let logs = agents.cli(&["docker", "logs", "-f", &name]).assert_code(0);
+    let logs = agents.cli(&["docker", "logs", "-f", &name]).exits_with(0);
     assert!(logs.out == "ready\nended\n" && logs.err.contains("exited with code 5"), "{logs:?}");
-    agents.cli(&["docker", "exec", &name, "--", "true"]).assert_code(255);
+    agents.cli(&["docker", "exec", &name, "--", "true"]).exits_with(255);
 
-    let kept = agents.shell(&["--keep"], "exit 4").assert_code(4);
+    let kept = agents.shell(&["--keep"], "exit 4").exits_with(4);
     assert!(kept.err.contains("kept container"), "{kept:?}");
     let listed = agents.containers();
     assert_eq!(listed[0]["state"], "kept", "{listed:?}");
     let id = &listed[0]["container"].as_str().unwrap()[..12];
-    agents.cli(&["docker", "rm", WORKER, "zzz"]).assert_code(3);
-    agents.cli(&["docker", "rm", WORKER, id]).assert_code(0);
+    agents.cli(&["docker", "rm", WORKER, "zzz"]).exits_with(3);
+    agents.cli(&["docker", "rm", WORKER, id]).exits_with(0);
     assert_eq!((agents.containers(), daemon.containers()), (vec![], vec![]));
 }
 
@@ -231,8 +177,8 @@ command = ["sh", "-c", "echo no paper; exit 7"]
 #[tokio::test(flavor = "multi_thread")]
 async fn container_job_restarts_on_failure_and_keeps_running_otherwise() {
     let (daemon, agents) = setup().await;
-    agents.write("web.toml", JOB);
-    agents.cli(&["job", "apply", "web.toml"]).assert_code(0);
+    agents.launcher.write("web.toml", JOB).unwrap();
+    agents.cli(&["job", "apply", "web.toml"]).exits_with(0);
     let described = || agents.cli(&["job", "describe", "web", "-o", "json"]).json();
     let failed = eventually("the instance has failed permanently", || {
         let instance = described()["instances"].get(0).cloned()?;
@@ -246,13 +192,13 @@ async fn container_job_restarts_on_failure_and_keeps_running_otherwise() {
     let program = &described()["program"];
     assert_eq!((&program[0], &program[1]), (&"busybox:test".into(), &"sh".into()), "{program}");
 
-    agents.cli(&["job", "rm", "web", "--wait=60s"]).assert_code(0);
+    agents.cli(&["job", "rm", "web", "--wait=60s"]).exits_with(0);
 
-    agents.write("web.toml", &JOB.replace("exit 7", "exec sleep 1000"));
-    agents.cli(&["job", "apply", "web.toml", "--wait=60s"]).assert_code(0);
+    agents.launcher.write("web.toml", &JOB.replace("exit 7", "exec sleep 1000")).unwrap();
+    agents.cli(&["job", "apply", "web.toml", "--wait=60s"]).exits_with(0);
     // The instance counts as running when its task starts, which is before the task has created the
     // container.
     eventually("the job's container is running", || (daemon.containers().len() == 1).then_some(()));
-    agents.cli(&["job", "rm", "web", "--wait=60s"]).assert_code(0);
+    agents.cli(&["job", "rm", "web", "--wait=60s"]).exits_with(0);
     eventually("all containers are removed", || daemon.containers().is_empty().then_some(()));
 }

@@ -22,7 +22,7 @@ pub fn program() -> PathBuf {
     let test = std::env::current_exe().expect("the test executable's path should be available");
     let directory = test.parent().and_then(Path::parent).expect("tests should be in target/PROFILE/deps");
     let program = directory.join("phalanx");
-    let advice = "build it first with `cargo build -p phalanx-cli`, or use `cargo xtask test`";
+    let advice = "use `cargo xtask test --quick --package tests`, which builds it";
     let Some(built) = modified(&program) else { panic!("{} is missing; {advice}", program.display()) };
     let changed = sources(&program.with_extension("d"))
         .into_iter()

@@ -3,6 +3,10 @@
 use crate::cluster::{Cluster, TIMEOUT};
 use crate::test_lock::TestLock;
 
+/// Adds an interface on a network without other hosts. The kernel lists its route first.
+const ADD_DEAD_END: &str = "ip link add lonely type veth peer name nobody; ip link set nobody up
+    ip address add 10.1.0.5/24 dev lonely; ip link set lonely up";
+
 /// Starts the cluster, kills the first control node, and waits until the others declare it dead but still
 /// reach each other.
 fn assert_survives_losing_the_seed(mut cluster: Cluster) {
@@ -32,7 +36,7 @@ fn without_a_default_route_cluster_survives_losing_its_seed() {
     for number in 1..=3 {
         // Add a network that reaches no other host. The node must not advertise the address that it has
         // there.
-        cluster.control_host(number).add_dead_end_network();
+        cluster.control_host(number).namespace.run(ADD_DEAD_END).unwrap();
     }
     assert_survives_losing_the_seed(cluster);
 }

@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use tempfile::TempDir;
-use test_kit::within;
+use test_kit::{Host, Launcher, Network, within};
 use tests::program;
 use tokio::time::Instant;
 
-use crate::agent::{Agent, Role, Settings};
 use crate::cli_output::Status;
-use crate::net::{Host, Net};
+use crate::node::{Node, Role, Settings};
 
 /// The default timeout, which is long enough to only catch hangs.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
@@ -25,12 +23,11 @@ pub(crate) const SERVED_IN: Duration = Duration::from_secs(60);
 
 /// The agents and their network. The field order makes the agents stop before the network is removed.
 pub(crate) struct Cluster {
-    pub(crate) agents: Vec<Agent>,
-    pub(crate) net: Net,
+    pub(crate) agents: Vec<Node>,
+    pub(crate) net: Network,
     settings: Settings,
     /// The hosts of the planned control nodes.
     hosts: Vec<Host>,
-    _directory: TempDir,
 }
 
 /// The cluster's state before a fault, for later comparison.
@@ -45,17 +42,17 @@ impl Cluster {
     /// Creates a network with one switch per entry of `controls`, each with hosts for that many control
     /// nodes. No node is started.
     pub(crate) fn plan(controls: &[usize]) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let mut settings = Settings::new(program(), directory.path());
-        let mut net = Net::new(controls.len());
+        let launcher = Launcher::temporary(program()).with_secrets().unwrap();
+        let mut settings = Settings { launcher, ..Settings::default() };
+        let net = Network::temporary(controls.len()).unwrap();
         let mut hosts = Vec::new();
         for (switch, count) in controls.iter().enumerate() {
-            hosts.extend((0..*count).map(|_| net.add_host(switch)));
+            hosts.extend((0..*count).map(|_| net.add_host(switch).unwrap()));
         }
         let peers: Vec<String> = hosts.iter().map(|host| format!("{}:7000", host.ip)).collect();
         settings.peers = peers.join(",");
         settings.expected_controls = hosts.len();
-        Self { agents: Vec::new(), net, settings, hosts, _directory: directory }
+        Self { agents: Vec::new(), net, settings, hosts }
     }
 
     /// Starts a cluster and waits until it is ready. Each entry of `sides` gives the number of control nodes
@@ -72,10 +69,11 @@ impl Cluster {
         for (switch, (_, workers)) in sides.iter().enumerate() {
             for _ in 0..*workers {
                 worker += 1;
-                let host = cluster.net.add_host(switch);
+                let host = cluster.net.add_host(switch).unwrap();
                 cluster.start_worker(&format!("worker-{worker}"), host);
             }
         }
+        cluster.agents.iter().for_each(|node| node.agent.ready_within(TIMEOUT).unwrap());
         cluster.until("the control nodes form a cluster", TIMEOUT, Self::agreed);
         cluster.until("every worker has an owner", TIMEOUT, Self::served);
         println!("{} nodes are ready {} after starting", cluster.agents.len(), seconds(started));
@@ -85,13 +83,13 @@ impl Cluster {
     /// Starts the planned control node with this number, counting from 1.
     pub(crate) fn start_control(&mut self, number: usize) {
         let host = self.hosts[number - 1].clone();
-        let agent = Agent::start(&self.settings, &format!("control-{number}"), Role::Control, host);
+        let agent = Node::start(&self.settings, &format!("control-{number}"), Role::Control, host);
         self.agents.push(agent);
     }
 
     /// Starts a worker on a host.
     pub(crate) fn start_worker(&mut self, name: &str, host: Host) {
-        self.agents.push(Agent::start(&self.settings, name, Role::Worker, host));
+        self.agents.push(Node::start(&self.settings, name, Role::Worker, host));
     }
 
     /// Restricts nodes that start from now on to one transport.
@@ -114,7 +112,7 @@ impl Cluster {
     /// Puts each planned host behind its own NAT router.
     pub(crate) fn hide_behind_routers(&mut self) {
         let routers = std::mem::take(&mut self.hosts);
-        self.hosts = routers.iter().map(|router| self.net.hide_behind(router)).collect();
+        self.hosts = routers.iter().map(|router| router.add_nat(&[7000]).unwrap()).collect();
     }
 
     /// Kills a node permanently.
@@ -132,11 +130,11 @@ impl Cluster {
         self.agents.iter().map(|agent| agent.host.ip).filter(|ip| *ip != host.ip).collect()
     }
 
-    pub(crate) fn agent(&self, name: &str) -> &Agent {
+    pub(crate) fn agent(&self, name: &str) -> &Node {
         self.agents.iter().find(|agent| agent.name == name).unwrap()
     }
 
-    pub(crate) fn controls(&self) -> impl Iterator<Item = &Agent> {
+    pub(crate) fn controls(&self) -> impl Iterator<Item = &Node> {
         self.agents.iter().filter(|agent| agent.role == Role::Control)
     }
 
@@ -153,9 +151,9 @@ impl Cluster {
         Instant::now() - started
     }
 
-    fn statuses(&self) -> Result<Vec<(&Agent, Status)>, String> {
+    fn statuses(&self) -> Result<Vec<(&Node, Status)>, String> {
         let status_of =
-            |agent: &'_ Agent| agent.status().ok_or_else(|| format!("{} does not respond", agent.name));
+            |agent: &'_ Node| agent.status().ok_or_else(|| format!("{} does not respond", agent.name));
         self.controls().map(|agent| Ok((agent, status_of(agent)?))).collect()
     }
 
@@ -259,8 +257,8 @@ impl Cluster {
 
     /// Captures the current owners, generations and event numbers.
     pub(crate) fn snapshot(&self) -> Snapshot {
-        let generation = |agent: &Agent| (agent.name.clone(), agent.status().unwrap().generation);
-        let number = |agent: &Agent| agent.events(0).last().map_or(0, |event| event.number);
+        let generation = |agent: &Node| (agent.name.clone(), agent.status().unwrap().generation);
+        let number = |agent: &Node| agent.events(0).last().map_or(0, |event| event.number);
         Snapshot {
             owners: self.owners().unwrap(),
             generations: self.agents.iter().map(generation).collect(),
@@ -281,7 +279,7 @@ impl Cluster {
     /// Asserts that no node has exited or restarted since `before`.
     pub(crate) fn assert_no_restarts(&mut self, before: &Snapshot) {
         for agent in &mut self.agents {
-            assert!(agent.is_running(), "{} has exited", agent.name);
+            agent.agent.check_running().unwrap();
             let generation = agent.status().unwrap().generation;
             assert_eq!(
                 generation, before.generations[&agent.name],

@@ -10,7 +10,7 @@ fn unplugged_for(hold: Duration) -> (Cluster, Snapshot) {
     let mut cluster = Cluster::start(&[(3, 2)]);
     let before = cluster.snapshot();
     let host = cluster.control_host(2);
-    cluster.net.unplug(&host);
+    cluster.net.unplug(&host).unwrap();
     // The duration of the outage is what this test varies, so sleep instead of polling.
     sleep(hold);
     cluster.until("both sides declare each other dead", TIMEOUT, |cluster| {
@@ -18,7 +18,7 @@ fn unplugged_for(hold: Duration) -> (Cluster, Snapshot) {
         cluster.sees("control-3", &["control-2"], "down")?;
         cluster.sees("control-2", &["control-1", "control-3"], "down")
     });
-    cluster.net.plug(&host);
+    cluster.net.plug(&host).unwrap();
     println!("isolated for {} s: {}", hold.as_secs(), cluster.healed(&before));
     let events = cluster.events_since(&before, "control-2", &["partition-occurred", "partition-healed"]);
     assert_eq!(events, ["partition-occurred", "partition-healed"]);

@@ -10,13 +10,11 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod advertised_address;
-mod agent;
 mod cli_output;
 mod cluster;
-mod ip;
 mod isolated;
 mod late_network;
-mod net;
+mod node;
 mod one_way;
 mod partitions;
 mod start_up;

@@ -16,13 +16,13 @@ fn mute_and_heal(also: impl Fn(&Cluster) -> Result<(), String>) -> Vec<Vec<Strin
     let before = cluster.snapshot();
     let mute = cluster.control_host(3);
     let others = cluster.others(&mute);
-    mute.mute(&others);
+    mute.mute(&others).unwrap();
     let known = cluster.until("the muted node is declared dead", TIMEOUT, |cluster| {
         cluster.sees("control-1", &["control-3"], "down")?;
         cluster.sees("control-2", &["control-3"], "down")?;
         also(cluster)
     });
-    mute.unmute(&others);
+    mute.unmute(&others).unwrap();
     let healed = cluster.healed(&before);
     println!("one-way partition from all nodes: detected after {:.1} s, {healed}", known.as_secs_f64());
     ["control-1", "control-2"].map(|who| cluster.events_since(&before, who, &["down"])).to_vec()
@@ -48,7 +48,7 @@ fn node_muted_towards_one_peer_stays_alive() {
     let before = cluster.snapshot();
     let mute = cluster.control_host(3);
     let other = [cluster.control_host(1).ip];
-    mute.mute(&other);
+    mute.mute(&other).unwrap();
     // The only way to check that nothing happens is to wait.
     sleep(HOLD);
     for who in ["control-1", "control-2", "control-3"] {
@@ -58,6 +58,6 @@ fn node_muted_towards_one_peer_stays_alive() {
             "indirect probes through the third node should succeed"
         );
     }
-    mute.unmute(&other);
+    mute.unmute(&other).unwrap();
     println!("one-way partition from one node: no node was declared dead, {}", cluster.healed(&before));
 }

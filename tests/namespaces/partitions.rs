@@ -16,7 +16,7 @@ fn split_and_heal(cluster: &mut Cluster) {
         cluster.served_locally().is_err(),
         "some worker should have its owner across the partition, or the test proves little"
     );
-    cluster.net.cut(0);
+    cluster.net.cut(0).unwrap();
     let known = cluster.until("each side declares the other dead", TIMEOUT, |cluster| {
         many.iter().try_for_each(|who| cluster.sees(who, &few, "down"))?;
         few.iter().try_for_each(|who| cluster.sees(who, &many, "down"))?;
@@ -26,7 +26,7 @@ fn split_and_heal(cluster: &mut Cluster) {
     // During the partition, two control nodes may both consider themselves a worker's owner.
     let local =
         known + cluster.until("every worker has an owner on its side", SERVED_IN, Cluster::served_locally);
-    cluster.net.heal(0);
+    cluster.net.heal(0).unwrap();
     let healed = cluster.healed(&before);
     let (known, local) = (known.as_secs_f64(), local.as_secs_f64());
     let settled = cluster.settled(&before);
@@ -80,8 +80,8 @@ fn three_way_partition_heals() {
     let mut cluster = Cluster::start(&[(2, 2), (2, 2), (1, 1)]);
     let sides: [&[&str]; 3] = [&["control-1", "control-2"], &["control-3", "control-4"], &["control-5"]];
     let before = cluster.snapshot();
-    cluster.net.cut(0);
-    cluster.net.cut(1);
+    cluster.net.cut(0).unwrap();
+    cluster.net.cut(1).unwrap();
     let known =
         cluster.until("each side declares the others dead and reports a partition", TIMEOUT, |cluster| {
             for (index, side) in sides.iter().enumerate() {
@@ -99,8 +99,8 @@ fn three_way_partition_heals() {
         });
     let local =
         known + cluster.until("every worker has an owner on its side", SERVED_IN, Cluster::served_locally);
-    cluster.net.heal(0);
-    cluster.net.heal(1);
+    cluster.net.heal(0).unwrap();
+    cluster.net.heal(1).unwrap();
     let healed = cluster.healed(&before);
     let (known, local) = (known.as_secs_f64(), local.as_secs_f64());
     let settled = cluster.settled(&before);

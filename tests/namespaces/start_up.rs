@@ -10,7 +10,7 @@ fn node_started_without_a_network_joins_once_it_is_connected() {
     let _lock = TestLock::acquire();
     let mut cluster = Cluster::plan(&[3]);
     let host = cluster.control_host(1);
-    cluster.net.unplug(&host);
+    cluster.net.unplug(&host).unwrap();
     cluster.start_control(1);
     cluster.until("control-1 reports that dialing both peers failed", TIMEOUT, |cluster| {
         let status = cluster.agent("control-1").status().ok_or("control-1 does not respond")?;
@@ -20,7 +20,7 @@ fn node_started_without_a_network_joins_once_it_is_connected() {
     });
     cluster.start_control(2);
     cluster.start_control(3);
-    cluster.net.plug(&host);
+    cluster.net.plug(&host).unwrap();
     let plugged = Instant::now();
     cluster.until("the control nodes form a cluster", TIMEOUT, Cluster::agreed);
     println!("start without a network: the cluster formed {} after connecting", seconds(plugged));

@@ -2,8 +2,6 @@
 
 use std::fs::File;
 
-use crate::ip::NEEDS_ROOT;
-
 /// The lock that the running test holds. It is released on drop.
 pub(crate) struct TestLock(#[allow(dead_code, reason = "closing the file releases the lock")] File);
 
@@ -13,7 +11,7 @@ impl TestLock {
         // Use cargo's temporary directory for integration tests, in which other users cannot create files.
         let path = concat!(env!("CARGO_TARGET_TMPDIR"), "/namespaces.lock");
         let opened = File::options().create(true).append(true).open(path);
-        let file = opened.unwrap_or_else(|error| panic!("{path}: {error}; {NEEDS_ROOT}"));
+        let file = opened.unwrap_or_else(|error| panic!("{path}: {error}; these tests need root"));
         file.lock().unwrap();
         Self(file)
     }

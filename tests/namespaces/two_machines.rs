@@ -7,10 +7,9 @@ use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use test_kit::Process;
+use test_kit::{Host, Network, Process};
 use tests::{program, until};
 
-use crate::net::{Host, Net};
 use crate::test_lock::TestLock;
 
 #[path = "../../crates/phalanx-cli/tests/program/page.rs"]
@@ -43,19 +42,19 @@ struct Lab {
     /// The latest secret with each prefix of [`PASTED`].
     clipboard: BTreeMap<&'static str, String>,
     directory: tempfile::TempDir,
-    _net: Net,
+    _net: Network,
 }
 
 impl Lab {
     fn new() -> Self {
-        let (mut net, directory) = (Net::new(1), tempfile::tempdir().unwrap());
+        let (net, directory) = (Network::temporary(1).unwrap(), tempfile::tempdir().unwrap());
         fs::set_permissions(&directory, Permissions::from_mode(0o755)).unwrap();
         File::create(directory.path().join("phalanx")).unwrap();
         for name in MACHINES {
             fs::create_dir(directory.path().join(name)).unwrap();
             chown(directory.path().join(name), Some(NOBODY), Some(NOBODY)).unwrap();
         }
-        let hosts = MACHINES.into_iter().map(|name| (name, net.add_host(0))).collect();
+        let hosts = MACHINES.into_iter().map(|name| (name, net.add_host(0).unwrap())).collect();
         Self { nodes: Vec::new(), hosts, clipboard: BTreeMap::new(), directory, _net: net }
     }
 
@@ -69,7 +68,7 @@ impl Lab {
         let line = self.clipboard.iter().fold(line.to_owned(), paste);
         let output = File::create(output).unwrap();
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.hosts[machine].namespace]);
+        command.args(["netns", "exec", self.hosts[machine].namespace.name()]);
         command.args(["unshare", "--uts", "--mount", "sh", "-c", ENTER, "sh", machine]);
         command.arg(program()).arg(self.directory.path()).arg(line).current_dir(self.home(machine));
         command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);

@@ -5,6 +5,9 @@ use tokio::time::Instant;
 use crate::cluster::{Cluster, TIMEOUT, seconds};
 use crate::test_lock::TestLock;
 
+/// Drops all outgoing UDP packets, as many firewalls do.
+const BLOCK_UDP: &str = "ip rule add ipproto udp blackhole";
+
 /// Checks that a cluster whose hosts block UDP forms and recovers from a network partition. Nodes dial over
 /// `transport`, or over any transport if it is `None`.
 fn check_forms_and_heals(transport: Option<&str>) {
@@ -14,11 +17,11 @@ fn check_forms_and_heals(transport: Option<&str>) {
         cluster.require_transport(transport);
     }
     for number in 1..=3 {
-        cluster.control_host(number).block_udp();
+        cluster.control_host(number).namespace.run(BLOCK_UDP).unwrap();
         cluster.start_control(number);
     }
-    let host = cluster.net.add_host(0);
-    host.block_udp();
+    let host = cluster.net.add_host(0).unwrap();
+    host.namespace.run(BLOCK_UDP).unwrap();
     cluster.start_worker("worker-1", host);
     let started = Instant::now();
     cluster.until("the control nodes form a cluster", TIMEOUT, Cluster::agreed);
@@ -32,12 +35,12 @@ fn check_forms_and_heals(transport: Option<&str>) {
     // Gossip, worker sessions and operator requests all use TCP here. A disconnected node must still be
     // detected as down, and must rejoin afterwards.
     let isolated = cluster.control_host(2);
-    cluster.net.unplug(&isolated);
+    cluster.net.unplug(&isolated).unwrap();
     cluster.until("the other control nodes mark control-2 as down", TIMEOUT, |cluster| {
         cluster.sees("control-1", &["control-2"], "down")?;
         cluster.sees("control-3", &["control-2"], "down")
     });
-    cluster.net.plug(&isolated);
+    cluster.net.plug(&isolated).unwrap();
     println!("without UDP: {}", cluster.healed(&before));
 }
 

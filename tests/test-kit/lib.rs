@@ -1,10 +1,17 @@
-//! Waits, free ports and child processes for tests. This package depends on no Phalanx crate, so the tests of
-//! every crate can use it.
+//! Waits, free ports, child processes, agents and virtual networks for tests. This package depends on no
+//! Phalanx crate, so the tests of every crate can use it.
 
+mod agent;
+mod network;
+mod output;
 mod port;
 mod process;
+pub mod vectors;
 mod wait;
 
+pub use agent::{Agent, Launcher};
+pub use network::{Host, Namespace, Network};
+pub use output::{CommandOutput, shell};
 pub use port::free_port;
 pub use process::Process;
 pub use wait::{Outcome, eventually, poll, within};

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
+use crate::output::shell;
 use crate::wait::{eventually, poll};
 
 /// A child process that is killed and reaped on drop. A wrapper such as `ip netns exec` must `exec` the
@@ -56,11 +57,7 @@ impl Process {
     /// Sends a signal, given as a number or a name such as `TERM`.
     pub fn signal(&self, signal: impl Display) -> Result<(), String> {
         // The shell's builtin is used, because minimal systems have no `kill` executable.
-        let line = format!("kill -{signal} {}", self.id());
-        match Command::new("sh").args(["-c", &line]).status() {
-            Ok(status) if status.success() => Ok(()),
-            outcome => Err(format!("`{line}` failed: {outcome:?}")),
-        }
+        shell(&format!("kill -{signal} {}", self.id())).map(drop)
     }
 
     /// Waits for the process to exit.

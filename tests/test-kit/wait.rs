@@ -39,10 +39,11 @@ impl<T> Outcome for Result<T, String> {
     }
 }
 
-/// Returns the delay after a check that took `cost`. Expensive checks, such as those that start a process,
-/// run less often, so that they do not slow down the system under test.
-fn delay(cost: Duration) -> Duration {
-    (2 * cost).clamp(Duration::from_millis(10), Duration::from_millis(200))
+/// Returns the delay after a check that took `cost`, in a wait that has lasted `waited`. Expensive checks, such as
+/// those that start a process, back off, so that they do not slow down the system under test.
+fn delay(cost: Duration, waited: Duration) -> Duration {
+    let shortest = (2 * cost).clamp(Duration::from_millis(10), Duration::from_millis(200));
+    (waited / 8).min(20 * cost).clamp(shortest, Duration::from_secs(1))
 }
 
 fn timed_out(timeout: Duration, what: &str, state: &str) -> String {
@@ -56,13 +57,16 @@ pub fn poll<O: Outcome>(
     what: &str,
     mut check: impl FnMut() -> O,
 ) -> Result<O::Value, String> {
-    let deadline = Instant::now() + timeout;
+    let first = Instant::now();
     loop {
         let started = Instant::now();
         match check().into_result() {
             Ok(value) => return Ok(value),
-            Err(state) if started >= deadline => return Err(timed_out(timeout, what, &state)),
-            Err(_) => std::thread::sleep(delay(started.elapsed())),
+            Err(state) if started >= first + timeout => return Err(timed_out(timeout, what, &state)),
+            Err(_) => {
+                let waited = first.elapsed();
+                std::thread::sleep(delay(started.elapsed(), waited).min(timeout.saturating_sub(waited)));
+            }
         }
     }
 }
@@ -91,13 +95,14 @@ pub async fn poll_async<O: Outcome>(
 ) -> Result<O::Value, String> {
     let mut last = "the first check did not finish".to_owned();
     let polling = async {
+        let first = tokio::time::Instant::now();
         loop {
             let started = tokio::time::Instant::now();
             match check().await.into_result() {
                 Ok(value) => return value,
                 Err(state) => last = state,
             }
-            tokio::time::sleep(delay(started.elapsed())).await;
+            tokio::time::sleep(delay(started.elapsed(), first.elapsed())).await;
         }
     };
     let outcome = tokio::time::timeout(timeout, polling).await;

@@ -72,26 +72,26 @@ const SCHEDULES: [(&str, &str, u8); 3] =
     [("backup", "30 2 * * *", 0), ("invoices", "0 6 1 * *", 3), ("mirror", "15m", 0)];
 
 /// A cluster of three control nodes and six workers.
-struct DemoCluster<'a> {
-    controls: Vec<Agent<'a>>,
-    workers: Vec<Agent<'a>>,
+struct DemoCluster {
+    controls: Vec<Agent>,
+    workers: Vec<Agent>,
     _subscriber: Running,
 }
 
-impl<'a> DemoCluster<'a> {
-    fn start(env: &'a TestEnv) -> Self {
+impl DemoCluster {
+    fn start(env: &TestEnv) -> Self {
         let first = env.agent("control-1", &["--zone", "a", "--mqtt", "127.0.0.1:0", "--mqtt-open"]);
         let listen = first.listen();
         let others = [("control-2", "b"), ("control-3", "c")];
         let others = others.map(|(name, zone)| env.agent(name, &["--zone", zone, "--discover", &listen]));
-        let controls: Vec<Agent<'_>> = [first].into_iter().chain(others).collect();
+        let controls: Vec<Agent> = [first].into_iter().chain(others).collect();
         let workers = (1..=6).map(|number| {
             let zone = ["a", "b", "c"][number % 3];
             let more = if number % 4 == 0 { ",gpu" } else { "" };
             let (name, labels) = (format!("worker-{number}"), format!("zone;zone={zone}{more}"));
             data_worker(env, &name, &listen, &["--labels", &labels])
         });
-        let workers: Vec<Agent<'_>> = workers.collect();
+        let workers: Vec<Agent> = workers.collect();
         workers.iter().for_each(Agent::wait_until_ready);
         let subscribe = ["topic", "sub", "plant/+/heat", "--socket", "control-2.sock"];
         let subscriber = env.start(&subscribe, Stdio::null());

@@ -23,8 +23,8 @@ healthy-after = "1s"
 /// A control node, its workers and a dashboard. All of their processes are killed on drop.
 pub(crate) struct Shop<'a> {
     env: &'a TestEnv,
-    pub(crate) control: Agent<'a>,
-    _workers: Vec<Agent<'a>>,
+    pub(crate) control: Agent,
+    _workers: Vec<Agent>,
     _dashboard: Running,
     /// The dashboard's URL, including its token.
     pub(crate) link: String,
@@ -43,14 +43,14 @@ impl<'a> Shop<'a> {
         let start = |(index, labels): (usize, &&str)| {
             worker(env, &format!("worker-{}", index + 1), &listen, &["--labels", labels])
         };
-        let workers: Vec<Agent<'_>> = labels.iter().enumerate().map(start).collect();
+        let workers: Vec<Agent> = labels.iter().enumerate().map(start).collect();
         workers.iter().for_each(Agent::wait_until_ready);
         let (dashboard, link) = dashboard(env, "control-1.sock");
         Self { env, control, _workers: workers, _dashboard: dashboard, link }
     }
 
     /// Starts another worker, which stores replicas, and waits until it is ready.
-    pub(crate) fn data_worker(&self, name: &str) -> Agent<'a> {
+    pub(crate) fn data_worker(&self, name: &str) -> Agent {
         let worker = data_worker(self.env, name, &self.control.listen(), &[]);
         worker.wait_until_ready();
         worker
@@ -81,7 +81,7 @@ pub(crate) fn run(env: &TestEnv, worker: &str, script: &str) -> String {
 }
 
 /// Starts a worker that is allowed to run shell scripts.
-pub(crate) fn worker<'a>(env: &'a TestEnv, name: &str, listen: &str, more: &[&str]) -> Agent<'a> {
+pub(crate) fn worker(env: &TestEnv, name: &str, listen: &str, more: &[&str]) -> Agent {
     let dir = env.path(&format!("{name}.work"));
     fs::create_dir(&dir).unwrap();
     let node = ["--role", "worker", "--worker-credential-file", "worker", "--discover", listen];
@@ -90,14 +90,14 @@ pub(crate) fn worker<'a>(env: &'a TestEnv, name: &str, listen: &str, more: &[&st
 }
 
 /// Starts a worker that also stores replicas.
-pub(crate) fn data_worker<'a>(env: &'a TestEnv, name: &str, listen: &str, more: &[&str]) -> Agent<'a> {
+pub(crate) fn data_worker(env: &TestEnv, name: &str, listen: &str, more: &[&str]) -> Agent {
     let disk = env.path(&format!("{name}.disk"));
     let data = ["--drivers.data.folder", disk.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
     worker(env, name, listen, &[more, &data].concat())
 }
 
 /// Connects an MQTT 3.1.1 client without a keep-alive interval.
-pub(crate) fn mqtt_client(control: &Agent<'_>, id: &str) -> TcpStream {
+pub(crate) fn mqtt_client(control: &Agent, id: &str) -> TcpStream {
     let address = format!("127.0.0.1:{}", control.mqtt_port("mqtt"));
     let length = u8::try_from(id.len()).unwrap();
     let connect = [&[0x10, 12 + length][..], b"\0\x04MQTT\x04\x02\0\0\0", &[length], id.as_bytes()].concat();

@@ -24,7 +24,7 @@ const ROUTE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The system's Python interpreter, for which Debian installs the Paho MQTT package.
 const PYTHON: &str = "/usr/bin/python3";
 
-fn control<'a>(env: &'a TestEnv, node: &str, port: u16) -> Agent<'a> {
+fn control(env: &TestEnv, node: &str, port: u16) -> Agent {
     let registry = format!("phalanx://{};discover=registry", env.path("nodes").display());
     let listen = format!("127.0.0.1:{port}");
     let cluster_args = ["--expected-controls", "3", "--discover", &registry];
@@ -75,19 +75,19 @@ fn start_subscribers(ports: &[u16], count: usize) -> Vec<Process> {
 
 /// Returns the JSON output of an `ls` command. Ignores the exit code, because a node that just went down may
 /// not respond.
-fn list(agent: &Agent<'_>, arguments: &[&str]) -> Value {
+fn list(agent: &Agent, arguments: &[&str]) -> Value {
     serde_json::from_str(&agent.cli(&[arguments, &["ls", "-o", "json"]].concat()).out).unwrap()
 }
 
 /// Returns the number of routes that `node` has to subscribers on other control nodes.
-fn remote_routes(agent: &Agent<'_>, node: &str) -> u64 {
+fn remote_routes(agent: &Agent, node: &str) -> u64 {
     let listed = list(agent, &["topic"]);
     let mut nodes = listed["nodes"].as_array().unwrap().iter();
     nodes.find(|entry| entry["node"] == node).unwrap()["routes_of_others"].as_u64().unwrap()
 }
 
 /// Returns the number of MQTT clients in the whole cluster.
-fn clients(agent: &Agent<'_>) -> usize {
+fn clients(agent: &Agent) -> usize {
     list(agent, &["mqtt"])["clients"].as_array().unwrap().len()
 }
 
@@ -96,7 +96,7 @@ fn clients_receive_all_acknowledged_messages_and_routes_to_dead_nodes_are_remove
     let env = TestEnv::new();
     let ports = [(); 3].map(|()| free_port());
     let names = ["control-1", "control-2", "control-3"];
-    let mut agents: Vec<Agent<'_>> =
+    let mut agents: Vec<Agent> =
         names.iter().zip(ports).map(|(node, port)| control(&env, node, port)).collect();
     agents.iter().for_each(Agent::wait_until_ready);
 
@@ -136,7 +136,7 @@ fn sessions_follow_their_clients_when_one_node_dies_and_one_leaves() {
     let env = TestEnv::new();
     let ports = [(); 3].map(|()| free_port());
     let names = ["control-1", "control-2", "control-3"];
-    let mut agents: Vec<Agent<'_>> =
+    let mut agents: Vec<Agent> =
         names.iter().zip(ports).map(|(node, port)| control(&env, node, port)).collect();
     agents.iter().for_each(Agent::wait_until_ready);
 

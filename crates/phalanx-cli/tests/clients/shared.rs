@@ -86,8 +86,7 @@ fn each_order_is_delivered_once_despite_a_stalled_client_and_a_killed_agent() {
     let env = TestEnv::new();
     let ports = [(); 3].map(|()| free_port());
     let names = ["control-1", "control-2", "control-3"];
-    let agents: Vec<Agent<'_>> =
-        names.iter().zip(ports).map(|(node, port)| control(&env, node, port)).collect();
+    let agents: Vec<Agent> = names.iter().zip(ports).map(|(node, port)| control(&env, node, port)).collect();
     agents.iter().for_each(Agent::wait_until_ready);
 
     let stalled = stalled_client(ports[1]);

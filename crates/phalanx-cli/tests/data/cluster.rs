@@ -35,16 +35,15 @@ pub(crate) struct Failures {
 
 /// A cluster with the data set `photos`.
 pub(crate) struct Cluster {
-    env: &'static TestEnv,
-    controls: Vec<Agent<'static>>,
-    workers: Vec<Option<Agent<'static>>>,
+    env: TestEnv,
+    controls: Vec<Agent>,
+    workers: Vec<Option<Agent>>,
     control_addresses: Vec<String>,
 }
 
 impl Cluster {
     pub(crate) fn new(replace_after: &str) -> Self {
-        // The agents borrow the environment, so it is leaked for the rest of the process.
-        let env: &'static TestEnv = Box::leak(Box::new(TestEnv::new()));
+        let env = TestEnv::new();
         let registry = format!("phalanx://{};discover=registry", env.path("nodes").display());
         let cluster_args = ["--expected-controls", "3", "--discover", &registry];
         let controls: Vec<_> = (0..3).map(|number| env.agent(&format!("c{number}"), &cluster_args)).collect();
@@ -62,7 +61,7 @@ impl Cluster {
     }
 
     /// Starts a worker, with its existing data directory if it has run before.
-    fn worker(&self, number: usize) -> Agent<'static> {
+    fn worker(&self, number: usize) -> Agent {
         let dir = self.env.path(&format!("disk-{number}"));
         let labels = format!("disk;zone={}", number % 3);
         let bytes_max = if number == FULL_WORKER { "300KiB" } else { "1GiB" };

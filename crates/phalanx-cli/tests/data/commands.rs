@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::agents::{Agent, TestEnv, within};
 
 /// Starts a control node and three workers that store data.
-fn cluster(env: &TestEnv) -> (Agent<'_>, Vec<Agent<'_>>) {
+fn cluster(env: &TestEnv) -> (Agent, Vec<Agent>) {
     let control = env.agent("control", &[]);
     let listen = format!("phalanx://{}", control.listen());
     let worker = |number: usize| {

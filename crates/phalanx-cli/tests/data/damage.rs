@@ -14,7 +14,7 @@ fn damage_is_reported_never_served_and_repaired() {
     let env = TestEnv::new();
     let control = env.agent("control", &[]);
     let listen = format!("phalanx://{}", control.listen());
-    let start = |name: &str| -> Agent<'_> {
+    let start = |name: &str| -> Agent {
         let dir = env.path(&format!("{name}-objects"));
         let role = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &listen];
         let data = ["--drivers.data.folder", dir.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];

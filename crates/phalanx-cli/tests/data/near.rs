@@ -14,11 +14,11 @@ use crate::agents::{Agent, CommandOutput, TestEnv, eventually};
 /// A control node and three workers, with a data set that has two replicas.
 struct Cluster<'a> {
     env: &'a TestEnv,
-    control: Agent<'a>,
-    workers: Vec<Option<Agent<'a>>>,
+    control: Agent,
+    workers: Vec<Option<Agent>>,
 }
 
-fn worker<'a>(env: &'a TestEnv, control: &Agent<'_>, number: usize) -> Agent<'a> {
+fn worker(env: &TestEnv, control: &Agent, number: usize) -> Agent {
     let (dir, root) = (env.path(&format!("disk-{number}")), env.path(""));
     let listen = format!("phalanx://{}", control.listen());
     let role = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &listen];
@@ -69,7 +69,7 @@ impl<'a> Cluster<'a> {
 }
 
 /// Reads the address of the agent's probe and metrics endpoint from its log, because the OS chooses the port.
-fn probe_address(agent: &Agent<'_>) -> String {
+fn probe_address(agent: &Agent) -> String {
     eventually("the probe is bound", || {
         let log = agent.log();
         let line = log.lines().find(|line| line.contains("serving probes"))?;
@@ -77,7 +77,7 @@ fn probe_address(agent: &Agent<'_>) -> String {
     })
 }
 
-fn transferred(agent: &Agent<'_>) -> u64 {
+fn transferred(agent: &Agent) -> u64 {
     let mut stream = TcpStream::connect(probe_address(agent)).unwrap();
     write!(stream, "GET /metrics HTTP/1.1\r\nhost: probe\r\nconnection: close\r\n\r\n").unwrap();
     let mut response = String::new();

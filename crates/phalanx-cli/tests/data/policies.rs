@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::agents::{Agent, TestEnv, eventually};
 
 /// Starts a control node that workers find through the registry directory.
-fn control<'p>(env: &'p TestEnv, name: &str) -> Agent<'p> {
+fn control(env: &TestEnv, name: &str) -> Agent {
     let control = env.agent(name, &["--discover", &registry(env)]);
     control.wait_until_ready();
     control
@@ -17,7 +17,7 @@ fn registry(env: &TestEnv) -> String {
     format!("phalanx://{};discover=registry", env.path("nodes").display())
 }
 
-fn worker<'p>(env: &'p TestEnv, name: &str) -> Agent<'p> {
+fn worker(env: &TestEnv, name: &str) -> Agent {
     let dir = env.path(&format!("disk-{name}"));
     let role = ["--role", "worker", "--worker-credential-file", "worker", "--discover", &registry(env)];
     let data = ["--drivers.data.folder", dir.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
@@ -26,13 +26,13 @@ fn worker<'p>(env: &'p TestEnv, name: &str) -> Agent<'p> {
     worker
 }
 
-fn put(env: &TestEnv, control: &Agent<'_>, object: &str) {
+fn put(env: &TestEnv, control: &Agent, object: &str) {
     fs::write(env.path("input"), object).unwrap();
     control.cli(&["data", "put", object, "input"]).exits_with(0);
 }
 
 /// Waits until `data show` reports that the data set is in this state.
-fn wait_for_state(control: &Agent<'_>, state: &str) -> Value {
+fn wait_for_state(control: &Agent, state: &str) -> Value {
     eventually(state, || {
         let description: Value =
             serde_json::from_str(&control.cli(&["data", "show", "s", "-o", "json"]).out).ok()?;

@@ -29,14 +29,14 @@ fn write_job(env: &TestEnv, version: &str) {
     fs::write(env.path("app/job.toml"), JOB).unwrap();
 }
 
-fn start_worker<'a>(env: &'a TestEnv, listen: &str) -> Agent<'a> {
+fn start_worker(env: &TestEnv, listen: &str) -> Agent {
     let config = ["--role", "worker", "--config", "worker.toml", "--discover", listen];
     let worker = env.agent("worker-1", &[&config[..], &["--drivers.process.run-uploads", "true"]].concat());
     worker.wait_until_ready();
     worker
 }
 
-fn kill(agent: &mut Agent<'_>) {
+fn kill(agent: &mut Agent) {
     agent.signal(Signal::KILL);
     agent.wait();
 }
@@ -49,7 +49,7 @@ fn has_started(env: &TestEnv, version: &str) {
     fs::remove_file(env.path("work/started")).unwrap();
 }
 
-fn has_reason(cluster: &Cluster<'_>, reason: &str) {
+fn has_reason(cluster: &Cluster, reason: &str) {
     eventually("the job has the reason", || {
         let shown = cluster.cli(&["job", "describe", "web", "-o", "json"]).out;
         if shown.contains(reason) { Ok(()) } else { Err(shown) }
@@ -71,7 +71,7 @@ fn artifacts_are_shipped_updated_rolled_back_and_repaired() {
     fs::write(env.path("data/large"), (0..600_000).map(|at| (at % 251) as u8).collect::<Vec<_>>()).unwrap();
     symlink("large", env.path("data/link")).unwrap();
     write_job(&env, "one");
-    let apply = |cluster: &Cluster<'_>, file| cluster.cli(&["job", "apply", file]).exits_with(0).err;
+    let apply = |cluster: &Cluster, file| cluster.cli(&["job", "apply", file]).exits_with(0).err;
     cluster.cli(&["job", "apply", "app/job.toml", "--dry-run"]).exits_with(0);
     assert!(apply(&cluster, "app/job.toml").contains("uploading assets"));
     has_reason(&cluster, "does not allow artifacts");

@@ -20,7 +20,7 @@ fn http(address: &str, path: &str) -> String {
 }
 
 /// Reads the address of the agent's probe endpoint from its log, because the OS chooses the port.
-pub(crate) fn probe_address(agent: &Agent<'_>) -> String {
+pub(crate) fn probe_address(agent: &Agent) -> String {
     eventually("the probe is bound", || {
         let log = agent.log();
         let line = log.lines().find(|line| line.contains("serving probes"))?;
@@ -47,12 +47,12 @@ fn redacted(value: &Value) -> Value {
     }
 }
 
-fn events(agent: &Agent<'_>, since: &str) -> Vec<Value> {
+fn events(agent: &Agent, since: &str) -> Vec<Value> {
     let output = agent.cli(&["events", "--since", since, "-o", "json"]).exits_with(0);
     output.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-fn wait_for_event(agent: &Agent<'_>, what: &str, matches: impl Fn(&Value) -> bool) -> Value {
+fn wait_for_event(agent: &Agent, what: &str, matches: impl Fn(&Value) -> bool) -> Value {
     eventually(what, || events(agent, "0").into_iter().find(|event| matches(event)))
 }
 
@@ -62,7 +62,8 @@ fn cluster_forms_is_operated_and_shuts_down_gracefully() {
     let manager = UnixDatagram::bind(env.path("notify")).unwrap();
     manager.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     let expects = ["--expected-controls", "2", "--probe", "127.0.0.1:0"];
-    let mut first = env.agent_with_notify("control-1", &expects, Some(&env.path("notify")));
+    let notify = format!("NOTIFY_SOCKET={}", env.path("notify").display());
+    let mut first = env.wrapped(&["env", &notify]).agent("control-1", &expects);
     let probe = probe_address(&first);
     assert!(http(&probe, "/live").starts_with("HTTP/1.1 200"));
     let waits = http(&probe, "/ready");
@@ -114,7 +115,7 @@ fn cluster_forms_is_operated_and_shuts_down_gracefully() {
 }
 
 /// Runs the operator commands against a cluster of two control nodes and a worker.
-fn operate(env: &TestEnv, first: &Agent<'_>, listen: &str) {
+fn operate(env: &TestEnv, first: &Agent, listen: &str) {
     let nodes = eventually("all nodes are hosted", || {
         let nodes = first.cli(&["node", "ls", "-o", "json"]).json();
         let hosted = nodes["nodes"].as_array()?.iter().filter(|node| node["worker"]["status"] == "ready");
@@ -158,7 +159,7 @@ fn nodes_are_joined_manually_and_a_removed_node_exits() {
     first.wait_until_ready();
     let joined = first.cli(&["join", &listen, "-o", "json"]).json();
     assert_eq!(joined[0]["node"], "control-2", "{joined}");
-    let sees_two = |agent: &Agent<'_>| agent.status()["members"].as_array().unwrap().len() == 2;
+    let sees_two = |agent: &Agent| agent.status()["members"].as_array().unwrap().len() == 2;
     eventually("the nodes see each other", || (sees_two(&first) && sees_two(&second)).then_some(()));
     let twice = first.cli(&["join", &first.listen()]).exits_with(4);
     assert!(twice.out.contains("itself"), "{twice:?}");

@@ -20,16 +20,16 @@ fn published(events: &[Value]) -> Vec<(&str, &str)> {
 }
 
 /// Starts or restarts a control node that joins `other`.
-fn control<'a>(env: &'a TestEnv, node: &str, other: &Agent<'_>) -> Agent<'a> {
+fn control(env: &TestEnv, node: &str, other: &Agent) -> Agent {
     let agent = env.agent(node, &["--discover", &other.listen()]);
     agent.wait_until_ready();
     agent
 }
 
 /// Waits until each of the two control nodes sees the other as alive.
-fn see_each_other(agents: [&Agent<'_>; 2]) {
+fn see_each_other(agents: [&Agent; 2]) {
     eventually("the nodes see each other", || {
-        let sees = |agent: &Agent<'_>| {
+        let sees = |agent: &Agent| {
             let status = agent.status();
             let members = status["members"].as_array().unwrap();
             members.len() == 2 && members.iter().all(|member| member["liveness"] == "alive")
@@ -172,13 +172,13 @@ arguments = ["600"]
 "#;
 
 /// Returns a worker's row in the JSON output of `node ls`.
-fn row(agent: &Agent<'_>, worker: &str) -> Option<Value> {
+fn row(agent: &Agent, worker: &str) -> Option<Value> {
     let output: CommandOutput = agent.cli(&["node", "ls", "-o", "json"]);
     let nodes: Value = serde_json::from_str(&output.out).ok()?;
     nodes["nodes"].as_array()?.iter().find(|node| node["node"] == worker).cloned()
 }
 
-fn wait_until_missing(agent: &Agent<'_>, worker: &str) -> Value {
+fn wait_until_missing(agent: &Agent, worker: &str) -> Value {
     eventually(&format!("{worker} is listed as missing"), || {
         row(agent, worker).filter(|row| row["state"] == "not-connected")
     })
@@ -253,7 +253,7 @@ fn missing_worker_is_remembered_after_its_control_node_dies() {
     assert_eq!(missing["last_seen"]["running"][0]["instance"]["job"], "web", "{missing:#}");
 
     // After a restart, the survivor knows the missing worker only from its store.
-    let restart = |mut agent: Agent<'_>, node: &str| {
+    let restart = |mut agent: Agent, node: &str| {
         agent.signal(Signal::TERM);
         agent.exits_with(0);
         drop(agent);

@@ -157,7 +157,7 @@ fn run(env: &TestEnv, arguments: &[String]) -> (String, String) {
 
 /// Puts hostile text into files, keys, events, topics, labels, items and logs. Returns the name of a running task
 /// that has printed it.
-fn inject_hostile_text(env: &TestEnv, cluster: &Cluster<'_>) -> String {
+fn inject_hostile_text(env: &TestEnv, cluster: &Cluster) -> String {
     fs::write(env.path("box").join(HOSTILE), HOSTILE).unwrap();
     let quoted = serde_json::to_string(HOSTILE).unwrap();
     fs::write(env.path("hostile.toml"), format!("zone = {quoted}\n{quoted} = 1\n")).unwrap();
@@ -220,7 +220,7 @@ fn check(env: &TestEnv, arguments: &[String]) -> (String, String) {
 
 #[test]
 fn no_command_passes_untrusted_control_characters_to_a_terminal() {
-    let env = TestEnv::new();
+    let env = TestEnv::with_debug_logs();
     let cluster = Cluster::start(&env);
     let values = values(&inject_hostile_text(&env, &cluster));
     let mut all = Vec::new();

@@ -25,7 +25,7 @@ fn exit_status(json: &Value, text_key: &str) -> Status {
 
 /// Waits for a task to end, and returns the three exit statuses that the commands `task ls`, `task describe`
 /// and `events` report for it.
-fn exit_statuses(cluster: &Cluster<'_>, task: &str) -> [Status; 3] {
+fn exit_statuses(cluster: &Cluster, task: &str) -> [Status; 3] {
     let listed = eventually("the task has ended", || {
         let listed = cluster.cli(&["task", "ls", "--all", "-o", "json"]).json();
         let mut tasks = listed["tasks"].as_array().unwrap().iter();

@@ -41,12 +41,12 @@ fn job_with(check: &str) -> String {
     format!("{head}{check}\n{rest}").replace("count = 2", "count = 1")
 }
 
-fn apply(env: &TestEnv, cluster: &Cluster<'_>, job: &str) {
+fn apply(env: &TestEnv, cluster: &Cluster, job: &str) {
     fs::write(env.path("web.toml"), job).unwrap();
     cluster.cli(&["job", "apply", "web.toml"]).exits_with(0);
 }
 
-fn described(cluster: &Cluster<'_>) -> Value {
+fn described(cluster: &Cluster) -> Value {
     cluster.cli(&["job", "describe", "web", "-o", "json"]).json()
 }
 
@@ -57,7 +57,7 @@ fn running(job: &Value, task_version: u64) -> usize {
 }
 
 /// Waits until an instance has failed, and returns the reason.
-fn wait_for_failure(cluster: &Cluster<'_>) -> String {
+fn wait_for_failure(cluster: &Cluster) -> String {
     eventually("a task fails its check", || {
         let job = described(cluster);
         let mut instances = job["instances"].as_array().unwrap().iter();

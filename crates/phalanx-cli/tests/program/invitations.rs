@@ -13,19 +13,19 @@ use crate::workers::{Cluster, start_worker};
 /// How soon every control node must disconnect a revoked worker.
 const REVOCATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn invite(env: &TestEnv, agent: &Agent<'_>, worker: &str) {
+fn invite(env: &TestEnv, agent: &Agent, worker: &str) {
     // Remove the file of any earlier invitation, which the command would not overwrite.
     let _ = fs::remove_file(env.path("invitation"));
     agent.cli(&["invite", "worker", worker, "--out", "invitation"]).exits_with(0);
 }
 
 /// Starts the agent of `camera-7` with the invitation as its only credential and source of addresses.
-fn invited<'a>(env: &'a TestEnv, files: &str) -> Agent<'a> {
+fn invited(env: &TestEnv, files: &str) -> Agent {
     env.agent_as(files, "camera-7", &["--role", "worker", "--invitation-file", "invitation"])
 }
 
 /// Returns the `worker` field of `camera-7` in this control node's `node ls`, or null if it is not listed.
-fn listed_worker(control: &Agent<'_>) -> Value {
+fn listed_worker(control: &Agent) -> Value {
     let nodes = control.cli(&["node", "ls", "-o", "json"]).json();
     let nodes = nodes["nodes"].as_array().unwrap();
     nodes
@@ -35,19 +35,19 @@ fn listed_worker(control: &Agent<'_>) -> Value {
         .unwrap_or_default()
 }
 
-fn certificate(control: &Agent<'_>) -> Value {
+fn certificate(control: &Agent) -> Value {
     let certificates = control.cli(&["passports", "-o", "json"]).json();
     let found = certificates.as_array().unwrap().iter().find(|certificate| certificate["name"] == "camera-7");
     found.cloned().unwrap_or_default()
 }
 
-fn kill(agent: &mut Agent<'_>) {
+fn kill(agent: &mut Agent) {
     agent.signal(Signal::KILL);
     agent.wait();
 }
 
 /// Waits until the worker's status has a notice that contains `why`.
-fn wait_for_refusal(worker: &Agent<'_>, why: &str) {
+fn wait_for_refusal(worker: &Agent, why: &str) {
     eventually(&format!("a notice with {why:?}; {}", worker.log()), || {
         let status = worker.status();
         let mut notices = status["notices"].as_array()?.iter();
@@ -58,7 +58,7 @@ fn wait_for_refusal(worker: &Agent<'_>, why: &str) {
 
 #[test]
 fn invited_worker_owns_its_name_until_it_is_revoked() {
-    let env = TestEnv::new();
+    let env = TestEnv::with_debug_logs();
     let first = env.agent("control-1", &[]);
     first.wait_until_ready();
     let listen = first.listen();

@@ -14,11 +14,11 @@ fn write(env: &TestEnv, count: u32, script: &str, policies: &str) {
     fs::write(env.path("job.toml"), job).unwrap();
 }
 
-fn described(cluster: &Cluster<'_>) -> Value {
+fn described(cluster: &Cluster) -> Value {
     cluster.cli(&["job", "describe", "job", "-o", "json"]).json()
 }
 
-fn attempts(cluster: &Cluster<'_>) -> Vec<u64> {
+fn attempts(cluster: &Cluster) -> Vec<u64> {
     let job = described(cluster);
     job["instances"]
         .as_array()

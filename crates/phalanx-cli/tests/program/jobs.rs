@@ -32,7 +32,7 @@ program = "sh"
 arguments = ["-c", "echo no paper; exit 7"]
 "#;
 
-fn described(cluster: &Cluster<'_>, job: &str) -> Value {
+fn described(cluster: &Cluster, job: &str) -> Value {
     cluster.cli(&["job", "describe", job, "-o", "json"]).json()
 }
 
@@ -48,7 +48,7 @@ fn running(job: &Value) -> BTreeMap<String, usize> {
 }
 
 /// Returns the number of running tasks according to the workers, not the job's record.
-fn tasks(cluster: &Cluster<'_>) -> usize {
+fn tasks(cluster: &Cluster) -> usize {
     let listed = cluster.cli(&["task", "ls", "-o", "json"]).json();
     listed["tasks"].as_array().unwrap().iter().filter(|task| task["state"] == "running").count()
 }

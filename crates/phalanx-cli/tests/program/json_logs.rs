@@ -20,7 +20,7 @@ fn lines(log: &str) -> Vec<Value> {
 
 #[test]
 fn log_lines_are_json_objects_with_the_handler_trace() {
-    let mut env = TestEnv::new();
+    let mut env = TestEnv::with_debug_logs();
     env.variables = vec![("TRACEPARENT", format!("00-{TRACE}-b7ad6b7169203331-01"))];
     let json = ["--log-format", "json"];
     let mut control = env.agent("control-1", &json);

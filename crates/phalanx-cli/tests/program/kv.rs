@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use crate::agents::{TestEnv, eventually};
 use crate::workers::{Cluster, start_worker};
 
-fn value(cluster: &Cluster<'_>, key: &str) -> String {
+fn value(cluster: &Cluster, key: &str) -> String {
     cluster.cli(&["kv", "get", "worker-1", key]).exits_with(0).out
 }
 
@@ -18,8 +18,7 @@ fn value(cluster: &Cluster<'_>, key: &str) -> String {
 fn acknowledged_changes_survive_a_kill() {
     let env = TestEnv::new();
     let mut cluster = Cluster::start(&env);
-    let put =
-        |cluster: &Cluster<'_>, key: &str, value: &str| cluster.cli(&["kv", "put", "worker-1", key, value]);
+    let put = |cluster: &Cluster, key: &str, value: &str| cluster.cli(&["kv", "put", "worker-1", key, value]);
     put(&cluster, "mode", "day").exits_with(0);
     put(&cluster, "gone", "soon").exits_with(0);
     cluster.cli(&["kv", "rm", "worker-1", "gone"]).exits_with(0);
@@ -56,7 +55,7 @@ fn acknowledged_changes_survive_a_kill() {
 }
 
 /// Restarts `worker-1` after its process has exited, and waits until it is ready.
-fn start_again<'a>(cluster: &mut Cluster<'a>, env: &'a TestEnv) {
+fn start_again(cluster: &mut Cluster, env: &TestEnv) {
     cluster.worker = start_worker(env, "worker-1", &cluster.listen);
     eventually("the worker is ready again", || (cluster.status() == "ready").then_some(()));
 }

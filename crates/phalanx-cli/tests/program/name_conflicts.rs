@@ -16,7 +16,7 @@ use crate::workers::{Cluster, via_control};
 const RESTART_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Returns the text of the node's name conflict notice, if it has one.
-fn notice(agent: &Agent<'_>) -> Option<String> {
+fn notice(agent: &Agent) -> Option<String> {
     let status = agent.status();
     let notices = status["notices"].as_array()?;
     let notice = notices.iter().find(|notice| notice["notice"] == "name-twice")?;
@@ -25,7 +25,7 @@ fn notice(agent: &Agent<'_>) -> Option<String> {
 
 /// Waits until the node reports the conflict with both addresses, and asserts that it logs exactly one
 /// warning.
-fn wait_for_conflict(agent: &Agent<'_>, name: &str, addresses: [&str; 2]) {
+fn wait_for_conflict(agent: &Agent, name: &str, addresses: [&str; 2]) {
     eventually("a notice has both addresses", || {
         let text = notice(agent)?;
         (text.contains(&format!("two nodes are called {name}"))
@@ -99,7 +99,7 @@ fn killed_worker_rejoins_quickly_with_any_store() {
 
 #[test]
 fn control_nodes_report_a_name_conflict_and_peers_keep_the_original() {
-    let env = TestEnv::new();
+    let env = TestEnv::with_debug_logs();
     let first = env.agent("control-1", &[]);
     first.wait_until_ready();
     let listen = first.listen();

@@ -193,7 +193,7 @@ fn a_worker_is_stopped_with_a_deadline() {
 }
 
 /// Returns the labels of `worker-1` according to the control node.
-fn labels(cluster: &Cluster<'_>) -> String {
+fn labels(cluster: &Cluster) -> String {
     let described = cluster.cli(&["node", "describe", "worker-1", "-o", "json"]).json();
     described["worker"]["labels"].as_str().unwrap_or_default().to_owned()
 }

@@ -18,7 +18,7 @@ impl Laptop<'_> {
     }
 }
 
-fn invite(env: &TestEnv, agent: &crate::agents::Agent<'_>, arguments: &[&str]) -> CommandOutput {
+fn invite(env: &TestEnv, agent: &crate::agents::Agent, arguments: &[&str]) -> CommandOutput {
     // Remove the file of any earlier invitation, which the command would not overwrite.
     let _ = fs::remove_file(env.path("invitation"));
     agent.cli(&[&["invite", "operator"], arguments, &["--out", "invitation"]].concat())

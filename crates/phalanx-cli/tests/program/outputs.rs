@@ -22,7 +22,7 @@ fn start(env: &TestEnv, arguments: &[&str]) -> Running {
     running
 }
 
-fn tasks(cluster: &Cluster<'_>) -> Vec<String> {
+fn tasks(cluster: &Cluster) -> Vec<String> {
     let listed = cluster.cli(&["task", "ls", "-o", "json"]).json();
     let tasks = listed["tasks"].as_array().unwrap();
     tasks.iter().map(|task| task["task"].as_str().unwrap().to_owned()).collect()

@@ -15,7 +15,7 @@ const JOB: &str = r#"{
 /// Logs in with these options of `phalanx invite operator`, and returns a function that runs a command line.
 pub(crate) fn login<'a>(
     env: &'a TestEnv,
-    cluster: &Cluster<'_>,
+    cluster: &Cluster,
     role: &str,
 ) -> impl Fn(&str) -> CommandOutput + use<'a> {
     let run = |line: &str| {

@@ -13,7 +13,7 @@ use crate::state::start_group;
 use crate::workers::{Cluster, start_worker};
 
 /// Runs a command, whose arguments are separated by spaces, against an agent.
-fn cli(agent: &Agent<'_>, line: &str) -> CommandOutput {
+fn cli(agent: &Agent, line: &str) -> CommandOutput {
     agent.cli(&line.split(' ').collect::<Vec<_>>())
 }
 

@@ -22,7 +22,7 @@ keep = true
 "#;
 
 /// Starts a worker whose range has only `port`.
-fn narrow_worker<'a>(env: &'a TestEnv, cluster: &Cluster<'_>, node: &str, port: &str) -> Agent<'a> {
+fn narrow_worker(env: &TestEnv, cluster: &Cluster, node: &str, port: &str) -> Agent {
     let config = ["--role", "worker", "--config", "worker.toml", "--discover", &cluster.listen];
     let worker =
         env.agent(node, &[&config[..], &["--labels", "narrow", "--drivers.port-range", port]].concat());

@@ -130,7 +130,7 @@ fn start_script(env: &TestEnv, script: &str) -> Running {
     env.start(&via_control(&["exec", "-n", "worker-1"], &["sh", "-c", script]), Stdio::null())
 }
 
-fn wait_until_no_tasks(cluster: &Cluster<'_>) {
+fn wait_until_no_tasks(cluster: &Cluster) {
     eventually("no task is running", || {
         (cluster.cli(&["task", "ls", "-o", "json"]).json()["tasks"].as_array()?.is_empty()).then_some(())
     });

@@ -29,7 +29,7 @@ const STOP: &str = "#!/bin/sh\nkill \"$(cat 'PLACE'/\"$PHALANX_NODE\".pid)\"\n";
 const JOB: &str = "name = \"five\"\ncount = 5\n[process]\nprogram = \"sleep\"\narguments = [\"600\"]\n";
 
 /// Returns the number of provisioned workers that are connected.
-fn workers(control: &Agent<'_>) -> usize {
+fn workers(control: &Agent) -> usize {
     let nodes = control.cli(&["node", "ls", "-o", "json"]).json();
     let nodes = nodes["nodes"].as_array().unwrap().iter();
     nodes
@@ -56,7 +56,7 @@ impl Drop for Workers<'_> {
 }
 
 /// Starts a control node that provisions workers with these scripts.
-fn control<'a>(env: &'a TestEnv, [start, stop]: [&str; 2], flags: &[&str]) -> Agent<'a> {
+fn control(env: &TestEnv, [start, stop]: [&str; 2], flags: &[&str]) -> Agent {
     let dir = env.path("");
     let dir = dir.to_str().unwrap().trim_end_matches('/');
     let [start, stop] = [("start", start), ("stop", stop)].map(|(name, script)| {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::agents::{Agent, TestEnv};
 
-fn export(agent: &Agent<'_>) -> Vec<Value> {
+fn export(agent: &Agent) -> Vec<Value> {
     let out = agent.cli(&["topic", "export"]).exits_with(0).out;
     out.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }

@@ -104,11 +104,11 @@ fn programs(seconds: &str) -> usize {
     fs::read_dir("/proc").unwrap().flatten().filter(matches).count()
 }
 
-fn control<'a>(env: &'a TestEnv, node: &str) -> Agent<'a> {
+fn control(env: &TestEnv, node: &str) -> Agent {
     env.agent(node, &["--expected-controls", "3", "--discover", &registry(env)])
 }
 
-fn worker<'a>(env: &'a TestEnv, node: &str) -> Agent<'a> {
+fn worker(env: &TestEnv, node: &str) -> Agent {
     env.agent(node, &["--role", "worker", "--config", "worker.toml", "--discover", &registry(env)])
 }
 
@@ -118,12 +118,12 @@ fn registry(env: &TestEnv) -> String {
     format!("phalanx://{};discover=registry", env.path("nodes").display())
 }
 
-fn job(control: &Agent<'_>) -> Value {
+fn job(control: &Agent) -> Value {
     control.cli(&["job", "describe", "web", "-o", "json"]).json()
 }
 
 /// Waits until every instance is running, according to both the process table and the control node.
-fn wait_until_placed(control: &Agent<'_>, count: &ProcessCounter) {
+fn wait_until_placed(control: &Agent, count: &ProcessCounter) {
     within(RESCHEDULE_TIMEOUT, "each instance runs once", || {
         let output = control.cli(&["job", "describe", "web", "-o", "json"]);
         let is_placed = output.code == 0 && output.json()["status"] == "placed";
@@ -132,7 +132,7 @@ fn wait_until_placed(control: &Agent<'_>, count: &ProcessCounter) {
 }
 
 /// Returns the number of instances on a worker, according to the control node.
-fn instances_on(control: &Agent<'_>, node: &str) -> usize {
+fn instances_on(control: &Agent, node: &str) -> usize {
     let job = job(control);
     job["instances"].as_array().unwrap().iter().filter(|instance| instance["node"] == node).count()
 }
@@ -169,12 +169,7 @@ fn job_keeps_its_count_while_every_node_is_restarted() {
 }
 
 /// Drains, stops and restarts each worker in turn, and checks that its tasks move away first.
-fn restart_with_drain<'a>(
-    env: &'a TestEnv,
-    control: &Agent<'_>,
-    workers: &mut [Agent<'a>; 5],
-    count: &ProcessCounter,
-) {
+fn restart_with_drain(env: &TestEnv, control: &Agent, workers: &mut [Agent; 5], count: &ProcessCounter) {
     for (agent, node) in workers.iter_mut().zip(WORKERS) {
         let fewest = count.fewest_while(|| {
             control.cli(&["node", "drain", node, "--deadline", "30s"]).exits_with(0);
@@ -195,12 +190,7 @@ fn restart_with_drain<'a>(
 
 /// Stops each worker in turn with SIGTERM and restarts it, and checks that only its own tasks are briefly
 /// missing.
-fn restart_without_drain<'a>(
-    env: &'a TestEnv,
-    control: &Agent<'_>,
-    workers: &mut [Agent<'a>; 5],
-    count: &ProcessCounter,
-) {
+fn restart_without_drain(env: &TestEnv, control: &Agent, workers: &mut [Agent; 5], count: &ProcessCounter) {
     for (agent, node) in workers.iter_mut().zip(WORKERS) {
         let hosted = instances_on(control, node);
         let fewest = count.fewest_while(|| {

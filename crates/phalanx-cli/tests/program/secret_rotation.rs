@@ -63,7 +63,7 @@ fn secret(env: &TestEnv, arguments: &[&str]) -> String {
     env.run(&[&["secret"], arguments].concat()).exits_with(0).out
 }
 
-fn notice(agent: &Agent<'_>, kind: &str) -> Option<String> {
+fn notice(agent: &Agent, kind: &str) -> Option<String> {
     let status = agent.status();
     let notice = status["notices"].as_array()?.iter().find(|notice| notice["notice"] == kind)?;
     Some(notice["text"].as_str()?.to_owned())
@@ -121,7 +121,7 @@ impl Drop for Calls<'_> {
 }
 
 /// Follows the steps that `phalanx secret rotate` prints, one node at a time.
-fn rotate(env: &TestEnv, controls: &[Agent<'_>], workers: &[Agent<'_>], calls: &Calls<'_>) {
+fn rotate(env: &TestEnv, controls: &[Agent], workers: &[Agent], calls: &Calls<'_>) {
     assert!(secret(env, &["rotate", "secret"]).contains("phalanx secret retire secret"));
     let both = fs::read_to_string(env.path("secret")).unwrap();
     assert_eq!(both.lines().count(), 2);
@@ -148,7 +148,7 @@ fn rotate(env: &TestEnv, controls: &[Agent<'_>], workers: &[Agent<'_>], calls: &
 
 #[test]
 fn cluster_rotates_its_secret_without_a_failed_call() {
-    let env = TestEnv::new();
+    let env = TestEnv::with_debug_logs();
     fs::create_dir(env.path("work")).unwrap();
     let dir = env.path("");
     let dir = dir.to_str().unwrap().trim_end_matches('/');
@@ -207,7 +207,7 @@ fn cluster_rotates_its_secret_without_a_failed_call() {
 
 #[test]
 fn invalid_secret_file_leaves_the_current_secrets_in_place() {
-    let env = TestEnv::new();
+    let env = TestEnv::with_debug_logs();
     let (old, other) = (env.path("secret"), env.path("other"));
     let [old, other] = [old, other].map(|path| fs::read_to_string(path).unwrap());
     let agent = env.agent("control-1", &[]);

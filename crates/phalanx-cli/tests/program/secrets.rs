@@ -37,7 +37,7 @@ fn has(bytes: &[u8], secret: &str) -> bool {
 
 #[test]
 fn secrets_do_not_leak_into_logs_files_or_the_process_list() {
-    let env = TestEnv::new();
+    let env = TestEnv::with_debug_logs();
     let cluster = Cluster::start(&env);
     let cli = |arguments: &[&str]| cluster.cli(arguments).exits_with(0).out.trim().to_owned();
     let read = |file: &str| fs::read_to_string(env.path(file)).unwrap().trim().to_owned();

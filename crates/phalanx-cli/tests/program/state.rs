@@ -5,12 +5,13 @@ use std::os::unix::fs::PermissionsExt;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use test_kit::Launcher;
 
 use crate::agents::{Agent, TestEnv, eventually};
 use crate::workers::{Cluster, start_worker};
 
 /// Waits until the agent's view of the cluster state satisfies `condition`, and returns it.
-fn wait_for_state(agent: &Agent<'_>, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+fn wait_for_state(agent: &Agent, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
     eventually(what, || {
         let state = agent.cli(&["state", "-o", "json"]).json();
         if condition(&state) { Ok(state) } else { Err(state.to_string()) }
@@ -23,7 +24,7 @@ fn voters(state: &Value, is_reachable: bool) -> usize {
 }
 
 /// Waits until the findings about the cluster state are `expected`, as a list of `[finding, about]`.
-fn wait_for_findings(agent: &Agent<'_>, expected: &Value) {
+fn wait_for_findings(agent: &Agent, expected: &Value) {
     eventually(&format!("doctor reports {expected}"), || {
         let output = agent.cli(&["doctor", "-o", "json"]);
         let all: Vec<Value> = serde_json::from_str(&output.out).map_err(|_| output.err)?;
@@ -34,10 +35,7 @@ fn wait_for_findings(agent: &Agent<'_>, expected: &Value) {
 }
 
 /// Starts three control nodes, and waits until they are a group in quorum mode.
-pub(crate) fn start_group<'a>(
-    env: &'a TestEnv,
-    [first, second, third]: [&str; 3],
-) -> (Agent<'a>, [Agent<'a>; 2]) {
+pub(crate) fn start_group(env: &TestEnv, [first, second, third]: [&str; 3]) -> (Agent, [Agent; 2]) {
     let first = env.agent(first, &["--expected-controls", "3"]);
     let listen = first.listen();
     let others =
@@ -125,7 +123,7 @@ fn snapshot_is_not_saved_to_a_file_named_dash() {
 }
 
 /// Waits until the agent follows a leader of `members` reachable nodes in `mode`, and returns that leader.
-fn wait_for_group(agent: &Agent<'_>, mode: &str, members: usize) -> Value {
+fn wait_for_group(agent: &Agent, mode: &str, members: usize) -> Value {
     let state = wait_for_state(agent, &format!("{members} nodes are in {mode} mode"), |state| {
         let in_sync = state["members"].as_array().unwrap().iter();
         let in_sync = in_sync.filter(|member| member["reachable"] == true && member["lag"] == 0);
@@ -158,7 +156,7 @@ fn jobs_survive_growing_to_three_nodes_and_shrinking_to_one() {
 fn pair_keeps_acknowledged_jobs_when_either_node_is_killed() {
     for (has_disks, kills_leader) in [(true, true), (true, false), (false, true)] {
         let env = TestEnv::new();
-        let start = if has_disks { TestEnv::agent } else { TestEnv::agent_in_memory };
+        let start = if has_disks { Launcher::agent } else { Launcher::agent_in_memory };
         let first = start(&env, "pair-1", &["--expected-controls", "2"]);
         let second = start(&env, "pair-2", &["--expected-controls", "2", "--discover", &first.listen()]);
         [&first, &second].into_iter().for_each(Agent::wait_until_ready);
@@ -190,14 +188,14 @@ fn rival_groups_merge_on_command() {
     eventually("the rival's job is imported", || (job_counts(&ours) == json!({"web": 1})).then_some(()));
 }
 
-fn apply(env: &TestEnv, agent: &Agent<'_>, job: &str, count: u32) {
+fn apply(env: &TestEnv, agent: &Agent, job: &str, count: u32) {
     let file =
         format!("name = '{job}'\ncount = {count}\n[process]\nprogram = 'sleep'\narguments = ['600']\n");
     fs::write(env.path("job.toml"), file).unwrap();
     agent.cli(&["job", "apply", "job.toml"]).exits_with(0);
 }
 
-fn job_counts(agent: &Agent<'_>) -> Value {
+fn job_counts(agent: &Agent) -> Value {
     let jobs = agent.cli(&["job", "ls", "-o", "json"]).json();
     let jobs = jobs.as_array().unwrap().iter();
     jobs.map(|job| (job["name"].as_str().unwrap().to_owned(), job["desired"].clone())).collect()

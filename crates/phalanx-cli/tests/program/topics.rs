@@ -14,14 +14,14 @@ fn lines(text: &str) -> Vec<Value> {
 }
 
 /// Starts two control nodes, and waits until they see each other.
-fn pair<'a>(env: &'a TestEnv, arguments: &[&str]) -> [Agent<'a>; 2] {
+fn pair(env: &TestEnv, arguments: &[&str]) -> [Agent; 2] {
     let first = env.agent("control-1", arguments);
     first.wait_until_ready();
     let second = env.agent("control-2", &[&["--discover", &first.listen()], arguments].concat());
     second.wait_until_ready();
     let agents = [first, second];
     eventually("the nodes see each other", || {
-        let sees = |agent: &Agent<'_>| {
+        let sees = |agent: &Agent| {
             let status = agent.status();
             let members = status["members"].as_array().unwrap();
             members.len() == 2 && members.iter().all(|member| member["liveness"] == "alive")
@@ -32,7 +32,7 @@ fn pair<'a>(env: &'a TestEnv, arguments: &[&str]) -> [Agent<'a>; 2] {
 }
 
 /// Returns the filters that have subscribers, according to this control node.
-fn filters(agent: &Agent<'_>) -> Vec<String> {
+fn filters(agent: &Agent) -> Vec<String> {
     let listed = agent.cli(&["topic", "ls", "-o", "json"]).json();
     assert_eq!(listed["silent"], json!([]));
     let filters = listed["filters"].as_array().unwrap();
@@ -41,7 +41,7 @@ fn filters(agent: &Agent<'_>) -> Vec<String> {
 
 /// Waits until `node` has this many routes to the other node's subscribers. From then on, they receive what
 /// it publishes.
-fn wait_for_routes(agent: &Agent<'_>, node: &str, routes: u64) {
+fn wait_for_routes(agent: &Agent, node: &str, routes: u64) {
     eventually("the node has routes to the other node's subscribers", || {
         let listed = agent.cli(&["topic", "ls", "-o", "json"]).json();
         let mut nodes = listed["nodes"].as_array().unwrap().iter();
@@ -122,12 +122,11 @@ fn topic_errors_have_the_right_exit_codes() {
 fn rules_and_passwords_are_the_same_on_all_control_nodes() {
     let env = TestEnv::new();
     let [first, second] = pair(&env, &["--mqtt", "127.0.0.1:0"]);
-    let password = |agent: &Agent<'_>| agent.cli(&["mqtt", "password", "lamp-7"]).exits_with(0).out;
+    let password = |agent: &Agent| agent.cli(&["mqtt", "password", "lamp-7"]).exits_with(0).out;
     assert_eq!(password(&first), password(&second));
     let printed = first.cli(&["mqtt", "password", "lamp-7", "-o", "json"]).json();
     assert_eq!(printed, json!({"client": "lamp-7", "password": password(&first).trim()}));
-    let user_password =
-        |agent: &Agent<'_>| agent.cli(&["mqtt", "password", "--user", "board"]).exits_with(0).out;
+    let user_password = |agent: &Agent| agent.cli(&["mqtt", "password", "--user", "board"]).exits_with(0).out;
     assert_eq!(user_password(&first), user_password(&second));
     assert_ne!(user_password(&first), first.cli(&["mqtt", "password", "board"]).exits_with(0).out);
     first.cli(&["mqtt", "password"]).exits_with(2);

@@ -28,16 +28,16 @@ keep = true
 "#;
 
 /// A cluster of `control-1` and `worker-1`.
-pub(crate) struct Cluster<'a> {
-    pub(crate) control: Agent<'a>,
+pub(crate) struct Cluster {
+    pub(crate) control: Agent,
     /// The agent of `worker-1`, which is killed when the cluster is dropped.
-    pub(crate) worker: Agent<'a>,
+    pub(crate) worker: Agent,
     /// The address on which the control node listens.
     pub(crate) listen: String,
 }
 
-impl<'a> Cluster<'a> {
-    pub(crate) fn start(env: &'a TestEnv) -> Self {
+impl Cluster {
+    pub(crate) fn start(env: &TestEnv) -> Self {
         for dir in ["box", "shelf", "work"] {
             fs::create_dir(env.path(dir)).unwrap();
         }
@@ -54,7 +54,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Kills the worker, restarts it, and waits until it is ready.
-    pub(crate) fn restart_worker(&mut self, env: &'a TestEnv) {
+    pub(crate) fn restart_worker(&mut self, env: &TestEnv) {
         self.worker.signal(Signal::KILL);
         self.worker.wait();
         self.worker = start_worker(env, "worker-1", &self.listen);
@@ -86,7 +86,7 @@ impl<'a> Cluster<'a> {
 }
 
 /// Starts a worker with the configuration that `Cluster::start` has written, and waits until it is ready.
-pub(crate) fn start_worker<'a>(env: &'a TestEnv, node: &str, listen: &str) -> Agent<'a> {
+pub(crate) fn start_worker(env: &TestEnv, node: &str, listen: &str) -> Agent {
     let role = ["--role", "worker", "--config", "worker.toml", "--discover", listen];
     let worker = env.agent(node, &role);
     worker.wait_until_ready();

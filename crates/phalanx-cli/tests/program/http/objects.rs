@@ -8,7 +8,7 @@ use super::client::Site;
 use super::protection::agent_with;
 use crate::agents::{Agent, TestEnv};
 
-fn with_set(env: &TestEnv) -> (Agent<'_>, Site) {
+fn with_set(env: &TestEnv) -> (Agent, Site) {
     let dir = env.path("disk");
     let data = ["--drivers.data.folder", dir.to_str().unwrap(), "--drivers.data.bytes-max", "1GiB"];
     let (agent, site) = agent_with(env, &data);

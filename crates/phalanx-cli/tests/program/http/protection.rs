@@ -9,11 +9,11 @@ use super::client::Site;
 use crate::agents::{Agent, TestEnv, eventually};
 
 /// Starts an agent that serves the HTTP API, and creates an admin token for it.
-fn agent(env: &TestEnv) -> (Agent<'_>, Site) {
+fn agent(env: &TestEnv) -> (Agent, Site) {
     agent_with(env, &[])
 }
 
-pub(super) fn agent_with<'p>(env: &'p TestEnv, arguments: &[&str]) -> (Agent<'p>, Site) {
+pub(super) fn agent_with(env: &TestEnv, arguments: &[&str]) -> (Agent, Site) {
     let site = "http://board.example";
     let agent =
         env.agent("control-1", &[&["--http", "127.0.0.1:0", "--http-origins", site], arguments].concat());
@@ -27,13 +27,13 @@ pub(super) fn agent_with<'p>(env: &'p TestEnv, arguments: &[&str]) -> (Agent<'p>
     (agent, Site { address, token })
 }
 
-pub(super) fn create_token(agent: &Agent<'_>, arguments: &[&str]) -> String {
+pub(super) fn create_token(agent: &Agent, arguments: &[&str]) -> String {
     agent.cli(&[&["token", "create"], arguments].concat()).exits_with(0).out.trim().to_owned()
 }
 
 #[test]
 fn only_valid_tokens_are_accepted_and_their_role_is_enforced() {
-    let env = TestEnv::new();
+    let env = TestEnv::with_debug_logs();
     let (agent, site) = agent(&env);
     let with_token = |token: &str| Site { token: token.to_owned(), ..site.clone() };
     assert_eq!(site.get("v1/status").json_with(200)["cluster"], "media");
@@ -128,7 +128,7 @@ fn foreign_origins_and_hosts_are_rejected() {
 }
 
 /// Returns the agent's resident memory in bytes.
-fn memory(agent: &Agent<'_>) -> u64 {
+fn memory(agent: &Agent) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", agent.id())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10

@@ -9,7 +9,7 @@ use super::protection::agent_with;
 use crate::agents::{Agent, TestEnv, eventually};
 
 /// Starts a control node that serves the HTTP API and runs programs.
-fn agent(env: &TestEnv) -> (Agent<'_>, Site) {
+fn agent(env: &TestEnv) -> (Agent, Site) {
     let root = env.path("work");
     fs::create_dir(&root).unwrap();
     agent_with(env, &["--drivers.process.programs", "sh", "--drivers.process.roots", root.to_str().unwrap()])

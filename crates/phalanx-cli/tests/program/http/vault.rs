@@ -30,7 +30,7 @@ fn job(secrets: &str) -> String {
     )
 }
 
-fn start_worker_of<'a>(env: &'a TestEnv, control: &Agent<'_>) -> Agent<'a> {
+fn start_worker_of(env: &TestEnv, control: &Agent) -> Agent {
     let root = env.path("work");
     fs::create_dir_all(&root).unwrap();
     let config = format!(
@@ -41,7 +41,7 @@ fn start_worker_of<'a>(env: &'a TestEnv, control: &Agent<'_>) -> Agent<'a> {
     start_worker(env, "worker-1", &control.listen())
 }
 
-fn put(env: &TestEnv, control: &Agent<'_>, name: &str, value: &str) -> String {
+fn put(env: &TestEnv, control: &Agent, name: &str, value: &str) -> String {
     fs::write(env.path("value"), format!("{value}\n")).unwrap();
     let stored = control.cli(&["vault", "put", name, "--file", "value"]).exits_with(0);
     fs::remove_file(env.path("value")).unwrap();
@@ -49,7 +49,7 @@ fn put(env: &TestEnv, control: &Agent<'_>, name: &str, value: &str) -> String {
 }
 
 /// Waits until a command's output contains `text`, and returns the output.
-fn shows(control: &Agent<'_>, arguments: &[&str], text: &str) -> String {
+fn shows(control: &Agent, arguments: &[&str], text: &str) -> String {
     eventually(&format!("{arguments:?} shows {text}"), || {
         let output = control.cli(arguments);
         if output.out.contains(text) { Ok(output.out) } else { Err(format!("{output:?}")) }
@@ -57,7 +57,7 @@ fn shows(control: &Agent<'_>, arguments: &[&str], text: &str) -> String {
 }
 
 /// Waits until a program has printed `value`, and returns the path of its file.
-fn printed(control: &Agent<'_>, command: &[&str], value: &str) -> String {
+fn printed(control: &Agent, command: &[&str], value: &str) -> String {
     let output = shows(control, command, "/KEY\n");
     assert!(output.contains(&format!("{value}:{value}").to_uppercase()), "{output}");
     output.split_whitespace().find(|word| word.ends_with("/KEY")).unwrap().to_owned()
@@ -115,7 +115,7 @@ fn search_routes(site: &Site, subjects: &[&str]) -> String {
 
 #[test]
 fn value_reaches_jobs_and_batches_and_appears_nowhere_else() {
-    let env = TestEnv::new();
+    let env = TestEnv::with_debug_logs();
     let (control, site) = agent_with(&env, &[]);
     let mut worker = start_worker_of(&env, &control);
     fs::write(env.path("app.toml"), job(SECRETS)).unwrap();
@@ -173,7 +173,7 @@ fn value_reaches_jobs_and_batches_and_appears_nowhere_else() {
 
 #[test]
 fn printed_value_is_masked_outside_the_log() {
-    let env = TestEnv::new();
+    let env = TestEnv::with_debug_logs();
     let (control, _) = agent_with(&env, &[]);
     let _worker = start_worker_of(&env, &control);
     put(&env, &control, "shop/token", VALUE);

@@ -1,5 +1,7 @@
 //! Tests that this version can open the data that earlier versions have stored.
 
+mod version_0_1_13;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -52,11 +54,15 @@ fn env_with_stored(format: &str) -> TestEnv {
         let _ = fs::remove_file(env.path(to));
         copy(&stored.join(from), &env.path(to));
     }
+    configure_worker(&env);
+    env
+}
+
+fn configure_worker(env: &TestEnv) {
     let dir = env.path("");
     let dir = dir.to_str().unwrap().trim_end_matches('/');
     fs::create_dir(env.path("work")).unwrap();
     fs::write(env.path("worker.toml"), WORKER.replace("PLACE", dir)).unwrap();
-    env
 }
 
 #[test]
