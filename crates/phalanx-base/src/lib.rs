@@ -6,6 +6,10 @@
 mod address;
 mod address_list;
 mod entropy;
+#[doc(hidden)]
+pub mod extensions;
+#[doc(hidden)]
+pub mod fields;
 mod host;
 mod id;
 mod item;

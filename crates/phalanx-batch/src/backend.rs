@@ -244,3 +244,15 @@ pub enum Response {
     /// The workers whose items wait for inputs from the client.
     InputRequests(Vec<(NodeId, InputRequest)>),
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use phalanx_jobs::items::Command;
+    use phalanx_jobs::items::artifact::Entry;
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("requests": Request, Response, BatchError, Command, Entry);
+    }
+}

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+pub(crate) use phalanx_base::fields::encoded_len;
+use phalanx_base::fields::{Extensible, Fields};
 use phalanx_base::{NodeId, Resources};
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::{BatchId, Cause, Content, Item, ItemEnd};
@@ -15,11 +17,6 @@ pub const ITEM_BYTES_MAX: usize = 128 << 10;
 
 /// The size limit of an encoded [`Items`], and of an encoded [`Spec`].
 pub const PAGE_BYTES_MAX: usize = 240 << 10;
-
-/// Returns the size of a value's encoding.
-pub(crate) fn encoded_len<T: Serialize + ?Sized>(value: &T) -> usize {
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(usize::MAX)
-}
 
 pub(crate) fn is_name_character(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
@@ -62,6 +59,13 @@ pub struct Spec {
     pub lease: Option<Duration>,
     /// The batch's place in a pipeline, if it is a step.
     pub step: Option<Step>,
+    /// The fields that were added after 0.1.13.
+    pub fields: Fields<Self>,
+}
+
+impl Extensible for Spec {
+    const KIND: u8 = 2;
+    const TAGS: &'static [u16] = &[];
 }
 
 impl Spec {
@@ -86,6 +90,7 @@ impl Spec {
             data_set: None,
             lease: None,
             step: None,
+            fields: Fields::default(),
         }
     }
 }

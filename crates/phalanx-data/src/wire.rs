@@ -302,3 +302,19 @@ impl CopyError {
         matches!(self, Self::Busy | Self::Interrupted | Self::Corrupt)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::maintenance::{Reply, Request};
+    use crate::probe::ReplicaStatus;
+    use crate::sets::{SetAnswer, SetQuestion, SetReply, SetRequest};
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("messages":
+            EntrySent, CopyQuestion, CopyAnswer, CopyTask, CopyCommand, CopySoFar, CopyTaskEnd, CopyError,
+            SetQuestion, SetAnswer, SetRequest, SetReply, Request, Reply, ReplicaStatus
+        );
+    }
+}

@@ -23,7 +23,6 @@ mod earliest_deadline;
 mod encoder;
 mod events;
 mod exit_status;
-mod extensions;
 mod handler;
 mod handler_fn;
 mod instances;
@@ -55,6 +54,8 @@ mod transmit;
 pub mod wire;
 mod worker;
 mod worker_drain;
+
+use phalanx_base::extensions;
 
 pub use any_error::AnyError;
 pub use attempts::CallOptions;

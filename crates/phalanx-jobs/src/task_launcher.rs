@@ -140,7 +140,7 @@ impl TaskLauncher {
         };
         let output = Content::write(&*run.store, &output).await?;
         let log = Content::write(&*run.store, &reports.log).await?;
-        Ok(ItemEnd { failure, output, log, files: Vec::new() })
+        Ok(ItemEnd { failure, output, log, ..ItemEnd::default() })
     }
 }
 

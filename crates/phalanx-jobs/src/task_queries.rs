@@ -173,8 +173,12 @@ mod tests {
     use phalanx_base::{Boot, Generation, NodeId};
 
     use super::*;
+    use crate::attempt_lease::{FencingToken, WorkerTime};
+    use crate::ledger::{Needs, TasksMax};
     use crate::lifecycle::EndSummary;
+    use crate::secrets::SecretValues;
     use crate::wire::CallId;
+    use crate::wire::Changes;
 
     /// The wire encodings of task queries and their replies must never change. New enum variants must be
     /// added after the existing ones.
@@ -237,5 +241,12 @@ mod tests {
             assert!(kept.last().unwrap().ends_with('…'), "{kept:?}");
             assert!(kept.iter().map(String::len).sum::<usize>() + kept.len() <= PROGRAM_BYTES_MAX + 4);
         }
+    }
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("wire-8":
+            TaskQuestion, TaskAnswer, Changes, FencingToken, WorkerTime, Needs, TasksMax, SecretValues
+        );
     }
 }

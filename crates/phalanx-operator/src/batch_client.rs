@@ -11,12 +11,12 @@ use phalanx_batch::internal::{Backend, Request, Response};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::batch_service::{IDLE_TIMEOUT, OPEN, VERSION};
+use crate::batch_service::{IDLE_TIMEOUT, OPEN};
+use crate::batch_wire::{GREETING, Peer, decode_response};
 use crate::calls::CurrentRuntime;
 use crate::client::Target;
-use crate::limits::REPLY_BYTES_MAX;
-use crate::message::{Envelope, RequestV2};
-use crate::{AskError, Client, ConnectError, Denied, FailureKind, Part, wire};
+use crate::message::{Envelope, ReplyV2, RequestV2};
+use crate::{AskError, Client, ConnectError, Denied, FailureKind, Part};
 
 /// The number of requests in flight. As many again may wait for results. Each takes one of the 64 streams of a
 /// network link, which calls and transfers share.
@@ -97,6 +97,7 @@ struct Route {
 
 struct Connection {
     client: Client,
+    node: Peer,
     route: u64,
     used: Instant,
 }
@@ -130,22 +131,23 @@ fn request_error(error: AskError) -> BatchError {
 
 /// Opens a connection for batches. Over the network, also returns the addresses of the control nodes if
 /// `wants_peers`.
-async fn open(target: Target, wants_peers: bool) -> Result<(Client, Option<Vec<Address>>), BatchError> {
+async fn open(target: Target, wants_peers: bool) -> Result<(Client, Peer, Option<Vec<Address>>), BatchError> {
     let wants_peers = wants_peers && matches!(target, Target::Network(..));
     let (mut client, mut peers) = (Client::connect(target).await.map_err(connect_error)?, None);
     if wants_peers && let Part::Control(control) = client.status().await.map_err(request_error)?.part {
         peers = Some(control.members.into_iter().flat_map(|member| member.addresses).collect());
     }
     let envelope =
-        Envelope { name: OPEN.to_owned(), parameters: "{}".to_owned(), trace: None, body: Bytes::new() };
-    client.request_v2(&RequestV2::Operation(envelope)).await.map_err(request_error)?;
+        Envelope { name: OPEN.to_owned(), parameters: GREETING.to_owned(), trace: None, body: Bytes::new() };
+    let reply = client.request_v2(&RequestV2::Operation(envelope)).await.map_err(request_error)?;
+    let ReplyV2::Output(greeting) = reply else { return Err(request_error(AskError::Unexpected)) };
     client.channel.allow_large_requests();
-    Ok((client, peers))
+    Ok((client, Peer::from_greeting(&greeting), peers))
 }
 
 impl Route {
     /// Opens a connection. After a failure, it goes to the first other control node that responds, if there is one.
-    async fn connect(&self, has_failed: bool) -> Result<(Client, Option<Vec<Address>>), BatchError> {
+    async fn connect(&self, has_failed: bool) -> Result<(Client, Peer, Option<Vec<Address>>), BatchError> {
         let (Target::Network(current, dial), true) = (&self.target, has_failed) else {
             return open(self.target.clone(), self.peers.is_none()).await;
         };
@@ -187,10 +189,10 @@ impl Remote {
         let has_failed = route.number < self.failed.load(Ordering::Relaxed);
         let connected = timeout(TIMEOUT, Box::pin(route.connect(has_failed))).await;
         let connected = connected.unwrap_or_else(|_| Err(unavailable(AskError::TimedOut)));
-        let (client, peers) = connected.inspect_err(|error| self.note_failure(route.number, error))?;
+        let (client, node, peers) = connected.inspect_err(|error| self.note_failure(route.number, error))?;
         let (number, peers) = (route.number + u64::from(has_failed), peers.or_else(|| route.peers.take()));
         *route = Route { target: client.target.clone(), number, peers };
-        Ok(Connection { client, route: number, used: Instant::now() })
+        Ok(Connection { client, node, route: number, used: Instant::now() })
     }
 
     /// Abandons a route whose node is unreachable or cut off from the quorum.
@@ -205,19 +207,18 @@ impl Remote {
             Request::Status { wait, .. } | Request::Results { wait, .. } => wait.min(TIMEOUT),
             _ => Duration::ZERO,
         };
-        let message = wire::encode(VERSION, &request, REPLY_BYTES_MAX)
-            .map_err(|error| BatchError::new(BatchErrorKind::Invalid, error))?;
         let _permit = self.permits[usize::from(!wait.is_zero())].acquire().await;
-        let Connection { mut client, route, .. } = self.connection().await?;
+        let Connection { mut client, node, route, .. } = self.connection().await?;
+        let message = node.encode_request(&request)?;
         let exchange = async {
             client.channel.send(message).await.map_err(AskError::Broken)?;
-            Ok(wire::decode(VERSION, &client.next_bytes().await?, REPLY_BYTES_MAX)?)
+            Ok(decode_response(&client.next_bytes().await?)?)
         };
         let result = match timeout(TIMEOUT + wait, exchange).await.unwrap_or(Err(AskError::TimedOut)) {
             Ok(result) => {
                 let mut idle = self.idle();
                 if idle.len() < IDLE_MAX {
-                    idle.push(Connection { client, route, used: Instant::now() });
+                    idle.push(Connection { client, node, route, used: Instant::now() });
                 }
                 result
             }

@@ -6,7 +6,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx::{BatchError, BatchErrorKind, OperatorRole, Schedule, WireRange};
 use phalanx_batch::internal::{
@@ -15,6 +14,7 @@ use phalanx_batch::internal::{
 use tokio::time::timeout;
 
 use crate::audit::AuditLog;
+use crate::batch_wire::{GREETING, Peer, VERSION};
 use crate::caller::Caller;
 use crate::channel::Channel;
 use crate::handler::control_only;
@@ -25,9 +25,6 @@ use crate::{Operated, wire};
 
 /// The name of the operation that switches a connection to requests about batches.
 pub(crate) const OPEN: &str = "open_batches";
-
-/// The version byte of these requests and their responses.
-pub(crate) const VERSION: u8 = 3;
 
 /// How long a connection may be idle before the node closes it.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,10 +63,11 @@ pub(crate) struct BatchService {
     pub(crate) caller: Arc<Caller>,
 }
 
-/// Returns whether `message` is the operation [`OPEN`], and `node` knows it.
-pub(crate) fn is_open_request(node: &Operated, message: &[u8]) -> bool {
-    node.wire_max() >= WireRange::SUPPORTED.max
-        && matches!(RequestV2::decode(message), Ok(RequestV2::Operation(envelope)) if envelope.name == OPEN)
+/// Returns the client's abilities if `message` is the operation [`OPEN`], and `node` knows it.
+pub(crate) fn open_request(node: &Operated, message: &[u8]) -> Option<Peer> {
+    let Ok(RequestV2::Operation(envelope)) = RequestV2::decode(message) else { return None };
+    (node.wire_max() >= WireRange::SUPPORTED.max && envelope.name == OPEN)
+        .then(|| Peer::from_greeting(envelope.parameters.as_bytes()))
 }
 
 /// Returns the action and object of a change for the audit log. A chunk or a renewal only serves an audited request.
@@ -130,9 +128,9 @@ fn schedule_audit_action(request: &ScheduleRequest) -> Option<(&'static str, Str
 
 impl BatchService {
     /// Confirms the switch, and answers requests until the operator disconnects or is idle for too long.
-    pub(crate) async fn serve(self, channel: &mut Channel) -> io::Result<()> {
+    pub(crate) async fn serve(self, channel: &mut Channel, peer: Peer) -> io::Result<()> {
         channel.allow_large_requests();
-        channel.deliver(ReplyV2::Output(Bytes::new()).encode()).await?;
+        channel.deliver(ReplyV2::Output(GREETING.into()).encode()).await?;
         while let Some(bytes) = timeout(IDLE_TIMEOUT, channel.receive()).await.map_err(io::Error::other)?? {
             let result = match wire::decode(VERSION, &bytes, REPLY_BYTES_MAX) {
                 Ok(request) => tokio::select! {
@@ -145,7 +143,7 @@ impl BatchService {
                     Err(BatchError::new(BatchErrorKind::Unsupported, message))
                 }
             };
-            channel.deliver(wire::encode(VERSION, &result, REPLY_BYTES_MAX)).await?;
+            channel.deliver(peer.encode_response(&result)).await?;
         }
         Ok(())
     }

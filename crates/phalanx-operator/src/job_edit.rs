@@ -1,6 +1,7 @@
 //! Changes a job for an operator in one atomic read-modify-write.
 
 use phalanx::{Control, JobEditError, JobName, JobSpec};
+use phalanx_base::fields::Fields;
 
 use crate::caller::Caller;
 use crate::job::change_failure;
@@ -33,10 +34,14 @@ impl Caller {
     pub(crate) async fn apply_job(
         &self,
         control: &Control,
-        spec: JobSpec,
+        mut spec: JobSpec,
         last_read: Option<JobSpec>,
     ) -> Reply {
         let base = last_read.filter(|read| read.name == spec.name && read.version == spec.version);
+        // The client has not received the job's added fields, so it cannot have meant to remove them.
+        if let Some(base) = base.as_ref().filter(|_| spec.preferences.job_fields == Fields::default()) {
+            spec.preferences.job_fields = base.preferences.job_fields.clone();
+        }
         let applied = self.edit_job(control, &spec.name, |current| {
             if base.is_some() && base.as_ref() != current {
                 let message = format!(

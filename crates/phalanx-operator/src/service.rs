@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::audit::{AuditLog, PendingEntry};
-use crate::batch_service::{BatchService, is_open_request};
+use crate::batch_service::{BatchService, open_request};
 use crate::caller::{CallGuard, Caller};
 use crate::channel::Channel;
 use crate::handler::{RequestOrigin, Response, all_nodes};
@@ -225,8 +225,8 @@ impl Service {
                     continue;
                 }
             };
-            if is_open_request(&self.node, &bytes) {
-                return self.batches(caller).serve(channel).await.map(|()| None);
+            if let Some(peer) = open_request(&self.node, &bytes) {
+                return self.batches(caller).serve(channel, peer).await.map(|()| None);
             }
             if let Some(subscription) = Subscription::from_request(&self.node, &bytes) {
                 return subscription.serve(channel).await.map(|()| None);

@@ -4,6 +4,7 @@
 //! messages, and a node replies to each request in the request's version.
 
 use bytes::Bytes;
+use phalanx_base::fields::{self, FieldError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -70,7 +71,8 @@ impl Reply {
     /// # Errors
     /// Returns [`WireError::TooLong`] if the reply exceeds the size limit.
     pub fn encode(&self) -> Result<Bytes, WireError> {
-        encode(VERSION, self, REPLY_BYTES_MAX)
+        // Clients of every release receive this reply, so it omits a job's added fields.
+        frame(VERSION, fields::encode_view(self), REPLY_BYTES_MAX)
     }
 
     /// Decodes a version 1 reply.
@@ -104,9 +106,19 @@ impl ReplyV2 {
     }
 }
 
+/// Encodes a message with its added fields. A peer of 0.1.13 or earlier refuses a message that has any.
 pub(crate) fn encode<M: Serialize>(version: u8, message: &M, bytes_max: usize) -> Result<Bytes, WireError> {
-    // Serializing to a vector fails only for sequences of unknown length, which no message contains.
-    let bytes = postcard::to_extend(message, vec![version]).map_err(|_| WireError::Malformed)?;
+    frame(version, fields::encode(message), bytes_max)
+}
+
+/// Puts the version before an encoded message.
+pub(crate) fn frame(
+    version: u8,
+    body: Result<Vec<u8>, FieldError>,
+    bytes_max: usize,
+) -> Result<Bytes, WireError> {
+    let mut bytes = body.map_err(|_| WireError::Malformed)?;
+    bytes.insert(0, version);
     check_length(bytes.len(), bytes_max)?;
     Ok(bytes.into())
 }
@@ -116,14 +128,16 @@ pub(crate) fn decode<M: DeserializeOwned>(
     bytes: &[u8],
     bytes_max: usize,
 ) -> Result<M, WireError> {
+    fields::decode(body(version, bytes, bytes_max)?).map_err(|_| WireError::Malformed)
+}
+
+/// Returns the encoded message that follows the version.
+pub(crate) fn body(version: u8, bytes: &[u8], bytes_max: usize) -> Result<&[u8], WireError> {
     check_length(bytes.len(), bytes_max)?;
     match bytes.split_first() {
         None => Err(WireError::Empty),
         Some((&theirs, _)) if theirs != version => Err(WireError::Version { theirs }),
-        Some((_, rest)) => match postcard::take_from_bytes(rest) {
-            Ok((message, [])) => Ok(message),
-            _ => Err(WireError::Malformed),
-        },
+        Some((_, rest)) => Ok(rest),
     }
 }
 
@@ -169,5 +183,10 @@ mod tests {
         // Each version rejects the other's messages, which is how a client detects an older node.
         assert_eq!(Request::decode(&[2, 0, 2]), Err(WireError::Version { theirs: 2 }));
         assert_eq!(RequestV2::decode(&[1, 9]), Err(WireError::Version { theirs: 1 }));
+    }
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("version-2": RequestV2, ReplyV2);
     }
 }

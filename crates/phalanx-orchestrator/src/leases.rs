@@ -159,8 +159,8 @@ impl Renewer {
                 let records = stored.filter_map(|(_, one)| postcard::from_bytes(&one.value).ok());
                 records.filter(|record: &InstanceRecord| record.state.is_live())
             };
-            let has_stop_after = postcard::from_bytes(&stored.value)
-                .is_ok_and(|job: StoredJob| job.spec().on_lost.stop_after().is_some());
+            let has_stop_after =
+                StoredJob::decode(&stored.value).is_some_and(|job| job.spec().on_lost.stop_after().is_some());
             // A change of `stop-after` resets the task version of the running attempts to 0.
             let had_stop_after = || live().any(|record| record.task_version == 0);
             let is_leased = has_stop_after || known.get(&name).copied().unwrap_or_else(had_stop_after);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_base::NodeId;
+use phalanx_base::{NodeId, fields};
 use phalanx_jobs::wire::Instance;
 use phalanx_node::internal::{RecordTable, Records};
 use phalanx_supervision::{InstanceName, InstanceRecord, JobName, JobRecord, JobSpec, Tag};
@@ -39,9 +39,9 @@ impl StoredJob {
         encode(self)
     }
 
-    /// Returns `None` for a format that this version does not know.
+    /// Returns `None` for a format or a critical field that this version does not know.
     pub fn decode(value: &[u8]) -> Option<Self> {
-        postcard::from_bytes(value).ok()
+        fields::decode(value).ok()
     }
 
     pub fn spec(&self) -> &JobSpec {
@@ -52,7 +52,7 @@ impl StoredJob {
 }
 
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    postcard::to_stdvec(value)
+    fields::encode(value)
         .expect("a record contains only numbers, strings and bytes, which always encode")
         .into()
 }
@@ -66,9 +66,10 @@ pub fn job_record(records: &Records, job: &JobName) -> Option<JobRecord> {
     decode_job_record(&records.get(JOB_RECORDS, job.as_str())?.value)
 }
 
-/// Returns `None` for a format that this version does not know.
+/// Returns `None` for a format or a critical field that this version does not know.
 fn decode_job_record(value: &[u8]) -> Option<JobRecord> {
-    postcard::from_bytes(value.strip_prefix(&[JOB_RECORD_FORMAT])?).ok()
+    let (JOB_RECORD_FORMAT, record) = fields::decode(value).ok()? else { return None };
+    Some(record)
 }
 
 /// Returns the name of an instance's record. A space is a safe separator, because job names contain none.

@@ -304,7 +304,7 @@ mod tests {
         largest.requirements.selector = vec![selector; 60].join(" && ").parse().unwrap();
         assert_eq!(largest.check(), Ok(()));
         let bytes = postcard::to_stdvec(&largest).unwrap();
-        assert!(bytes.len() < 64 << 10, "{}", bytes.len());
+        assert!(bytes.len() + phalanx_base::fields::FIELDS_BYTES_MAX < 64 << 10, "{}", bytes.len());
         assert_eq!(postcard::from_bytes::<JobSpec>(&bytes), Ok(largest));
     }
 }

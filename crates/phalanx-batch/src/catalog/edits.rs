@@ -352,7 +352,7 @@ impl Catalog {
     ) -> Transaction {
         transaction.if_revision(child_key(id, SETTINGS), stored.settings_revision).put(
             child_key(id, SETTINGS),
-            encode(&Settings { changed_ms: self.0.clock.unix_ms(), ..settings }),
+            encode(&(Settings { changed_ms: self.0.clock.unix_ms(), ..settings }, &stored.settings_fields)),
         )
     }
 

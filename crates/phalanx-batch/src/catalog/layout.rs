@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
+use phalanx_base::fields::{self, Extensible, FieldError, Fields};
 use phalanx_consensus::internal::View;
 use phalanx_consensus::{StateEntry, StateError};
 use phalanx_jobs::items::{BatchId, ChunkHash, Content};
@@ -74,13 +75,20 @@ pub(super) fn batch_of(key: &str) -> Option<(BatchId, bool)> {
 }
 
 pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Bytes {
-    postcard::to_extend(value, vec![FORMAT]).expect("numbers, strings and bytes always encode").into()
+    fields::encode(&(FORMAT, value)).expect("numbers, strings and bytes always encode").into()
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BatchError> {
-    match bytes.split_first() {
-        Some((&FORMAT, rest)) => postcard::from_bytes(rest).map_err(|_| damaged()),
-        Some((format, _)) if *format > FORMAT => Err(BatchError::new(
+    match fields::format_of(bytes) {
+        Some(FORMAT) => match fields::decode::<(u8, T)>(bytes) {
+            Ok((_, value)) => Ok(value),
+            Err(error @ FieldError::Unknown(_)) => Err(BatchError::new(
+                BatchErrorKind::Storage,
+                format!("cannot read the batch: {error}; upgrade this node"),
+            )),
+            Err(_) => Err(damaged()),
+        },
+        Some(format) if format > FORMAT => Err(BatchError::new(
             BatchErrorKind::Storage,
             format!("the batch is stored in format {format}, which a later version wrote; upgrade this node"),
         )),
@@ -115,6 +123,11 @@ pub(super) struct Settings {
     pub(super) gate: Gate,
     /// The size and the root chunk of the list of the `after` steps' files.
     pub(super) inputs: Option<(u64, ChunkHash)>,
+}
+
+impl Extensible for Settings {
+    const KIND: u8 = 3;
+    const TAGS: &'static [u16] = &[];
 }
 
 impl Settings {
@@ -186,6 +199,8 @@ pub(crate) struct Stored {
     pub(crate) entry: Entry,
     pub(super) root: Arc<Root>,
     pub(super) settings: Settings,
+    /// The added fields of the settings. They are apart, so that `Settings` is `Copy`.
+    pub(super) settings_fields: Fields<Settings>,
     pub(super) settings_revision: u64,
     pub(super) recorded: Recorded,
     pub(super) progress_revision: u64,
@@ -225,12 +240,17 @@ impl Stored {
     ) -> Result<Self, BatchError> {
         let [Some(settings), Some(progress), claim, fed] = entries else { return Err(damaged()) };
         let (settings_revision, progress_revision) = (settings.revision, progress.revision);
-        let (settings, recorded): (Settings, Recorded) = (decode(&settings.value)?, decode(&progress.value)?);
+        let (settings, settings_fields): (Settings, Fields<Settings>) = decode(&settings.value)?;
+        let recorded: Recorded = decode(&progress.value)?;
         let claim = claim.map(|claim| decode::<NodeId>(&claim.value).map(|node| (claim.revision, node)));
         let fed_revision = fed.as_ref().map(|fed| fed.revision);
         let fed: Fed = fed.map(|fed| decode(&fed.value)).transpose()?.unwrap_or_default();
         let header = match known {
-            Some(known) if known.settings == settings && known.fed.items == fed.items => {
+            Some(known)
+                if known.settings == settings
+                    && known.settings_fields == settings_fields
+                    && known.fed.items == fed.items =>
+            {
                 known.entry.header.clone()
             }
             _ => {
@@ -260,7 +280,17 @@ impl Stored {
             cursor: fed.cursor,
             template: root.template,
         };
-        Ok(Self { entry, root, settings, settings_revision, recorded, progress_revision, fed, fed_revision })
+        Ok(Self {
+            entry,
+            root,
+            settings,
+            settings_fields,
+            settings_revision,
+            recorded,
+            progress_revision,
+            fed,
+            fed_revision,
+        })
     }
 
     /// Returns the space that the batch takes in the cluster state.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use phalanx_consensus::Transaction;
-use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content};
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, ItemEnd};
 use serde::Serialize;
 
 use super::layout::{
@@ -228,7 +228,8 @@ impl Filter {
             Self::Failed => result.is_final && has_failed && result.round >= round,
             Self::Item(index) => result.index == index,
             Self::Timings => {
-                result.end.failure = std::mem::take(&mut result.end).failure;
+                let ItemEnd { failure, fields, .. } = result.end;
+                result.end = ItemEnd { failure, fields, ..ItemEnd::default() };
                 result.end.failure.iter_mut().for_each(|failure| failure.message.clear());
                 true
             }

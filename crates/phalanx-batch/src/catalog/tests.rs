@@ -4,6 +4,7 @@ use std::future::ready;
 
 use futures_util::future::BoxFuture;
 use phalanx_base::Role;
+use phalanx_base::fields::UnknownField;
 use phalanx_consensus::internal::RestoreRules;
 use phalanx_data::{KnownSet, SetName};
 use phalanx_jobs::WorkerHandle;
@@ -280,4 +281,34 @@ async fn lease_ends_only_after_its_time_without_a_renewal() {
     }
     assert_eq!(catalog.renew(id).await.unwrap_err().kind(), BatchErrorKind::NotFound);
     assert!(catalog.get(ID).is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unknown_optional_fields_are_kept_and_critical_ones_refused() {
+    let (_node, catalog) = start().await;
+    catalog.catch_up().await.unwrap();
+    let stored = catalog.get(ID).unwrap();
+    let mut fields = stored.settings_fields.clone();
+    let store = async |value| {
+        catalog.0.state.commit(Transaction::new().put(child_key(ID, layout::SETTINGS), value)).await.unwrap();
+        catalog.catch_up().await.unwrap();
+    };
+    fields.set(&UnknownField::<false>).unwrap();
+    store(encode(&(stored.settings, &fields))).await;
+    catalog.change(ID, Change::Pause).await.unwrap();
+
+    let mut commit = commit(0, 0..3, 0);
+    commit.results[1].end.fields.set(&UnknownField::<false>).unwrap();
+    catalog.record(ID, catalog.claim(ID).await.unwrap().epoch, &commit).await.unwrap();
+    catalog.catch_up().await.unwrap();
+    let paused = catalog.get(ID).unwrap();
+    assert_eq!((paused.settings.phase, &paused.settings_fields), (Phase::Paused, &fields));
+    for filter in [Filter::Final, Filter::Timings] {
+        assert_eq!(catalog.scan(ID, &paused, 0, filter).await.unwrap().0, commit.results);
+    }
+
+    fields.set(&UnknownField::<true>).unwrap();
+    store(encode(&(stored.settings, &fields))).await;
+    assert!(!catalog.is_known());
+    assert!(catalog.get(ID).unwrap_err().to_string().contains("upgrade this node"));
 }

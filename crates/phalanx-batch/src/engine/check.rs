@@ -8,7 +8,7 @@ use phalanx_jobs::{ControlService, NodeSummary};
 use phalanx_membership::ClusterView;
 use tokio::time::{Instant, timeout_at};
 
-use super::protocol::{Call, call, encode, has_runner, shortened};
+use super::protocol::{Call, call, can_decode, encode, has_runner, shortened};
 use super::scheduler::selector;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
@@ -33,7 +33,8 @@ pub(super) async fn check(
         |node: &&NodeSummary| selector.as_ref().is_none_or(|selector| selector.matches(&node.labels));
     let with_class: Vec<_> = listed.nodes.iter().filter(has_class).collect();
     let matching: Vec<_> = with_class.iter().copied().filter(matches).collect();
-    let current: Vec<_> = matching.iter().copied().filter(|node| has_runner(&node.classes)).collect();
+    let is_current = |node: &&NodeSummary| has_runner(&node.classes) && can_decode(&node.classes, spec);
+    let current: Vec<_> = matching.iter().copied().filter(is_current).collect();
     let total =
         |node: &NodeSummary| Resources::from_class_names(node.classes.iter().map(|class| &*class.name));
     let fitting: Vec<_> = current
@@ -59,6 +60,8 @@ pub(super) async fn check(
             node.node,
             total(node)
         )
+    } else if current.is_empty() && spec.fields.has_critical() {
+        "the matching workers are too old for an option of this batch; upgrade them".to_owned()
     } else if current.is_empty() {
         "the matching workers are too old to run batches; upgrade them".to_owned()
     } else {

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use phalanx_base::{NodeId, Spawn};
+use phalanx_base::{NodeId, Spawn, fields};
 use phalanx_jobs::items::{BatchId, InputRequest};
 use phalanx_jobs::{CallOptions, ControlService, JobHandler, Nothing, RequestContext};
 use phalanx_membership::ClusterView;
@@ -112,18 +112,18 @@ impl Schedulers {
     /// Returns the view of a batch's scheduler, on whichever node it runs, or `None` if it does not respond
     /// in a second.
     pub(crate) async fn activity(&self, id: BatchId) -> Option<Activity> {
-        postcard::from_bytes(&self.ask(id, Call::Activity, ACTIVITY_TIMEOUT).await?).ok()?
+        fields::decode(&self.ask(id, Call::Activity, ACTIVITY_TIMEOUT).await?).ok()?
     }
 
     /// Returns a batch's running items, or none if its scheduler does not respond in a second.
     pub(crate) async fn running(&self, id: BatchId) -> Vec<Range<u64>> {
         let reply = self.ask(id, Call::Running, ACTIVITY_TIMEOUT).await;
-        reply.and_then(|reply| postcard::from_bytes(&reply).ok()).unwrap_or_default()
+        reply.and_then(|reply| fields::decode(&reply).ok()).unwrap_or_default()
     }
 
     /// Waits for new requests of a batch's items for their inputs. Returns `None` if its scheduler does not respond.
     pub(crate) async fn input_requests(&self, id: BatchId) -> Option<Vec<(NodeId, InputRequest)>> {
-        postcard::from_bytes(&self.ask(id, Call::InputRequests, INPUT_WAIT + ACTIVITY_TIMEOUT).await?).ok()
+        fields::decode(&self.ask(id, Call::InputRequests, INPUT_WAIT + ACTIVITY_TIMEOUT).await?).ok()
     }
 
     /// Asks a batch's scheduler to cancel items. Returns whether it has decided on all, and recorded the outcome.
@@ -189,7 +189,7 @@ impl Queries {
 
 impl JobHandler<SchedulerClass> for Queries {
     async fn request(&self, cx: RequestContext, body: Bytes) -> Result<Bytes, Nothing> {
-        let Ok((id, call)) = postcard::from_bytes(&body) else { return cx.refuse().await };
+        let Ok((id, call)) = fields::decode(&body) else { return cx.refuse().await };
         Ok(self.respond(id, call).await)
     }
 }

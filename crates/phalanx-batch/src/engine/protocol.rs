@@ -9,7 +9,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_base::{Generation, NodeId};
+pub(super) use phalanx_base::fields::encoded_len as size;
+use phalanx_base::{Generation, NodeId, fields};
 use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::{BatchId, Cause, END_BYTES_MAX, ItemEnd, ItemFailure};
 use phalanx_jobs::wire::ClassId;
@@ -23,6 +24,11 @@ use crate::model::{Items, Spec};
 builtin_class! {
     /// The class of a worker's runner, whose requests are [`Call`]s.
     pub(super) RunnerClass = "phalanx.batch-runner"
+}
+
+builtin_class! {
+    /// A second name of [`RunnerClass`], by which a runner advertises that it can decode critical fields.
+    pub(super) FieldsRunnerClass = "phalanx.batch-runner-fields"
 }
 
 /// How long a runner keeps an exchange open while nothing changes.
@@ -231,13 +237,8 @@ pub(super) fn shortened(mut text: String) -> String {
     text
 }
 
-/// Returns the size of a value's encoding.
-pub(super) fn size(value: &impl Serialize) -> usize {
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(0)
-}
-
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_extend(value, Vec::new()).expect("the engine's types have an encoding").into()
+    fields::encode(value).expect("the engine's types have an encoding").into()
 }
 
 /// Calls a worker's runner. Returns `None` if there is no valid response within `deadline`.
@@ -248,11 +249,26 @@ pub(super) async fn call<T: DeserializeOwned>(
     deadline: Duration,
 ) -> Option<T> {
     let options = CallOptions { deadline, patience: Duration::from_secs(1), idempotent: true };
-    postcard::from_bytes(&service.worker(worker).with(options).request::<RunnerClass>(request).await.ok()?)
-        .ok()
+    fields::decode(&service.worker(worker).with(options).request::<RunnerClass>(request).await.ok()?).ok()
 }
 
 /// Returns whether a node has a runner. Those of version 0.1.12 and earlier do not.
 pub(super) fn has_runner(classes: &[ClassId]) -> bool {
     classes.iter().any(|class| class.name == RunnerClass::NAME)
+}
+
+/// Returns whether a node's runner can decode `spec`. A critical field makes a runner of 0.1.13 refuse the whole
+/// exchange, including the orders of other batches.
+pub(super) fn can_decode(classes: &[ClassId], spec: &Spec) -> bool {
+    !spec.fields.has_critical() || classes.iter().any(|class| class.name == FieldsRunnerClass::NAME)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("runner": Call, Reply);
+    }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{AbortHandle, BoxFuture, abortable};
-use phalanx_base::{Boot, NodeId, NodeStatus, Spawn};
+use phalanx_base::{Boot, NodeId, NodeStatus, Spawn, fields};
 use phalanx_jobs::internal::Ledger;
 use phalanx_jobs::items::{BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher};
 use phalanx_jobs::wire::{ClassId, PAYLOAD_BYTES_MAX};
@@ -17,7 +17,7 @@ use phalanx_node::internal::{Alarm, Node, NodeContext, Service, StopPhase};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::protocol::{Call, RunnerClass, encode, failure, shortened, worker_fault};
+use super::protocol::{Call, FieldsRunnerClass, RunnerClass, encode, failure, shortened, worker_fault};
 use super::runner::{Action, Mode, Runner, Start};
 use crate::files::Courier;
 use crate::model::Spec;
@@ -61,6 +61,7 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier) {
     };
     cx.spawn.spawn(Box::pin(driver.run(inbox)));
     cx.class::<RunnerClass>(Handle(sender.clone()));
+    cx.class::<FieldsRunnerClass>(Handle(sender.clone()));
     cx.add(Handle(sender));
 }
 
@@ -69,13 +70,20 @@ struct Handle(mpsc::Sender<Input>);
 impl JobHandler<RunnerClass> for Handle {
     async fn request(&self, cx: RequestContext, body: Bytes) -> Result<Bytes, Nothing> {
         let (reply, response) = oneshot::channel();
-        if let Ok(call) = postcard::from_bytes(&body)
+        // `Launchers::admit` checks the fields, so that an unknown one refuses only its own batch.
+        if let Ok(call) = fields::decode_unchecked(&body)
             && self.0.send(Input::Call(cx.caller().clone(), call, reply)).await.is_ok()
             && let Ok(response) = response.await
         {
             return Ok(response);
         }
         cx.refuse().await
+    }
+}
+
+impl JobHandler<FieldsRunnerClass> for Handle {
+    async fn request(&self, cx: RequestContext, body: Bytes) -> Result<Bytes, Nothing> {
+        JobHandler::<RunnerClass>::request(self, cx, body).await
     }
 }
 
@@ -115,6 +123,7 @@ impl Launchers {
     /// Returns the limit on the running items of a batch's class, or why this worker could never run the
     /// batch.
     fn admit(&mut self, spec: &Spec) -> Result<Option<usize>, String> {
+        spec.fields.check().map_err(|error| format!("{error}; upgrade the worker"))?;
         let launcher =
             self.get(&spec.class).ok_or_else(|| format!("the class {} runs no batches", spec.class.name))?;
         if !spec.secrets.is_empty() && !launcher.takes_secrets() {

@@ -415,8 +415,10 @@ async fn acquire(catalog: Catalog, id: BatchId, not_before: Option<Instant>) -> 
     };
     // The pages alone yield the same tally, so an unreadable checkpoint costs only time and repeated
     // attempts.
-    let decoded =
-        claim.checkpoint.take().and_then(|(bytes, page)| Some((postcard::from_bytes(&bytes).ok()?, page)));
+    let decoded = claim
+        .checkpoint
+        .take()
+        .and_then(|(bytes, page)| Some((phalanx_base::fields::decode(&bytes).ok()?, page)));
     let (mut checkpoint, mut page): (Checkpoint, u64) = decoded.unwrap_or_default();
     while page < claim.entry.progress.pages {
         match catalog.results(id, page).await {

@@ -423,3 +423,13 @@ impl Replicas {
 pub(super) fn alive(members: &[Member]) -> Vec<NodeId> {
     members.iter().filter(|member| member.is_alive).map(|member| member.node.clone()).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("chunks": Request, Reply);
+    }
+}

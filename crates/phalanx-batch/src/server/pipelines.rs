@@ -57,6 +57,7 @@ pub(super) fn combine(group: &Group, mut steps: Vec<Status>) -> Status {
         // All steps must fit into one response. The step's own status has the details.
         if encoded_len(step) > share {
             step.spec.columns.clear();
+            step.spec.fields = Default::default();
             step.totals.failures.truncate(2);
         }
         if encoded_len(step) > share {

@@ -7,7 +7,7 @@ use phalanx_data::SetName;
 use phalanx_jobs::CLASS_NAME_BYTES_MAX;
 use phalanx_placement::Selector;
 
-use crate::error::BatchError;
+use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec, encoded_len, is_name_character};
 use crate::pipeline::{STEPS_MAX, is_step_name};
 
@@ -26,6 +26,9 @@ fn check_size(what: &str, bytes: usize, max: usize) -> Result<(), BatchError> {
 }
 
 pub(super) fn check_spec(spec: &Spec) -> Result<(), BatchError> {
+    spec.fields.check().map_err(|error| {
+        BatchError::new(BatchErrorKind::Unsupported, format!("{error}; upgrade the control node"))
+    })?;
     let (name, class) = (spec.group_name(), &spec.class);
     if let Some(step) = &spec.step {
         let is_valid = step.upstream().chain([&step.name]).all(|name| is_step_name(name))

@@ -313,3 +313,13 @@ pub struct Orphan {
     /// The container's creation time in seconds since the Unix epoch, by the daemon's clock.
     pub created_s: u64,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("docker": Ask, Answer, Work, Done, Tell, Said, DockerError);
+    }
+}

@@ -139,3 +139,15 @@ pub const CHUNK_BYTES: u32 = 256 << 10;
 
 /// The number of bytes copied between the worker's progress events.
 pub const PROGRESS_BYTES: u64 = 8 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("files":
+            FilesTask, Receipt, FilesCommand, FilesReply, Progress, FilesError
+        );
+    }
+}

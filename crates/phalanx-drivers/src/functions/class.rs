@@ -85,3 +85,13 @@ pub enum Refused {
         bytes_max: u64,
     },
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("functions": FunctionRequest, FunctionReply, FunctionCall, Refused);
+    }
+}

@@ -193,3 +193,13 @@ pub enum KvError {
         keys_max: u64,
     },
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("kv": KvRequest, KvReply, KvError);
+    }
+}

@@ -194,4 +194,9 @@ mod tests {
             assert!(error.to_string().contains("invalid port 0"), "{error}");
         }
     }
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("options": Health, Timeout, Attached, Ports, Artifacts);
+    }
 }

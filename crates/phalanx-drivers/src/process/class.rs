@@ -261,3 +261,13 @@ pub enum ProcessError {
     #[error("the program ended: {}", .0.exit)]
     ExitedBadly(Box<Finished>),
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("process": Follow, Page, Run, Finished, Tell, Said, ProcessError);
+    }
+}

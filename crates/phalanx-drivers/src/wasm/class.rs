@@ -175,3 +175,13 @@ pub struct VersionInfo {
     /// The number of calls and tasks currently running this version.
     pub running: u64,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("wasm": WasmRequest, WasmReply, WasmWork, WasmOutput, WasmError);
+    }
+}

@@ -54,7 +54,7 @@ impl Proxy {
             }
             (Some(link), Some(fence)) => {
                 let wire = self.session.as_ref().map_or(1, Session::wire);
-                let suffix = match extensions.suffix(&call.verb, wire) {
+                let suffix = match call.verb.suffix(extensions, wire) {
                     Ok(suffix) => suffix,
                     Err(reason) => {
                         return fx.event(ControlEvent::Reply(call.id, Outcome::NotExecuted(reason)));

@@ -115,7 +115,7 @@ impl Gateway {
     ) -> Result<Frame, Reason> {
         let wire = self.0.carrier.wire();
         let (verb, extensions) = attempts.form(verb);
-        let suffix = extensions.suffix(&verb, wire)?;
+        let suffix = verb.suffix(&extensions, wire)?;
         let milliseconds = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let call = GatewayCall {
             number,

@@ -9,6 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::fields::{Extensible, Fields};
 use serde::{Deserialize, Serialize};
 
 use crate::outcome::truncate_reason;
@@ -61,6 +62,13 @@ pub struct ItemEnd {
     pub log: Content,
     /// The collected files.
     pub files: Vec<NamedFile>,
+    /// The fields that were added after 0.1.13.
+    pub fields: Fields<Self>,
+}
+
+impl Extensible for ItemEnd {
+    const KIND: u8 = 4;
+    const TAGS: &'static [u16] = &[];
 }
 
 /// The size limit of an encoded [`ItemEnd`].

@@ -149,3 +149,8 @@ fn inconsistent_deltas_are_rejected() {
     assert_eq!(Message::decode(&[]), Err(DecodeError::Version));
     assert_eq!(Message::decode(&[WIRE_VERSION + 1, 0]), Err(DecodeError::Version));
 }
+
+#[test]
+fn messages_match_the_released_vectors() {
+    test_kit::check_vectors!("messages": Message);
+}

@@ -5,7 +5,10 @@ use phalanx::{
     BatchError, BatchErrorKind, BatchState, Batches, Config, Control, JobHandler, NodeStatus, OperatorRole,
     Permissions, Secret, StaticPeers, TaskContext, Worker,
 };
-use phalanx_batch::internal::{Change, Filter, Request, Response};
+use phalanx_base::fields::UnknownField;
+use phalanx_batch::internal::{Change, Filter, Items, Request, Response, Spec, Start};
+use phalanx_jobs::items::{BatchId, Item};
+use phalanx_jobs::wire::ClassId;
 use phalanx_operator::{AuditResult, Client, Denied, Door, Operated, Server, Socket, Visitor};
 
 use crate::operators::Cluster;
@@ -214,5 +217,27 @@ async fn operations_page_results_and_report_failures_and_stalls() {
     worker.shutdown().await;
     queue.add(items([1])).await.unwrap();
     test_kit::until("the batch is reported", is_stalled).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_runs_with_an_unknown_optional_field_but_not_with_a_critical_one() {
+    let cluster = Cluster::start(1).await;
+    let _worker = worker(&cluster).await;
+    let batches = batches_of(&cluster, "ann", Permissions::new(OperatorRole::Run)).await;
+    let mut spec = Box::new(Spec::new("later".to_owned(), ClassId { name: "repeat".into(), version: 1 }));
+    spec.fields.set(&UnknownField::<false>).unwrap();
+    let item = Item { values: vec![postcard::to_stdvec(&("a", 2_u32)).unwrap().into()], file: None };
+    let (items, start) = (Items::List(vec![item]), Some(Start { is_open: false }));
+    batches.call(Request::Create { id: BatchId(1), spec: spec.clone(), items, start }).await.unwrap();
+    assert_eq!(batches.attach::<Repeat>("later").await.unwrap().outputs().await.unwrap(), ["aa"]);
+    let found = batches.call(Request::Find("later".to_owned())).await;
+    assert!(matches!(&found, Ok(Response::Status(status)) if status.spec == *spec), "{found:?}");
+
+    spec.fields.set(&UnknownField::<true>).unwrap();
+    for batches in [batches, cluster.controls[0].batches()] {
+        let error = batches.call(Request::Check(spec.clone())).await.unwrap_err();
+        assert_eq!(error.kind(), BatchErrorKind::Unsupported, "{error}");
+    }
     cluster.stop().await;
 }

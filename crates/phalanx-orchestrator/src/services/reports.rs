@@ -104,3 +104,13 @@ impl JobHandler<EndpointsClass> for Reporter {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("endpoints": Report);
+    }
+}

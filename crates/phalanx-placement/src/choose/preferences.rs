@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use phalanx_base::fields::{Extensible, Fields};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{LabelPath, Metric, Selector};
 
@@ -80,13 +81,22 @@ pub enum PreferencesError {
 
 /// The criteria that rank the workers that meet the requirements. Deserialization enforces the same limits as
 /// the builder methods.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Unchecked", into = "Unchecked")]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Unchecked")]
 pub struct Preferences {
     ranking: Ranking,
     affinities: Vec<Affinity>,
     spreads: Vec<Spread>,
     ranked_max: usize,
+    /// The added fields of the job that has these preferences. `JobSpec` cannot hold them, because all its members
+    /// are public.
+    #[doc(hidden)]
+    pub job_fields: Fields<Self>,
+}
+
+impl Extensible for Preferences {
+    const KIND: u8 = 1;
+    const TAGS: &'static [u16] = &[];
 }
 
 impl Preferences {
@@ -108,7 +118,13 @@ impl Preferences {
     /// Creates preferences with this ranking, and no affinities or spreads.
     #[must_use]
     pub fn new(ranking: Ranking) -> Self {
-        Self { ranking, affinities: Vec::new(), spreads: Vec::new(), ranked_max: Self::RANKED }
+        Self {
+            ranking,
+            affinities: Vec::new(),
+            spreads: Vec::new(),
+            ranked_max: Self::RANKED,
+            job_fields: Fields::default(),
+        }
     }
 
     /// Adds an affinity. The weight is clamped to ±[`WEIGHT_PERCENT_MAX`](Self::WEIGHT_PERCENT_MAX).
@@ -184,10 +200,11 @@ struct Unchecked {
     ranked_max: usize,
 }
 
-impl From<Preferences> for Unchecked {
-    fn from(preferences: Preferences) -> Self {
-        let Preferences { ranking, affinities, spreads, ranked_max } = preferences;
-        Self { ranking, affinities, spreads, ranked_max }
+impl Serialize for Preferences {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { ranking, affinities, spreads, ranked_max, job_fields } = self.clone();
+        job_fields.write::<S::Error>()?;
+        Unchecked { ranking, affinities, spreads, ranked_max }.serialize(serializer)
     }
 }
 
@@ -201,7 +218,7 @@ impl TryFrom<Unchecked> for Preferences {
         for Spread { label, tasks_max } in unchecked.spreads {
             checked = checked.spread_over(label, tasks_max)?;
         }
-        Ok(checked)
+        Ok(Self { job_fields: Fields::read(), ..checked })
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use phalanx_base::fields::{self, FieldError};
 use phalanx_batch::internal::retain_artifacts;
 use phalanx_consensus::StateError;
 use phalanx_node::internal::{RecordError, Write};
@@ -73,6 +74,18 @@ fn unless_removing(name: &JobName, stored: Option<StoredJob>) -> Result<Option<J
         Some(StoredJob::Job(spec)) => Ok(Some(spec)),
         Some(StoredJob::Removing(_)) => Err(JobChangeError::BeingRemoved(name.clone()).into()),
     }
+}
+
+/// Decodes a job for a change. A damaged job can be replaced, but one that needs a later version cannot.
+fn editable(value: &[u8]) -> Result<Option<StoredJob>, JobEditError> {
+    match fields::decode(value) {
+        Err(error @ FieldError::Unknown(_)) => Err(unsupported(&error)),
+        decoded => Ok(decoded.ok()),
+    }
+}
+
+fn unsupported(error: &FieldError) -> JobEditError {
+    JobChangeError::NotWritten(format!("{error}; upgrade this control node")).into()
 }
 
 fn version_key(spec: &JobSpec) -> String {
@@ -236,8 +249,10 @@ impl Jobs {
     #[must_use]
     pub fn history(&self, name: &JobName) -> Vec<JobVersion> {
         let Some(stored) = records::find(&self.0.records, name) else { return Vec::new() };
-        let decode =
-            |value: &[u8]| postcard::from_bytes::<JobVersion>(value.strip_prefix(&[VERSION_FORMAT])?).ok();
+        let decode = |value: &[u8]| match fields::decode::<(u8, JobVersion)>(value) {
+            Ok((VERSION_FORMAT, version)) => Some(version),
+            _ => None,
+        };
         let versions = self.0.records.children(HISTORY, name.as_str()).into_iter().rev();
         let mut versions: Vec<_> = versions.filter_map(|(_, record)| decode(&record.value)).collect();
         // Older control nodes change a job without touching its history.
@@ -267,6 +282,7 @@ impl Jobs {
             spec = spec.after(previous);
         }
         spec.check().map_err(JobChangeError::from)?;
+        spec.preferences.job_fields.check().map_err(|error| unsupported(&error))?;
         let before = previous.map_or(&[][..], |previous| &previous.body);
         let write = retain_artifacts(&self.0.records, before, &spec.body, write)
             .map_err(JobChangeError::NotWritten)?;
@@ -316,7 +332,7 @@ impl Jobs {
             let stored = records.get(JOBS, key);
             let write = Write::new().if_revision(JOBS, key, stored.as_ref().map(|stored| stored.revision));
             let write = write.if_revision(LOCKS, key, None);
-            let (write, value) = prepare(stored.and_then(|stored| StoredJob::decode(&stored.value)), write)?;
+            let (write, value) = prepare(stored.map_or(Ok(None), |stored| editable(&stored.value))?, write)?;
             let Some(write) = write else { return Ok((value, None)) };
             match records.commit(write).await {
                 Ok(revision) => return Ok((value, Some(revision))),

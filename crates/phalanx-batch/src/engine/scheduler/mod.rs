@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use self::batch::Batch;
 pub(super) use self::batch::Now;
 pub(super) use self::journal::Checkpoint;
-use super::protocol::{Exchange, MESSAGE_BYTES, Reply, size};
+use super::protocol::{Exchange, MESSAGE_BYTES, Reply, can_decode, size};
 use super::ranges::Ranges;
 use crate::catalog::{Commit, Header, Progress};
 use crate::model::{Activity, Items, Spec};
@@ -437,6 +437,7 @@ fn match_workers<'a>(batch: &mut Batch, candidates: impl IntoIterator<Item = (&'
     let Ok(selector) = selector(&batch.header.spec) else { return };
     for (worker, Candidate { labels, classes }) in candidates {
         let matches = selector.as_ref().is_none_or(|selector| selector.matches(labels));
-        batch.set_eligible(worker, matches && classes.contains(&batch.header.spec.class));
+        let spec = &batch.header.spec;
+        batch.set_eligible(worker, matches && classes.contains(&spec.class) && can_decode(classes, spec));
     }
 }

@@ -4,9 +4,11 @@ mod queues;
 mod world;
 
 use phalanx_base::Resources;
+use phalanx_base::fields::UnknownField;
 use phalanx_jobs::items::{Cause, Content, ItemEnd};
 
 use self::world::{Outcome, World, fail, ms, succeed};
+use super::Call;
 use super::protocol::{Finished, failure};
 use super::runner::Mode;
 use crate::catalog::Phase;
@@ -365,4 +367,21 @@ fn users_share_busy_slots() {
 #[ignore = "takes about a minute without optimization"]
 fn a_thousand_workers_stay_busy_with_two_hundred_batches() {
     share_slots(1_000, 200, 0.95);
+}
+
+#[test]
+fn messages_match_the_released_vectors() {
+    test_kit::check_vectors!("scheduler": Call);
+}
+
+#[test]
+fn old_runners_get_batches_with_optional_fields_but_not_with_critical_ones() {
+    // These workers do not advertise that they decode fields.
+    let mut world = World::new(0, 2, 1.0, |_, _| succeed(1));
+    let critical = world.submit("ann", 5, |spec| spec.fields.set(&UnknownField::<true>).unwrap());
+    let optional = world.submit("ann", 5, |spec| spec.fields.set(&UnknownField::<false>).unwrap());
+    world.run_for(ms(3_000));
+    assert!(world.batches[&optional].is_complete());
+    assert!(world.starts.iter().all(|start| start.batch == optional));
+    assert!(world.waiting(critical).contains("upgraded"));
 }

@@ -209,7 +209,7 @@ impl Peers {
         let carrier = self.routes.for_request(&control).and_then(|link| self.outbound.carrier(link));
         // Without a route, `begin_forward` reports that the owner is unreachable.
         let wire = carrier.map_or(u16::MAX, |carrier| carrier.wire());
-        let suffix = match extensions.suffix(&forward.verb, wire) {
+        let suffix = match forward.verb.suffix(&extensions, wire) {
             Ok(suffix) => suffix,
             Err(reason) => return drop(reply.send(Outcome::NotExecuted(reason))),
         };

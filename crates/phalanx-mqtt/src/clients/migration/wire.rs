@@ -267,4 +267,9 @@ mod tests {
         }
         assert_eq!(decode::<Reply>(&[2, 0]), None, "a newer format is rejected");
     }
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        test_kit::check_vectors!("migration": Reply);
+    }
 }

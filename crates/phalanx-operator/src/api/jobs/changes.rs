@@ -2,6 +2,7 @@
 
 use phalanx::OperatorRole::Run;
 use phalanx::{Control, Count, JobName, JobSpec};
+use phalanx_base::fields;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +80,7 @@ impl ApiOperation for ApplyJob {
 
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
         let spec = spec_in_body(cx)?;
-        let body = postcard::to_stdvec(&spec).map_err(ApiError::failed)?;
+        let body = fields::encode(&spec).map_err(ApiError::failed)?;
         let write = WriteJob { name: Text(spec.name), class: spec.class.name, if_version: self.if_version };
         cx.clone().with_body(body.into()).invoke(write).await
     }
@@ -111,7 +112,7 @@ impl ApiOperation for WriteJob {
     }
 
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
-        let spec: JobSpec = postcard::from_bytes(&cx.body()).map_err(ApiError::usage)?;
+        let spec: JobSpec = fields::decode(&cx.body()).map_err(ApiError::usage)?;
         if !cx.is_in_node() && self.if_version.is_none() {
             return Ok(cx.client().await?.apply_job(spec).await?.into());
         }

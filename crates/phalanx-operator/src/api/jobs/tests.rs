@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::join;
 use phalanx::{Config, Control, Count, OperatorRole, Permissions, Secret, WireRange};
+use phalanx_base::fields::UnknownField;
 
 use super::*;
 use crate::forms::Code;
@@ -109,4 +110,29 @@ async fn older_node_applies_a_job_but_refuses_a_condition() {
     assert_eq!(apply(&cx, "a", None).await.unwrap().version, 1);
     assert_eq!(cx.invoke(ScaleJob { name: web(), to: 2 }).await.unwrap().version, 2);
     assert!(apply(&cx, "b", Some(2)).await.unwrap_err().message.contains("too old"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unknown_optional_field_survives_changes_and_a_critical_one_is_refused() {
+    let control = start(WireRange::SUPPORTED.max).await;
+    let (cx, jobs, name) = (context(&control, OperatorRole::Run), control.jobs(), web().0);
+    apply(&cx, "a", None).await.unwrap();
+    let mut client = cx.client().await.unwrap();
+    let plain = client.job(name.clone()).await.unwrap().spec;
+    let mut spec = plain.clone();
+    spec.preferences.job_fields.set(&UnknownField::<false>).unwrap();
+    assert_eq!(serde_json::to_string(&spec).unwrap(), serde_json::to_string(&plain).unwrap());
+    client.apply_job(spec.clone()).await.unwrap();
+
+    cx.invoke(ScaleJob { name: web(), to: 2 }).await.unwrap();
+    jobs.restart(&name).await.unwrap();
+    let read = client.job(name.clone()).await.unwrap().spec;
+    assert_eq!(read.preferences, plain.preferences, "a released reply has no trailer");
+    client.apply_job(JobSpec { stopped: true, ..read }).await.unwrap();
+    let has_field = jobs.history(&name).into_iter().map(|it| it.spec.preferences == spec.preferences);
+    assert_eq!(has_field.collect::<Vec<_>>(), [true, true, true, true, false]);
+
+    spec.preferences.job_fields.set(&UnknownField::<true>).unwrap();
+    assert!(jobs.apply(spec.clone()).await.unwrap_err().to_string().contains("upgrade this control node"));
+    client.apply_job(spec).await.unwrap_err();
 }

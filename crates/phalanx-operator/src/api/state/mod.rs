@@ -6,6 +6,7 @@ use phalanx::OperatorRole::Admin;
 use phalanx::{
     Control, JobSpec, Labels, NodeId, StateEntry, StateError, StateMode, StateStatus, Transaction,
 };
+use phalanx_base::fields;
 use phalanx_consensus::RecoverError;
 use phalanx_consensus::internal::CONFLICTS;
 use schemars::JsonSchema;
@@ -239,7 +240,7 @@ enum StoredJob {
 fn decode_record(key: &str, value: &[u8]) -> Option<(String, bool)> {
     match key.strip_prefix("core/")?.split_once('/')?.0 {
         "jobs" => {
-            let (note, file) = match postcard::from_bytes(value).ok()? {
+            let (note, file) = match fields::decode(value).ok()? {
                 StoredJob::Job(spec) => ("", file_of(&spec)),
                 StoredJob::Removing(spec) => ("# This job was being removed.\n", file_of(&spec)),
             };

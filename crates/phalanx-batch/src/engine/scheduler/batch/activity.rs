@@ -83,8 +83,8 @@ impl Batch {
             } else {
                 format!(" and matches {}", spec.selector)
             };
-            reasons
-                .push(stalled(format!("No connected worker has the class {}{selector}.", spec.class.name)));
+            let kind = if spec.fields.has_critical() { "upgraded" } else { "connected" };
+            reasons.push(stalled(format!("No {kind} worker has the class {}{selector}.", spec.class.name)));
         }
         reasons
     }

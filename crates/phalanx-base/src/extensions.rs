@@ -1,4 +1,4 @@
-//! The extension list, which adds tagged values to a task's start or end without changing any message.
+//! The extension list, which adds tagged values to a released message or record without changing it.
 //!
 //! A list is a sequence of entries in ascending order of tag. An entry is the tag as a varint, one byte that is
 //! 1 for a critical entry and 0 otherwise, the value's length as a varint, and the value in `postcard`. An
@@ -98,7 +98,10 @@ impl Extensions {
     }
 
     /// Returns the list with all entries of `other` added, like [`with`](Self::with).
-    pub(crate) fn with_all(&self, other: &Self) -> Result<Self, ExtensionError> {
+    ///
+    /// # Errors
+    /// Fails if the list would be too large.
+    pub fn with_all(&self, other: &Self) -> Result<Self, ExtensionError> {
         self.with_entries(other.entries())
     }
 
@@ -144,4 +147,36 @@ impl Extensions {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(8), ..ProptestConfig::default() })]
+
+        /// A list keeps the last entry of each tag, whatever the order in which the entries were added.
+        #[test]
+        fn lists_round_trip(
+            added in prop::collection::vec((prop_oneof![0..4_u16, any::<u16>()], any::<(bool, Vec<u8>)>()), 0..20),
+        ) {
+            let mut list = Extensions::default();
+            for (tag, (is_critical, value)) in &added {
+                list = list.with_entries([Entry { tag: *tag, is_critical: *is_critical, value }]).unwrap();
+            }
+            let expected: BTreeMap<_, _> = added.into_iter().collect();
+            let decoded = Extensions::decode(list.as_bytes()).unwrap();
+            let entries = decoded.entries().map(|entry| (entry.tag, (entry.is_critical, entry.value.to_vec())));
+            prop_assert_eq!(decoded.check(&[]).is_err(), expected.values().any(|(is_critical, _)| *is_critical));
+            prop_assert_eq!(entries.collect::<Vec<_>>(), Vec::from_iter(expected));
+        }
+
+        #[test]
+        fn any_bytes_are_decoded_or_rejected(bytes in prop::collection::vec(0..4_u8, 0..12)) {
+            if let Ok(list) = Extensions::decode(&bytes) {
+                prop_assert_eq!(Extensions::default().with_all(&list), Ok(list));
+            }
+        }
+    }
+}

@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use phalanx_base::{Boot, Fence, Generation, NodeId};
-use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
+use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::outcome::Reason;
+use crate::extensions::{EXTENSIONS_BYTES_MAX, Extension, ExtensionError};
 use crate::pinned_input::PinId;
 use crate::program_exit::ProgramExit;
-use crate::wire::{Call, CallId, ClassId, DecodeError, Kind, Message, OnDisconnect, PAYLOAD_BYTES_MAX, Verb};
+use crate::wire::{CallId, ClassId, OnDisconnect};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Blob(Vec<u8>);
@@ -67,8 +66,8 @@ fn invalid_lists_and_values_are_errors() {
 #[test]
 fn list_counts_toward_the_payload_limit() {
     let list = list_of(&PinId(0));
-    assert_eq!(list.suffix(&start(PAYLOAD_BYTES_MAX - 4), 8), Ok(list.as_bytes()));
-    assert!(matches!(list.suffix(&start(PAYLOAD_BYTES_MAX - 3), 8), Err(Reason::TooLarge { .. })));
+    assert_eq!(start(PAYLOAD_BYTES_MAX - 4).suffix(&list, 8), Ok(list.as_bytes()));
+    assert!(matches!(start(PAYLOAD_BYTES_MAX - 3).suffix(&list, 8), Err(Reason::TooLarge { .. })));
 }
 
 #[test]
@@ -86,31 +85,4 @@ fn only_a_start_may_be_followed_by_a_valid_list() {
     assert_eq!(decode(start(1), list.as_bytes()), Ok((call(start(1)), list.clone())));
     assert_eq!(decode(start(1), &[1]), Err(DecodeError::Body(Kind::Call)));
     assert_eq!(decode(request, list.as_bytes()), Err(DecodeError::Body(Kind::Call)));
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(8), ..ProptestConfig::default() })]
-
-    /// A list keeps the last entry of each tag, whatever the order in which the entries were added.
-    #[test]
-    fn lists_round_trip(
-        added in prop::collection::vec((prop_oneof![0..4_u16, any::<u16>()], any::<(bool, Vec<u8>)>()), 0..20),
-    ) {
-        let mut list = Extensions::default();
-        for (tag, (is_critical, value)) in &added {
-            list = list.with_entries([Entry { tag: *tag, is_critical: *is_critical, value }]).unwrap();
-        }
-        let expected: BTreeMap<_, _> = added.into_iter().collect();
-        let decoded = Extensions::decode(list.as_bytes()).unwrap();
-        let entries = decoded.entries().map(|entry| (entry.tag, (entry.is_critical, entry.value.to_vec())));
-        prop_assert_eq!(decoded.check(&[]).is_err(), expected.values().any(|(is_critical, _)| *is_critical));
-        prop_assert_eq!(entries.collect::<Vec<_>>(), Vec::from_iter(expected));
-    }
-
-    #[test]
-    fn any_bytes_are_decoded_or_rejected(bytes in prop::collection::vec(0..4_u8, 0..12)) {
-        if let Ok(list) = Extensions::decode(&bytes) {
-            prop_assert_eq!(Extensions::default().with_all(&list), Ok(list));
-        }
-    }
 }

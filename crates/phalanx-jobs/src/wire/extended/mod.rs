@@ -10,21 +10,21 @@ use crate::outcome::Reason;
 /// The first wire version that supports extension lists.
 const EXTENSIONS_SINCE: u16 = 8;
 
-impl Extensions {
-    /// Returns the bytes to [append](Frame::append) to the frame of `verb` for a peer with the version `wire`.
+impl Verb {
+    /// Returns the bytes to [append](Frame::append) to this verb's frame for a peer with the version `wire`.
     /// Optional extensions are dropped if the peer does not support the list.
     ///
     /// # Errors
     /// Returns the reason to refuse the call with: the peer cannot receive a critical extension, or the task's
     /// input and the list together exceed the size limit.
     #[inline]
-    pub(crate) fn suffix(&self, verb: &Verb, wire: u16) -> Result<&[u8], Reason> {
-        match verb {
+    pub(crate) fn suffix<'a>(&self, list: &'a Extensions, wire: u16) -> Result<&'a [u8], Reason> {
+        match self {
             Verb::Start { .. } if wire < EXTENSIONS_SINCE => {
-                self.check(&[]).map(|()| &[][..]).map_err(|_| Reason::NotSupported)
+                list.check(&[]).map(|()| &[][..]).map_err(|_| Reason::NotSupported)
             }
-            Verb::Start { body, .. } if !self.is_empty() => match body.len() + self.as_bytes().len() {
-                0..=PAYLOAD_BYTES_MAX => Ok(self.as_bytes()),
+            Verb::Start { body, .. } if !list.is_empty() => match body.len() + list.as_bytes().len() {
+                0..=PAYLOAD_BYTES_MAX => Ok(list.as_bytes()),
                 bytes => Err(Reason::TooLarge { bytes: bytes as u64, bytes_max: PAYLOAD_BYTES_MAX as u64 }),
             },
             _ => Ok(&[]),
@@ -78,3 +78,6 @@ fn decode<T: DeserializeOwned>(
         _ => Err(DecodeError::Body(kind)),
     }
 }
+
+#[cfg(test)]
+mod tests;
