@@ -15,8 +15,7 @@ use crate::{Workspace, compat};
 /// The recorded API: one line per item, with its path followed by its members.
 const RECORD: &str = "xtask/released-api.txt";
 
-/// The arguments with which cargo writes the pages. Including the examples gives the dependencies the same
-/// features as in tests, so cargo reuses the output of `clippy`.
+/// The arguments with which cargo writes the pages.
 pub(crate) const DOC: &str = "doc --workspace --no-deps --all-features --lib --examples";
 
 /// The member that marks an enum that users can match exhaustively, or a struct that they can construct.

@@ -6,12 +6,26 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+
+use crate::Workspace;
 
 /// The prefixes of the environment variables that `cargo run` sets for the program it starts.
 const PACKAGE_VARIABLES: [&str; 6] =
     ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_NAME", "CARGO_PRIMARY_PACKAGE", "OUT_DIR"];
+
+/// The package that enables every feature that the workspace uses. Its manifest explains why.
+pub(crate) const WORKSPACE_HACK: &str = "workspace-hack";
+
+/// The arguments that build the `phalanx` executable exactly as the tests do.
+pub(crate) const BUILD_PROGRAM: &str = "build --workspace --all-features --profile test --bin phalanx";
+
+/// Returns the arguments that select `packages` with the features of the whole workspace.
+pub(crate) fn select(packages: &[&str]) -> String {
+    let flags: String = packages.iter().map(|name| format!("--package {name} ")).collect();
+    format!("{flags}--package {WORKSPACE_HACK} --all-features")
+}
 
 /// Returns a command that runs the current toolchain's cargo in `directory`.
 pub(crate) fn cargo(directory: &Path) -> Command {
@@ -41,12 +55,27 @@ pub(crate) fn run(command: &mut Command) -> Result<(), String> {
     if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
 }
 
+/// Builds the `phalanx` executable as the tests do, and returns its path.
+pub(crate) fn build_program(workspace: &Workspace) -> Result<PathBuf, String> {
+    run(cargo(&workspace.root).args(BUILD_PROGRAM.split(' ')))?;
+    Ok(workspace.target.join("debug/phalanx"))
+}
+
+/// Returns the output of `cargo tree` with space-separated `arguments`.
+pub(crate) fn tree(workspace: &Workspace, arguments: &str, format: &str) -> Result<String, String> {
+    let mut command = cargo(&workspace.root);
+    command.args(["tree", "--color", "never", "--format", format]).args(arguments.split(' '));
+    let output = test_kit::CommandOutput::of(&mut command)?.with_code(0);
+    output.map(|output| output.out).map_err(|error| format!("cargo tree {arguments} failed: {error}"))
+}
+
 /// Replaces this process with `command`, which then owns the standard streams, signals and exit code. Returns
 /// only on error.
 #[cfg(unix)]
 pub(crate) fn exec(command: &mut Command) -> Result<ExitCode, String> {
     use std::os::unix::process::CommandExt;
-    Err(format!("cannot run cargo: {}", command.exec()))
+    let error = command.exec();
+    Err(format!("cannot run {}: {error}", command.get_program().display()))
 }
 
 /// Runs `command` and returns its exit code. This platform cannot replace a process.

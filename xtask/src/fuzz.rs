@@ -66,12 +66,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let options = Options::parse(arguments)?;
     let directory = Workspace::load()?.root.join("fuzz");
     let targets = options.select(targets(&directory)?)?;
-    eprintln!(
-        "fuzz: building in release mode (targets: {}); the first build takes a few minutes",
-        targets.len()
-    );
+    eprintln!("fuzz: building (targets: {}); the first build takes a few minutes", targets.len());
     let mut build = cargo(&directory);
-    build.args(["build", "--release", "--quiet", "--locked"]);
+    build.args(["build", "--profile=fuzz", "--quiet", "--locked"]);
     build.args(targets.iter().flat_map(|target| ["--bin", target]));
     let built = build.status().map_err(|error| format!("cannot run cargo: {error}"))?;
     if !built.success() {
@@ -118,7 +115,7 @@ fn run_target(directory: &Path, target: &str, seconds: u32) -> Result<(), String
             .map_err(|error| format!("cannot create {path}: {error}"))?;
     }
     let mut command = cargo(directory);
-    command.args(["run", "--release", "--quiet", "--locked", "--bin", target, "--", &corpus]);
+    command.args(["run", "--profile=fuzz", "--quiet", "--locked", "--bin", target, "--", &corpus]);
     command.args([
         "-artifact_prefix=artifacts/",
         "-print_final_stats=1",

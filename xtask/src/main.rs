@@ -10,6 +10,7 @@ mod cluster_demo;
 mod compat;
 mod fuzz;
 mod instructions;
+mod lab;
 mod nemesis;
 mod python;
 mod release;
@@ -26,10 +27,12 @@ use workspace::Workspace;
 /// The help text, which is also printed when no task is given.
 const USAGE: &str = "cargo xtask TASK
 
-  test [--quick | --full] [--list] [--keep-going] [--only STEP]…
-      run all checks that a change must pass, cheapest first; stops at the first failure
-        --quick       compile everything, but test only the changed packages and skip long tests
-        --full        also run the slow checks: ignored tests, simulations, mutants, earlier releases
+  test [--quick [SELECTION] | --full | --extended] [--list] [--keep-going] [--only STEP]…
+      run all checks that a change must pass, and print their CPU time; stops at the first failure
+        --quick       test and lint only the changed packages, or this selection:
+                      [--package NAME]… [--lib] [--bin NAME]… [--test NAME]… [PART_OF_A_TEST_NAME]…
+        --full        also run the slow checks: ignored tests, simulations, mutants, the latest release
+        --extended    run only the longest checks: the large models and the older releases
         --list        print the steps and their commands without running them
         --keep-going  run the remaining steps after a failure
         --only STEP   run only the steps whose name starts with this word; may be repeated
@@ -41,6 +44,9 @@ const USAGE: &str = "cargo xtask TASK
   sim [ARGUMENT]…
       run simulated clusters with injected faults, each on one thread and in virtual time;
       cargo xtask sim --help lists its arguments
+  lab COMMAND
+      start an uneven cluster in network namespaces, run commands on its hosts, and inject faults; needs root;
+      cargo xtask lab --help lists its commands
   nemesis [--seed N] [--seconds N] [--workload NAME] [--items N] [--program PATH]
       inject faults into a cluster of real processes in network namespaces, and check its guarantees; needs root
         --seed N         derive the fault schedule from this number (default: 1)
@@ -51,7 +57,7 @@ const USAGE: &str = "cargo xtask TASK
   bench [ARGUMENT]…
       compare the performance of Phalanx with alternatives (TCP, TLS, QUIC, gRPC, NATS, Erlang);
       cargo xtask bench --help lists its arguments
-  python [PYTEST_ARGUMENT]…
+  python [--no-build] [PYTEST_ARGUMENT]…
       install a wheel of the debug executable in a virtual environment, and run ruff, mypy and pytest
   fuzz [--seconds N] [TARGET]…
       fuzz the decoders of untrusted input, for ten seconds each by default
@@ -85,6 +91,7 @@ fn main() -> ExitCode {
         "tidy" => tidy::run(rest),
         "cluster-demo" => cluster_demo::run(rest),
         "sim" => sim::run(rest),
+        "lab" => lab::run(rest),
         "nemesis" => nemesis::run(rest),
         "bench" => bench::run(rest),
         "python" => python::run(rest),

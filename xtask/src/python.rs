@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use crate::Workspace;
-use crate::cargo::run as execute;
+use crate::cargo::{BUILD_PROGRAM, cargo, run as execute};
 use crate::release::{PYTHON_PACKAGE, pack_test_wheel};
 
 /// The packages that the checks need, relative to the Python package.
@@ -74,13 +74,17 @@ pub(crate) fn prepare(workspace: &Workspace) -> Result<(), String> {
     copied.map(drop).map_err(|error| format!("cannot write {}: {error}", environment.installed().display()))
 }
 
-/// Runs the checks. The arguments go to pytest.
+/// Runs the checks. The arguments after an optional `--no-build` go to pytest.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let workspace = Workspace::load()?;
     let (environment, package) = (Environment::of(&workspace), workspace.root.join(PYTHON_PACKAGE));
+    let rest = arguments.strip_prefix(&["--no-build".to_owned()]);
+    if rest.is_none() {
+        execute(cargo(&workspace.root).args(BUILD_PROGRAM.split(' ')).args(["--bin", "resize"]))?;
+    }
     let [program, example] = ["phalanx", "resize"].map(|name| workspace.target.join("debug").join(name));
     if let Some(missing) = [&program, &example].into_iter().find(|path| !path.exists()) {
-        return Err(format!("{} is missing: run `cargo build --workspace` first", missing.display()));
+        return Err(format!("{} is missing: run `cargo xtask python`, which builds it", missing.display()));
     }
     prepare(&workspace)?;
     let wheel = pack_test_wheel(&workspace, &program, &environment.python())?;
@@ -91,6 +95,6 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let cache = environment.directory.join("mypy-cache");
     execute(environment.module("mypy --cache-dir").arg(cache).current_dir(&package))?;
     let mut pytest = environment.module("pytest --quiet --durations 5");
-    execute(pytest.args(arguments).env("RESIZE_EXAMPLE", example).current_dir(&package))?;
+    execute(pytest.args(rest.unwrap_or(arguments)).env("RESIZE_EXAMPLE", example).current_dir(&package))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use crate::Workspace;
-use crate::cargo::{cargo, exec};
+use crate::cargo::{WORKSPACE_HACK, cargo, exec};
 
 /// The compiler flags for a build with mutants. They replace those of `.cargo/config.toml`.
 const WITH_MUTANTS: &str = "--cfg tokio_unstable --cfg phalanx_planted";
@@ -190,6 +190,7 @@ fn find_by_tests(root: &Path, mutant: &TestedMutant) -> Result<(), String> {
     for enabled in ["", mutant.name] {
         let mut command = cargo(root);
         command.args(["test", "--quiet"]).args(mutant.target.split(' '));
+        command.args(["--package", WORKSPACE_HACK]);
         build_with_mutants(&mut command, root);
         command.args(["--", "--exact"]).args(mutant.tests).env("PHALANX_PLANTED", enabled);
         let output = command.output().map_err(|error| format!("cannot run cargo: {error}"))?;

@@ -36,10 +36,14 @@ pub(crate) struct Dependency {
 }
 
 /// A build target of a package, such as a library or an executable.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
 pub(crate) struct Target {
     pub(crate) name: String,
     pub(crate) kind: Vec<String>,
+    /// Whether `cargo test` builds the target as a test executable.
+    pub(crate) test: bool,
+    pub(crate) doctest: bool,
 }
 
 impl Workspace {
@@ -90,7 +94,11 @@ impl Workspace {
 }
 
 impl Package {
-    fn is_library(&self) -> bool {
+    pub(crate) fn has_tests(&self) -> bool {
+        self.targets.iter().any(|target| target.test)
+    }
+
+    pub(crate) fn is_library(&self) -> bool {
         self.targets.iter().any(|target| target.kind.iter().any(|kind| kind == "lib"))
     }
 }
@@ -106,7 +114,12 @@ pub(crate) mod tests {
             manifest_path: format!("/w/crates/{name}/Cargo.toml").into(),
             dependencies: dependencies.iter().map(|name| dependency(name, None)).collect(),
             features: BTreeMap::new(),
-            targets: vec![Target { name: name.to_owned(), kind: vec!["lib".to_owned()] }],
+            targets: vec![Target {
+                name: name.to_owned(),
+                kind: vec!["lib".to_owned()],
+                test: true,
+                doctest: true,
+            }],
         }
     }
 

@@ -13,6 +13,12 @@ fn simulate(arguments: &str) -> String {
 }
 
 #[test]
+fn two_seeds_violate_no_property() {
+    let output = simulate("--seeds 2 --minutes 3");
+    assert!(output.contains("2 seeds") && output.contains("\n0 violations"), "{output}");
+}
+
+#[test]
 fn twenty_seeds_violate_no_property() {
     let output = simulate("--seeds 20 --minutes 3");
     assert!(output.contains("20 seeds") && output.contains("\n0 violations"), "{output}");

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use crate::Workspace;
 use crate::cargo::{cargo, run};
 
-/// The example that serves until it is stopped. It is compiled, but not run.
-const SERVER_EXAMPLE: &str = "devices";
+/// The examples that serve until they are stopped. They are compiled, but not run.
+const SERVER_EXAMPLES: [&str; 2] = ["devices", "resize"];
 
 /// The source and build directories of an earlier Phalanx version. Both are under the workspace's target
 /// directory.
@@ -51,18 +51,8 @@ pub(super) fn source(workspace: &Workspace, revision: &str) -> Result<Source, St
 
 /// Builds the `phalanx` executable of an earlier version, and returns its path.
 pub(super) fn old_program(source: &Source) -> Result<PathBuf, String> {
-    build(&source.files, &source.target)
-}
-
-/// Builds the current `phalanx` executable, and returns its path.
-pub(crate) fn current_program(workspace: &Workspace) -> Result<PathBuf, String> {
-    build(&workspace.root, &workspace.target)
-}
-
-fn build(directory: &Path, target: &Path) -> Result<PathBuf, String> {
-    run(cargo(directory)
-        .args(["build", "--locked", "--package", "phalanx-cli", "--target-dir"])
-        .arg(target))?;
+    let Source { files, target } = source;
+    run(cargo(files).args(["build", "--locked", "--package", "phalanx-cli", "--target-dir"]).arg(target))?;
     Ok(target.join("debug").join(format!("phalanx{}", std::env::consts::EXE_SUFFIX)))
 }
 
@@ -85,7 +75,8 @@ pub(super) fn examples(workspace: &Workspace, source: &Source) -> Result<(), Str
     run(cargo(&directory)
         .args(["build", "--package", "examples", "--bins", "--target-dir"])
         .arg(&workspace.target))?;
-    for name in programs(&directory.join("examples"))?.into_iter().filter(|name| name != SERVER_EXAMPLE) {
+    let names = programs(&directory.join("examples"))?;
+    for name in names.into_iter().filter(|name| !SERVER_EXAMPLES.contains(&name.as_str())) {
         println!("    {name}");
         let program = workspace.target.join("debug").join(&name);
         run(Command::new(program).stdin(Stdio::null()).stdout(Stdio::null()))?;

@@ -1,13 +1,14 @@
 //! Upgrades a cluster that gossips its records, and checks that all of them move to the cluster state.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::{fmt, fs, slice};
 
 use serde_json::Value;
+use test_kit::{CommandOutput, Launcher};
 
 use super::cluster::{CONTROLS, Cluster, SPARE_CONTROL, WORKERS, control_of_each_version};
 use super::node::{Node, eventually};
+use crate::nemesis::check_voters;
 
 /// A service that is scaled with every change, and a job that runs to completion before the upgrade.
 const SERVICE: &str = "web";
@@ -93,7 +94,7 @@ impl<'a> Migration<'a> {
                     CONTROLS[0],
                     &format!("invite operator {name} --may read --out {file}"),
                 )?;
-                cluster.directory.run_as(name, old, &["login", &file])?.with_code(0)?;
+                run_as(name, old, &["login", &file]).with_code(0)?;
             }
             migration.cli(old, CONTROLS[0], "revoke revoked")?;
         }
@@ -104,14 +105,14 @@ impl<'a> Migration<'a> {
     }
 
     /// Retries a command with space-separated arguments until it succeeds, and returns its stdout.
-    fn cli(&self, program: &Path, control: &str, line: &str) -> Result<String, String> {
+    fn cli(&self, program: &Launcher, control: &str, line: &str) -> Result<String, String> {
         Ok(self.cluster.run_ok(program, control, &line.split(' ').collect::<Vec<_>>())?.out)
     }
 
     /// Retries a command with space-separated arguments until its JSON output satisfies `matches`.
     fn expect(
         &self,
-        program: &Path,
+        program: &Launcher,
         control: &str,
         line: &str,
         matches: impl Fn(&Value) -> bool,
@@ -131,13 +132,13 @@ impl<'a> Migration<'a> {
     }
 
     /// Creates a job with one instance. Each of its tasks appends the job's name to the file `starts`.
-    fn apply(&mut self, program: &Path, control: &str, job: &str) -> Result<(), String> {
+    fn apply(&mut self, program: &Launcher, control: &str, job: &str) -> Result<(), String> {
         let (when, work) = if job == FINISHED { ("never", "true") } else { ("always", "sleep 100000") };
         let text = format!(
             "name = '{job}'\ncount = 1\nrestart = {{ when = '{when}', pause-initial = '100ms' }}\n\
              [process]\nprogram = 'sh'\narguments = ['-c', 'echo {job} >> starts; exec {work}']\n"
         );
-        self.cluster.directory.write("job.toml", &text)?;
+        program.write("job.toml", &text)?;
         self.running.insert(job.to_owned(), u64::from(job != FINISHED));
         self.starts.insert(job.to_owned(), 1);
         self.cli(program, control, "job apply job.toml").map(drop)
@@ -201,7 +202,7 @@ impl<'a> Migration<'a> {
         eventually(&format!("the jobs have started exactly these tasks: {:?}", self.starts), || {
             let mut starts = BTreeMap::new();
             for job in
-                fs::read_to_string(self.cluster.directory.0.join("work/starts")).unwrap_or_default().lines()
+                fs::read_to_string(self.cluster.programs.new.path("work/starts")).unwrap_or_default().lines()
             {
                 *starts.entry(job.to_owned()).or_default() += 1;
             }
@@ -209,7 +210,7 @@ impl<'a> Migration<'a> {
         })
     }
 
-    fn check_at(&self, program: &Path, control: &str) -> Result<(), String> {
+    fn check_at(&self, program: &Launcher, control: &str) -> Result<(), String> {
         self.expect(program, control, "job ls", |jobs| {
             let is_listed = |(name, running): (&String, &u64)| {
                 let status = if name == FINISHED { "complete" } else { "placed" };
@@ -236,13 +237,12 @@ impl<'a> Migration<'a> {
                 return Err(format!("the object {set}/page has the wrong content on {control}: {object:?}"));
             }
         }
-        let status =
-            self.cluster.run_ok(program, control, &["status", "-o", "json"])?.json().unwrap_or_default();
+        let status = self.cluster.run_ok(program, control, &["status", "-o", "json"])?.try_json()?;
         let address = status["listen"].as_str().ok_or(format!("{control} reports no address"))?;
         OPERATORS.into_iter().try_for_each(|(name, code)| {
             let arguments = ["node", "ls", "--cluster", "compat", "--address", address];
             eventually(&format!("a command of the {name} operator exits with {code} on {control}"), || {
-                self.cluster.directory.run_as(name, program, &arguments)?.with_code(code).map(drop)
+                run_as(name, program, &arguments).with_code(code).map(drop)
             })
         })
     }
@@ -252,10 +252,9 @@ impl<'a> Migration<'a> {
         for node in &self.nodes[..CONTROLS.len()] {
             wait_until_logged(slice::from_ref(node), "moved this node's records to the cluster state")?;
             self.expect(&self.cluster.programs.new, node.name, "state", |state| {
-                let voters = rows(&state["members"]).filter(|member| member["voter"] == true).count();
-                state["mode"] == "quorum" && voters == CONTROLS.len() && state["bytes"].as_u64() > Some(0)
+                check_voters(state).is_ok() && state["bytes"].as_u64() > Some(0)
             })?;
-            let backup = self.cluster.directory.0.join(node.name).join("node.redb.format-1");
+            let backup = self.cluster.programs.new.path(node.name).join("node.redb.format-1");
             if !backup.exists() {
                 return Err(format!("the backup {} is missing", backup.display()));
             }
@@ -297,6 +296,11 @@ impl<'a> Migration<'a> {
     }
 }
 
+/// Runs a command with the saved logins of `operator`.
+fn run_as(operator: &str, program: &Launcher, arguments: &[&str]) -> CommandOutput {
+    program.run_with(("XDG_CONFIG_HOME", &program.path(operator).to_string_lossy()), arguments)
+}
+
 fn rows(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
@@ -304,7 +308,7 @@ fn rows(list: &Value) -> impl Iterator<Item = &Value> {
 /// Waits until any of `nodes` has logged `text`.
 fn wait_until_logged(nodes: &[Node], text: &str) -> Result<(), String> {
     eventually(&format!("a node logs {text:?}"), || {
-        match nodes.iter().any(|node| node.log().contains(text)) {
+        match nodes.iter().any(|node| node.agent.log().contains(text)) {
             true => Ok(()),
             false => Err(format!("none of {:?} has", nodes.iter().map(|node| node.name).collect::<Vec<_>>())),
         }

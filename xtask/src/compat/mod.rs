@@ -10,12 +10,11 @@ mod migration;
 mod node;
 mod upgrade;
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::PathBuf;
+use std::process::ExitCode;
 
 use crate::Workspace;
-pub(crate) use build::current_program;
-use cluster::with_cluster;
+use cluster::{Programs, with_cluster};
 use migration::Plan;
 use upgrade::Order;
 
@@ -30,33 +29,18 @@ struct Options {
     without_examples: bool,
 }
 
-/// The `phalanx` executables of the earlier and the current version.
-#[derive(Debug, Clone)]
-struct Programs {
-    old: PathBuf,
-    new: PathBuf,
-}
-
-impl Programs {
-    fn get(&self, is_new: bool) -> &Path {
-        if is_new { &self.new } else { &self.old }
-    }
-
-    fn old_has_command(&self, command: &str) -> bool {
-        Command::new(&self.old).args([command, "--help"]).output().is_ok_and(|output| output.status.success())
-    }
-}
-
 /// Runs the task. Stops at the first failed check.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let options = parse(arguments)?;
     let workspace = Workspace::load()?;
     let source = build::source(&workspace, &options.revision)?;
     let old = match &options.program {
-        Some(program) => program.clone(),
+        Some(program) => {
+            program.canonicalize().map_err(|error| format!("cannot find {}: {error}", program.display()))?
+        }
         None => build::old_program(&source)?,
     };
-    let programs = Programs { old, new: current_program(&workspace)? };
+    let programs = Programs::new(&old, &crate::cargo::build_program(&workspace)?);
     for order in [Order::ControlsFirst, Order::WorkersFirst] {
         println!("==> upgrading a cluster from {}, {order}", options.revision);
         with_cluster(&programs, |cluster| upgrade::run(cluster, order))?;
@@ -101,7 +85,7 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
     }
     if options.revision.is_empty() {
         return Err(
-            "compat needs the revision of an earlier version, for example: cargo xtask compat 1a76be2"
+            "compat needs the revision of an earlier version, for example: cargo xtask compat 65f1317"
                 .to_owned(),
         );
     }

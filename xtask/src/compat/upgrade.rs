@@ -2,10 +2,12 @@
 //! each step.
 
 use std::fmt;
-use std::path::Path;
+
+use test_kit::Launcher;
 
 use super::cluster::{CONTROLS, Cluster, WORKERS, control_of_each_version};
 use super::node::{Node, eventually};
+use crate::nemesis::check_voters;
 
 /// The number of instances of the test job.
 const TASKS: usize = 4;
@@ -52,35 +54,76 @@ pub(super) fn run(cluster: &Cluster<'_>, order: Order) -> Result<(), String> {
     let start = |name| cluster.start(name, false);
     let mut nodes = order.nodes().into_iter().map(start).collect::<Result<Vec<_>, _>>()?;
     cluster.wait_until_ready(&nodes)?;
-    cluster.directory.write("web.toml", JOB)?;
+    cluster.wait_for_voters()?;
+    cluster.programs.old.write("web.toml", JOB)?;
     cluster.run_ok(&cluster.programs.old, CONTROLS[0], &["node", "label", WORKERS[0], "gpu=a100"])?;
     cluster.run_ok(&cluster.programs.old, CONTROLS[0], &["job", "apply", "web.toml", "--wait=30s"])?;
+    if cluster.programs.old_has_command("batch") {
+        run_batch(&cluster.programs.old, CONTROLS[0], WORKERS[0], &["--name", "early"])?;
+    }
     cluster.check(&nodes)?;
     for at in 0..nodes.len() {
         let name = nodes[at].name;
         nodes[at].stop()?;
         nodes[at] = cluster.start(name, true)?;
         cluster.wait_until_ready(&nodes)?;
+        cluster.wait_for_voters()?;
         let checks = cluster.check(&nodes)?;
         println!("    upgraded {name}: {checks} checks passed");
     }
     Ok(())
 }
 
+/// Copies the directory `pages` with a batch on `worker`.
+fn run_batch(program: &Launcher, control: &str, worker: &str, flags: &[&str]) -> Result<(), String> {
+    let run = ["batch", "run", "--each", "pages", "--out", "copies", "--where", &format!("host={worker}")];
+    let copy = ["--", "sh", "-c", "cp $0 $1", "{in}", "{out}"];
+    check_copies(program, control, &[&run, flags, &copy].concat())
+}
+
+/// Runs a command that must save the files of `pages` in `copies`.
+fn check_copies(program: &Launcher, control: &str, arguments: &[&str]) -> Result<(), String> {
+    let _ = std::fs::remove_dir_all(program.path("copies"));
+    let output = program.wrapped(&["timeout", "90"]).cli(control, arguments);
+    match std::fs::read_to_string(program.path("copies/first")) {
+        Ok(copy) if output.code == 0 && copy == "a page\n" => Ok(()),
+        copy => Err(format!("`{}` on {control} saved {copy:?}; {output}", arguments.join(" "))),
+    }
+}
+
 impl Cluster<'_> {
+    /// Waits until the cluster state tolerates the loss of a control node, if the earlier version has one.
+    fn wait_for_voters(&self) -> Result<(), String> {
+        if !self.programs.old_has_command("state") {
+            return Ok(());
+        }
+        CONTROLS.into_iter().try_for_each(|control| {
+            eventually(&format!("{control} reports three voters"), || {
+                check_voters(&self.programs.old.cli(control, &["state", "-o", "json"]).try_json()?)
+            })
+        })
+    }
+
     /// Checks common operator commands with both CLI versions, against a control node of each version.
     /// Returns the number of checks.
     fn check(&self, nodes: &[Node]) -> Result<usize, String> {
-        let mut checks = 0;
+        let (mut checks, has_batches) = (0, self.programs.old_has_command("batch"));
         for program in [&self.programs.old, &self.programs.new] {
             for control in control_of_each_version(nodes) {
                 checks += self.check_at(program, control.name)?;
+                if has_batches {
+                    check_copies(program, control.name, &["batch", "get", "early", "copies"])?;
+                    WORKERS
+                        .into_iter()
+                        .try_for_each(|worker| run_batch(program, control.name, worker, &[]))?;
+                    checks += 1 + WORKERS.len();
+                }
             }
         }
         Ok(checks)
     }
 
-    fn check_at(&self, program: &Path, control: &str) -> Result<usize, String> {
+    fn check_at(&self, program: &Launcher, control: &str) -> Result<usize, String> {
         self.expect_json(program, control, &["node", "ls", "-o", "json"], "all nodes are ready", |output| {
             let ready = output["nodes"]
                 .as_array()
@@ -107,8 +150,8 @@ impl Cluster<'_> {
         for worker in WORKERS {
             let arguments = ["exec", worker, "-n", "--", "sh", "-c", "echo here; exit 3"];
             eventually(&format!("a program runs on {worker}"), || {
-                let output = self.run(program, control, &arguments)?;
-                let matches = output.code == Some(3) && output.out == "here\n";
+                let output = program.cli(control, &arguments);
+                let matches = output.code == 3 && output.out == "here\n";
                 if matches { Ok(()) } else { Err(output.to_string()) }
             })?;
             self.run_ok(program, control, &["kv", "put", worker, "mode", "night"])?;
@@ -118,7 +161,7 @@ impl Cluster<'_> {
             }
             self.run_ok(program, control, &["cp", "page", &format!("{worker}:box/page")])?;
             self.run_ok(program, control, &["cp", &format!("{worker}:box/page"), "back"])?;
-            let back = std::fs::read_to_string(self.directory.0.join("back")).unwrap_or_default();
+            let back = std::fs::read_to_string(program.path("back")).unwrap_or_default();
             if back != "a page\n" {
                 return Err(format!("the file copied back from {worker} has the wrong content: {back:?}"));
             }

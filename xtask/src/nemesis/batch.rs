@@ -2,7 +2,8 @@
 //!
 //! The first batch loses only its scheduler, and must run no item twice. The second suffers every kind of fault.
 
-use std::fs;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -23,8 +24,10 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const SLEEP: Duration = Duration::from_secs(100);
 
 /// The script of every item. Its arguments are the log of executions, the seconds to sleep and the input.
+/// An item cannot end while the log is locked.
 const ITEM: &str = r#"echo "$PHALANX_INDEX" >> "$1"
 sleep "$2"
+flock --shared "$1" true
 exec gzip -c < "$3"
 "#;
 
@@ -35,6 +38,8 @@ struct Status {
     succeeded: usize,
     failed: usize,
     scheduler: Option<String>,
+    /// The number of running items on each worker.
+    workers: BTreeMap<String, u32>,
 }
 
 /// A recorded result.
@@ -45,8 +50,8 @@ struct Recorded {
 
 /// Runs both batches over `items` files, and returns a summary.
 pub(super) fn run(cluster: &mut Cluster, items: usize) -> Result<String, String> {
-    cluster.write("item.sh", ITEM)?;
-    let files = copy_inputs(&cluster.directory.join("in"), items)?;
+    cluster.launcher.write("item.sh", ITEM)?;
+    let files = copy_inputs(&cluster.launcher.path("in"), items)?;
     let pause = Batch { cluster, name: "failover", files: &files }.lose_scheduler()?;
     let repeated = Batch { cluster, name: "faults", files: &files }.suffer_all_faults()?;
     Ok(format!(
@@ -101,7 +106,7 @@ impl Batch<'_> {
         println!("{}: kill the client", self.name);
         drop(client);
         self.reach(10, CONTROLS[0])?;
-        self.endure(&Fault::Kill(WORKERS[0]), 20, CONTROLS[0])?;
+        self.lose_worker(WORKERS[0], 20, CONTROLS[0])?;
 
         let (scheduler, survivor) = self.scheduler_at(25, CONTROLS[0])?;
         self.endure(&Fault::Kill(scheduler), 35, survivor)?;
@@ -129,7 +134,7 @@ impl Batch<'_> {
     }
 
     fn submit(&self) -> Result<Process, String> {
-        let (name, root) = (self.name, self.cluster.directory.display());
+        let (name, root) = (self.name, self.cluster.launcher.directory.display());
         let sleep = SLEEP.as_secs_f64() / self.files.len() as f64;
         let flags =
             format!("--name {name} --each in --stdout {{}}.gz --out {name}.streamed --lost-after 15s");
@@ -188,9 +193,34 @@ impl Batch<'_> {
         self.cluster.heal(fault)
     }
 
+    /// Keeps the running items from ending until the returned file is dropped.
+    fn hold_items(&self) -> Result<File, String> {
+        let log = File::open(self.cluster.launcher.path(&format!("{}.runs", self.name)));
+        log.and_then(|log| log.lock().map(|()| log))
+            .map_err(|error| format!("cannot lock {}.runs: {error}", self.name))
+    }
+
+    /// Like [`endure`](Self::endure) for the death of a busy worker, but first lets the scheduler declare it lost.
+    fn lose_worker(&mut self, worker: Node, percent: usize, node: Node) -> Result<(), String> {
+        let hold = self.hold_items()?;
+        self.wait_for("every worker gets items", node, |status| status.workers.contains_key(worker))?;
+        self.inject(&Fault::Kill(worker))?;
+        self.wait_for("a dead worker loses its items", node, |status| !status.workers.contains_key(worker))?;
+        drop(hold);
+        self.reach(percent, node)?;
+        self.cluster.heal(&Fault::Kill(worker))
+    }
+
+    fn wait_for(&self, promise: &str, node: Node, holds: impl Fn(&Status) -> bool) -> Result<(), String> {
+        eventually(promise, || {
+            let status = self.status(node)?;
+            if status.scheduler.is_some() && holds(&status) { Ok(()) } else { Err(format!("{status:?}")) }
+        })
+    }
+
     /// Returns how often each item has started.
     fn executions(&self) -> Result<Vec<usize>, String> {
-        let log = read(&self.cluster.directory.join(format!("{}.runs", self.name)))?;
+        let log = read(&self.cluster.launcher.directory.join(format!("{}.runs", self.name)))?;
         let numbers =
             String::from_utf8_lossy(&log).lines().map(str::parse).collect::<Result<Vec<usize>, _>>();
         tally(numbers.map_err(|error| format!("cannot parse {}.runs: {error}", self.name))?, self.files.len())
@@ -198,7 +228,7 @@ impl Batch<'_> {
 
     /// Waits for the end of the batch, and checks its results and outputs. Returns the number of repeated executions.
     fn check(&self, node: Node) -> Result<usize, String> {
-        let (name, items, directory) = (self.name, self.files.len(), &self.cluster.directory);
+        let (name, items, directory) = (self.name, self.files.len(), &self.cluster.launcher.directory);
         let succeeded = self.reach(100, node)?.succeeded;
         let lines = self.cluster.cli(node, &format!("batch logs {name} --output json"))?;
         let results: Result<Vec<Recorded>, _> = lines.lines().map(serde_json::from_str).collect();

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use test_kit::{Process, poll};
+use test_kit::{Agent, CommandOutput, Host, Launcher, Network, Process, poll};
 
 use super::schedule::{CONTROLS, Fault, Node};
 
@@ -21,28 +20,25 @@ const COMMAND_TIMEOUT: &str = "20s";
 /// A running cluster. Its namespaces end with the sandbox.
 #[derive(Debug)]
 pub(super) struct Cluster {
-    program: PathBuf,
-    /// The directory with each node's configuration, data, socket and log, and with the workload's files.
-    pub(super) directory: PathBuf,
+    /// The launcher's directory has each node's configuration, data, socket and log, and the workload's files.
+    pub(super) launcher: Launcher,
     /// The control nodes, followed by the workers.
     pub(super) nodes: Vec<Node>,
     /// The agents that have not been killed. Removing one kills it.
-    agents: BTreeMap<Node, Process>,
+    agents: BTreeMap<Node, Agent>,
+    hosts: BTreeMap<Node, Host>,
+    _network: Network,
 }
 
 impl Cluster {
     /// Creates the network, starts all agents and waits until they are ready. Call it only in the sandbox.
     pub(super) fn start(program: &Path, directory: &Path, workers: &[Node]) -> Result<Self, String> {
-        let (nodes, agents) = ([&CONTROLS, workers].concat(), BTreeMap::new());
-        let mut cluster = Self { program: program.into(), directory: directory.into(), nodes, agents };
-        cluster.write("secret", &cluster.cli(CONTROLS[0], "secret generate")?)?;
-        cluster.write("credential", &cluster.cli(CONTROLS[0], "secret generate --worker secret")?)?;
+        let (nodes, network) = ([&CONTROLS, workers].concat(), Network::temporary(1)?);
+        let hosts =
+            nodes.iter().map(|node| Ok((*node, network.add_host(0)?))).collect::<Result<_, String>>()?;
+        let launcher = Launcher::new(program, directory).with_secrets()?;
+        let mut cluster = Self { launcher, nodes, agents: BTreeMap::new(), hosts, _network: network };
         for node in cluster.nodes.clone() {
-            run(&format!("ip netns add {node}"))?;
-            run(&format!("ip link add name {node} up master switch type veth peer name eth0 netns {node}"))?;
-            run(&format!("ip -n {node} address add {}/24 dev eth0", cluster.address(node)))?;
-            run(&format!("ip -n {node} link set eth0 up"))?;
-            run(&format!("ip -n {node} link set lo up"))?;
             cluster.configure(node)?;
             cluster.start_agent(node)?;
         }
@@ -51,11 +47,11 @@ impl Cluster {
     }
 
     fn address(&self, node: Node) -> String {
-        format!("10.77.0.{}", 1 + self.nodes.iter().take_while(|other| **other != node).count())
+        self.hosts[node].ip.to_string()
     }
 
     fn configure(&self, node: Node) -> Result<(), String> {
-        let root = self.directory.display();
+        let root = self.launcher.directory.display();
         let controls = CONTROLS.map(|control| format!("{}:7000", self.address(control))).join(",");
         let role = if CONTROLS.contains(&node) {
             "secret-file = 'secret'\nexpected-controls = 3\nform-deadline = '30m'\n\
@@ -63,44 +59,42 @@ impl Cluster {
                 .to_owned()
         } else {
             // Tasks run in this directory, so its name identifies their worker.
-            fs::create_dir(self.directory.join(node))
+            fs::create_dir(self.launcher.path(node))
                 .map_err(|error| format!("cannot create {root}/{node}: {error}"))?;
             format!(
-                "role = 'worker'\nworker-credential-file = 'credential'\nlabels = 'host={node}'\n\
+                "role = 'worker'\nworker-credential-file = 'worker'\nlabels = 'host={node}'\n\
                  resources = {{ cores = 2 }}\n[drivers.process]\nprograms = ['sh']\nroots = ['{root}/{node}']"
             )
         };
         let text = format!(
-            "cluster = 'nemesis'\nnode = '{node}'\nlisten = '{}:7000'\ndiscover = ['phalanx://{controls}']\n\
-             data-dir = '{root}/{node}.data'\nsocket = '{root}/{node}.sock'\n{role}\n",
+            "cluster = 'nemesis'\nlisten = '{}:7000'\ndiscover = ['phalanx://{controls}']\n\
+             data-dir = '{root}/{node}.data'\n{role}\n",
             self.address(node)
         );
-        self.write(&format!("{node}.toml"), &text)
+        self.launcher.write(&format!("{node}.toml"), &text)
     }
 
     fn start_agent(&mut self, node: Node) -> Result<(), String> {
-        let mut command = command(&["ip", "netns", "exec", node], &self.program, &self.directory);
-        command.args(["agent", "--config", &format!("{node}.toml")]);
-        self.agents.insert(node, Process::logged(&mut command, self.directory.join(format!("{node}.log")))?);
+        let on_host = self.launcher.wrapped(&self.hosts[node].namespace.wrapper());
+        self.agents.insert(node, on_host.configured_agent(node)?);
         Ok(())
     }
 
     /// Starts a CLI command without a time limit against `node`. Dropping the process kills it.
     pub(super) fn spawn_cli(&self, node: Node, arguments: &str, log: &str) -> Result<Process, String> {
-        let mut command =
-            command(&["env", &format!("PHALANX_SOCKET={node}.sock")], &self.program, &self.directory);
-        Process::logged(command.args(arguments.split(' ')), self.directory.join(log))
+        let arguments: Vec<&str> = arguments.split(' ').collect();
+        Process::logged(&mut self.launcher.command_for(node, &arguments), self.launcher.path(log))
     }
 
     /// Returns a client of `node`.
     pub(super) fn client(&self, node: Node) -> Client {
-        Client { node, program: self.program.clone(), directory: self.directory.clone() }
+        Client { node, launcher: self.launcher.wrapped(&["timeout", "--signal=KILL", COMMAND_TIMEOUT]) }
     }
 
     /// Runs a CLI command with space-separated `arguments` against `node`, and returns its stdout.
     pub(super) fn cli(&self, node: Node, arguments: &str) -> Result<String, String> {
-        output(&mut self.client(node).command(arguments))
-            .map_err(|error| format!("`phalanx {arguments}` on {node} failed: {error}"))
+        let output = self.client(node).run(arguments).with_code(0).map(|output| output.out);
+        output.map_err(|error| format!("`phalanx {arguments}` on {node} failed: {error}"))
     }
 
     /// Runs a CLI command against `node`, and parses its JSON output.
@@ -109,46 +103,28 @@ impl Cluster {
             .map_err(|error| format!("cannot parse the output of `phalanx {arguments}` on {node}: {error}"))
     }
 
-    /// Writes a file in the cluster's directory.
-    pub(super) fn write(&self, name: &str, text: &str) -> Result<(), String> {
-        let path = self.directory.join(name);
-        fs::write(&path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
-    }
-
     pub(super) fn wait_until_ready(&self) -> Result<(), String> {
-        eventually("all nodes become ready", || {
-            self.nodes.iter().try_for_each(|node| self.cli(node, "status --ready").map(drop))
-        })
+        self.nodes.iter().try_for_each(|node| self.agents[node].ready_within(TIMEOUT))
     }
 
     /// Waits until all control nodes vote. Before that, a partition could fork the cluster state.
     pub(super) fn wait_for_voters(&self) -> Result<(), String> {
         eventually("all control nodes become voters", || {
             CONTROLS.into_iter().try_for_each(|node| {
-                let state: Value = self.query(node, "state")?;
-                let voters =
-                    state["members"].as_array().into_iter().flatten().filter(|it| it["voter"] == true);
-                let is_complete = state["mode"] == "quorum" && voters.count() == CONTROLS.len();
-                if is_complete { Ok(()) } else { Err(format!("{node} reports {state}")) }
+                check_voters(&self.query(node, "state")?).map_err(|state| format!("{node} reports {state}"))
             })
         })
     }
 
     /// Fails if an agent has exited without being killed.
     pub(super) fn check_agents(&mut self) -> Result<(), String> {
-        self.agents.iter_mut().try_for_each(|(node, agent)| match agent.try_wait() {
-            Ok(None) => Ok(()),
-            Ok(Some(status)) => {
-                Err(format!("the agent of {node} exited unexpectedly ({status}); see {node}.log"))
-            }
-            Err(error) => Err(format!("cannot check the agent of {node}: {error}")),
-        })
+        self.agents.values_mut().try_for_each(Agent::check_running)
     }
 
     pub(super) fn inject(&mut self, fault: &Fault) -> Result<(), String> {
         match fault {
             Fault::Kill(node) => self.agents.remove(node).map(drop).ok_or(format!("{node} is already down")),
-            Fault::Freeze(node) => self.agents[node].signal("STOP"),
+            Fault::Freeze(node) => self.agents[node].process.signal("STOP"),
             Fault::Partition(a, b) => self.drop_packets(a, b).and_then(|()| self.drop_packets(b, a)),
             Fault::OneWay(from, to) => self.drop_packets(from, to),
         }
@@ -157,11 +133,11 @@ impl Cluster {
     pub(super) fn heal(&mut self, fault: &Fault) -> Result<(), String> {
         match fault {
             Fault::Kill(node) => self.start_agent(node),
-            Fault::Freeze(node) => self.agents[node].signal("CONT"),
+            Fault::Freeze(node) => self.agents[node].process.signal("CONT"),
             Fault::Partition(..) | Fault::OneWay(..) => self
                 .nodes
                 .iter()
-                .try_for_each(|node| run(&format!("ip netns exec {node} iptables --wait --flush"))),
+                .try_for_each(|node| self.hosts[node].namespace.run("iptables --wait --flush")),
         }
     }
 
@@ -169,7 +145,7 @@ impl Cluster {
     fn drop_packets(&self, from: &[Node], to: &[Node]) -> Result<(), String> {
         let sources = from.iter().map(|node| self.address(node)).collect::<Vec<_>>().join(",");
         let rule = format!("iptables --wait --append INPUT --source {sources} --jump DROP");
-        to.iter().try_for_each(|node| run(&format!("ip netns exec {node} {rule}")))
+        to.iter().try_for_each(|node| self.hosts[node].namespace.run(&rule))
     }
 }
 
@@ -177,41 +153,23 @@ impl Cluster {
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) node: Node,
-    program: PathBuf,
-    pub(super) directory: PathBuf,
+    pub(super) launcher: Launcher,
 }
 
 impl Client {
-    /// Returns a CLI command with space-separated `arguments`, which is killed after `COMMAND_TIMEOUT`.
-    pub(super) fn command(&self, arguments: &str) -> Command {
-        let mut command =
-            command(&["timeout", "--signal=KILL", COMMAND_TIMEOUT], &self.program, &self.directory);
-        command.args(arguments.split(' ')).env("PHALANX_SOCKET", format!("{}.sock", self.node));
-        command
+    /// Runs a CLI command with space-separated `arguments`, and kills it after `COMMAND_TIMEOUT`.
+    pub(super) fn run(&self, arguments: &str) -> CommandOutput {
+        self.launcher.cli(self.node, &arguments.split(' ').collect::<Vec<_>>())
     }
 }
 
-/// Returns a command that runs `program` under `wrapper`, without the user's `PHALANX_*` settings.
-fn command(wrapper: &[&str], program: &Path, directory: &Path) -> Command {
-    let mut command = Command::new(wrapper[0]);
-    command.args(&wrapper[1..]).arg(program).current_dir(directory);
-    command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-    command
-}
-
-/// Runs a command line of space-separated words.
-fn run(line: &str) -> Result<(), String> {
-    let words: Vec<&str> = line.split(' ').collect();
-    output(Command::new(words[0]).args(&words[1..]))
-        .map(drop)
-        .map_err(|error| format!("`{line}` failed: {error}"))
-}
-
-fn output(command: &mut Command) -> Result<String, String> {
-    let output = command.output().map_err(|error| error.to_string())?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim())),
+/// Fails unless the output of `phalanx state` shows a quorum of three voters.
+pub(crate) fn check_voters(state: &Value) -> Result<(), String> {
+    let voters = state["members"].as_array().into_iter().flatten().filter(|it| it["voter"] == true);
+    if state["mode"] == "quorum" && voters.count() == CONTROLS.len() {
+        Ok(())
+    } else {
+        Err(state.to_string())
     }
 }
 

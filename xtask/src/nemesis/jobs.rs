@@ -78,8 +78,8 @@ impl Jobs {
 
 impl Workload for Jobs {
     fn prepare(&mut self, cluster: &Cluster) -> Result<(), String> {
-        cluster.write("task.sh", TASK)?;
-        cluster.write("truth.jsonl", "")?;
+        cluster.launcher.write("task.sh", TASK)?;
+        cluster.launcher.write("truth.jsonl", "")?;
         for (name, on_lost) in SERVICES {
             let restart = "[restart]\nwhen = 'always'\npause-max = '2s'";
             write_job(
@@ -140,7 +140,7 @@ impl Workload for Jobs {
 fn write_job(cluster: &Cluster, name: &str, settings: &str, seconds: u32, fails: bool) -> Result<(), String> {
     let arguments = format!("['../task.sh', '{seconds}', '{}']", u8::from(fails));
     let text = format!("name = '{name}'\n{settings}\n[process]\nprogram = 'sh'\narguments = {arguments}\n");
-    cluster.write(&format!("{name}.job"), &text)
+    cluster.launcher.write(&format!("{name}.job"), &text)
 }
 
 /// Returns each control node's map from job names to statuses.
@@ -163,7 +163,7 @@ fn wait_for_services(cluster: &Cluster) -> Result<(), String> {
 }
 
 fn truth(cluster: &Cluster) -> Result<Vec<Run>, String> {
-    let text = fs::read_to_string(cluster.directory.join("truth.jsonl"));
+    let text = fs::read_to_string(cluster.launcher.path("truth.jsonl"));
     history::parse(&text.map_err(|error| format!("cannot read the ground truth: {error}"))?)
 }
 

@@ -18,6 +18,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::Workspace;
+pub(crate) use cluster::check_voters;
 use cluster::{Cluster, now};
 pub(crate) use sandbox::missing_prerequisite;
 use schedule::{Episode, Fault};
@@ -73,7 +74,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         Some(path) => {
             path.canonicalize().map_err(|error| format!("cannot find {}: {error}", path.display()))?
         }
-        None => crate::compat::current_program(&Workspace::load()?)?,
+        None => crate::cargo::build_program(&Workspace::load()?)?,
     };
     sandbox::run(arguments, &program)
 }

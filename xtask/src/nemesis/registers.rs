@@ -5,8 +5,6 @@
 //! the version that it has read with `job apply --if-version`.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::process::Output;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
@@ -104,10 +102,6 @@ impl Recorder {
         Self { client: cluster.client(node), history: History::new() }
     }
 
-    fn run(&self, arguments: &str) -> Result<Output, String> {
-        self.client.command(arguments).output().map_err(|error| format!("cannot run the CLI: {error}"))
-    }
-
     fn record(&mut self, register: u32, call: Call, invoked: u64, returned: Option<Return>) {
         let returned = returned.map(|value| (tick(), value));
         let operation = Operation { node: self.client.node, call, invoked, returned };
@@ -117,18 +111,18 @@ impl Recorder {
     /// Returns a register's state and whether that is marked as stale, or `None` if the read has failed.
     fn read(&mut self, register: u32) -> Result<Option<(Register, bool)>, String> {
         let invoked = tick();
-        let output = self.run(&format!("job describe register-{register} --output json"))?;
-        let state = match output.status.code() {
-            Some(0) => serde_json::from_slice(&output.stdout)
+        let output = self.client.run(&format!("job describe register-{register} --output json"));
+        let state = match output.code {
+            0 => serde_json::from_str(&output.out)
                 .ok()
                 .and_then(|job: JobDetails| {
                     Some(Register { version: job.version, value: job.program.1.parse().ok()? })
                 })
                 .ok_or_else(|| format!("cannot parse the output of `job describe`: {output:?}"))?,
-            Some(NOT_FOUND) => Register::default(),
+            NOT_FOUND => Register::default(),
             _ => return Ok(None),
         };
-        let is_stale = String::from_utf8_lossy(&output.stderr).contains("may be stale");
+        let is_stale = output.err.contains("may be stale");
         if !is_stale {
             self.record(register, Call::Read, invoked, Some(Return::Read(state)));
         }
@@ -143,15 +137,14 @@ impl Recorder {
         let text = format!(
             "name = 'register-{register}'\ncount = 0\n[process]\nprogram = 'sh'\narguments = ['{value}']"
         );
-        fs::write(self.client.directory.join(&file), text)
-            .map_err(|error| format!("cannot write {file}: {error}"))?;
-        let output = self.run(&format!("job apply {file} --if-version {if_version}"))?;
-        let is_conflict = CONFLICTS.iter().any(|text| String::from_utf8_lossy(&output.stderr).contains(text));
-        let returned = match output.status.code() {
-            Some(0) => Some(Return::Swapped(true)),
-            Some(FAILED) if is_conflict => Some(Return::Swapped(false)),
+        self.client.launcher.write(&file, &text)?;
+        let output = self.client.run(&format!("job apply {file} --if-version {if_version}"));
+        let is_conflict = CONFLICTS.iter().any(|text| output.err.contains(text));
+        let returned = match output.code {
+            0 => Some(Return::Swapped(true)),
+            FAILED if is_conflict => Some(Return::Swapped(false)),
             // The history lacks this value, so a read of it fails the check.
-            Some(FAILED) => return Ok(()),
+            FAILED => return Ok(()),
             _ => None,
         };
         self.record(register, Call::Swap { if_version, value }, value, returned);

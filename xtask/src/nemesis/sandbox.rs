@@ -14,12 +14,11 @@ const DIRECTORY_VARIABLE: &str = "XTASK_NEMESIS_DIRECTORY";
 /// The prefix of a run's directory name. The ID of the owning process follows it.
 const PREFIX: &str = "phalanx-nemesis-";
 
-/// The script of PID 1, which creates the bridge `switch` and runs its arguments. The final `exit` keeps the
+/// The script of PID 1, which hides the named namespaces and runs its arguments. The final `exit` keeps the
 /// shell from replacing itself, so that it stays to reap orphans.
 const INIT: &str = r#"set -e
     mkdir -p /run/netns
     mount -t tmpfs tmpfs /run/netns
-    ip link add switch up type bridge
     umask 077
     "$@"
     exit"#;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-/// The name of a node, and of its network namespace.
+/// The name of a node.
 pub(super) type Node = &'static str;
 
 pub(super) const CONTROLS: [Node; 3] = ["c1", "c2", "c3"];

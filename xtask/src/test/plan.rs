@@ -1,15 +1,16 @@
-//! Defines the steps, their lanes and their order. The checks that fail soonest come first.
+//! Defines the steps, their lanes and their order.
 
-use std::env;
+use std::path::Path;
 use std::process::{Command as Process, Stdio};
 
+use super::cpu::CpuLog;
 use super::features::{FeatureSet, brings_compiler, distinct_sets};
 use super::nextest;
 use super::skipped::{self, SkippedTests};
 use super::step::Lane::{self, Background, First, Foreground};
 use super::step::{Action, Command, Step};
 use crate::Workspace;
-use crate::cargo::cargo;
+use crate::cargo::{self, cargo, cargo_program};
 use crate::workspace::Package;
 
 /// The optional tools that are installed on this machine.
@@ -18,9 +19,10 @@ pub(super) struct Tools {
     nextest: bool,
     deny: bool,
     semver_checks: bool,
-    cxx: bool,
     /// The reason why `cargo xtask nemesis` cannot run on this machine, if there is one.
     nemesis_skip_reason: Option<&'static str>,
+    /// The same for `cargo xtask lab`.
+    lab_skip_reason: Option<&'static str>,
     /// The same for `cargo xtask python`.
     python_skip_reason: Option<&'static str>,
     /// The tests that cannot run on this machine.
@@ -31,13 +33,12 @@ impl Tools {
     /// Probes for each tool, and for the tests that must be skipped.
     pub(super) fn find(workspace: &Workspace, is_full: bool) -> Self {
         let Workspace { root, target, .. } = workspace;
-        let cxx = env::var_os("CXX").unwrap_or_else(|| "c++".into());
         Self {
             nextest: succeeds(cargo(root).args(["nextest", "--version"])),
             deny: succeeds(cargo(root).args(["deny", "--version"])),
             semver_checks: succeeds(cargo(root).args(["semver-checks", "--version"])),
-            cxx: succeeds(Process::new(cxx).arg("--version")),
             nemesis_skip_reason: crate::nemesis::missing_prerequisite(),
+            lab_skip_reason: crate::lab::missing_prerequisite(),
             python_skip_reason: crate::python::missing_prerequisite(workspace),
             skipped: skipped::find(target, is_full),
         }
@@ -54,102 +55,84 @@ fn succeeds(command: &mut Process) -> bool {
 /// feature sets crate by crate.
 const CLIPPY: &str = "clippy --workspace --all-targets --all-features -- -D warnings";
 
-/// Returns the steps that every run begins with.
-fn lints() -> Vec<Step> {
-    vec![
-        step(First, "fmt", run("fmt --all --check")),
-        step(First, "tidy", Action::Tidy),
-        step(First, "clippy", run(CLIPPY)),
-    ]
+/// The arguments that select all tests and the programs they start. `clippy` checks the other targets.
+const ALL_TESTS: &str = "--workspace --all-features --tests";
+
+/// Returns the steps that check the sources without compiling them.
+pub(super) fn style() -> [Step; 2] {
+    [step(First, "fmt", run("fmt --all --check")), step(First, "tidy", run("xtask tidy"))]
 }
 
 /// Returns the steps of a standard test run, such as the format check, the lints and the tests.
 pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
-    let mut steps = lints();
-    steps.push(step(First, "deny", deny(tools)));
-    steps.push(step(Foreground, "test", Action::Tests(tests(workspace, tools))));
-    for SkippedTests { tests, reason } in &tools.skipped {
-        steps.push(step(Foreground, &format!("test of {tests}"), Action::Skip(reason.clone())));
-    }
+    let mut steps = Vec::from(style());
+    steps.extend([
+        step(First, "deny", deny(tools)),
+        step(First, "build", run(&format!("test --no-run {ALL_TESTS}"))),
+        step(Foreground, "test", Action::Tests(tests(workspace, tools, ALL_TESTS, EXPENSIVE))),
+    ]);
+    steps.extend(skipped(tools, Foreground));
     let doctests = Command::cargo("test --workspace --all-features --doc --no-fail-fast");
     steps.extend([
         // This seed kills a worker before it separates control nodes, so the jobs that die there must not repeat.
         step(Foreground, "nemesis", nemesis(workspace, tools, "--seed 8 --seconds 20")),
-        step(Foreground, "python", python(tools)),
+        step(Foreground, "nemesis batch", nemesis(workspace, tools, "--workload batch --items 200")),
+        step(Foreground, "lab", with_program(workspace, tools.lab_skip_reason, "lab check")),
+        step(Foreground, "python", python(tools, "--no-build")),
+        // The doctests come first because they release cargo's lock at once, which `test` needs to start.
+        step(Background, "doctest", Action::Tests(doctests)),
+        step(Background, "clippy", run(CLIPPY)),
         step(Background, "doc", Action::Run(documentation())),
         step(Background, "api", Action::Api),
-        step(Background, "doctest", Action::Tests(doctests)),
-        step(Background, "fuzz", fuzz(workspace, tools)),
     ]);
     steps
 }
 
-/// A nextest filter for the test binaries and suite modules that contain tests slower than five seconds.
-const LONG: &str = "binary(/^(clients|data|processes|program|scenarios|seeds|stories)$/) or binary(=suite) and \
-                    test(/^(convergence|detection|endurance|evidence|failures|faults|forming|healing|jobs|losses|one_seed|probed|regressions|stories)::/)";
-
-/// Returns the steps of a quick run: formatting and lints for the whole workspace, and the tests of
-/// `packages` except the long ones.
-pub(super) fn quick(packages: &[String], tools: &Tools) -> Vec<Step> {
-    let mut steps = lints();
-    let chosen: Vec<String> = packages.iter().map(|name| format!("--package {name}")).collect();
-    steps.push(step(
-        Foreground,
-        "test",
-        match (packages.is_empty(), tools.nextest) {
-            (true, _) => Action::Skip("no package has changed".to_owned()),
-            (false, false) => Action::Skip(
-                "cargo-nextest is not installed, and is needed to skip the long tests".to_owned(),
-            ),
-            (false, true) => {
-                let mut command =
-                    Command::cargo(&format!("nextest run {} --no-tests pass --filterset", chosen.join(" ")));
-                command.arguments.push(format!("not ({LONG})"));
-                Action::Run(command)
-            }
-        },
-    ));
-    steps
+/// Returns a step for each group of tests that cannot run here, so that the summary names it.
+pub(super) fn skipped(tools: &Tools, lane: Lane) -> impl Iterator<Item = Step> {
+    tools.skipped.iter().map(move |SkippedTests { tests, reason }| {
+        step(lane, &format!("test of {tests}"), Action::Skip(reason.clone()))
+    })
 }
 
 /// A nextest filter for the tests that only a full run includes, because they take the most CPU time.
-const EXPENSIVE: &str = "binary(=seeds) or package(cluster-demo) and test(/^(wasm_module|containers_exit)/) or \
+pub(super) const EXPENSIVE: &str = "binary(=seeds) and not test(/^two_seeds/) or \
+                         package(cluster-demo) and test(/^(cluster_survives|wasm_module|containers_exit)/) or \
                          test(/^forming::(nodes_that_start_together|partitions_of_every_shape)/)";
 
 /// The git revisions of the releases that the current version must be compatible with.
-const RELEASED: [&str; 2] = ["1a76be2", "a87fc83"];
+const RELEASED: [&str; 3] = ["1a76be2", "a87fc83", "65f1317"];
 
 /// A nextest filter for the ignored tests that are run only by hand, optimized: measurements, the test
 /// that takes screenshots, and those that would use a large part of a full run's CPU time.
 const BY_HAND: &str = "test(/^(benchmarks|figures|pictures|scale)::/) or test(/gigabyte|hundred_races|croniter|idle_schedules/) or \
                        test(=move_survives_a_control_node_crash)";
 
+/// A nextest filter for the tests that run one at a time in network namespaces.
+const NETWORK: &str = "binary(=namespaces)";
+
 /// The packages whose ignored tests only compute, and are too slow without optimization.
 const MODELS: [&str; 3] = ["phalanx-consensus", "phalanx-jobs", "phalanx-membership"];
 
 /// Returns the steps of a full run. These are the standard steps, plus those too slow for every change:
 /// ten minutes of faults on real processes, ignored tests, simulations, mutants, fuzzing and compatibility
-/// with each release.
+/// with the latest release.
 pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     let mut steps = steps(workspace, tools);
     steps.push(step(Foreground, "expensive", expensive(workspace, tools)));
     steps.push(step(Foreground, "nemesis long", nemesis(workspace, tools, "--seed 1 --seconds 600")));
     let registers = nemesis(workspace, tools, "--seed 2 --seconds 120 --workload registers");
     steps.push(step(Foreground, "nemesis registers", registers));
-    steps.push(step(Foreground, "nemesis batch", nemesis(workspace, tools, "--workload batch")));
-    let others = MODELS.map(|name| format!("package({name})")).join(" or ");
-    steps.push(step(Foreground, "ignored", ignored(workspace, tools, "--workspace --all-features", &others)));
-    // `compat` replaces the executable that the steps before it run.
-    for revision in RELEASED {
-        steps.push(step(Foreground, &format!("compat {revision}"), run(&format!("xtask compat {revision}"))));
-    }
-    let models = format!("--release --package {}", MODELS.join(" --package "));
+    steps.push(step(Foreground, "nemesis batch long", nemesis(workspace, tools, "--workload batch")));
+    let models = MODELS.map(|name| format!("package({name})")).join(" or ");
+    let [.., latest] = RELEASED;
     steps.extend([
+        step(Foreground, "ignored", ignored(workspace, tools, ALL_TESTS, &format!("{models} or {NETWORK}"))),
+        step(Foreground, "ignored network", ignored(workspace, tools, ALL_TESTS, &format!("not {NETWORK}"))),
+        compat(latest),
         step(Foreground, "inputs", Action::Run(fuzz_briefly())),
         step(Background, "sim", run("xtask sim --seeds 200 --minutes 5")),
         step(Background, "mutants", run("xtask sim --mutants")),
-        // These tests are CPU-bound and have a timeout, so they must not run at low priority.
-        step(Foreground, "ignored models", ignored(workspace, tools, &models, "none()")),
         step(Background, "semver", semver(tools)),
         // Users build these two with their default features, and without the rest of the workspace.
         step(Background, "default phalanx", run("clippy --package phalanx -- -D warnings")),
@@ -159,23 +142,36 @@ pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     steps
 }
 
-fn step(lane: Lane, name: &str, action: Action) -> Step {
+/// Returns the steps of an extended run: the long models, and compatibility with the older releases.
+pub(super) fn extended(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
+    let models = MODELS.map(|name| {
+        let selection = format!("--release {} --tests", cargo::select(&[name]));
+        step(Foreground, &format!("models {name}"), ignored(workspace, tools, &selection, "none()"))
+    });
+    let [older @ .., _] = RELEASED;
+    older.map(compat).into_iter().chain(models).collect()
+}
+
+fn compat(revision: &str) -> Step {
+    step(Foreground, &format!("compat {revision}"), run(&format!("xtask compat {revision}")))
+}
+
+pub(super) fn step(lane: Lane, name: &str, action: Action) -> Step {
     Step { name: name.to_owned(), action, lane }
 }
 
-fn run(arguments: &str) -> Action {
+pub(super) fn run(arguments: &str) -> Action {
     Action::Run(Command::cargo(arguments))
 }
 
-/// Returns the command that runs the tests, with all features so that optional code is tested too. It builds
-/// only the tests and the programs they start, since `clippy` has checked the other examples.
+/// Returns the command that runs the tests that `selection` builds, except those in the filter `except`.
 ///
 /// Skipping tests requires nextest. Without it, a test whose server is missing fails with advice on what to
 /// install.
-fn tests(workspace: &Workspace, tools: &Tools) -> Command {
+pub(super) fn tests(workspace: &Workspace, tools: &Tools, selection: &str, except: &str) -> Command {
     match tools.nextest {
-        true => nextest_run(workspace, tools, "--workspace --all-features", EXPENSIVE),
-        false => Command::cargo("test --workspace --all-targets --no-fail-fast"),
+        true => nextest_run(workspace, tools, selection, except),
+        false => Command::cargo(&format!("test {selection} --no-fail-fast")),
     }
 }
 
@@ -184,7 +180,7 @@ fn expensive(workspace: &Workspace, tools: &Tools) -> Action {
     if !tools.nextest {
         return Action::Skip("without cargo-nextest, the `test` step has run these tests".to_owned());
     }
-    Action::Tests(nextest_run(workspace, tools, "--workspace --all-features", &format!("not ({EXPENSIVE})")))
+    Action::Tests(nextest_run(workspace, tools, ALL_TESTS, &format!("not ({EXPENSIVE})")))
 }
 
 /// Returns the action that runs the ignored tests that `selection` builds, except those in the filter `except`.
@@ -200,31 +196,36 @@ fn ignored(workspace: &Workspace, tools: &Tools, selection: &str, except: &str) 
 fn nextest_run(workspace: &Workspace, tools: &Tools, arguments: &str, except: &str) -> Command {
     let skipped: String =
         tools.skipped.iter().map(|skipped| format!(" or {}", skipped.tests.filter())).collect();
-    let mut command = Command::cargo(&format!("nextest run {arguments} --tests --no-fail-fast"));
+    let mut command = Command::cargo(&format!("nextest run {arguments} --no-fail-fast"));
     command.arguments.extend([
         format!("--tool-config-file={}", nextest::tool_configuration(&workspace.root)),
+        format!("--config=target.'cfg(unix)'.runner={:?}", CpuLog::of_tests(workspace).wrapper()),
         format!("--test-threads={}", nextest::threads()),
         format!("--filterset=not ({except}{skipped})"),
     ]);
     command
 }
 
-/// Returns the action that injects faults into a real cluster. It uses the executable that the `test` step
-/// built, because building `phalanx-cli` alone would compile another feature set.
 fn nemesis(workspace: &Workspace, tools: &Tools, arguments: &str) -> Action {
-    if let Some(reason) = tools.nemesis_skip_reason {
+    with_program(workspace, tools.nemesis_skip_reason, &format!("nemesis {arguments}"))
+}
+
+/// Returns the action that runs a task with the executable of the `build` step. If the task built the executable
+/// itself, it would wait for the other lane to release cargo's lock.
+fn with_program(workspace: &Workspace, skip_reason: Option<&str>, task: &str) -> Action {
+    if let Some(reason) = skip_reason {
         return Action::Skip(reason.to_owned());
     }
-    let mut command = Command::cargo(&format!("xtask nemesis {arguments} --program"));
+    let mut command = Command::cargo(&format!("xtask {task} --program"));
     command.arguments.push(workspace.target.join("debug/phalanx").to_string_lossy().into_owned());
     Action::Run(command)
 }
 
-/// Returns the action that checks the Python package, with the executables that the `test` step built.
-fn python(tools: &Tools) -> Action {
+/// Returns the action that checks the Python package.
+pub(super) fn python(tools: &Tools, arguments: &str) -> Action {
     match tools.python_skip_reason {
         Some(reason) => Action::Skip(reason.to_owned()),
-        None => Action::Tests(Command::cargo("xtask python")),
+        None => Action::Tests(Command::cargo(&format!("xtask python {arguments}"))),
     }
 }
 
@@ -252,35 +253,21 @@ fn alone_with(package: &Package, features: FeatureSet) -> Step {
 /// Returns the command that runs each fuzz target briefly. Optimizing them would take longer than running them.
 fn fuzz_briefly() -> Command {
     let mut command = Command::cargo("xtask fuzz --seconds 2");
-    command.env.extend([("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"), ("CARGO_PROFILE_RELEASE_DEBUG", "0")]);
+    command.env.push(("CARGO_PROFILE_FUZZ_OPT_LEVEL", "0".to_owned()));
     command
 }
 
 /// Returns the command that builds the documentation.
 fn documentation() -> Command {
     let mut command = Command::cargo(crate::api::DOC);
-    command.env.push(("RUSTDOCFLAGS", "-D warnings"));
+    command.env.push(("RUSTDOCFLAGS", "-D warnings".to_owned()));
+    // With the variables that `cargo clippy` sets, cargo reuses the libraries that the `clippy` step has checked.
+    let driver = Path::new(&cargo_program()).with_file_name("clippy-driver");
+    if driver.exists() {
+        command.env.push(("RUSTC_WORKSPACE_WRAPPER", driver.display().to_string()));
+        command.env.push(("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__".to_owned()));
+    }
     command
-}
-
-/// Returns the action that lints the fuzz targets. It runs from the workspace root with the workspace's
-/// profile, so that cargo can reuse most checked dependencies. For the same reason it omits the fuzzing
-/// flags, which do not affect the lints.
-fn fuzz(workspace: &Workspace, tools: &Tools) -> Action {
-    if !tools.cxx {
-        return Action::Skip("no C++ compiler found for libFuzzer (Debian: apt-get install g++)".to_owned());
-    }
-    let mut command = Command::cargo(
-        "clippy --manifest-path fuzz/Cargo.toml --locked --bins --config Cargo.toml --target-dir",
-    );
-    command.arguments.push(workspace.target.to_string_lossy().into_owned());
-    // `--config` overrides the environment, so repeat this setting to keep the same profile as the other
-    // steps.
-    if let Ok(debug) = env::var("CARGO_PROFILE_DEV_DEBUG") {
-        command.arguments.extend(["--config".to_owned(), format!("profile.dev.debug={debug}")]);
-    }
-    command.arguments.extend(["--", "-D", "warnings"].map(str::to_owned));
-    Action::Run(command)
 }
 
 /// Returns the action that compares every published crate with the latest release. It finds more kinds of
@@ -305,24 +292,24 @@ fn deny(tools: &Tools) -> Action {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::workspace::tests::{package, workspace};
 
-    const ALL: Tools = Tools {
+    pub(crate) const ALL: Tools = Tools {
         nextest: true,
         deny: true,
         semver_checks: true,
-        cxx: true,
+        lab_skip_reason: None,
         nemesis_skip_reason: None,
         python_skip_reason: None,
         skipped: Vec::new(),
     };
-    const NONE: Tools = Tools {
+    pub(crate) const NONE: Tools = Tools {
         nextest: false,
         deny: false,
         semver_checks: false,
-        cxx: false,
+        lab_skip_reason: Some("no tap"),
         nemesis_skip_reason: Some("no iptables"),
         python_skip_reason: Some("no Python"),
         skipped: Vec::new(),
@@ -340,31 +327,26 @@ mod tests {
     fn cheap_steps_come_first() {
         let names: Vec<String> =
             listed(&ALL).iter().map(|line| line[..line.find(':').unwrap_or(0)].to_owned()).collect();
-        let expected =
-            ["fmt", "tidy", "clippy", "deny", "test", "nemesis", "python", "doc", "api", "doctest", "fuzz"];
-        assert_eq!(names, expected);
+        let expected = "fmt,tidy,deny,build,test,nemesis,nemesis batch,lab,python,doctest,clippy,doc,api";
+        assert_eq!(names.join(","), expected);
     }
 
     #[test]
     fn warnings_are_errors() {
         let steps = listed(&ALL);
         assert!(steps.contains(&format!("clippy: cargo {CLIPPY}")));
-        assert!(
-            steps
-                .iter()
-                .any(|step| step.starts_with("doc: RUSTDOCFLAGS=\"-D warnings\" cargo doc --workspace"))
-        );
+        assert!(steps.iter().any(|step| step.starts_with("doc: RUSTDOCFLAGS=\"-D warnings\"")));
     }
 
     #[test]
-    fn nemesis_uses_the_executable_of_the_test_step() {
+    fn nemesis_uses_the_executable_of_the_build_step() {
         let line = "nemesis: cargo xtask nemesis --seed 8 --seconds 20 --program /w/target/debug/phalanx";
         assert!(listed(&ALL).contains(&line.to_owned()));
     }
 
     #[test]
     fn tests_run_without_nextest() {
-        let line = "test: cargo test --workspace --all-targets --no-fail-fast".to_owned();
+        let line = "test: cargo test --workspace --all-features --tests --no-fail-fast".to_owned();
         assert!(listed(&NONE).contains(&line));
         assert!(!listed(&ALL).contains(&line));
     }
@@ -384,12 +366,10 @@ mod tests {
     }
 
     #[test]
-    fn quick_run_tests_the_changed_packages() {
-        let steps = quick(&["phalanx-base".to_owned()], &ALL);
-        let lines: Vec<String> = steps.iter().map(Step::to_string).collect();
-        assert!(lines[3].starts_with("test: cargo nextest run --package phalanx-base "), "{lines:?}");
-        assert!(quick(&[], &ALL)[3].to_string().contains("SKIP, no package has changed"));
-        assert!(quick(&["a".to_owned()], &NONE)[3].to_string().contains("cargo-nextest"));
+    fn every_release_is_checked_by_a_full_or_an_extended_run() {
+        let workspace = workspace(Vec::new());
+        let steps = [full(&workspace, &ALL), extended(&workspace, &ALL)].concat();
+        assert!(RELEASED.into_iter().all(|revision| steps.contains(&compat(revision))));
     }
 
     #[test]
@@ -406,12 +386,11 @@ mod tests {
                 "nemesis",
                 "nemesis",
                 "ignored",
-                "compat",
+                "ignored",
                 "compat",
                 "inputs",
                 "sim",
                 "mutants",
-                "ignored",
                 "semver",
                 "default",
                 "default",
@@ -423,9 +402,12 @@ mod tests {
     #[test]
     fn missing_tool_is_named() {
         let skipped: Vec<String> = listed(&NONE).into_iter().filter(|line| line.contains("SKIP")).collect();
-        assert_eq!(skipped.len(), 4);
-        assert_eq!(skipped[1..3], ["nemesis: SKIP, no iptables", "python: SKIP, no Python"]);
-        assert!(skipped[0].contains("cargo-deny") && skipped[3].contains("C++"), "{skipped:?}");
+        assert_eq!(skipped.len(), 5);
+        assert!(skipped[0].contains("cargo-deny"), "{skipped:?}");
+        assert_eq!(
+            skipped[2..],
+            ["nemesis batch: SKIP, no iptables", "lab: SKIP, no tap", "python: SKIP, no Python"]
+        );
         assert!(!listed(&ALL).iter().any(|line| line.contains("SKIP")));
     }
 }

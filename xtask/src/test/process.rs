@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write, stderr, stdout};
 use std::process::{Command as Process, ExitStatus, Stdio};
 
+use super::cpu::CpuLog;
 use super::step::{Command, Lane};
 use super::tally::Tally;
 use crate::Workspace;
@@ -12,9 +13,14 @@ use crate::cargo::{cargo_program, without_package_variables};
 const NICENESS: &str = "5";
 
 /// Runs a command. Returns whether it succeeded, and the counts of the test results in its output.
-pub(super) fn run(command: &Command, lane: Lane, workspace: &Workspace) -> (Result<(), String>, Tally) {
+pub(super) fn run(
+    command: &Command,
+    lane: Lane,
+    cpu: &CpuLog,
+    workspace: &Workspace,
+) -> (Result<(), String>, Tally) {
     let mut held = Vec::new();
-    let process = process(command, lane, workspace);
+    let process = process(command, lane, cpu, workspace);
     let result = match lane {
         Lane::Background => run_counting(process, &mut held),
         Lane::First | Lane::Foreground => run_counting(process, stdout()),
@@ -27,19 +33,20 @@ pub(super) fn run(command: &Command, lane: Lane, workspace: &Workspace) -> (Resu
     }
 }
 
-fn process(command: &Command, lane: Lane, workspace: &Workspace) -> Process {
+fn process(command: &Command, lane: Lane, cpu: &CpuLog, workspace: &Workspace) -> Process {
     let (program, arguments) = match command.arguments.split_first() {
         // `cargo xtask` would wait for the other lane's build, which locks the target directory.
         Some((first, rest)) if first == "xtask" => (workspace.target.join("debug/xtask").into(), rest),
         _ => (cargo_program(), &command.arguments[..]),
     };
     let mut process = Process::new(&program);
-    if lane == Lane::Background && cfg!(unix) {
+    if cfg!(unix) {
         process = Process::new("nice");
-        process.args(["-n", NICENESS]).arg(program);
+        process.args(["-n", if lane == Lane::Background { NICENESS } else { "0" }]);
+        process.args(cpu.wrapper()).arg(program);
     }
     without_package_variables(&mut process).current_dir(&workspace.root).stdin(Stdio::null());
-    process.args(arguments).envs(command.env.iter().copied());
+    process.args(arguments).envs(command.env.iter().cloned());
     if stderr().is_terminal() {
         // Force colours, because cargo sees only a pipe although its output ends up in a terminal.
         process.env("CARGO_TERM_COLOR", "always");
@@ -124,11 +131,14 @@ mod tests {
     }
 
     #[test]
-    fn exit_status_is_reported_in_every_lane() {
+    fn exit_status_and_cpu_time_are_reported_in_every_lane() {
         let workspace = Workspace::load().expect("the tests run inside the workspace");
+        let cpu = CpuLog::new(&workspace, "self-test");
         for lane in [Lane::Foreground, Lane::Background] {
-            assert_eq!(run(&Command::cargo("--version"), lane, &workspace), (Ok(()), Tally::default()));
-            assert!(run(&Command::cargo("--no-such-flag"), lane, &workspace).0.is_err());
+            cpu.reset().unwrap();
+            assert_eq!(run(&Command::cargo("--version"), lane, &cpu, &workspace), (Ok(()), Tally::default()));
+            assert!(run(&Command::cargo("--no-such-flag"), lane, &cpu, &workspace).0.is_err());
+            assert_eq!(cpu.total().is_some(), cfg!(unix));
         }
     }
 }

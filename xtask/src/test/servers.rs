@@ -27,6 +27,8 @@ const SERVERS: &[Server] = &[
     Server { program: "haproxy", package: "haproxy", tests: &[Within("service_tutorial::")] },
     Server { program: "ip", package: "iproute2", tests: &[Binary("multicast_netns"), Binary("namespaces")] },
     Server { program: "iptables", package: "iptables", tests: &[] },
+    Server { program: "vde_switch", package: "vde-switch", tests: &[] },
+    Server { program: "wirefilter", package: "vde-wirefilter", tests: &[] },
     Server { program: "dockerd", package: "docker.io", tests: &[Binary("docker")] },
     Server { program: "busybox", package: "busybox-static", tests: &[Binary("docker")] },
     Server {
@@ -34,7 +36,7 @@ const SERVERS: &[Server] = &[
         package: "prometheus",
         tests: &[Within("metrics::promtool::"), Within("prometheus::")],
     },
-    Server { program: "faketime", package: "faketime", tests: &[Within("stored::version_0_1_12")] },
+    Server { program: "faketime", package: "faketime", tests: &[Within("stored::version_0_1_")] },
     Server { program: "chromium", package: "chromium", tests: &[Binary("browser")] },
     Server { program: "python3", package: "python3", tests: &[Within("cannot_open_the_workers_terminal")] },
     Server { program: PAHO, package: "python3-paho-mqtt", tests: &[Binary("paho"), Binary("clients")] },

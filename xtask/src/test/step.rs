@@ -26,8 +26,6 @@ pub(super) enum Lane {
 /// The work that a step performs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Runs the rules of `cargo xtask tidy` in this process.
-    Tidy,
     /// Compares the documented API with that of the latest release.
     Api,
     /// Runs a command that must succeed.
@@ -43,7 +41,7 @@ pub(super) enum Action {
 pub(super) struct Command {
     pub(super) arguments: Vec<String>,
     /// Additional environment variables for the command.
-    pub(super) env: Vec<(&'static str, &'static str)>,
+    pub(super) env: Vec<(&'static str, String)>,
 }
 
 impl Step {
@@ -65,7 +63,6 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.name)?;
         match &self.action {
-            Action::Tidy => f.write_str("cargo xtask tidy"),
             Action::Api => f.write_str("compare the output of `doc` with the released API"),
             Action::Run(command) | Action::Tests(command) => command.fmt(f),
             Action::Skip(reason) => write!(f, "SKIP, {reason}"),
@@ -90,7 +87,7 @@ mod tests {
     #[test]
     fn command_displays_as_a_shell_line() {
         let mut command = Command::cargo("doc --no-deps");
-        command.env.push(("RUSTDOCFLAGS", "-D warnings"));
+        command.env.push(("RUSTDOCFLAGS", "-D warnings".to_owned()));
         let step = Step { name: "doc of fuzz".to_owned(), action: Action::Run(command), lane: Lane::First };
         assert_eq!(step.to_string(), "doc of fuzz: RUSTDOCFLAGS=\"-D warnings\" cargo doc --no-deps");
         assert_eq!(step.first_word(), "doc");

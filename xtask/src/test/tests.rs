@@ -28,6 +28,13 @@ fn arguments_are_parsed_or_rejected() {
     assert_eq!(parse(&arguments("--quick")).map(|options| options.scope), Ok(Scope::Quick));
     assert!(parse(&arguments("--only")).is_err());
     assert!(parse(&arguments("--fast")).is_err());
+    let options = parse(&arguments("--quick -p a --test suite retry")).expect("the arguments are valid");
+    assert_eq!(
+        options.filter,
+        quick::Filter { targets: arguments("--test suite"), names: arguments("retry") }
+    );
+    assert_eq!(options.packages, ["a"]);
+    assert!(parse(&arguments("retry")).is_err(), "a standard run must not ignore a filter");
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 use super::Violation;
 use crate::Workspace;
+use crate::cargo::WORKSPACE_HACK;
 use crate::workspace::{Dependency, Package};
 
 /// The crate of shared types, which is the bottom layer.
@@ -85,6 +86,8 @@ const BENCHMARKS: &str = "bench";
 
 /// The package that compiles the manual's code snippets, which may use every library.
 const PAGES: &str = "pages";
+/// The fuzz targets, which may use every library.
+const FUZZ: &str = "fuzz";
 
 /// The name of a check package. It verifies that the facade crate exports everything that is needed to use
 /// its traits.
@@ -147,6 +150,8 @@ fn is_known(name: &str) -> bool {
             SCENARIOS,
             BENCHMARKS,
             PAGES,
+            FUZZ,
+            WORKSPACE_HACK,
             ALONE,
             CHECKS,
             TEST_KIT,
@@ -187,7 +192,9 @@ fn may_use(from: &str, to: &str) -> bool {
         SCENARIOS | BENCHMARKS => {
             is_library_below_facade(to) || [FACADE, SIMULATOR, OPERATOR, WEB, PROGRAM].contains(&to)
         }
-        PAGES => is_library_below_facade(to) || [FACADE, SIMULATOR, OPERATOR, WEB].contains(&to),
+        PAGES | FUZZ | WORKSPACE_HACK => {
+            is_library_below_facade(to) || [FACADE, SIMULATOR, OPERATOR, WEB].contains(&to)
+        }
         upper if UPPER.contains(&upper) => to == BASE || BELOW_UPPER.contains(&to),
         _ => to == BASE,
     }

@@ -8,6 +8,7 @@ mod allow;
 mod archives;
 mod biased_select;
 mod cycles;
+mod features;
 mod headers;
 mod kernel;
 mod layers;
@@ -63,7 +64,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
 }
 
 /// Prints the size report and every violation. Fails if there is a violation.
-pub(crate) fn check(workspace: &Workspace) -> Result<(), String> {
+fn check(workspace: &Workspace) -> Result<(), String> {
     let sources = Sources::load(&workspace.root)?;
     print!("{}", sizes::report(&sources));
     let found = violations(workspace, &sources)?;
@@ -83,6 +84,7 @@ pub(crate) fn check(workspace: &Workspace) -> Result<(), String> {
 fn violations(workspace: &Workspace, sources: &Sources) -> Result<Vec<Violation>, String> {
     let mut found = layers::check(workspace);
     found.extend(runtime_free::check(workspace)?);
+    found.extend(features::check(workspace)?);
     found.extend(manifests::check(workspace)?);
     found.extend(archives::check(workspace, sources));
     found.extend(pages::check(workspace)?);

@@ -3,7 +3,7 @@
 
 use super::Violation;
 use crate::Workspace;
-use crate::cargo::cargo;
+use crate::cargo;
 
 /// The crates whose cores must work with any async runtime, or with none.
 const CRATES: &[&str] = &["phalanx-base", "phalanx-membership", "phalanx-placement", "phalanx-jobs"];
@@ -25,24 +25,8 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
 /// Returns a package's dependency tree without default features, for all platforms. Each line has the form
 /// `depth name version …`.
 fn tree(workspace: &Workspace, name: &str) -> Result<String, String> {
-    let mut command = cargo(&workspace.root);
-    command.args([
-        "tree",
-        "--package",
-        name,
-        "--no-default-features",
-        "--edges",
-        "normal",
-        "--target",
-        "all",
-    ]);
-    command.args(["--prefix", "depth", "--format", " {p}"]);
-    let output = command.output().map_err(|error| format!("cannot run cargo tree: {error}"))?;
-    if output.status.success() {
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    } else {
-        Err(format!("cargo tree failed for {name}: {}", String::from_utf8_lossy(&output.stderr).trim()))
-    }
+    let options = "--no-default-features --edges normal --target all --prefix depth";
+    cargo::tree(workspace, &format!("--package {name} {options}"), " {p}")
 }
 
 fn check_tree(directory: &str, tree: &str) -> Option<Violation> {

@@ -1,0 +1,166 @@
+//! A lab as a whole: its creation with `phalanx init`, and its removal.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use test_kit::{Launcher, Network, Process, poll, shell};
+
+use super::layout::{HOSTS, Limitation, Role};
+use super::machine::{Machine, TIMEOUT};
+use crate::nemesis::check_voters;
+
+/// The first user ID of the hosts. Debian reserves this range, so no account should use it.
+const FIRST_USER: u32 = 61_000;
+
+/// A lab, which may or may not be up.
+#[derive(Debug)]
+pub(super) struct Lab {
+    pub(super) name: String,
+    pub(super) directory: PathBuf,
+    network: Network,
+}
+
+impl Lab {
+    /// Refers to the lab `name`, which must need no quotes in a shell script.
+    pub(super) fn new(name: &str) -> Self {
+        let id = format!("phalanx-lab-{name}");
+        Self {
+            name: name.to_owned(),
+            directory: Path::new("/var/lib").join(&id),
+            network: Network::named(id),
+        }
+    }
+
+    pub(super) fn machines(&self) -> impl Iterator<Item = Machine<'_>> {
+        // With different users, hosts cannot signal each other's processes or reach their files through /proc.
+        let hash = self.name.bytes().fold(0, |hash, byte| (hash * 31 + u32::from(byte)) % 293);
+        (1..).zip(HOSTS).map(move |(number, (name, role, limitation))| {
+            let (host, user) = (self.network.host(number), FIRST_USER + 10 * hash + u32::from(number));
+            let host = if limitation == Some(Limitation::Nat) { host.behind_nat() } else { host };
+            let directory = self.directory.join(name);
+            Machine { name, role, limitation, user, directory, host, network: &self.network }
+        })
+    }
+
+    pub(super) fn machine(&self, name: &str) -> Result<Machine<'_>, String> {
+        let unknown = || format!("unknown host {name:?}; the hosts are {}", HOSTS.map(|it| it.0).join(", "));
+        self.machines().find(|machine| machine.name == name).ok_or_else(unknown)
+    }
+
+    pub(super) fn check_up(&self) -> Result<(), String> {
+        if !self.network.switches().exists() {
+            return Err(format!("the lab {} is not up; start it with `cargo xtask lab up`", self.name));
+        }
+        let entries = fs::read_dir(&self.directory).map(drop);
+        entries.map_err(|error| format!("cannot read {}: {error}; run as root", self.directory.display()))
+    }
+
+    /// Returns a launcher of this executable, whose `lab` commands act on this lab.
+    pub(super) fn xtask(&self) -> Result<Launcher, String> {
+        let xtask = std::env::current_exe().map_err(|error| format!("cannot find xtask: {error}"))?;
+        let mut launcher = Launcher::new(xtask, "/");
+        launcher.variables.push((super::NAME_VARIABLE, self.name.clone()));
+        Ok(launcher)
+    }
+
+    /// Creates the hosts and the cluster. Workers allow `programs`, and control nodes get `init_flags`.
+    pub(super) fn up(&self, program: &Path, programs: &str, init_flags: &[&str]) -> Result<Cleanup, String> {
+        let (name, directory) = (&self.name, self.directory.display());
+        if self.directory.exists() {
+            return Err(format!("the lab {name} already exists; take it down, or choose another --name"));
+        }
+        shell(&format!("mkdir -m 700 {directory}; mkdir -m 755 {directory}/bin"))?;
+        let cleanup = Cleanup::new(self)?;
+        // A copy keeps later builds from changing the lab.
+        fs::copy(program, self.directory.join("bin/phalanx"))
+            .map_err(|error| format!("cannot copy {}: {error}", program.display()))?;
+        shell(&format!("chmod 755 {directory}/bin/phalanx"))?;
+        self.network.create(1)?;
+        self.machines().try_for_each(|machine| machine.create())?;
+        self.init_controls(init_flags)?;
+        let first = self.machine(HOSTS[0].0)?;
+        let line = first.run("phalanx invite workers")?.out;
+        let token = line.split_whitespace().find(|word| word.starts_with("phalanx-join-"));
+        let token = token.ok_or("`phalanx invite workers` printed no join token")?;
+        let join = ["phalanx", "init", "--allow-programs", programs, "--allow-uploads", "--join", token];
+        for machine in self.machines() {
+            match machine.role {
+                Role::Control => {}
+                Role::Worker(_) => machine.start(&join)?,
+                Role::Laptop(role) => {
+                    let invite = format!("phalanx invite operator {} --role {role} --out -", machine.name);
+                    machine.run(&format!("echo {} | phalanx login -", first.run(&invite)?.out.trim()))?;
+                }
+            }
+        }
+        self.wait_until_ready().map(|()| cleanup)
+    }
+
+    fn init_controls(&self, flags: &[&str]) -> Result<(), String> {
+        let (first, init) = (self.machine(HOSTS[0].0)?, [&["phalanx", "init"], flags].concat());
+        first.start(&init)?;
+        first.run("phalanx status --wait 60s")?;
+        let secret = first.directory.join("disk/home").join(".config/phalanx/secret");
+        let peer = ["--peer", &first.host.ip.to_string(), "--secret-file", "secret"];
+        for machine in self.machines().filter(|machine| machine.role == Role::Control).skip(1) {
+            machine.put(&[&secret.to_string_lossy()])?;
+            machine.start(&[&init[..], &peer].concat())?;
+            machine.run("rm secret; phalanx status --wait 60s")?;
+        }
+        poll(TIMEOUT, "all control nodes vote", || {
+            check_voters(&first.run("phalanx state -o json")?.try_json()?)
+        })
+    }
+
+    fn wait_until_ready(&self) -> Result<(), String> {
+        let mut nodes = self.machines().filter(|machine| !matches!(machine.role, Role::Laptop(_)));
+        nodes.try_for_each(|machine| machine.run("phalanx status --wait 60s").map(drop))
+    }
+
+    /// Removes whatever exists of the lab.
+    pub(super) fn down(&self) -> Result<(), String> {
+        self.network.remove()?;
+        let script = format!(
+            "for path in {0}/*/disk {0}/*/memory; do ! mountpoint -q $path || umount --lazy $path; done; rm -rf {0}",
+            self.directory.display()
+        );
+        shell(&script).map(drop)
+    }
+
+    pub(super) fn print_status(&self) -> Result<(), String> {
+        let header = Ok(["HOST", "ADDRESS", "STATE", "LINK", "DESCRIPTION"].map(str::to_owned));
+        let mut text = String::new();
+        for row in [header].into_iter().chain(self.machines().map(|machine| machine.status())) {
+            let [host, address, state, link, description] = row?;
+            text += &format!("{host:8} {address:10} {state:8} {link:19} {description}\n");
+        }
+        text += &format!("\nEach host has its disk and node.log in {}/HOST.\n", self.directory.display());
+        print!("{text}");
+        Ok(())
+    }
+}
+
+/// Takes a lab down on drop. A separate process does so when its input closes, and thus also if this process is
+/// interrupted or killed.
+#[derive(Debug)]
+pub(super) struct Cleanup(Process);
+
+impl Cleanup {
+    fn new(lab: &Lab) -> Result<Self, String> {
+        let xtask = lab.xtask()?.wrapped(&["setsid", "sh", "-c", r#"read -r line || exec "$@""#, "sh"]);
+        Process::spawn(xtask.command(&["lab", "down"]).stdin(Stdio::piped()).stdout(Stdio::null())).map(Self)
+    }
+
+    /// Leaves the lab up.
+    pub(super) fn cancel(mut self) {
+        self.0.kill();
+    }
+}
+
+impl Drop for Cleanup {
+    fn drop(&mut self) {
+        // Waiting closes the input. The process prints its own errors.
+        let _ = self.0.wait();
+    }
+}
