@@ -32,7 +32,7 @@ exits 9 wait $!
 step "hosts have ordinary users, their own files and no route out"
 on laptop1 touch {.,/tmp,/var/tmp,/dev/shm}/private
 for host in c1 w1 w2 laptop2; do
-    on $host sh -ec '[ "$(id -u)" != 0 ]; for at in . /tmp /var/tmp /dev/shm; do [ ! -e $at/private ]; done'
+    on $host sh -ec '[ "$(whoami)" = lab ]; for at in . /tmp /var/tmp /dev/shm; do [ ! -e $at/private ]; done'
 done
 prints denied on w1 ls "$directory"
 prints denied on w1 ls "/proc/$(< c1/pid)/cwd/"
@@ -94,17 +94,28 @@ is_dead "$other"
 lab stop w4
 prints 'leaving the cluster' cat w4/node.log
 prints '^w4 .*stopped' lab status
-lab start w1 w4
+lab start w1
+lab start w4 -- env MARK=kept phalanx agent --config .config/phalanx/worker.toml
 eventually runs_programs w1
 eventually runs_programs w4
 
 step "snapshot and restore"
 on w3 touch earlier
-lab snapshot w3
+lab snapshot w3 w4
 on w3 mv earlier later
-lab restore w3
+lab restore w3 w4
+grep -qz MARK=kept "/proc/$(< w4/pid)/environ"
 on w3 test -e earlier -a ! -e later
 eventually runs_programs w3
+
+step "install changes one host"
+lab install /bin/false laptop2
+exits 1 on laptop2 phalanx --version
+exits 0 on laptop1 phalanx --version
+
+step "the late cleanup of an interrupted lab spares its successor"
+lab down --creator 0
+runs_programs w3
 
 step "down leaves nothing behind"
 processes=$(for namespace in /run/netns/phalanx-lab-"$LAB_NAME".*; do ip netns pids "${namespace##*/}"; done)

@@ -1,6 +1,7 @@
 //! A lab as a whole: its creation with `phalanx init`, and its removal.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -12,6 +13,16 @@ use crate::nemesis::check_voters;
 
 /// The first user ID of the hosts. Debian reserves this range, so no account should use it.
 const FIRST_USER: u32 = 61_000;
+
+/// The file in a lab's directory that has the ID of the process that created the lab.
+const CREATOR: &str = "creator";
+
+/// Keeps other processes from creating or removing a lab until the returned file is dropped.
+fn lock() -> Result<File, String> {
+    let path = "/run/phalanx-lab.lock";
+    let file = File::create(path).and_then(|file| file.lock().map(|()| file));
+    file.map_err(|error| format!("cannot lock {path}: {error}; run as root"))
+}
 
 /// A lab, which may or may not be up.
 #[derive(Debug)]
@@ -67,17 +78,16 @@ impl Lab {
     /// Creates the hosts and the cluster. Workers allow `programs`, and control nodes get `init_flags`.
     pub(super) fn up(&self, program: &Path, programs: &str, init_flags: &[&str]) -> Result<Cleanup, String> {
         let (name, directory) = (&self.name, self.directory.display());
+        // The cleanup needs the lock, so it is declared first and dropped last.
+        let cleanup = Cleanup::new(self)?;
+        let _lock = lock()?;
         if self.directory.exists() {
             return Err(format!("the lab {name} already exists; take it down, or choose another --name"));
         }
-        shell(&format!("mkdir -m 700 {directory}; mkdir -m 755 {directory}/bin"))?;
-        let cleanup = Cleanup::new(self)?;
-        // A copy keeps later builds from changing the lab.
-        fs::copy(program, self.directory.join("bin/phalanx"))
-            .map_err(|error| format!("cannot copy {}: {error}", program.display()))?;
-        shell(&format!("chmod 755 {directory}/bin/phalanx"))?;
+        shell(&format!("mkdir -m 700 {directory}; echo {} > {directory}/{CREATOR}", std::process::id()))?;
         self.network.create(1)?;
         self.machines().try_for_each(|machine| machine.create())?;
+        self.install(program, &HOSTS.map(|host| host.0))?;
         self.init_controls(init_flags)?;
         let first = self.machine(HOSTS[0].0)?;
         let line = first.run("phalanx invite workers")?.out;
@@ -94,7 +104,17 @@ impl Lab {
                 }
             }
         }
-        self.wait_until_ready().map(|()| cleanup)
+        self.wait_until_ready()?;
+        Ok(cleanup)
+    }
+
+    /// Makes `program` the `phalanx` of `hosts`. They share a copy, which later builds do not change.
+    pub(super) fn install(&self, program: &Path, hosts: &[&str]) -> Result<(), String> {
+        let copy = self.directory.join(format!("program-{}", std::process::id()));
+        fs::copy(program, &copy).map_err(|error| format!("cannot copy {}: {error}", program.display()))?;
+        let (directory, copy, hosts) = (self.directory.display(), copy.display(), hosts.join(" "));
+        let link = format!("for host in {hosts}; do ln -f {copy} {directory}/$host/bin/phalanx; done");
+        shell(&format!("chmod 755 {copy}; {link}; rm {copy}")).map(drop)
     }
 
     fn init_controls(&self, flags: &[&str]) -> Result<(), String> {
@@ -118,8 +138,13 @@ impl Lab {
         nodes.try_for_each(|machine| machine.run("phalanx status --wait 60s").map(drop))
     }
 
-    /// Removes whatever exists of the lab.
-    pub(super) fn down(&self) -> Result<(), String> {
+    /// Removes whatever exists of the lab. With a `creator`, leaves a lab of any other process alone.
+    pub(super) fn down(&self, creator: Option<&str>) -> Result<(), String> {
+        let _lock = lock()?;
+        let actual = fs::read_to_string(self.directory.join(CREATOR)).unwrap_or_default();
+        if creator.is_some_and(|creator| creator != actual.trim()) {
+            return Ok(());
+        }
         self.network.remove()?;
         let script = format!(
             "for path in {0}/*/disk {0}/*/memory; do ! mountpoint -q $path || umount --lazy $path; done; rm -rf {0}",
@@ -136,7 +161,8 @@ impl Lab {
             text += &format!("{host:8} {address:10} {state:8} {link:19} {description}\n");
         }
         text += &format!("\nEach host has its disk and node.log in {}/HOST.\n", self.directory.display());
-        print!("{text}");
+        // A reader such as `head` may have closed the pipe.
+        let _ = std::io::stdout().write_all(text.as_bytes());
         Ok(())
     }
 }
@@ -149,7 +175,8 @@ pub(super) struct Cleanup(Process);
 impl Cleanup {
     fn new(lab: &Lab) -> Result<Self, String> {
         let xtask = lab.xtask()?.wrapped(&["setsid", "sh", "-c", r#"read -r line || exec "$@""#, "sh"]);
-        Process::spawn(xtask.command(&["lab", "down"]).stdin(Stdio::piped()).stdout(Stdio::null())).map(Self)
+        let mut down = xtask.command(&["lab", "down", "--creator", &std::process::id().to_string()]);
+        Process::spawn(down.stdin(Stdio::piped()).stdout(Stdio::null())).map(Self)
     }
 
     /// Leaves the lab up.

@@ -22,19 +22,21 @@ const ENTER: &str = r#"set -e
     echo "$name" > /proc/sys/kernel/hostname
     mount -n -t tmpfs -o mode=755 lab /run
     mkdir /run/bin
-    mount -n --bind ../bin /run/bin
+    mount -n --bind bin /run/bin
+    for file in passwd group hosts; do mount -n --bind etc/$file /etc/$file; done
     mount -n --bind disk/home /home
     mount -n --bind disk/tmp /tmp
     mount -n --bind disk/tmp /var/tmp
     mount -n --bind memory/shm /dev/shm
     [ ! -d memory/whiteouts ] || mount -n -t overlay -o lowerdir=memory/whiteouts:/usr/bin lab /usr/bin
     cd /home
-    exec setpriv --reuid "$user" --regid "$user" --clear-groups env -i HOME=/home LANG=C.UTF-8 \
+    exec setpriv --reuid "$user" --regid "$user" --clear-groups env -i HOME=/home USER=lab LANG=C.UTF-8 \
         TERM="${TERM:-dumb}" PATH=/run/bin:/usr/local/bin:/usr/bin:/usr/sbin "$@""#;
 
 /// The files in a host's directory that record its state between invocations.
 const PID: &str = "pid";
 const FROZEN: &str = "frozen";
+const COMMAND: &str = "command";
 const CUT: &str = "cut";
 const LINK: &str = "link";
 
@@ -55,6 +57,12 @@ impl Machine<'_> {
         let host = self.network.add_host(0)?;
         shell(&format!("mkdir {}", self.directory.display()))?;
         self.script("mkdir disk memory snapshots; mount -t tmpfs lab memory; mkdir -m 1777 memory/shm")?;
+        self.script(&format!(
+            "umask 022; mkdir bin etc; cp /etc/passwd /etc/group etc
+             echo lab:x:{0}:{0}::/home:/bin/bash >> etc/passwd; echo lab:x:{0}: >> etc/group
+             printf '127.0.0.1 localhost\\n127.0.1.1 {1}\\n' > etc/hosts",
+            self.user, self.name
+        ))?;
         match self.limitation {
             None => {}
             Some(Limitation::Nat) => drop(host.add_nat(&[])?),
@@ -138,6 +146,18 @@ impl Machine<'_> {
         // The node outlives this process.
         std::mem::forget(agent);
         Ok(())
+    }
+
+    /// Records the command for [`Self::restart`].
+    pub(super) fn save_command(&self, command: &[&str]) -> Result<(), String> {
+        let words: String = command.iter().flat_map(|word| [word, "\0"]).collect();
+        fs::write(self.directory.join(COMMAND), words)
+            .map_err(|error| format!("cannot save the command: {error}"))
+    }
+
+    /// Starts the node as the last `lab start` did.
+    pub(super) fn restart(&self) -> Result<(), String> {
+        self.start(&self.read(COMMAND).unwrap_or_default().split_terminator('\0').collect::<Vec<_>>())
     }
 
     fn wait_until_responding(&self, agent: &mut Agent) -> Result<(), String> {

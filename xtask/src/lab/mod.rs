@@ -27,6 +27,7 @@ const USAGE: &str = "cargo xtask lab COMMAND [--name LAB]
   down                        remove the lab with all its processes and files
   run HOST -- COMMAND…        run a command in the home directory of the host's user
   put HOST PATH…              copy files and directories into that home directory
+  install PATH HOST…          replace the hosts' `phalanx`; a running node changes when it restarts
   kill HOST…                  kill all processes of the hosts
   stop HOST…                  like kill, after stopping each node gracefully
   start HOST… [-- COMMAND…]   start the nodes again, optionally with another command
@@ -81,9 +82,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         (["check"], []) => check::run(&program(None)?)?,
         (["check", "--program", path], []) => check::run(&program(Some(path))?)?,
         (["down"], []) if !lab.directory.exists() => {
-            lab.down().map(|()| println!("the lab {} is not up", lab.name))?
+            lab.down(None).map(|()| println!("the lab {} is not up", lab.name))?
         }
-        (["down"], []) => lab.down()?,
+        (["down"], []) => lab.down(None)?,
+        (["down", "--creator", creator], []) => lab.down(Some(creator))?,
         (["run", host], [program, arguments @ ..]) => {
             lab.check_up()?;
             return cargo::exec(
@@ -97,7 +99,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
 
 /// Runs a command that acts on a running lab.
 fn operate(lab: &Lab, mut words: Vec<&str>, command: &[&str]) -> Result<(), String> {
-    let label = valid_name(take_option(&mut words, "--label")?.unwrap_or("default"))?;
+    let has_label = words.contains(&"snapshot") || words.contains(&"restore");
+    let label = if has_label { take_option(&mut words, "--label")? } else { None };
+    let label = valid_name(label.unwrap_or("default"))?;
     let each = |hosts: &[&str], action: &dyn Fn(&Machine<'_>) -> Result<(), String>| {
         lab.check_up()?;
         if hosts.is_empty() {
@@ -109,8 +113,13 @@ fn operate(lab: &Lab, mut words: Vec<&str>, command: &[&str]) -> Result<(), Stri
     match (&words[..], command) {
         (["status"], []) => lab.check_up().and_then(|()| lab.print_status()),
         (["put", host, paths @ ..], []) if !paths.is_empty() => each(&[host], &|it| it.put(paths)),
+        (["install", path, hosts @ ..], []) => {
+            each(hosts, &|_| Ok(())).and_then(|()| lab.install(path.as_ref(), hosts))
+        }
         (["link", host, rate, delay], []) => each(&[host], &|it| it.set_link(number(rate)?, number(delay)?)),
-        (["start", hosts @ ..], _) => each(hosts, &|it| it.start(command)),
+        (["start", hosts @ ..], _) => {
+            each(hosts, &|it| it.start(command).and_then(|()| it.save_command(command)))
+        }
         (["stop", hosts @ ..], []) => each(hosts, &|it| it.stop()),
         (["kill", hosts @ ..], []) => each(hosts, &|it| it.kill()),
         (["freeze", hosts @ ..], []) => each(hosts, &|it| it.freeze()),
@@ -125,7 +134,7 @@ fn operate(lab: &Lab, mut words: Vec<&str>, command: &[&str]) -> Result<(), Stri
             for machine in lab.machines().filter(|machine| hosts.contains(&machine.name)) {
                 stopped.extend(machine.restore(label)?.then_some(machine));
             }
-            stopped.iter().try_for_each(|machine| machine.start(&[]))
+            stopped.iter().try_for_each(|machine| machine.restart())
         }
         _ => Err(format!("invalid command `lab {}`; usage:\n\n{}", words.join(" "), USAGE.trim_end())),
     }
