@@ -167,6 +167,7 @@ async fn detached_container_can_be_managed_as_a_task() {
 const JOB: &str = r#"
 name = "web"
 count = 1
+update.healthy-after = '0s'
 restart = { restarts-max = 1, pause-initial = "100ms" }
 
 [docker]

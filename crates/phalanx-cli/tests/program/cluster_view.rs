@@ -164,6 +164,7 @@ fn event_follower_misses_nothing_across_node_restarts() {
 const JOB: &str = r#"
 name = "web"
 count = 1
+update.healthy-after = '0s'
 where = "core"
 
 [process]

@@ -16,7 +16,8 @@ fn debug_archive_has_diagnostics_and_no_secrets() {
     cluster.cli(&["publish", "shift", MARK]).exits_with(0);
     cluster.cli(&["kv", "put", "worker-1", MARK, MARK]).exits_with(0);
     let job = format!(
-        "name = \"web\"\ncount = 1\n[process]\nprogram = \"sh\"\narguments = [\"-c\", \"echo {MARK}; sleep 600\"]\n\
+        "name = \"web\"\ncount = 1\nupdate.healthy-after = '0s'\n\
+         [process]\nprogram = \"sh\"\narguments = [\"-c\", \"echo {MARK}; sleep 600\"]\n\
          environment = {{ TOKEN = \"{MARK}\" }}\n"
     );
     fs::write(env.path("web.toml"), job).unwrap();

@@ -111,8 +111,8 @@ fn invited_worker_owns_its_name_until_it_is_revoked() {
 fn job_replaces_the_tasks_of_a_revoked_worker() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);
-    let job =
-        "name = \"web\"\ncount = 1\nwhere = \"core\"\n[process]\nprogram = \"sleep\"\narguments = [\"60\"]\n";
+    let job = "name = \"web\"\ncount = 1\nupdate.healthy-after = '0s'\n\
+         where = \"core\"\n[process]\nprogram = \"sleep\"\narguments = [\"60\"]\n";
     fs::write(env.path("job.toml"), job).unwrap();
     cluster.cli(&["job", "apply", "job.toml", "--wait=60s"]).exits_with(0);
     let _second = start_worker(&env, "worker-2", &cluster.listen);

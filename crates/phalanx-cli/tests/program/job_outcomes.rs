@@ -67,7 +67,7 @@ fn a_paused_update_fails_the_wait_and_a_rollback_replaces_only_the_bad_instance(
         write(&env, 3, script, &policies);
         cluster.cli(&["job", "apply", "job.toml", "--wait=1m"])
     };
-    apply("exec sleep 600", "1m").exits_with(0);
+    apply("exec sleep 600", "0s").exits_with(0);
     let paused = apply("echo no database; exit 3", "1m").exits_with(1);
     assert!(paused.err.contains("the update is paused") && paused.err.contains("code 3"), "{paused:?}");
     let listed = cluster.cli(&["job", "ls", "-o", "json"]).json();
@@ -111,7 +111,9 @@ fn a_wait_fails_if_its_update_is_stopped() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);
     write(&env, 1, "exec sleep 600", "update = { healthy-after = '10m' }");
-    cluster.cli(&["job", "apply", "job.toml", "--wait=1m"]).exits_with(0);
+    eventually("the job is healthy until the wait ends", || {
+        (cluster.cli(&["job", "apply", "job.toml", "--wait=1s"]).code == 0).then_some(())
+    });
     std::thread::scope(|scope| {
         let restart = scope.spawn(|| cluster.cli(&["job", "restart", "job", "--wait=1m"]));
         eventually("the update has begun", || (described(&cluster)["status"] == "updating").then_some(()));

@@ -14,6 +14,7 @@ name = "shop/web"
 count = 3
 where = "core"
 stop-grace = "2s"
+update = { healthy-after = "300ms" }
 on-lost = { replace-after = "1s" }
 restart = { pause-initial = "100ms" }
 
@@ -24,6 +25,7 @@ arguments = ["-c", "echo up; exec sleep 600"]
 
 const BROKEN: &str = r#"
 name = "broken"
+update.healthy-after = '0s'
 count = 1
 restart = { restarts-max = 1, pause-initial = "100ms" }
 
@@ -144,7 +146,7 @@ fn failed_and_waiting_jobs_report_the_reason() {
 fn drain_moves_job_instances_and_explains_why_tasks_stay() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);
-    let web = JOB.replace("count = 3", "count = 2") + "\n[update]\nhealthy-after = \"300ms\"\n";
+    let web = JOB.replace("count = 3", "count = 2");
     fs::write(env.path("web.toml"), web).unwrap();
     fs::write(
         env.path("each.toml"),
@@ -187,6 +189,7 @@ fn drain_moves_job_instances_and_explains_why_tasks_stay() {
 const NO_REPLACEMENT: &str = r#"
 name = "patient"
 count = 4
+update.healthy-after = '0s'
 where = "core"
 
 [process]

@@ -26,7 +26,8 @@ echo $! > "$PHALANX_NODE.pid"
 
 const STOP: &str = "#!/bin/sh\nkill \"$(cat 'PLACE'/\"$PHALANX_NODE\".pid)\"\n";
 
-const JOB: &str = "name = \"five\"\ncount = 5\n[process]\nprogram = \"sleep\"\narguments = [\"600\"]\n";
+const JOB: &str = "name = \"five\"\ncount = 5\nupdate.healthy-after = '0s'\n\
+    [process]\nprogram = \"sleep\"\narguments = [\"600\"]\n";
 
 /// Returns the number of provisioned workers that are connected.
 fn workers(control: &Agent) -> usize {

@@ -171,7 +171,8 @@ class Jobs(_Commands):
     def apply(self, job: Mapping[str, Any] | StrPath, *, wait: float | None = None) -> views.JobChange:
         """Creates or updates a job from the path of a job file, or from a dictionary with the same keys.
 
-        With `wait`, fails unless the job's tasks are running and healthy within that many seconds.
+        With `wait`, fails unless the job's tasks are running and healthy within that many seconds. New tasks
+        must stay healthy for the job's `healthy-after`, or until the time is up.
         """
         path, body = ("-", json.dumps(dict(job))) if isinstance(job, Mapping) else (os.path.abspath(job), "")
         change = self._cli.json("job apply", path, stdin=body.encode(), wait=_duration(wait))[0]

@@ -13,6 +13,7 @@ mod logs;
 mod poll;
 mod read;
 mod show;
+mod stability;
 mod validate;
 mod wait;
 

@@ -1,18 +1,19 @@
 //! Polls a job until it is running, has ended, or has been removed, and reports its progress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::ready;
 use futures_util::{StreamExt, stream};
 use phalanx::{
-    CallOptions, Count, InstanceRecord, InstanceState, JobName, JobSpec, JobState, Jobs, RestartWhen, Tag,
+    CallOptions, Count, InstanceRecord, InstanceState, JobName, JobSpec, JobState, Jobs, RestartWhen,
 };
 use phalanx_operator::forms::{ASKED_AT_ONCE_MAX, has_health_check, reason};
 use phalanx_operator::{AskError, Client, FailureKind, JobDetails};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
+use super::stability::{Sample, Stability};
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, errors, print_json_line};
 
@@ -52,11 +53,31 @@ fn is_settled(details: &JobDetails) -> bool {
 }
 
 /// Returns the running attempts of the instances that have not already succeeded.
-fn running(details: &JobDetails) -> Vec<Tag> {
-    let is_new = |record: &&InstanceRecord| {
-        record.state == InstanceState::Running && !record.has_succeeded(&details.spec)
-    };
-    details.instances.iter().filter(is_new).map(InstanceRecord::tag).collect()
+fn running(details: &JobDetails) -> impl Iterator<Item = &InstanceRecord> {
+    let records = details.instances.iter();
+    records.filter(|record| record.state == InstanceState::Running && !record.has_succeeded(&details.spec))
+}
+
+/// Returns how long the newest task has run. A task whose worker does not respond counts as just started.
+async fn shortest_run_time(client: &Client, details: &JobDetails) -> Duration {
+    let Ok(calls) = client.calls().await else { return Duration::ZERO };
+    let queries = running(details).map(|record| async {
+        let (place, task) = record.place.as_ref().zip(Jobs::task(record))?;
+        let options = CallOptions { deadline: HEALTH_TIMEOUT, ..CallOptions::default() };
+        Some(calls.worker(&place.node).with(options).task_details(&task).await.ok()??.running_ms)
+    });
+    let times: BTreeSet<_> = stream::iter(queries).buffer_unordered(ASKED_AT_ONCE_MAX).collect().await;
+    Duration::from_millis(times.first().copied().flatten().unwrap_or(0))
+}
+
+fn sample(details: &JobDetails, unhealthy: usize) -> Sample {
+    let is_ready = unhealthy == 0 && is_settled(details);
+    Sample {
+        ready: is_ready.then(|| running(details).map(InstanceRecord::tag).collect()),
+        fails_check: unhealthy > 0,
+        failures: details.instances.iter().map(|record| u64::from(record.failures)).sum(),
+        healthy_after: details.spec.update.healthy_after,
+    }
 }
 
 /// Counts the running tasks that have not passed their health check. Returns 0 if the job has no health
@@ -100,7 +121,8 @@ fn failed_instance(details: &JobDetails) -> Option<&InstanceRecord> {
     details.instances.iter().find(|record| !spec.stopped && record.is_wanted(spec) && record.has_failed(spec))
 }
 
-/// Polls a job until it runs as `applied` specifies. Fails if another change supersedes that spec.
+/// Polls a job until it has run as `applied` specifies for `healthy-after`, or until `limit` if that comes
+/// first. Fails if another change supersedes that spec.
 pub(super) async fn until_settled(
     client: &mut Client,
     applied: &JobSpec,
@@ -108,7 +130,7 @@ pub(super) async fn until_settled(
     format: Format,
 ) -> Result<(), Failure> {
     let name = &applied.name;
-    let (mut last_report, mut seen) = (String::new(), Vec::new());
+    let (mut last_report, mut stability) = (String::new(), Stability::default());
     let watching = async {
         loop {
             let details = client.job(name.clone()).await?;
@@ -132,16 +154,16 @@ pub(super) async fn until_settled(
                     "{name}: {cause}; apply a corrected job file, or run `phalanx job rollback {name}`"
                 )));
             }
-            let is_ready = unhealthy == 0 && is_settled(&details);
-            report(format, &details, cause.as_deref(), is_ready, &mut last_report)?;
-            // A program that fails immediately also runs for a moment, so require the same attempts to be
-            // running at two consecutive polls. A task that still downloads its artifacts does not count.
-            let runs = running(&details);
-            if is_ready && (runs.is_empty() || runs == seen) {
+            let sample = sample(&details, unhealthy);
+            let (is_ready, period) =
+                (sample.ready.is_some(), humantime::format_duration(sample.healthy_after));
+            let is_stable = stability.record(sample, shortest_run_time(client, &details)).await;
+            let is_early = stability.is_too_early();
+            let cause = cause.or_else(|| is_early.then(|| format!("waiting until healthy for {period}")));
+            report(format, &details, cause.as_deref(), is_ready && !is_early, &mut last_report)?;
+            if is_stable {
                 return Ok(());
             }
-            let is_up = !details.spec.requirements.is_checked() || is_ready;
-            seen = if is_up { runs } else { Vec::new() };
             if let Some(record) = failed_instance(&details).filter(|_| !is_reverting) {
                 let cause = record.end().map(|end| end.reason.clone()).unwrap_or_default();
                 let message = format!(
@@ -155,6 +177,10 @@ pub(super) async fn until_settled(
     };
     match timeout(limit, watching).await {
         Ok(ended) => ended,
+        Err(_) if stability.is_healthy_so_far() => {
+            errln!("{name} is healthy so far, but --wait ended before its healthy-after period");
+            Ok(())
+        }
         Err(_) => Err(timed_out(name, &last_report, limit)),
     }
 }

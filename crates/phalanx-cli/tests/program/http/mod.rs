@@ -54,8 +54,8 @@ fn without_volatile(mut value: Value) -> Value {
     value
 }
 
-const JOB: &str =
-    "name = \"web\"\ncount = 1\nwhere = \"core\"\n[process]\nprogram = \"sleep\"\narguments = [\"600\"]\n";
+const JOB: &str = "name = \"web\"\ncount = 1\nupdate.healthy-after = '0s'\n\
+    where = \"core\"\n[process]\nprogram = \"sleep\"\narguments = [\"600\"]\n";
 
 #[test]
 fn responses_match_the_cli_json_output() {
