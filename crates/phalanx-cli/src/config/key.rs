@@ -338,15 +338,15 @@ pub(crate) const KEYS: &[Key] = &[
     one(
         "drivers.process.programs-max",
         "NUMBER",
-        Some("64"),
-        "Maximum number of concurrently running programs",
+        None,
+        "Maximum number of concurrently running programs; defaults to one per core, and at least 64",
     ),
     one("drivers.process.log-bytes-max", "BYTES", Some("8MiB"), "Maximum output kept per program"),
     one(
         "drivers.process.logs-bytes-max",
         "BYTES",
-        Some("1GiB"),
-        "Maximum output kept for all programs together",
+        None,
+        "Maximum output kept for all programs together; defaults to 8MiB per core, and at least 1GiB",
     ),
     one("drivers.process.memory-max", "BYTES", None, "Memory limit per program"),
     one("drivers.process.processes-max", "NUMBER", None, "Maximum number of processes per program"),
@@ -458,8 +458,8 @@ pub(crate) const KEYS: &[Key] = &[
     one(
         "drivers.docker.containers-max",
         "NUMBER",
-        Some("16"),
-        "Maximum number of concurrently running containers",
+        None,
+        "Maximum number of concurrently running containers; defaults to one per core, and at least 16",
     ),
     one(
         "drivers.docker.log-bytes-max",

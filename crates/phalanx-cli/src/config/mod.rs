@@ -183,8 +183,20 @@ mod tests {
     }
 
     #[test]
+    fn default_limits_allow_one_program_per_core() {
+        let text = "cluster = 'a'\nresources.cores = 192\n\
+            [drivers.process]\nprograms = ['sh']\nroots = ['/']\nlogs = '/l'\n";
+        for (key, expected) in [("", 192), ("programs-max = 8", 8)] {
+            let drivers = load(format!("{text}{key}").as_bytes()).unwrap().drivers;
+            assert!(drivers.warnings(false).is_empty());
+            assert_eq!(drivers.process.unwrap().programs_max, expected);
+        }
+    }
+
+    #[test]
     fn conflicting_limits_produce_warnings() {
-        let programs = "cluster = \"a\"\n[drivers.process]\nprograms = [\"sh\"]\nroots = [\"/\"]\nlogs = \"/l\"\nprograms-max = ";
+        let programs = "cluster = \"a\"\nresources.cores = 2\n\
+            [drivers.process]\nprograms = [\"sh\"]\nroots = [\"/\"]\nlogs = \"/l\"\nprograms-max = ";
         let warnings = |text: String| load(text.as_bytes()).unwrap().drivers.warnings(false).join("\n");
         let many = warnings(format!("{programs}2000"));
         assert!(

@@ -14,6 +14,15 @@ pub(crate) struct NodeResources {
     pub(crate) devices: BTreeMap<String, Vec<String>>,
 }
 
+impl NodeResources {
+    /// Returns the configured or detected number of cores, rounded up.
+    pub(super) fn cores(&self) -> u32 {
+        let listed = self.devices.get("cores").map(|ids| ids.len() as f64);
+        let configured = listed.or(self.amounts.get("cores"));
+        configured.unwrap_or_else(|| phalanx::Environment::detect_cores().get() as f64).ceil() as u32
+    }
+}
+
 impl FromStr for NodeResources {
     type Err = String;
 

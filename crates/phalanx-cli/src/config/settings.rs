@@ -160,7 +160,8 @@ impl Settings {
         let socket = reader.one("socket").unwrap_or_else(|| default_socket(runtime_dir, &cluster));
         let is_flag = |key| layers.given(key).is_some_and(|given| given.origin == Origin::Flag);
         let data_dir: Option<PathBuf> = reader.one("data-dir");
-        let drivers = Drivers::read(&mut reader, data_dir.as_deref());
+        let resources = reader.one_or("resources", NodeResources::default());
+        let drivers = Drivers::read(&mut reader, data_dir.as_deref(), resources.cores());
         let role = reader.one_or("role", AgentRole(Role::Control)).0;
         let is_audit_required = reader.one_or("audit", Audit { is_required: false }).is_required;
         if data_dir.is_none() {
@@ -196,7 +197,7 @@ impl Settings {
             zone: reader.one_or("zone", String::new()),
             weight: reader.one_or("weight", 1),
             labels: reader.one_or("labels", NodeLabels::default()).0,
-            resources: reader.one_or("resources", NodeResources::default()),
+            resources,
             preset: reader.one_or("preset", Preset::Lan),
             probe: reader.one("probe"),
             log: Log {
@@ -310,6 +311,7 @@ mod tests {
         let given = [
             ("cluster", "m"),
             ("data-dir", "/d"),
+            ("resources", "cores=2"),
             ("drivers.kv.enabled", "true"),
             ("drivers.files.read", "logs=/var/log a=/a=b"),
             ("drivers.files.read-write", "models=/srv"),
@@ -341,6 +343,7 @@ mod tests {
         let given = [
             ("cluster", "m"),
             ("node", "w"),
+            ("resources", "cores=96"),
             ("drivers.docker.images", "busybox team/*"),
             ("drivers.docker.ports", "127.0.0.1:8000-8010"),
             ("drivers.docker.read", "/srv /data"),
@@ -350,7 +353,7 @@ mod tests {
         assert_eq!((docker.images.len(), docker.directories.len(), docker.volumes.len()), (2, 2, 1));
         assert_eq!(docker.ports.unwrap().ports, 8_000..=8_010);
         assert_eq!(docker.socket, Path::new("/var/run/docker.sock"));
-        assert_eq!((docker.processes_max, docker.containers_max, docker.kept_max), (1_024, 16, 0));
+        assert_eq!((docker.processes_max, docker.containers_max, docker.kept_max), (1_024, 96, 0));
         assert!(!(docker.pull || docker.exec || docker.privileged || docker.reports_orphans));
         assert_eq!((docker.archive_bytes_max, docker.networks.len()), (None, 0));
         let nameless = read(&[("cluster", "m"), ("drivers.docker.images", "*")]).unwrap_err();

@@ -7,7 +7,8 @@ use crate::workers::{Cluster, via_control};
 
 #[test]
 fn configured_resources_are_reserved_and_shown() {
-    let env = TestEnv::new();
+    let mut env = TestEnv::new();
+    env.variables.push(("CUDA_VISIBLE_DEVICES", "a,b".to_owned()));
     let mut cluster = Cluster::start(&env);
     let config = std::fs::read_to_string(env.path("worker.toml")).unwrap();
     let resources = "resources = { cores = 2, gpu = ['a', 'b'] }\n";
@@ -34,6 +35,7 @@ fn configured_resources_are_reserved_and_shown() {
         env.run(&via_control(&command, &["sh", "-c", "echo $CUDA_VISIBLE_DEVICES"]))
     };
     assert_eq!(run(&["--needs", "gpu=1"]).exits_with(0).out, "b\n");
+    assert_eq!(run(&["worker-1"]).exits_with(0).out, "a,b\n", "inherited from the agent");
     assert!(run(&["--needs", "cores=48"]).exits_with(3).err.contains("less than cores=48"));
     assert!(run(&["worker-1", "--needs", "cores=48"]).exits_with(1).err.contains("has only cores=2"));
     run(&["--needs", "cores=-1"]).exits_with(2);

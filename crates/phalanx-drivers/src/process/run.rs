@@ -26,7 +26,7 @@ pub struct Run {
     pub program: String,
     /// The arguments, not including the program's name.
     pub arguments: Vec<String>,
-    /// The program's entire environment. Nothing is inherited from the worker.
+    /// The program's environment. Only the worker's GPU selection, such as `CUDA_VISIBLE_DEVICES`, is inherited.
     pub environment: BTreeMap<String, String>,
     /// The working directory: an absolute path under one of the policy's roots, or `None` for the first root.
     pub folder: Option<String>,

@@ -13,7 +13,7 @@ use phalanx_discovery::Resolver;
 use phalanx_jobs::{NoObserver, Observer};
 use phalanx_transport::{Network, Seams, SystemEntropy, TlsProvider, TokioNetwork};
 
-use super::meter::{Meter, SystemMeter};
+use super::meter::{Meter, SystemMeter, number_variable};
 use super::spawn::TokioSpawn;
 use super::store::{MemoryStore, Store};
 
@@ -94,10 +94,18 @@ impl Environment {
             resolver: Arc::new(phalanx_discovery::HostResolver::new()),
             store: Arc::new(MemoryStore::default()),
             spawn: Arc::new(TokioSpawn::new()?),
-            cores: std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN),
+            cores: Self::detect_cores(),
             observer: Arc::new(NoObserver),
             meter: Some(Arc::new(SystemMeter::new())),
         })
+    }
+
+    /// Returns the number of cores that the process may use. Slurm does not always enforce its allocation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn detect_cores() -> NonZeroUsize {
+        let usable = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
+        usable.min(number_variable("SLURM_CPUS_ON_NODE").unwrap_or(usable))
     }
 
     /// Returns the dependencies that a transport endpoint needs.

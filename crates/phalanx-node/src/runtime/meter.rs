@@ -1,5 +1,6 @@
 //! Periodically measures and smooths the machine's resource usage, for scheduling.
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -97,16 +98,49 @@ impl Meter for SystemMeter {
         system.refresh_memory();
         let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let limit = cgroup_memory_limit(Path::new("/sys/fs/cgroup"), &own);
-        let bytes = system.total_memory().min(limit.unwrap_or(u64::MAX));
+        let bytes =
+            limit.into_iter().chain(slurm_memory(number_variable)).fold(system.total_memory(), u64::min);
         Some(bytes >> 20 << 20).filter(|bytes| *bytes > 0)
     }
 
     fn gpus(&self) -> Vec<String> {
-        let files = std::fs::read_dir("/dev").into_iter().flatten().flatten();
-        let names = files.filter_map(|file| file.file_name().into_string().ok());
-        let count = names.filter(|name| name.strip_prefix("nvidia").is_some_and(is_number)).count();
-        visible_gpus(count, std::env::var("CUDA_VISIBLE_DEVICES").ok().as_deref())
+        detect_gpus(Path::new("/"), |name| std::env::var(name).ok())
     }
+}
+
+/// Returns the value of an environment variable, if it is a positive integer.
+pub(super) fn number_variable(name: &str) -> Option<NonZeroUsize> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+/// Returns the bytes that Slurm has allocated on this machine. Slurm counts in MiB, and 0 means all memory.
+fn slurm_memory(variable: impl Fn(&str) -> Option<NonZeroUsize>) -> Option<u64> {
+    let by_cpu = || variable("SLURM_MEM_PER_CPU")?.checked_mul(variable("SLURM_CPUS_ON_NODE")?);
+    (variable("SLURM_MEM_PER_NODE").or_else(by_cpu)?.get() as u64).checked_mul(1 << 20)
+}
+
+/// Returns the IDs of the usable GPUs in the file system at `root`. CUDA and ROCm number only the devices that
+/// they can open, and both obey `CUDA_VISIBLE_DEVICES`.
+fn detect_gpus(root: &Path, variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
+    let list = |directory| std::fs::read_dir(root.join(directory)).into_iter().flatten().flatten();
+    let opens = |name: &str| {
+        std::fs::File::options().read(true).write(true).open(root.join("dev").join(name)).is_ok()
+    };
+    let names = list("dev").filter_map(|file| file.file_name().into_string().ok());
+    let mut count =
+        names.filter(|name| name.strip_prefix("nvidia").is_some_and(is_number) && opens(name)).count();
+    // WSL 2 has one device file for all adapters of any vendor.
+    if count == 0 && root.join("usr/lib/wsl/lib/libcuda.so.1").exists() && opens("dxg") {
+        count = 1;
+    }
+    // An inherited `HIP_VISIBLE_DEVICES` would override the devices that are reserved for a task.
+    if count == 0 && variable("HIP_VISIBLE_DEVICES").is_none() && opens("kfd") {
+        let usable = list("sys/class/kfd/kfd/topology/nodes")
+            .filter_map(|node| std::fs::read_to_string(node.path().join("properties")).ok())
+            .filter(|properties| opens(&format!("dri/renderD{}", sum_of(properties, &["drm_render_minor"]))));
+        count = visible_gpus(usable.count(), variable("ROCR_VISIBLE_DEVICES").as_deref()).len();
+    }
+    visible_gpus(count, variable("CUDA_VISIBLE_DEVICES").as_deref())
 }
 
 fn is_number(text: &str) -> bool {
@@ -131,14 +165,15 @@ fn visible_gpus(count: usize, visible: Option<&str>) -> Vec<String> {
 fn cgroup_memory_limit(root: &Path, own: &str) -> Option<u64> {
     let limits = own.lines().filter_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        let (mount, file) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
-            "memory" => (root.join("memory"), "memory.limit_in_bytes"),
+        let (mount, files): (_, &[&str]) = match controllers {
+            "" => (root.to_owned(), &["memory.max", "memory.high"]),
+            "memory" => (root.join("memory"), &["memory.limit_in_bytes"]),
             _ => return None,
         };
-        let read = |group: &Path| std::fs::read_to_string(mount.join(group).join(file)).ok();
+        let read = |file: PathBuf| std::fs::read_to_string(mount.join(file)).ok();
         let groups = Path::new(path.trim_start_matches('/')).ancestors();
-        groups.filter_map(|group| read(group)?.trim().parse::<u64>().ok()).min()
+        let files = groups.flat_map(|group| files.iter().map(|file| group.join(file)));
+        files.filter_map(|file| read(file)?.trim().parse::<u64>().ok()).min()
     });
     limits.min()
 }
@@ -162,7 +197,7 @@ fn memory(system: &System) -> Option<f64> {
     }
 }
 
-/// Adds up the values of `keys` in the text of a `memory.stat`.
+/// Adds up the values of `keys` in lines of the form `KEY VALUE`.
 fn sum_of(stat: &str, keys: &[&str]) -> u64 {
     let entries = stat.lines().filter_map(|line| line.split_once(' '));
     entries.filter(|(key, _)| keys.contains(key)).filter_map(|(_, bytes)| bytes.parse::<u64>().ok()).sum()
@@ -241,6 +276,40 @@ mod tests {
         }
         assert_eq!(cgroup_memory_limit(root.path(), "3:cpu:/a\n0::/a/b/c\n"), Some(1024));
         assert_eq!(cgroup_memory_limit(root.path(), "0::/other\n"), None);
+        std::fs::write(root.path().join("a/memory.high"), "512\n").unwrap();
+        assert_eq!(cgroup_memory_limit(root.path(), "0::/a/b/c\n"), Some(512));
+    }
+
+    #[test]
+    fn slurm_allocates_memory_per_node_or_per_cpu() {
+        assert_eq!(slurm_memory(|_| NonZeroUsize::new(4)), Some(4 << 20));
+        assert_eq!(
+            slurm_memory(|name| NonZeroUsize::new(4).filter(|_| name.contains("CPU"))),
+            Some(16 << 20)
+        );
+        assert_eq!(slurm_memory(|_| None), None);
+    }
+
+    #[test]
+    fn only_gpus_that_can_be_opened_are_detected() {
+        let amd = "dev/kfd dev/dri/renderD128 sys/class/kfd/kfd/topology/nodes/1/properties";
+        for (files, empty_variable, count) in [
+            ("dev/nvidia0/unusable dev/nvidia1 dev/nvidia2 dev/nvidiactl", "", 2),
+            ("dev/dxg", "", 0),
+            ("dev/dxg usr/lib/wsl/lib/libcuda.so.1", "", 1),
+            (amd, "", 1),
+            (amd, "ROCR_VISIBLE_DEVICES", 0),
+            (amd, "HIP_VISIBLE_DEVICES", 0),
+            (&amd.replace("128", "129"), "", 0),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            for path in files.split(' ').map(|file| root.path().join(file)) {
+                std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+                std::fs::write(path, "drm_render_minor 128\n").unwrap();
+            }
+            let gpus = detect_gpus(root.path(), |name| (name == empty_variable).then(String::new));
+            assert_eq!(gpus.len(), count, "{files} {empty_variable}");
+        }
     }
 
     #[test]

@@ -82,7 +82,7 @@ impl FromStr for Orphans {
 }
 
 /// Reads the Docker driver's settings. Returns `None` if no image is allowed.
-pub(super) fn read(reader: &mut Reader<'_>) -> Option<Docker> {
+pub(super) fn read(reader: &mut Reader<'_>, cores: u32) -> Option<Docker> {
     let size = |reader: &mut Reader<'_>, name| reader.one::<Size>(name).map(|size| size.0);
     let docker = Docker {
         socket: reader.one_or("drivers.docker.socket", AbsolutePath(PathBuf::new())).0,
@@ -99,7 +99,7 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Option<Docker> {
         exec: reader.one_or("drivers.docker.exec", false),
         privileged: reader.one_or("drivers.docker.privileged", false),
         kept_max: reader.one_or("drivers.docker.kept-max", 0),
-        containers_max: reader.one_or("drivers.docker.containers-max", 0),
+        containers_max: reader.one_or("drivers.docker.containers-max", cores.max(16)),
         log_bytes_max: size(reader, "drivers.docker.log-bytes-max").unwrap_or_default(),
         daemon_away_max: reader.duration("drivers.docker.daemon-away-max"),
         reports_orphans: reader.one_or("drivers.docker.orphans", Orphans(false)).0,

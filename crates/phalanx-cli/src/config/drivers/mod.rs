@@ -157,13 +157,13 @@ impl Drivers {
     }
 
     /// Reads the settings of all drivers.
-    pub(super) fn read(reader: &mut Reader<'_>, data_dir: Option<&Path>) -> Self {
+    pub(super) fn read(reader: &mut Reader<'_>, data_dir: Option<&Path>, cores: u32) -> Self {
         let drivers = Self {
             data: data(reader),
             kv: kv(reader),
             files: files(reader),
-            process: process(reader, data_dir),
-            docker: docker::read(reader),
+            process: process(reader, data_dir, cores),
+            docker: docker::read(reader, cores),
             wasm: wasm::read(reader, data_dir),
             port_range: reader.one::<docker::PortRange>("drivers.port-range").map(|range| range.0),
         };
@@ -287,7 +287,7 @@ fn files(reader: &mut Reader<'_>) -> Option<Files> {
     (!files.roots.is_empty()).then_some(files)
 }
 
-fn process(reader: &mut Reader<'_>, data_dir: Option<&Path>) -> Option<Process> {
+fn process(reader: &mut Reader<'_>, data_dir: Option<&Path>, cores: u32) -> Option<Process> {
     let programs: Vec<String> = reader.all("drivers.process.programs");
     let roots = reader
         .all::<AbsolutePath>("drivers.process.roots")
@@ -298,9 +298,10 @@ fn process(reader: &mut Reader<'_>, data_dir: Option<&Path>) -> Option<Process> 
     let logs = logs.or_else(|| Some(data_dir?.join("programs")));
     let size = |reader: &mut Reader<'_>, name| reader.one::<Size>(name).map(|size| size.0);
     let process = Process {
-        programs_max: reader.one_or("drivers.process.programs-max", 0),
+        programs_max: reader.one_or("drivers.process.programs-max", cores.max(64)),
         log_bytes_max: size(reader, "drivers.process.log-bytes-max").unwrap_or_default(),
-        logs_bytes_max: size(reader, "drivers.process.logs-bytes-max").unwrap_or_default(),
+        logs_bytes_max: size(reader, "drivers.process.logs-bytes-max")
+            .unwrap_or((u64::from(cores) * (8 << 20)).max(1 << 30)),
         memory_bytes_max: size(reader, "drivers.process.memory-max"),
         processes_max: reader.one("drivers.process.processes-max"),
         cpu_percent_max: reader.one("drivers.process.cpu-percent-max"),

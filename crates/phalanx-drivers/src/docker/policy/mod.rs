@@ -128,7 +128,8 @@ impl Policy {
             may_exec: false,
             may_be_privileged: false,
             kept_max: 0,
-            containers_max: CONTAINERS_MAX,
+            containers_max: CONTAINERS_MAX
+                .max(std::thread::available_parallelism().map_or(1, usize::from) as u32),
             event_bytes_per_second_max: EVENT_BYTES_PER_SECOND,
             log_bytes_max: LOG_BYTES_MAX,
             daemon_away_max: DAEMON_RECONNECT_TIMEOUT,
@@ -231,7 +232,7 @@ impl Policy {
         self
     }
 
-    /// Sets how many Docker tasks may run concurrently. Default: 16.
+    /// Sets how many Docker tasks may run concurrently. Default: one per core, and at least 16.
     #[must_use]
     pub fn containers_max(mut self, containers_max: u32) -> Self {
         self.containers_max = containers_max;

@@ -25,6 +25,10 @@ pub(super) const SEARCH: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/bin", "/us
 /// The start of the name of the directory, in the first root, that holds the artifacts of tasks.
 pub(super) const ARTIFACTS_PREFIX: &str = ".phalanx-artifacts-";
 
+/// The environment variables that restrict or number the worker's GPUs. Programs inherit them.
+const GPU_VARIABLES: [&str; 4] =
+    ["CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER", "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"];
+
 /// The mount point of the cgroup file system.
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 const OWN_CGROUPS: &str = "/proc/self/cgroup";
@@ -66,6 +70,7 @@ pub struct Policy {
     pub(super) no_new_privileges: bool,
     /// The code-injecting environment variables that callers may set anyway.
     environment: BTreeSet<String>,
+    gpu_variables: BTreeMap<String, String>,
     /// The user's shell, if the policy allows every program.
     shell: Option<Shell>,
     cgroup: Option<PathBuf>,
@@ -142,7 +147,8 @@ impl Policy {
             programs: BTreeSet::new(),
             roots: Vec::new(),
             limits: Limits::default(),
-            programs_max: PROGRAMS_MAX,
+            programs_max: PROGRAMS_MAX
+                .max(std::thread::available_parallelism().map_or(1, usize::from) as u32),
             log_bytes_max: LOG_BYTES_MAX,
             logs_bytes_max: LOGS_BYTES_MAX,
             logs_kept_max: LOGS_KEPT_MAX,
@@ -155,6 +161,10 @@ impl Policy {
             user_groups: Vec::new(),
             no_new_privileges: false,
             environment: BTreeSet::new(),
+            gpu_variables: GPU_VARIABLES
+                .into_iter()
+                .filter_map(|name| Some((name.to_owned(), std::env::var(name).ok()?)))
+                .collect(),
             shell: None,
             cgroup: None,
             parent: None,
@@ -185,7 +195,7 @@ impl Policy {
         self
     }
 
-    /// Sets how many programs may run concurrently. Default: 64.
+    /// Sets how many programs may run concurrently. Default: one per core, and at least 64.
     #[must_use]
     pub fn programs_max(mut self, programs_max: u32) -> Self {
         self.programs_max = programs_max;
@@ -367,7 +377,7 @@ impl Policy {
 
     /// Returns the environment variables that a program gets unless its caller sets them.
     pub(super) fn inherited(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.shell.iter().flat_map(|shell| &shell.environment)
+        self.shell.as_ref().map_or(&self.gpu_variables, |shell| &shell.environment).iter()
     }
 
     /// Returns whether batch items without uploads start in the user's directory instead of a fresh one.
