@@ -240,6 +240,13 @@ impl Dir {
         fs::flock(&self.0, FlockOperation::NonBlockingLockExclusive).at("")
     }
 
+    /// Creates and locks the file `name`. Unlike [`lock`](Self::lock), this also excludes other NFS clients.
+    pub(super) fn lock_file(&self, name: &str) -> Result<File, FilesError> {
+        let file = self.create_file(name)?;
+        fs::flock(&file, FlockOperation::NonBlockingLockExclusive).at("")?;
+        Ok(file)
+    }
+
     /// Returns the directory's modification time in seconds, by the file system's clock.
     pub(super) fn changed_at(&self) -> Result<i64, FilesError> {
         Ok(fs::fstat(&self.0).at("")?.st_mtime as i64)

@@ -124,8 +124,7 @@ pub(super) async fn resume(
 async fn find(cx: &Arc<TaskContext<Process>>, directory: &Path) -> KeptState {
     let is_supervised = |directory: &Path| {
         let directory = directory.to_owned();
-        // Treat a panic in the blocking work as "not locked".
-        async move { cx.blocking(move || task_dir::is_locked(&directory)).await.unwrap_or(false) }
+        async move { cx.blocking(move || task_dir::is_locked(&directory)).await.unwrap_or(true) }
     };
     if !is_supervised(directory).await {
         // A supervisor that was still starting when the previous worker process died has no lock yet. Mark

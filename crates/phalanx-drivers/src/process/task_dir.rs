@@ -81,10 +81,14 @@ pub(super) fn lock(directory: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Returns whether a supervisor holds the task's lock.
+/// Returns whether a supervisor may hold the task's lock. A lock that cannot be tested counts as held, because
+/// callers kill the processes and delete the files of an unlocked task.
 pub(super) fn is_locked(directory: &Path) -> bool {
-    File::open(directory.join(LOCK))
-        .is_ok_and(|file| matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)))
+    match File::open(directory.join(LOCK)) {
+        // NFS grants only a shared lock on a file that is open for reading.
+        Ok(file) => file.try_lock_shared().is_err(),
+        Err(error) => !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
+    }
 }
 
 /// Writes a task's exit status atomically and durably, because a worker may read it after a reboot.
@@ -143,4 +147,25 @@ pub(super) fn read_end(directory: &Path) -> io::Result<Option<Ended>> {
 pub(super) fn end_time(directory: &Path) -> Option<SystemTime> {
     let metadata = fs::metadata(directory.join(END)).or_else(|_| fs::metadata(directory)).ok()?;
     metadata.modified().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_or_free_lock_counts_as_unlocked() {
+        let directory = tempfile::tempdir().unwrap();
+        let (directory, path) = (directory.path(), directory.path().join(LOCK));
+        assert!(!is_locked(directory));
+        let held = lock(directory).unwrap();
+        assert!(is_locked(directory));
+        held.unlock().unwrap();
+        let other_probe = File::open(&path).unwrap();
+        other_probe.lock_shared().unwrap();
+        assert!(!is_locked(directory));
+        fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink(LOCK, path).unwrap();
+        assert!(is_locked(directory), "the lock cannot be opened");
+    }
 }

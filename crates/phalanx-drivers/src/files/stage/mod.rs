@@ -35,6 +35,9 @@ const OPEN_RETRIES: usize = 3;
 /// The subdirectory of the staging directory in which a new destination directory is assembled.
 const TREE: &str = "tree";
 
+/// The lock file in a staging directory. The directory itself is locked too, because 0.1.13 tests only that.
+const LOCK: &str = "lock";
+
 /// The staging directory of one incoming copy. It holds the content received so far for the files in the
 /// copy's manifest.
 #[derive(Debug)]
@@ -42,6 +45,7 @@ pub(super) struct Stage {
     root: Dir,
     name: String,
     dir: Dir,
+    lock: File,
     manifest: Manifest,
     cursor: Cursor,
     /// The staged file of the current entry, once it is open.
@@ -59,7 +63,7 @@ impl Stage {
     /// [`FilesError::InUse`] if another transfer holds the lock.
     pub(super) fn open(root: &Dir, name: &str, manifest: Manifest) -> Result<Self, FilesError> {
         let mut tries = OPEN_RETRIES;
-        let dir = loop {
+        let (dir, lock) = loop {
             match Self::open_directory(root, name) {
                 Err(FilesError::NotFound { .. }) if tries > 0 => tries -= 1,
                 opened => break opened?,
@@ -70,6 +74,7 @@ impl Stage {
             root: root.try_clone()?,
             name: name.to_owned(),
             dir,
+            lock,
             manifest,
             cursor: Cursor::default(),
             file: None,
@@ -78,12 +83,13 @@ impl Stage {
         })
     }
 
-    fn open_directory(root: &Dir, name: &str) -> Result<Dir, FilesError> {
+    fn open_directory(root: &Dir, name: &str) -> Result<(Dir, File), FilesError> {
         let partials = root.create_dir(PARTIALS, 0o700)?;
         evict(&partials, name)?;
         let dir = partials.create_dir(name, 0o700)?;
         dir.lock()?;
-        Ok(dir)
+        let lock = dir.lock_file(LOCK)?;
+        Ok((dir, lock))
     }
 
     pub(super) fn manifest(&self) -> &Manifest {
@@ -185,15 +191,8 @@ impl Stage {
 
     /// Discards the staged content and starts again from offset 0.
     pub(super) fn restart(&mut self) -> Result<(), FilesError> {
-        self.empty()?;
+        empty(&self.dir)?;
         (self.cursor, self.file, self.is_scanned, self.resumed_bytes) = (Cursor::default(), None, true, 0);
-        Ok(())
-    }
-
-    fn empty(&self) -> Result<(), FilesError> {
-        for name in self.dir.names(usize::MAX)? {
-            self.dir.remove_all(&name.text)?;
-        }
         Ok(())
     }
 
@@ -279,13 +278,26 @@ impl Stage {
 
     /// Deletes the staged content.
     pub(super) fn discard(self) -> Result<(), FilesError> {
-        self.empty()?;
-        let partials = self.root.open_dir(PARTIALS)?;
-        partials.remove_dir(&self.name)?;
+        remove(&self.root.open_dir(PARTIALS)?, &self.name, &self.dir, self.lock)?;
         // This fails if another copy still has a stage there.
         let _ = self.root.remove_dir(PARTIALS);
         Ok(())
     }
+}
+
+/// Deletes everything in a staging directory except its lock file.
+fn empty(stage: &Dir) -> Result<(), FilesError> {
+    let names = stage.names(usize::MAX)?;
+    names.iter().filter(|name| name.text != LOCK).try_for_each(|name| stage.remove_all(&name.text))
+}
+
+/// Deletes the staging directory `stage`, which is `name` in `partials`.
+fn remove(partials: &Dir, name: &str, stage: &Dir, lock: File) -> Result<(), FilesError> {
+    empty(stage)?;
+    stage.remove_file(LOCK)?;
+    // NFS cannot remove a directory that contains an open file.
+    drop(lock);
+    partials.remove_dir(name)
 }
 
 /// Appends bytes to a file positioned at `within`. Full blocks of zeros become holes, so that sparse files
@@ -340,9 +352,9 @@ fn evict(partials: &Dir, wanted: &str) -> Result<(), FilesError> {
     directories.sort_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
     let surplus = (directories.len() + 1).saturating_sub(PARTIALS_MAX);
     for (_, name, directory) in directories.into_iter().take(surplus) {
+        let Ok(lock) = directory.lock_file(LOCK) else { continue };
         tracing::info!(name, "deleting the oldest interrupted transfer to make space for newer ones");
-        partials.remove_all(&name)?;
-        drop(directory);
+        remove(partials, &name, &directory, lock)?;
     }
     Ok(())
 }

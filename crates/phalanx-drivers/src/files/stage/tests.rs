@@ -195,6 +195,16 @@ fn stage_is_locked_exclusively() {
 }
 
 #[test]
+fn lock_file_alone_excludes_another_transfer() {
+    let (fixture, manifest) = one_file();
+    let mut stage = fixture.stage(&manifest).unwrap();
+    stage.restart().unwrap();
+    // Another NFS client does not see the lock on the directory.
+    drop(stage.dir);
+    assert_eq!(fixture.stage(&manifest).unwrap_err(), FilesError::InUse);
+}
+
+#[test]
 fn symlink_in_stage_is_not_followed() {
     let (fixture, manifest) = one_file();
     let outside = fixture.temp.path().join("outside");
