@@ -24,7 +24,7 @@ const KEYS: &[(&str, &str)] = &[
          ProtectHome ProtectClock ProtectControlGroups ProtectHostname ProtectKernelLogs ProtectKernelModules \
          ProtectKernelTunables ProtectProc PrivateDevices PrivateTmp PrivateUsers LockPersonality \
          MemoryDenyWriteExecute RestrictNamespaces RestrictRealtime RestrictSUIDSGID SystemCallArchitectures \
-         SystemCallFilter SystemCallErrorNumber LimitNOFILE Delegate",
+         SystemCallFilter SystemCallErrorNumber LimitNOFILE Delegate ExecPaths",
     ),
     ("Install", "WantedBy"),
 ];
@@ -63,6 +63,15 @@ fn units_use_only_known_keys() {
     }
     assert_eq!(unknown_keys("[Service]\nNotifyAcess=main\n").unwrap(), ["[Service] NotifyAcess"]);
     assert!(unknown_keys("[Service]\nNotifyAccess\n").is_err());
+}
+
+#[test]
+fn state_and_work_directories_are_executable() {
+    for path in files("systemd", "service") {
+        let entries = parse(&fs::read_to_string(path).unwrap()).unwrap();
+        let value = |name| &entries.iter().find(|(_, key, _)| key == name).unwrap().2;
+        assert_eq!(*value("ExecPaths"), format!("-%S/{0} -%S/{0}-work", value("StateDirectory")));
+    }
 }
 
 /// Returns the diagnostics of `systemd-analyze verify` for a unit, with the built binary in place of the

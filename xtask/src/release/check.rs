@@ -33,8 +33,8 @@ const AS_USER: &str = "cd /srv/user; HOME=/srv/user setpriv --reuid 1000 --regid
 
 /// Upgrades the Debian package to itself and purges it. It must enable no service and leave no file behind.
 const PURGE: &str = r#"dpkg --install *.deb
-    test -z "$(dpkg --verify phalanx; find /etc -name '*phalanx*')"
-    dpkg --purge phalanx
+    test -z "$(dpkg --verify phalanx-cluster; find /etc -name '*phalanx*')"
+    dpkg --purge phalanx-cluster
     ! find /etc /usr /var -name '*phalanx*' | grep . >&2"#;
 
 /// The Debian release of this machine, and the mirror from which apt installs it.

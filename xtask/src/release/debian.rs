@@ -6,6 +6,12 @@ use std::process::Command;
 use super::{LICENCES, PROGRAM, Release, files, stdout_of};
 use crate::cargo::run;
 
+/// The package's name. Debian's `phalanx` is a chess program, and 0.1.13 was released under that name too.
+///
+/// This package must overwrite every file of 0.1.13, including those in `/usr/share/doc/phalanx`. dpkg then drops
+/// the old package without running its `prerm`, which would stop the agents. A conflict with 0.1.13 would run it.
+const PACKAGE: &str = "phalanx-cluster";
+
 /// Each file or directory of the tarball that is installed unchanged, and its path below `/usr`.
 const INSTALLED: [(&str, &str); 8] = [
     (PROGRAM, "bin/phalanx"),
@@ -45,7 +51,7 @@ pub(super) fn pack(release: &Release) -> Result<String, String> {
     }
 
     files::normalize(&root, &release.time)?;
-    let name = format!("{PROGRAM}_{version}_{}.deb", architecture.trim());
+    let name = format!("{PACKAGE}_{version}_{}.deb", architecture.trim());
     let mut command = Command::new("dpkg-deb");
     command.args(["--root-owner-group", "-Zxz", "--build"]).arg(&root).arg(release.output.join(&name));
     stdout_of(command.env("SOURCE_DATE_EPOCH", &release.time))?;
@@ -66,6 +72,10 @@ fn install(release: &Release, usr: &Path, values: &[(&str, &str)]) -> Result<(),
         let text = release.template(&format!("debian/{name}"), values)?;
         files::write(&usr.join("share/doc/phalanx").join(name), &text)?;
     }
+    files::copy(
+        &usr.join("share/doc/phalanx/copyright"),
+        &usr.join(format!("share/doc/{PACKAGE}/copyright")),
+    )?;
     let compressed = ["share/man", "share/doc/phalanx/changelog", "share/doc/phalanx/LICENSE-THIRD-PARTY"];
     run(Command::new("gzip").args(["--best", "--no-name", "--recursive"]).args(compressed).current_dir(usr))
 }
@@ -78,4 +88,15 @@ fn libraries(release: &Release) -> Result<String, String> {
     let output = stdout_of(command.arg("-O").arg(release.tree.join(PROGRAM)).current_dir(&release.scratch))?;
     let depends = output.lines().find_map(|line| line.strip_prefix("shlibs:Depends="));
     Ok(depends.ok_or("dpkg-shlibdeps found no libraries: link the executable with glibc")?.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_package_replaces_its_old_name_and_conflicts_only_with_the_chess_program() {
+        let control = include_str!("../../../deploy/debian/control");
+        assert!(control.starts_with(&format!("Package: {}\n", super::PACKAGE)));
+        let relations: Vec<&str> = control.lines().skip(1).filter(|line| line.contains("phalanx")).collect();
+        assert_eq!(relations, ["Replaces: phalanx (<< 1)", "Conflicts: phalanx (>= 1)"]);
+    }
 }
