@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use phalanx::{JobHandler, NodeId, SystemEntropy};
 use phalanx_drivers::docker::Containers;
-use phalanx_jobs::items::{Cause, Command, ItemRun};
+use phalanx_jobs::items::{Cause, Command, ItemRun, WarningKind};
 use tests::CLUSTER_NAME;
 
-use self::batch::{Batch, command, failure, scripts};
+use self::batch::{Batch, command, failure, scripts, warning};
 use crate::archive::IMAGE;
 use crate::fixture::Fixture;
 
@@ -47,5 +47,26 @@ async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
     let slow = batch.item("trap exit TERM; echo started; sleep 60 & wait");
     let end = batch.attempt(ItemRun { timeout: Some(Duration::from_secs(1)), ..slow }).await;
     assert_eq!((failure(&end).0, &*batch.text(&end.output).await), (Cause::Timeout, "started\n"));
+    check_verdicts(&batch).await;
     fixture.shutdown().await;
+}
+
+/// Runs items that exit with 0, although their results may be wrong or missing.
+async fn check_verdicts(batch: &Batch) {
+    let needs = Arc::new(phalanx::Resources::new().memory(32 << 20));
+    let stopped = batch.item("(trap 'sleep 0.2; echo saved; exit' TERM; sleep 60 & wait) & wait");
+    let (late, stuck, daemon, elsewhere, recent, killed, stopped) = tokio::join!(
+        batch.run("(sleep 2; printf late > $2) &"),
+        batch.run("sleep 90 &"),
+        batch.run("touch $2; sleep 90 >&- 2>&- &"),
+        batch.run("touch model"),
+        batch.run("busybox find in -mtime -1"),
+        batch.attempt(ItemRun { needs, ..batch.item("dd if=/dev/zero bs=200M count=1 | cat") }),
+        batch.attempt(ItemRun { timeout: Some(Duration::from_secs(10)), ..stopped }),
+    );
+    assert_eq!([batch.files(&late).await, batch.files(&daemon).await], [["7=late"], ["7="]]);
+    assert_eq!([failure(&stuck).0, failure(&killed).0], [Cause::Aborted, Cause::OutOfMemory]);
+    let expected = [WarningKind::KilledProcess, WarningKind::DiscardedFile, WarningKind::NoFile];
+    assert_eq!([&daemon, &elsewhere, &recent].map(warning), expected.map(Some));
+    assert_eq!([batch.text(&recent.output).await, batch.text(&stopped.output).await], ["in\n", "saved\n"]);
 }

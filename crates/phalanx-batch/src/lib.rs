@@ -9,6 +9,7 @@ mod engine;
 mod error;
 mod files;
 mod model;
+mod options;
 mod pipeline;
 mod schedule;
 mod schedule_model;
@@ -31,6 +32,7 @@ pub mod internal {
     pub use crate::artifact_model::{ArtifactRequest, HASHES_MAX};
     pub use crate::backend::*;
     pub use crate::model::*;
+    pub use crate::options::{InputRoot, Strict, ThreadLimit, WarningGroup};
     pub use crate::pipeline::{STEPS_MAX, StepError, StepPlan, plan_pipeline};
     pub use crate::schedule_model::ScheduleRequest;
     pub use crate::server::{BatchService, start_on_control, start_on_worker};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::fields::Fields;
 pub(crate) use phalanx_base::fields::encoded_len;
-use phalanx_base::fields::{Extensible, Fields};
 use phalanx_base::{NodeId, Resources};
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::{BatchId, Cause, Content, Item, ItemEnd};
@@ -17,6 +17,9 @@ pub const ITEM_BYTES_MAX: usize = 128 << 10;
 
 /// The size limit of an encoded [`Items`], and of an encoded [`Spec`].
 pub const PAGE_BYTES_MAX: usize = 240 << 10;
+
+/// The number of items that a group of failures or warnings names.
+pub(crate) const EXAMPLES_MAX: usize = 5;
 
 pub(crate) fn is_name_character(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
@@ -61,11 +64,6 @@ pub struct Spec {
     pub step: Option<Step>,
     /// The fields that were added after 0.1.13.
     pub fields: Fields<Self>,
-}
-
-impl Extensible for Spec {
-    const KIND: u8 = 2;
-    const TAGS: &'static [u16] = &[];
 }
 
 impl Spec {
@@ -192,6 +190,8 @@ pub struct Totals {
     pub busy_us: u64,
     /// The failed items by cause, for a bounded number of causes.
     pub failures: Vec<FailureGroup>,
+    /// The fields that were added after 0.1.13.
+    pub fields: Fields<Self>,
 }
 
 /// The items that have failed for one cause.

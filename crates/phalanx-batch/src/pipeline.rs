@@ -73,7 +73,8 @@ impl Spec {
     }
 
     /// Returns the batch's command, or `None` for a class in Rust.
-    pub(crate) fn command(&self) -> Option<Command> {
+    #[must_use]
+    pub fn command(&self) -> Option<Command> {
         postcard::from_bytes(&self.template).ok()
     }
 }

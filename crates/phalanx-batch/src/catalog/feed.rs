@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use phalanx_consensus::{StateError, Transaction};
-use phalanx_jobs::items::{BatchId, ChunkHash, Content, ContentWriter, Item, ItemEnd, NamedFile, Piece};
+use phalanx_jobs::items::{BatchId, ChunkHash, Content, ContentWriter, Item, ItemEnd, NamedFile};
 
 use super::layout::{
     FED, Fed, ITEMS, ItemPage, KEY_BYTES, SETTINGS, Settings, child_key, encode, numbered_key,
@@ -200,21 +200,18 @@ struct Outputs<'a> {
     has_names: bool,
     /// Whether the command has `{out}` or `{outdir}`, so that an item without files has nothing to pass on.
     writes_files: bool,
+    input_root: Option<Bytes>,
     pages: VecDeque<(u64, Items)>,
 }
 
 impl<'a> Outputs<'a> {
     fn new(catalog: &'a Catalog, id: BatchId, stored: &Stored) -> Self {
-        let writes_files = stored.root.spec.command().is_some_and(|command| {
-            let mut pieces =
-                command.words.iter().chain(command.environment.values()).flat_map(|word| &word.0);
-            pieces.any(|piece| matches!(piece, Piece::Out(_) | Piece::OutDirectory))
-        });
         Self {
             catalog,
             id,
             has_names: !stored.root.spec.template.is_empty(),
-            writes_files,
+            writes_files: stored.root.spec.command().is_some_and(|command| command.writes_files()),
+            input_root: stored.root.spec.input_root(),
             pages: VecDeque::new(),
         }
     }
@@ -240,6 +237,6 @@ impl<'a> Outputs<'a> {
             self.pages.push_front(self.catalog.items(self.id, index).await?);
             item = self.pages.front().and_then(find);
         }
-        Ok(item.filter(|item| item.file.is_some()).and_then(|item| item.values.into_iter().next()))
+        Ok(item.map(|item| item.name(index, self.input_root.as_deref())))
     }
 }

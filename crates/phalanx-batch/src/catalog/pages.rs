@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use phalanx_consensus::Transaction;
-use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, ItemEnd};
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, ItemEnd, ItemWarning};
 use serde::Serialize;
 
 use super::layout::{
@@ -231,6 +231,9 @@ impl Filter {
                 let ItemEnd { failure, fields, .. } = result.end;
                 result.end = ItemEnd { failure, fields, ..ItemEnd::default() };
                 result.end.failure.iter_mut().for_each(|failure| failure.message.clear());
+                if let Some(warning) = result.end.warning() {
+                    result.end.set_warning(&ItemWarning::new(warning.kind, ""));
+                }
                 true
             }
         };

@@ -8,7 +8,7 @@ use phalanx_jobs::{ControlService, NodeSummary};
 use phalanx_membership::ClusterView;
 use tokio::time::{Instant, timeout_at};
 
-use super::protocol::{Call, call, can_decode, encode, has_runner, shortened};
+use super::protocol::{Call, call, can_decode, encode, has_runner, reads_fields, shortened};
 use super::scheduler::selector;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
@@ -65,7 +65,9 @@ pub(super) async fn check(
     } else if current.is_empty() {
         "the matching workers are too old to run batches; upgrade them".to_owned()
     } else {
-        let Err((refusal, has_silent)) = ask(service, fitting, spec).await else { return Ok(Vec::new()) };
+        let Err((refusal, has_silent)) = ask(service, fitting, spec).await else {
+            return Ok(caveats(spec, &current));
+        };
         has_unreachable |= has_silent;
         refusal.unwrap_or_else(|| "no matching worker has responded".to_owned())
     };
@@ -77,6 +79,14 @@ pub(super) async fn check(
     } else {
         Err(BatchError::new(BatchErrorKind::Unschedulable, problem))
     }
+}
+
+/// Returns a warning if one of the `workers` would name the batch's files differently than the others.
+fn caveats(spec: &Spec, workers: &[&NodeSummary]) -> Vec<String> {
+    let names_files = spec.input_root().and_then(|_| spec.command()).is_some_and(|it| it.writes_files());
+    let old = workers.iter().find(|worker| names_files && !reads_fields(&worker.classes));
+    let problem = "is too old to name {out} after a file that is not copied, and uses the item's number";
+    old.iter().map(|worker| format!("worker {} {problem}; upgrade it", worker.node)).collect()
 }
 
 /// Succeeds if a worker accepts the batch. Otherwise returns the first refusal, and whether any worker was

@@ -260,7 +260,12 @@ pub(super) fn has_runner(classes: &[ClassId]) -> bool {
 /// Returns whether a node's runner can decode `spec`. A critical field makes a runner of 0.1.13 refuse the whole
 /// exchange, including the orders of other batches.
 pub(super) fn can_decode(classes: &[ClassId], spec: &Spec) -> bool {
-    !spec.fields.has_critical() || classes.iter().any(|class| class.name == FieldsRunnerClass::NAME)
+    !spec.fields.has_critical() || reads_fields(classes)
+}
+
+/// Returns whether a node's runner is later than 0.1.13.
+pub(super) fn reads_fields(classes: &[ClassId]) -> bool {
+    classes.iter().any(|class| class.name == FieldsRunnerClass::NAME)
 }
 
 #[cfg(test)]

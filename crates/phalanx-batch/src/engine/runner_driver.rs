@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use futures_util::future::BoxFuture;
 use phalanx_base::{Boot, NodeId, NodeStatus, Spawn, fields};
 use phalanx_jobs::internal::Ledger;
-use phalanx_jobs::items::{BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher};
+use phalanx_jobs::items::{BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, STOP_GRACE, StopSignal};
 use phalanx_jobs::wire::{ClassId, PAYLOAD_BYTES_MAX};
 use phalanx_jobs::{JobHandler, JobHandlers, Nothing, RequestContext, WorkerView};
 use phalanx_node::internal::{Alarm, Node, NodeContext, Service, StopPhase};
@@ -21,6 +21,7 @@ use super::protocol::{Call, FieldsRunnerClass, RunnerClass, encode, failure, sho
 use super::runner::{Action, Mode, Runner, Start};
 use crate::files::Courier;
 use crate::model::Spec;
+use crate::options::{Strict, ThreadLimit};
 
 /// The capacity of the runner's inbox, and the number of inputs that it takes at once.
 const INBOX_MAX: usize = 256;
@@ -35,8 +36,8 @@ enum Input {
     Attach(watch::Receiver<WorkerView>),
     Call(Boot, Call, oneshot::Sender<Bytes>),
     End(BatchId, u64, ItemEnd),
-    /// The sender is dropped once the worker may leave.
-    Leave(oneshot::Sender<()>),
+    /// The first sender is dropped once no item runs, and the second once the worker may leave.
+    Leave(oneshot::Sender<()>, oneshot::Sender<()>),
 }
 
 /// Starts the runner of a worker or of a control node.
@@ -56,6 +57,7 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier) {
         courier,
         sender: sender.clone(),
         attempts: BTreeMap::new(),
+        stopping: Vec::new(),
         leaving: Vec::new(),
         warned_at: None,
     };
@@ -95,8 +97,9 @@ impl Service for Handle {
 
     fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let (sender, has_left) = oneshot::channel();
-            if phase == StopPhase::HandOver && self.0.send(Input::Leave(sender)).await.is_ok() {
+            let ((stopping, has_stopped), (leaving, has_left)) = (oneshot::channel(), oneshot::channel());
+            if phase == StopPhase::HandOver && self.0.send(Input::Leave(stopping, leaving)).await.is_ok() {
+                let _ = timeout(STOP_GRACE, has_stopped).await;
                 // After a timeout, the schedulers treat the worker as lost.
                 let _ = timeout(LEAVE_TIMEOUT, has_left).await;
             }
@@ -142,7 +145,8 @@ struct Driver {
     launchers: Launchers,
     courier: Courier,
     sender: mpsc::Sender<Input>,
-    attempts: BTreeMap<u64, AbortHandle>,
+    attempts: BTreeMap<u64, StopSignal>,
+    stopping: Vec<oneshot::Sender<()>>,
     leaving: Vec<oneshot::Sender<()>>,
     warned_at: Option<Instant>,
 }
@@ -169,6 +173,7 @@ impl Driver {
             while let Some(action) = self.core.poll_action() {
                 self.perform(action);
             }
+            self.stopping.retain(|_| self.core.has_running_items());
             if !self.leaving.is_empty() && self.core.is_settled() {
                 self.leaving.clear();
             }
@@ -210,9 +215,10 @@ impl Driver {
                 }
                 self.core.handle_end(now, batch, run, end);
             }
-            Input::Leave(sender) => {
+            Input::Leave(stopping, leaving) => {
                 self.core.handle_mode(Mode::Leaving);
-                self.leaving.push(sender);
+                self.stopping.push(stopping);
+                self.leaving.push(leaving);
             }
         }
     }
@@ -220,7 +226,7 @@ impl Driver {
     fn perform(&mut self, action: Action<oneshot::Sender<Bytes>>) {
         match action {
             Action::Start(start) => self.start(start),
-            Action::Kill(run) => self.attempts.get(&run).into_iter().for_each(AbortHandle::abort),
+            Action::Kill(run) => self.attempts.get(&run).into_iter().for_each(StopSignal::request),
             // A caller that has given up asks again.
             Action::Reply(sender, reply) => _ = sender.send(encode(&reply)),
             Action::Release(batch, spec) => {
@@ -230,7 +236,9 @@ impl Driver {
     }
 
     fn start(&mut self, start: Start) {
-        let Start { batch, owner, run, spec, needs, devices, secrets, index, attempt, item } = start;
+        let Start { batch, owner, run, spec, needs, devices, secrets, index, attempt, item, is_followed } =
+            start;
+        let (stop, is_strict) = (self.attempts.entry(run).or_default().clone(), spec.has::<Strict>());
         let (launcher, store, sender) =
             (self.launchers.get(&spec.class), self.courier.store(batch), self.sender.clone());
         let (template, timeout) = (spec.template.clone(), spec.timeout);
@@ -248,6 +256,10 @@ impl Driver {
             devices,
             secrets,
             store,
+            input_root: spec.input_root(),
+            limits_threads: spec.has::<ThreadLimit>(),
+            is_followed,
+            stop: stop.clone(),
         };
         let takes_value = spec.is_fed() && spec.command().is_none_or(|command| command.pool.is_some());
         let work = async move {
@@ -256,15 +268,23 @@ impl Driver {
                 Err(failure) => Some(ItemEnd::from(failure)),
             }
         };
-        let (work, abort) = abortable(AssertUnwindSafe(work).catch_unwind());
-        self.attempts.insert(run, abort);
         self.launchers.spawn.spawn_user(Box::pin(async move {
-            // The core ignores the outcome of an attempt that it has killed.
-            let end = work.await.ok().and_then(Result::ok).flatten();
+            let end = tokio::select! {
+                biased;
+                // The core ignores the outcome of an attempt that it has stopped.
+                () = stop.completed() => None,
+                end = AssertUnwindSafe(work).catch_unwind() => end.ok().flatten(),
+            };
             let end = end.unwrap_or_else(|| failure(Cause::Aborted, "the class's launcher panicked"));
+            let end = if is_strict { fail_on_warning(end) } else { end };
             let _ = sender.send(Input::End(batch, run, end)).await;
         }));
     }
+}
+
+fn fail_on_warning(end: ItemEnd) -> ItemEnd {
+    let Some(warning) = end.warning().filter(|_| end.failure.is_none()) else { return end };
+    ItemEnd { output: end.output, log: end.log, ..failure(Cause::Aborted, warning.describe("the item")) }
 }
 
 /// Makes the result of an earlier step the item's value, for a pooled process or a Rust class, which get no files.

@@ -78,10 +78,10 @@ impl Session {
             (totals.failed, totals.failures) = (0, Vec::new());
         }
         if self.may_run(&spec).is_err() {
-            spec.template = Bytes::new();
+            (spec.template, spec.fields) = Default::default();
         }
         if self.may_read_output(&spec).is_err() {
-            totals.failures.iter_mut().for_each(|group| group.message.clear());
+            totals.redact();
         }
         totals.failures.extend(halt_failure(&stored.entry));
         let activity = match state {

@@ -44,6 +44,8 @@ impl Dns {
         let failed = |error| Failure::failed(format!("services.dns: cannot listen on {listen}: {error}"));
         let tcp = TcpListener::bind(listen).await.map_err(failed)?;
         let udp = UdpSocket::bind(tcp.local_addr().map_err(failed)?).await.map_err(failed)?;
+        #[cfg(target_os = "linux")]
+        enable_packet_info(&udp).map_err(failed)?;
         Ok(Some(Self { udp, tcp, zone }))
     }
 
@@ -78,13 +80,8 @@ impl Server {
     async fn serve_udp(&self, socket: UdpSocket) {
         let mut buffer = vec![0; QUERY_BYTES_MAX];
         loop {
-            let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
+            if exchange_udp(&socket, &mut buffer, |query| self.respond(query, true)).await.is_err() {
                 sleep(ERROR_BACKOFF).await;
-                continue;
-            };
-            if let Some(response) = self.respond(&buffer[..length], true) {
-                // The client repeats a query whose response is lost.
-                let _ = socket.send_to(&response, client).await;
             }
         }
     }
@@ -117,5 +114,90 @@ impl Server {
         let response = self.respond(&query, false).ok_or(io::ErrorKind::InvalidData)?;
         let length = u16::try_from(response.len()).map_err(io::Error::other)?;
         stream.write_all(&[&length.to_be_bytes()[..], &response].concat()).await
+    }
+}
+
+/// Makes the socket report each datagram's destination address. `quinn-udp` would also forbid fragmentation,
+/// which large EDNS responses need.
+#[cfg(target_os = "linux")]
+fn enable_packet_info(socket: &UdpSocket) -> io::Result<()> {
+    use nix::sys::socket::{setsockopt, sockopt};
+    Ok(match socket.local_addr()?.is_ipv4() {
+        true => setsockopt(socket, sockopt::Ipv4PacketInfo, &true),
+        false => setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true),
+    }?)
+}
+
+/// Answers one query from the address to which it was sent, as RFC 2181, section 4.1 requires.
+#[cfg(target_os = "linux")]
+async fn exchange_udp(
+    socket: &UdpSocket,
+    buffer: &mut [u8],
+    respond: impl Fn(&[u8]) -> Option<Vec<u8>>,
+) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
+    use nix::sys::socket::{
+        ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg,
+    };
+    use tokio::io::Interest;
+
+    let (fd, flags) = (socket.as_raw_fd(), MsgFlags::empty());
+    let receive = || {
+        let (mut parts, mut control) =
+            ([io::IoSliceMut::new(buffer)], nix::cmsg_space!(nix::libc::in6_pktinfo));
+        let query = recvmsg::<SockaddrStorage>(fd, &mut parts, Some(&mut control), flags)?;
+        Ok((query.bytes, query.address, query.cmsgs()?.next()))
+    };
+    let (length, client, mut destination) = socket.async_io(Interest::READABLE, receive).await?;
+    let Some(response) = respond(&buffer[..length]) else { return Ok(()) };
+    // Index 0 leaves the choice of the interface to the routing table.
+    let source = match &mut destination {
+        Some(ControlMessageOwned::Ipv4PacketInfo(info)) => {
+            info.ipi_ifindex = 0;
+            Some(ControlMessage::Ipv4PacketInfo(info))
+        }
+        Some(ControlMessageOwned::Ipv6PacketInfo(info)) => {
+            info.ipi6_ifindex = 0;
+            Some(ControlMessage::Ipv6PacketInfo(info))
+        }
+        _ => None,
+    };
+    let send = || Ok(sendmsg(fd, &[io::IoSlice::new(&response)], source.as_slice(), flags, client.as_ref())?);
+    // The client repeats a query whose response is lost.
+    let _ = socket.async_io(Interest::WRITABLE, send).await;
+    Ok(())
+}
+
+/// Answers one query from the address that the routing table selects.
+#[cfg(not(target_os = "linux"))]
+async fn exchange_udp(
+    socket: &UdpSocket,
+    buffer: &mut [u8],
+    respond: impl Fn(&[u8]) -> Option<Vec<u8>>,
+) -> io::Result<()> {
+    let (length, client) = socket.recv_from(buffer).await?;
+    if let Some(response) = respond(&buffer[..length]) {
+        let _ = socket.send_to(&response, client).await;
+    }
+    Ok(())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_response_comes_from_the_queried_address() {
+        // The machine may lack IPv6.
+        let dual_stack = UdpSocket::bind("[::]:0").await;
+        for server in [UdpSocket::bind("0.0.0.0:0").await.unwrap()].into_iter().chain(dual_stack) {
+            enable_packet_info(&server).unwrap();
+            let queried = std::net::SocketAddr::from(([127, 0, 0, 2], server.local_addr().unwrap().port()));
+            let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            client.send_to(b"query", queried).await.unwrap();
+            exchange_udp(&server, &mut [0; 8], |query| Some(query.to_vec())).await.unwrap();
+            assert_eq!(client.recv_from(&mut [0; 8]).await.unwrap(), (5, queried));
+        }
     }
 }

@@ -4,7 +4,7 @@
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use phalanx::{Entropy, NodeStatus, OperatorRole, Permissions, Secret, SystemEntropy};
@@ -22,11 +22,15 @@ use crate::exit::Failure;
 /// The name of the cluster, of its node, and of the node's data directory.
 const NAME: &str = "local";
 
-/// The start of the temporary directory's name.
-const PREFIX: &str = "phalanx-local-";
+/// The start of the temporary directory's name. Version 0.1.13 ignores [`LOCK`], and would delete a directory
+/// whose name starts with `phalanx-local-`.
+const PREFIX: &str = "phalanx-run-";
 
-/// How long the node may take to remove its containers.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The lock file. NFS shares an exclusive lock between machines only on a regular file that is open for writing.
+const LOCK: &str = "lock";
+
+/// How long the node may take to stop and remove its containers.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often to check that the last items are gone, and to try to remove the directory.
 const CLEANUP_ATTEMPTS: usize = 200;
@@ -69,13 +73,14 @@ impl Embedded {
         self.starting.notify_one();
         // Let the caller install its signal handlers before there is anything to clean up.
         tokio::task::yield_now().await;
-        let directory = self.directory.get_or_try_init(|| async { Scratch::create() }).await?;
+        let parent = std::path::absolute(std::env::temp_dir()).unwrap_or_else(|_| "/tmp".into());
+        let directory = self.directory.get_or_try_init(|| async { Scratch::create(&parent) }).await?;
         let mut keys = Personal::new(NAME, NAME, directory.path.join(NAME));
         keys.allow_programs(true)?;
         if let Some(socket) = &self.docker {
             keys.allow_containers(socket);
         }
-        if std::thread::available_parallelism().is_ok_and(|cores| cores.get() < self.cores_min) {
+        if phalanx::Environment::detect_cores().get() < self.cores_min {
             keys.set("resources", format!("cores={}", self.cores_min));
         }
         let (settings, _) = keys.read()?;
@@ -97,6 +102,13 @@ impl Embedded {
         Ok((node, door))
     }
 
+    /// Waits until the programs of a batch that has ended are gone.
+    pub(crate) async fn items_ended(&self) {
+        while self.directory.get().is_some_and(Scratch::has_items) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Kills the running items, and removes all files.
     pub(crate) async fn stop(&self) {
         // Dropping the node kills programs at once. Only containers need a graceful shutdown, which takes seconds.
@@ -115,43 +127,49 @@ impl Embedded {
 /// A private temporary directory, which is locked while it is in use.
 struct Scratch {
     path: PathBuf,
-    _lock: File,
+    lock: Mutex<Option<File>>,
 }
 
 impl Scratch {
-    fn create() -> Result<Self, Failure> {
-        let parent = std::path::absolute(std::env::temp_dir()).unwrap_or_else(|_| "/tmp".into());
+    fn create(parent: &Path) -> Result<Self, Failure> {
+        let open_lock =
+            |directory: &Path| File::options().append(true).create(true).open(directory.join(LOCK));
         // Remove what killed processes have left. The node's directory is created only under the lock.
-        for entry in fs::read_dir(&parent).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
             let path = entry.path();
             if entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes())
                 && is_private(&path)
                 && path.join(NAME).join(ITEMS).is_dir()
-                && let Ok(lock) = File::open(&path)
-                && lock.try_lock().is_ok()
+                && open_lock(&path).is_ok_and(|lock| lock.try_lock().is_ok())
             {
                 let _ = fs::remove_dir_all(&path);
             }
         }
         let path = parent.join(format!("{PREFIX}{:016x}", SystemEntropy::new().bits64()));
-        let lock = DirBuilder::new().mode(0o700).create(&path).and_then(|()| File::open(&path));
+        let lock = DirBuilder::new().mode(0o700).create(&path).and_then(|()| open_lock(&path));
         let lock = lock.and_then(|lock| lock.lock().map(|()| lock)).map_err(|error| {
             let parent = parent.display();
             Failure::failed(format!("cannot create a directory in {parent}: {error}; set TMPDIR to another"))
         })?;
-        Ok(Self { path, _lock: lock })
+        Ok(Self { path, lock: Mutex::new(Some(lock)) })
+    }
+
+    /// Returns whether an item has a directory. The node removes it once the item's processes are dead.
+    fn has_items(&self) -> bool {
+        let entries =
+            |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
+        entries(self.path.join(NAME).join(ITEMS)).flat_map(entries).next().is_some()
     }
 
     async fn remove(&self) -> io::Result<()> {
-        // The node removes an item's directory once its processes are dead.
-        let entries =
-            |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
         for _ in 0..CLEANUP_ATTEMPTS {
-            if entries(self.path.join(NAME).join(ITEMS)).flat_map(entries).next().is_none() {
+            if !self.has_items() {
                 break;
             }
             sleep(POLL_INTERVAL).await;
         }
+        // NFS cannot remove a directory that contains an open file.
+        *self.lock.lock().await = None;
         for _ in 0..CLEANUP_ATTEMPTS {
             match fs::remove_dir_all(&self.path) {
                 Err(error) if error.kind() != ErrorKind::NotFound => sleep(POLL_INTERVAL).await,
@@ -159,5 +177,22 @@ impl Scratch {
             }
         }
         fs::remove_dir_all(&self.path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_removed_only_if_its_lock_file_is_free() {
+        let parent = tempfile::tempdir().unwrap();
+        let mut first = Scratch::create(parent.path()).unwrap();
+        fs::create_dir_all(first.path.join(NAME).join(ITEMS)).unwrap();
+        Scratch::create(parent.path()).unwrap();
+        assert!(File::open(first.path.join(LOCK)).unwrap().try_lock_shared().is_err());
+        first.lock.get_mut().take().unwrap().unlock().unwrap();
+        Scratch::create(parent.path()).unwrap();
+        assert!(!first.path.exists());
     }
 }

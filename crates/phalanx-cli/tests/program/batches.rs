@@ -15,7 +15,7 @@ fn arguments<'a>(options: &'a str, command: &[&'a str]) -> Vec<&'a str> {
     via_control(&["batch"].into_iter().chain(options.split(' ')).collect::<Vec<_>>(), command)
 }
 
-fn batch(env: &TestEnv, options: &str, command: &[&str]) -> CommandOutput {
+pub(crate) fn batch(env: &TestEnv, options: &str, command: &[&str]) -> CommandOutput {
     env.run(&arguments(options, command))
 }
 

@@ -24,6 +24,8 @@ mod cp;
 mod debug;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod dev;
+#[cfg(feature = "process")]
+mod differential;
 mod doctor;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod escaping;
@@ -95,5 +97,7 @@ mod terminals;
 mod topics;
 #[cfg(all(feature = "kv", feature = "files", feature = "process", feature = "otlp"))]
 mod traces;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod verdicts;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod workers;

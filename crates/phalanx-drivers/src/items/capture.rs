@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use phalanx_jobs::items::{Cause, ChunkStore, Content, INLINE_BYTES_MAX, ItemEnd, ItemFailure, NamedFile};
+use phalanx_jobs::items::{
+    Cause, ChunkStore, Content, INLINE_BYTES_MAX, ItemEnd, ItemFailure, ItemWarning, NamedFile, WarningKind,
+};
 
-use super::{Spool, last_line};
+use super::{Spool, Template, last_line};
 use crate::output::Stream;
 
 /// The size limits of standard output, unless it goes to a file, and of standard error.
@@ -38,6 +40,7 @@ pub(crate) struct Capture {
     stderr: Spool,
     stdout_file: Option<Bytes>,
     tail: Vec<u8>,
+    pub(crate) warning: Option<ItemWarning>,
     bytes_max: u64,
 }
 
@@ -49,6 +52,7 @@ impl Capture {
             stderr: Spool::default(),
             stdout_file,
             tail: Vec::new(),
+            warning: None,
             bytes_max,
         }
     }
@@ -81,9 +85,28 @@ impl Capture {
         ItemFailure::new(cause, &last_line(&self.tail))
     }
 
+    /// Notes a reason to doubt the result. Only the first one is kept.
+    pub(crate) fn warn(&mut self, kind: WarningKind, detail: &str) {
+        self.warning.get_or_insert_with(|| ItemWarning::new(kind, detail));
+    }
+
+    /// Returns whether the attempt has a file as its result, given those below `out/`.
+    pub(crate) fn has_file(&self, files: &[NamedFile]) -> bool {
+        !files.is_empty() || (self.stdout_file.is_some() && self.stdout.len() > 0)
+    }
+
+    /// Warns if an attempt without a file has left one in another place, or was expected to write one.
+    pub(crate) fn explain_missing_file(&mut self, template: &Template, leftover: Option<&str>) {
+        if let Some(path) = leftover {
+            self.warn(WarningKind::DiscardedFile, path);
+        } else if self.stdout_file.is_none() && template.command.writes_files() {
+            self.warn(WarningKind::NoFile, "");
+        }
+    }
+
     /// Stores the streams, and returns the result of an attempt that has failed or has produced these files.
     pub(crate) async fn finish(
-        self,
+        mut self,
         outcome: Result<Vec<NamedFile>, ItemFailure>,
         store: &dyn ChunkStore,
     ) -> Result<ItemEnd, ItemFailure> {
@@ -95,13 +118,23 @@ impl Capture {
         let kept = if is_excessive { EXCERPT_BYTES } else { u64::MAX };
         end.output = self.stdout.store(0..self.stdout.len().min(kept), store).await?;
         end.log = self.stderr.store(self.stderr.len().saturating_sub(kept)..self.stderr.len(), store).await?;
-        if let Some(path) = self.stdout_file.filter(|_| end.failure.is_none()) {
-            end.files.retain(|file| file.path != path);
+        if let Some(path) = self.stdout_file.take().filter(|_| end.failure.is_none()) {
+            if let Some(position) = end.files.iter().position(|file| file.path == path)
+                && end.files.remove(position).content != end.output
+            {
+                let detail = format!("out/{}, which --stdout replaced", String::from_utf8_lossy(&path));
+                self.warn(WarningKind::DiscardedFile, &detail);
+            }
             end.files.push(NamedFile {
                 path,
                 is_executable: false,
                 content: std::mem::take(&mut end.output),
             });
+        }
+        if let Some(warning) =
+            self.warning.filter(|it| end.failure.is_none() || it.kind == WarningKind::ExtraLine)
+        {
+            end.set_warning(&warning);
         }
         Ok(end)
     }

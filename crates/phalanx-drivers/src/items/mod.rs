@@ -25,6 +25,49 @@ pub(crate) const ITEM_BYTES_MAX: u64 = 64 << 30;
 /// The time between SIGTERM and SIGKILL for an item that has exceeded its timeout.
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
 
+/// How long a background process may outlive the item's program if it has a standard stream or an output file open,
+/// and how long otherwise.
+pub(crate) const WRITER_WAIT: Duration = Duration::from_secs(20);
+pub(crate) const DETACHED_WAIT: Duration = Duration::from_secs(1);
+
+/// The environment variables that size the thread pools of numerical libraries. Most fall back to the first.
+pub(crate) const THREAD_VARIABLES: [&str; 8] = [
+    "OMP_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "BLIS_NUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+    "NUMBA_NUM_THREADS",
+    "POLARS_MAX_THREADS",
+    "LOKY_MAX_CPU_COUNT",
+];
+
+/// Returns the environment variables to add, so that a command uses only the cores that it needs.
+pub(crate) fn thread_limits(run: &ItemRun, is_set: impl Fn(&str) -> bool) -> Vec<(String, String)> {
+    if !run.limits_threads || is_set(THREAD_VARIABLES[0]) {
+        return Vec::new();
+    }
+    let unset = THREAD_VARIABLES.into_iter().filter(|name| !is_set(name));
+    unset.map(|name| (name.to_owned(), threads(run).to_string())).collect()
+}
+
+pub(crate) fn threads(run: &ItemRun) -> u32 {
+    run.needs.get("cores").unwrap_or_default().max(1.0) as u32
+}
+
+/// Returns whether a path in an attempt's directory belongs to a cache or to settings, and so is not a result.
+pub(crate) fn is_incidental(path: &[u8]) -> bool {
+    path.starts_with(b".") || path.split(|byte| *byte == b'/').any(|name| name == b"__pycache__")
+}
+
+pub(crate) fn killed_writer(process: &str) -> ItemFailure {
+    let message = format!(
+        "{process} still had the item's output open {WRITER_WAIT:?} after the command had exited, and was killed: \
+         make the command wait for it, or redirect its output"
+    );
+    ItemFailure::new(Cause::Aborted, &message)
+}
+
 pub(crate) fn not_started(why: impl std::fmt::Display) -> ItemFailure {
     before_start(ItemFailure::new(Cause::NotStarted, &why.to_string()))
 }
@@ -37,20 +80,6 @@ pub(crate) fn before_start(failure: ItemFailure) -> ItemFailure {
     let is_shortage = message.contains("no space left on device")
         || errors.iter().any(|error| message.contains(&format!("(os error {})", error.raw_os_error())));
     if is_shortage { ItemFailure { cause: Cause::Shortage, ..failure } } else { failure }
-}
-
-/// Blames the disk for a program's exit if the disk `is_full`, or if the program's last error line says so.
-/// Otherwise a worker that fails quickly would take, and fail, most items of a batch.
-pub(crate) fn after_exit(failure: ItemFailure, is_full: bool) -> ItemFailure {
-    let ItemFailure { cause: cause @ (Cause::Exit(_) | Cause::Signal(_)), message } = &failure else {
-        return failure;
-    };
-    let line = message.to_ascii_lowercase();
-    if is_full || line.contains("no space left on device") || line.contains("disk quota exceeded") {
-        let message = format!("{cause} with a full disk: {message}");
-        return ItemFailure::new(Cause::Storage, message.trim_end_matches(": "));
-    }
-    failure
 }
 
 pub(crate) fn disk_failure(error: impl std::fmt::Display) -> ItemFailure {
@@ -85,11 +114,15 @@ pub(crate) fn unused_name(directory: &Path, prefix: &str) -> String {
     }
 }
 
-/// Returns the end of an attempt, without the item's secrets in its failure message.
+/// Returns the end of an attempt, without the item's secrets in its failure or warning.
 pub(crate) fn masked_end(run: &ItemRun, attempt: Result<ItemEnd, ItemFailure>) -> ItemEnd {
     let mut end = attempt.unwrap_or_else(ItemEnd::from);
     if let Some(failure) = &mut end.failure {
         crate::output::Mask::new(&run.secrets).apply(&mut failure.message);
+    }
+    if let Some(mut warning) = end.warning() {
+        crate::output::Mask::new(&run.secrets).apply(&mut warning.detail);
+        end.set_warning(&warning);
     }
     end
 }
@@ -103,18 +136,6 @@ pub(crate) fn last_line(text: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_exit_is_a_storage_error_only_with_a_full_disk() {
-        let exit = |line| ItemFailure::new(Cause::Exit(1), line);
-        assert_eq!(after_exit(exit("bad input"), false), exit("bad input"));
-        assert_eq!(
-            after_exit(exit(""), true),
-            ItemFailure::new(Cause::Storage, "exit code 1 with a full disk")
-        );
-        assert_eq!(after_exit(exit("cp: No space left on device"), false).cause, Cause::Storage);
-        assert_eq!(after_exit(ItemFailure::new(Cause::OutOfMemory, ""), true).cause, Cause::OutOfMemory);
-    }
 
     #[test]
     fn only_a_lack_of_resources_is_a_shortage() {

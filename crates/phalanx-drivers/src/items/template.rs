@@ -59,7 +59,7 @@ impl Template {
             return Err(format!("the uploads exceed the worker's limit of {bytes_max} bytes for an item"));
         }
         let template = Self { command, bytes_max, uploads: OnceCell::new() };
-        let has_placeholders = template.pieces().any(|piece| !matches!(piece, Piece::Text(_)));
+        let has_placeholders = template.command.pieces().any(|piece| !matches!(piece, Piece::Text(_)));
         if template.command.pool.is_some() && (has_placeholders || template.command.stdout_file.is_some()) {
             return Err(
                 "a pooled process reads items from standard input: remove placeholders and output files"
@@ -69,17 +69,12 @@ impl Template {
         Ok(template)
     }
 
-    fn pieces(&self) -> impl Iterator<Item = &Piece> {
-        self.command.words.iter().chain(self.command.environment.values()).flat_map(|word| &word.0)
-    }
-
     /// Returns the words and environment variables for an item without values, to check what all items share.
     pub(crate) fn sample(&self) -> Invocation {
-        self.substitute(0, &Item::default(), b"")
+        self.substitute(|word| word.expand(0, &Item::default(), None, b""))
     }
 
-    fn substitute(&self, index: u64, item: &Item, directory: &[u8]) -> Invocation {
-        let expand = |word: &Word| word.expand(index, item, directory);
+    fn substitute(&self, expand: impl Fn(&Word) -> Vec<u8> + Copy) -> Invocation {
         let environment = self.command.environment.iter().map(|(name, word)| (name.clone(), expand(word)));
         let words = self.command.words.iter().map(expand).collect();
         Invocation { words, environment: environment.collect(), ..Invocation::default() }
@@ -87,7 +82,9 @@ impl Template {
 
     /// Expands the template for an attempt whose directory has the absolute path `directory`.
     pub(crate) fn expand(&self, run: &ItemRun, directory: &[u8]) -> Result<Invocation, ItemFailure> {
-        let mut invocation = self.substitute(run.index, &run.item, directory);
+        let root = run.input_root.as_deref();
+        let expand = |word: &Word, directory| word.expand(run.index, &run.item, root, directory);
+        let mut invocation = self.substitute(|word| expand(word, directory));
         let mut set = |name: &str, value: Vec<u8>| _ = invocation.environment.insert(name.to_owned(), value);
         set("PHALANX_BATCH", run.batch.to_string().into());
         run.devices.iter().for_each(|(name, value)| set(name, value.clone().into()));
@@ -111,14 +108,17 @@ impl Template {
             }
             let path = valid(run.item.values.first().map_or(&[], |path| path)).map_err(not_started)?;
             invocation.input = Some([b"in/", path].concat());
-            for piece in self.pieces().filter(|piece| matches!(piece, Piece::Out(_))) {
-                let path = Word(vec![piece.clone()]).expand(run.index, &run.item, b"");
+        }
+        if run.item.file.is_some() || root.is_some() {
+            for piece in self.command.pieces().filter(|piece| matches!(piece, Piece::Out(_))) {
+                valid(&run.item.name(run.index, root)).map_err(not_started)?;
+                let path = expand(&Word(vec![piece.clone()]), b"");
                 let end = path.iter().rposition(|byte| *byte == b'/').unwrap_or(1);
                 invocation.directories.insert(path[1..end].to_vec());
             }
         }
         if let Some(word) = &self.command.stdout_file {
-            let path = word.expand(run.index, &run.item, b"");
+            let path = expand(word, b"");
             let is_absolute = matches!(word.0.first(), Some(Piece::Out(_) | Piece::OutDirectory));
             let path = path.strip_prefix(b"/out/").filter(|_| is_absolute).unwrap_or(&path);
             let path = valid(path.strip_prefix(b"./").unwrap_or(path)).map_err(not_started)?;

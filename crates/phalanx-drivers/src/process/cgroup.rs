@@ -174,13 +174,14 @@ fn unified_settings(limits: &Limits) -> [Option<(&'static str, String)>; 3] {
 /// Returns whether the kernel has OOM-killed a process in one of these cgroups.
 pub(super) fn was_out_of_memory(groups: &[PathBuf]) -> bool {
     groups.iter().any(|group| {
-        // The v2 and v1 files both consist of `key value` lines.
         let files = ["memory.events", "memory.oom_control"].map(|file| fs::read_to_string(group.join(file)));
-        files.into_iter().flatten().any(|text| {
-            let kills = text.lines().filter_map(|line| line.strip_prefix("oom_kill "));
-            kills.filter_map(|number| number.trim().parse::<u64>().ok()).any(|number| number > 0)
-        })
+        files.into_iter().flatten().any(|text| oom_kills(&text) > Some(0))
     })
+}
+
+/// Returns the number of OOM kills in the `key value` lines of a cgroup or of `/proc/vmstat`.
+pub(super) fn oom_kills(text: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
 }
 
 /// Kills all processes in a cgroup.

@@ -1,8 +1,7 @@
 //! The processes of one program: the leader, its process group, and processes that have left the group.
 //!
 //! A process ID can be reused once the process is reaped. The leader is therefore signaled only before it is
-//! reaped, and reaped only after its group was killed. Until the leader is reaped, no other process can have
-//! its ID.
+//! reaped, and so is its group. Until the leader is reaped, no other process can have its ID.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -64,11 +63,20 @@ impl Tree {
     /// Waits for the program's main process (the group leader) to exit, and then kills the rest of its
     /// process group. While waiting, reaps the orphaned processes that it has inherited, as init would.
     pub(super) fn wait(&self) -> io::Result<ExitStatus> {
+        self.reap_leader(true)
+    }
+
+    /// Like [`wait`](Self::wait), but leaves the other processes to [`sweep`].
+    pub(super) fn wait_for_leader(&self) -> io::Result<ExitStatus> {
+        self.reap_leader(false)
+    }
+
+    fn reap_leader(&self, kills_group: bool) -> io::Result<ExitStatus> {
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         loop {
             retry_on_intr(|| waitid(WaitId::All, peek))?;
             let mut gone = self.is_reaped.lock().unwrap_or_else(PoisonError::into_inner);
-            if waitid(WaitId::Pid(self.leader), peek | WaitIdOptions::NOHANG)?.is_some() {
+            if kills_group && waitid(WaitId::Pid(self.leader), peek | WaitIdOptions::NOHANG)?.is_some() {
                 let _ = kill_process_group(self.leader, Signal::KILL);
             }
             // If the leader ends just between these two calls, `sweep` kills its group.

@@ -64,6 +64,16 @@ pub(super) fn sample(leader: u64) -> Option<Sample> {
     None
 }
 
+/// Returns the descendants of a process, parents first. The list of a very large tree is incomplete.
+pub(super) fn descendants(pid: impl std::fmt::Display) -> Vec<u64> {
+    let mut found = children(pid);
+    for position in 0..PROCESSES_MAX {
+        let Some(pid) = found.get(position) else { break };
+        found.extend(children(pid));
+    }
+    found
+}
+
 /// Returns the children of all threads of a process.
 pub(super) fn children(pid: impl std::fmt::Display) -> Vec<u64> {
     let mut children = Vec::new();

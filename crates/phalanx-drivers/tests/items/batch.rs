@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_jobs::items::{
     BatchId, Cause, ChunkHash, ChunkStore, Command, Content, ContentError, END_BYTES_MAX, Item, ItemEnd,
-    ItemRun, Launcher, NamedFile, Piece, Transform, Word,
+    ItemRun, Launcher, NamedFile, Piece, Transform, WarningKind, Word,
 };
 
 pub(crate) const ID: BatchId = BatchId(0xba7c);
@@ -57,6 +57,12 @@ pub(crate) fn failure(end: &ItemEnd) -> (Cause, &str) {
     end.failure.as_ref().map(|failure| (failure.cause, failure.message.as_str())).expect("the item fails")
 }
 
+/// Returns the warning of an item that must have succeeded.
+pub(crate) fn warning(end: &ItemEnd) -> Option<WarningKind> {
+    assert_eq!(end.failure, None);
+    end.warning().map(|warning| warning.kind)
+}
+
 pub(crate) struct Batch {
     pub(crate) launcher: Arc<dyn Launcher>,
     pub(crate) command: Command,
@@ -86,6 +92,10 @@ impl Batch {
             timeout: None,
             needs: Arc::default(),
             devices: Vec::new(),
+            input_root: None,
+            limits_threads: false,
+            is_followed: false,
+            stop: Default::default(),
             store: self.chunks.clone(),
         }
     }

@@ -9,3 +9,4 @@ mod handlers;
 mod pools;
 mod processes;
 mod security;
+mod verdicts;

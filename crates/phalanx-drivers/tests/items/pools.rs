@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx_jobs::items::{Cause, Command, ItemRun, Pool};
+use phalanx_jobs::items::{Cause, Command, ItemRun, Pool, WarningKind};
 
 use crate::batch::{ID, command, failure};
 use crate::fixture::{is_running, start, until};
@@ -76,12 +76,24 @@ async fn late_line_is_not_the_next_items_result() {
     let (batch, directory) = start(pool(Pool::Lines, EVALUATE), |policy| policy);
     let path = directory.path().display();
     batch
-        .output(format!("echo; until [ -e {path}/go ]; do sleep 0.01; done; echo late; touch {path}/done"))
+        .output(format!(
+            "echo; (until [ -e {path}/go ]; do sleep 0.01; done; echo late; touch {path}/done) &"
+        ))
         .await;
     std::fs::write(directory.path().join("go"), "").unwrap();
     until("the line is written", || directory.path().join("done").exists()).await;
     assert!(failure(&batch.run("echo next").await).1.contains("answers no item"));
     assert_eq!(batch.output("echo next").await, "next\n");
+}
+
+#[tokio::test]
+async fn message_before_a_slow_result_is_not_taken_as_the_result() {
+    let (batch, _directory) = start(pool(Pool::Lines, EVALUATE), |policy| policy);
+    for work in ["sleep 0.1", "x=$(sleep 0.1)", "seq 500000 > /dev/null"] {
+        let end = batch.run(format!("echo loading; {work}; echo result")).await;
+        assert_eq!((failure(&end).0, end.warning().unwrap().kind), (Cause::Aborted, WarningKind::ExtraLine));
+        assert_eq!(batch.output("echo next").await, "next\n");
+    }
 }
 
 #[tokio::test]

@@ -126,7 +126,7 @@ async fn timeout_sends_sigterm_then_kills_and_keeps_the_output() {
 #[tokio::test]
 async fn no_process_outlives_its_item() {
     let (batch, directory) = start(scripts(), |policy| policy);
-    let escape = "printf $(setsid sh -c 'echo $$; exec sleep 60 >&-' &)";
+    let escape = "printf $(setsid sh -c 'echo $$; exec sleep 60 >&- 2>&-' &)";
     assert!(!is_running(&batch.output(escape).await));
     let end = batch.run(format!("{escape}; kill -9 $PPID; sleep 60")).await;
     assert_eq!(failure(&end).0, Cause::WorkerLost);
@@ -172,6 +172,7 @@ async fn memory_need_is_a_limit_under_cgroups() {
     let needs = Arc::new(Resources::new().memory(32 << 20));
     for (script, cause) in [
         ("exec dd if=/dev/zero of=/dev/null bs=200M count=1", Cause::OutOfMemory),
+        ("dd if=/dev/zero bs=200M count=1 | wc -c", Cause::OutOfMemory),
         ("exit 1", Cause::Exit(1)),
     ] {
         let run =

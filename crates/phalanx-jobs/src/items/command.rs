@@ -33,7 +33,19 @@ impl Command {
     /// Returns whether an argument or an environment variable has [`Piece::Inputs`]. Only then are those files shipped.
     #[must_use]
     pub fn reads_inputs(&self) -> bool {
-        self.words.iter().chain(self.environment.values()).any(|word| word.0.contains(&Piece::Inputs))
+        self.pieces().any(|piece| *piece == Piece::Inputs)
+    }
+
+    /// Returns whether the command has `{out}` or `{outdir}`, or collects its standard output as a file.
+    #[must_use]
+    pub fn writes_files(&self) -> bool {
+        self.stdout_file.is_some()
+            || self.pieces().any(|piece| matches!(piece, Piece::Out(_) | Piece::OutDirectory))
+    }
+
+    /// Returns the texts and placeholders of the arguments and the environment variables.
+    pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
+        self.words.iter().chain(self.environment.values()).flat_map(|word| &word.0)
     }
 }
 
@@ -101,12 +113,13 @@ impl Transform {
 }
 
 impl Word {
-    /// Returns the argument for the item at `index`, whose attempt has `directory`.
+    /// Returns the argument for the item at `index`, whose attempt has `directory`. See [`Item::name`] for
+    /// `input_root`.
     #[must_use]
-    pub fn expand(&self, index: u64, item: &Item, directory: &[u8]) -> Vec<u8> {
+    pub fn expand(&self, index: u64, item: &Item, input_root: Option<&[u8]>, directory: &[u8]) -> Vec<u8> {
         let number = (index + 1).to_string();
         let value = |position: u32| item.values.get(position as usize).map_or(&[][..], |value| value);
-        let name = if item.file.is_some() { value(0) } else { number.as_bytes() };
+        let name = &*item.name(index, input_root);
         let parts = self.0.iter().flat_map(|piece| -> [&[u8]; 3] {
             match piece {
                 Piece::Text(text) => [text, b"", b""],

@@ -56,6 +56,15 @@ pub struct ItemRun {
     pub needs: Arc<Resources>,
     /// The environment variables that name the reserved devices.
     pub devices: Vec<(String, String)>,
+    /// The directory of the batch's input files, if they are not shipped.
+    pub input_root: Option<Bytes>,
+    /// Whether the thread pools of the item's program are limited to the cores that it needs.
+    pub limits_threads: bool,
+    /// Whether enough items of the batch are queued that another one will follow this one at once.
+    pub is_followed: bool,
+    /// The request to stop the attempt, whose outcome is then ignored.
+    #[cfg(feature = "tokio")]
+    pub stop: super::StopSignal,
     /// The batch's secrets.
     pub secrets: Arc<SecretValues>,
     /// The batch's chunks. Its calls wait for as long as the scheduler is unreachable.

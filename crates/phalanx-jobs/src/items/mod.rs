@@ -4,11 +4,15 @@ pub mod artifact;
 mod command;
 mod content;
 mod launcher;
+#[cfg(feature = "tokio")]
+mod stop;
+mod warning;
 
 use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::extensions::Extension;
 use phalanx_base::fields::{Extensible, Fields};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +23,9 @@ pub use content::{
     CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, INLINE_BYTES_MAX, InputRequest,
 };
 pub use launcher::{ItemRun, Launcher};
+#[cfg(feature = "tokio")]
+pub use stop::{STOP_GRACE, StopListener, StopSignal};
+pub use warning::{ItemWarning, WarningKind};
 
 /// The random ID of a batch. The submitter draws it, so that a repeated submission is the same batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -38,6 +45,19 @@ pub struct Item {
     pub values: Vec<Bytes>,
     /// The item's input file.
     pub file: Option<Content>,
+}
+
+impl Item {
+    /// Returns the name of the item's result: the relative path of its input file, or else its number. `input_root` is
+    /// the directory of the input files if they are not shipped.
+    #[must_use]
+    pub fn name(&self, index: u64, input_root: Option<&[u8]>) -> Bytes {
+        match (self.values.first(), input_root) {
+            (Some(path), _) if self.file.is_some() => path.clone(),
+            (Some(path), Some(root)) if path.starts_with(root) => path.slice(root.len()..),
+            _ => (index + 1).to_string().into(),
+        }
+    }
 }
 
 /// A file that is shipped to workers, or collected from an item.
@@ -68,7 +88,7 @@ pub struct ItemEnd {
 
 impl Extensible for ItemEnd {
     const KIND: u8 = 4;
-    const TAGS: &'static [u16] = &[];
+    const TAGS: &'static [u16] = &[ItemWarning::TAG];
 }
 
 /// The size limit of an encoded [`ItemEnd`].

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use phalanx_batch::internal::Items;
 use phalanx_jobs::items::{Piece, Transform, Word};
 
-use super::ApiError;
+use super::{ApiError, likely_meant};
 
 /// The suffix of each transform. A suffix precedes the shorter ones that it ends with.
 const TRANSFORMS: [(&str, Transform); 5] = [
@@ -37,7 +37,15 @@ impl Values<'_> {
         let is_plain = name.starts_with(|first: char| first.is_alphabetic() || first == '_')
             && name.chars().all(|letter| letter.is_alphanumeric() || matches!(letter, '_' | '-'));
         let is_awk = matches!(name, "print" | "next" | "nextfile" | "exit" | "getline");
+        // The names of other columns have dots, spaces or units, as `model.depth` and `size (mm)` do.
+        let is_label = name.starts_with(char::is_alphabetic)
+            && name.chars().all(|letter| letter.is_alphanumeric() || "_-. ()[]/%".contains(letter));
+        let is_near = |column: &String| {
+            name.split('.').next() == column.split('.').next()
+                || likely_meant(name, [column.as_str()]).is_some()
+        };
         (self.is_open || !self.columns.is_empty()) && is_plain && !is_awk
+            || is_label && !is_plain && self.columns.iter().any(is_near)
             || self.columns.iter().any(|column| column.eq_ignore_ascii_case(name))
     }
 }
@@ -52,7 +60,7 @@ enum Placeholder {
     UnknownColumn,
     /// The slot number of GNU parallel.
     Slot,
-    /// Snakemake's name for this placeholder.
+    /// A name that does not exist, such as one of Snakemake, with the placeholders to use instead.
     Foreign(&'static str),
 }
 
@@ -79,13 +87,19 @@ fn placeholder(text: &[u8], values: Values<'_>) -> Option<(Placeholder, usize)> 
             ("input", _, Transform::Whole) => Placeholder::Foreign("{in}"),
             ("output", _, Transform::Whole) => Placeholder::Foreign("{out}"),
             ("%", _, Transform::Whole) => Placeholder::Slot,
-            _ if values.resembles_column(base) => Placeholder::UnknownColumn,
+            ("in", ..) => {
+                Placeholder::Foreign("{in} for the file, or {.}, {/} or {/.} for parts of its name")
+            }
+            ("out" | "outdir", ..) => Placeholder::Foreign("{out}, {out.}, or a path such as {outdir}/{/.}"),
             _ => return None,
         })
     };
     // A column's own name may end like a transform, as `No.` does.
-    let mut suffixes = TRANSFORMS[4..].iter().chain(&TRANSFORMS[..4]);
-    let found = suffixes.find_map(|(suffix, transform)| resolve(name.strip_suffix(suffix)?, *transform))?;
+    let suffixes = TRANSFORMS[4..].iter().chain(&TRANSFORMS[..4]);
+    let mut bases = suffixes.filter_map(|(suffix, transform)| Some((name.strip_suffix(suffix)?, *transform)));
+    let found = bases.clone().find_map(|(base, transform)| resolve(base, transform)).or_else(|| {
+        bases.any(|(base, _)| values.resembles_column(base)).then_some(Placeholder::UnknownColumn)
+    })?;
     Some((found, end + 2))
 }
 
@@ -306,6 +320,18 @@ pub fn parse_range(text: &str) -> Result<Items, ApiError> {
     })
 }
 
+/// Returns the warning for a range that counts down without a negative step, as `1..$count` does if the count is 0.
+#[must_use]
+pub fn range_warning(text: &str) -> Option<String> {
+    let Ok(Items::Range { first, step: step @ ..0, count, .. }) = parse_range(text) else { return None };
+    let parts: Vec<&str> = text.split("..").flat_map(|part| part.split(':')).map(str::trim).collect();
+    let is_explicit = parts.get(2).is_some_and(|step| step.starts_with('-'));
+    let (last, noun) = (parts.get(1)?, if count == 1 { "item" } else { "items" });
+    (!is_explicit).then(|| {
+        format!("the range {text} counts down, and has {count} {noun}: if you mean that, write {first}..{last}..{step}")
+    })
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 mod tests {
@@ -319,7 +345,7 @@ mod tests {
         let shape = Values { count: values.len(), columns, has_files: false, is_open: false };
         let words = parse_command(command, shape, is_pooled).map_err(|error| error.message)?;
         let item = Item { values: values.iter().map(|value| Bytes::from(*value)).collect(), file: None };
-        let expand = |word: &Word| String::from_utf8(word.expand(6, &item, b"/d")).unwrap();
+        let expand = |word: &Word| String::from_utf8(word.expand(6, &item, None, b"/d")).unwrap();
         Ok(words.iter().map(expand).collect::<Vec<_>>().join("|"))
     }
 
@@ -333,8 +359,8 @@ mod tests {
             ("{path/}{No.}", "b.cx y"),
             ("{in} {out} {out.}.png {outdir}", "a/b.c /d/out/7 /d/out/7.png /d/out"),
             (
-                "{print $1} ${HOME} ${1} ${path} {1,3} {print} {{#} }{",
-                "{print $1} ${HOME} ${1} ${path} {1,3} {print} {7 }{",
+                "{print $1} ${HOME} ${1} ${path} {1,3} {os.sep} {print} {{#} }{",
+                "{print $1} ${HOME} ${1} ${path} {1,3} {os.sep} {print} {7 }{",
             ),
             (r#"{"n":{2},"o":{{}}}"#, r#"{"n":x y,"o":{}}"#),
             ("a{{3}}{{path}}{{x}}{#}", "a{3}{path}{x}7"),
@@ -351,7 +377,9 @@ mod tests {
         assert!(arguments(&["p", "{}"], &["a"], true).unwrap_err().contains("pooled"));
         assert!(arguments(&[], &["a"], false).is_err());
         assert!(arguments(&["p", "{in}"], &[], false).unwrap_err().contains("there are no items"));
-        for word in ["{0}", "a{2}", "{input}", "{output}", "{99999999999999999999999}"] {
+        for word in
+            ["{0}", "a{2}", "{input}", "{output}", "{in.}", "{in/}", "{out/.}", "{99999999999999999999999}"]
+        {
             assert!(
                 arguments(&["p", word], &["a"], false).unwrap_err().contains("}} for the literal"),
                 "{word}"
@@ -361,7 +389,7 @@ mod tests {
 
     #[test]
     fn unknown_column_is_an_error_if_the_items_can_have_columns() {
-        for word in ["{size}", "a{Path/}", "{no.}"] {
+        for word in ["{size}", "a{Path/}", "{no.}", "{path.dept}", "{pa th}"] {
             let error = arguments(&["p", word], &["a", "b"], false).unwrap_err();
             assert!(error.contains(r#"the columns are ["path", "No."]"#), "{error}");
         }
@@ -404,6 +432,9 @@ mod tests {
             let number = |at| String::from_utf8(items.get(at).unwrap().values[0].to_vec()).unwrap();
             assert_eq!((0..items.count()).map(number).collect::<Vec<_>>().join(" "), expected);
         }
+        let warns =
+            ["1..0", "1..-1", "9..1:4", "9..1..-4", "1..1", "-2..-1"].map(|it| range_warning(it).is_some());
+        assert_eq!(warns, [true, true, true, false, false, false]);
         let everything = format!("{}..{}", i64::MIN, i64::MAX);
         for text in
             ["", "7", "1..", "a..z", "1.5..3", "1..9..0", "1..9..-1", "1..9223372036854775808", &everything]

@@ -126,9 +126,9 @@ function Failures({ batch: { id, name, step, failed, failures, class: kind } }) 
   </section>`;
 }
 
-function Reasons({ reasons, isBlocked }) {
+function Reasons({ reasons, isBlocked, title = "Why items wait" }) {
   if (!reasons.length) return null;
-  return html`<section class=${isBlocked ? "blocking" : ""}><h2>Why items wait</h2>
+  return html`<section class=${isBlocked ? "blocking" : ""}><h2>${title}</h2>
     <ul>${reasons.map((reason) => html`<li key=${reason}><${RichText} text=${reason} /></li>`)}</ul></section>`;
 }
 
@@ -148,6 +148,7 @@ export function Batch({ query: { name } }) {
     ${batch.steps.length > 0 && html`<${Graph} steps=${batch.steps} />`}
     <${Properties} properties=${propertiesOf(batch)} />
     ${isBlocked && html`<${Reasons} reasons=${batch.waiting} isBlocked />`}
+    <${Reasons} title="Warnings" reasons=${(batch.warnings ?? []).map(({ message }) => message)} isBlocked />
     ${batch.succeeded + batch.failed + batch.retried > 0 && html`<${Attempts} batch=${batch} />`}
     ${parts.map((part) => (part.failed > 0 || part.failures.length > 0) && html`<${Failures} key=${part.id} batch=${part} />`)}
     ${!isBlocked && html`<${Reasons} reasons=${batch.waiting} />`}

@@ -43,6 +43,9 @@ pub(super) struct Running {
     pub(super) started_at: Instant,
     /// Whether the attempt is being killed. Its resources stay reserved until it has ended.
     pub(super) is_stopped: bool,
+    /// Whether a stop of the worker ends the attempt. The item is returned only after its grace period, so that the
+    /// next attempt does not overlap this one.
+    pub(super) is_interrupted: bool,
     pub(super) _reservation: Option<Reservation>,
 }
 
@@ -159,7 +162,8 @@ impl Lane {
 
     /// Notes that the running attempts are returned, so that the scheduler does not take them for unstarted.
     pub(super) fn note_interruption(&mut self) {
-        for Running { index, .. } in self.running.values() {
+        for Running { index, is_stopped, is_interrupted, .. } in self.running.values_mut() {
+            *is_interrupted |= !*is_stopped;
             let (least, greatest) = self.interrupted.unwrap_or((*index, *index));
             self.interrupted = Some((least.min(*index), greatest.max(*index)));
         }
@@ -208,7 +212,7 @@ impl Lane {
         for queued in &self.queue {
             push(&mut holdings.of(&queued.grant).1.queued, queued.index);
         }
-        for run in self.running.values().filter(|run| !run.is_stopped) {
+        for run in self.running.values().filter(|run| !run.is_stopped || run.is_interrupted) {
             push(&mut holdings.of(&run.grant).1.running, run.index);
         }
         for result in

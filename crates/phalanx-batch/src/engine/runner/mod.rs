@@ -64,6 +64,7 @@ pub(super) struct Start {
     pub(super) index: u64,
     pub(super) attempt: u32,
     pub(super) item: Item,
+    pub(super) is_followed: bool,
 }
 
 /// The I/O that the core asks for. `R` is the driver's handle to an open exchange.
@@ -126,6 +127,10 @@ impl<R> Runner<R> {
     /// Returns the number of running items and unrecorded results.
     pub(super) fn items(&self) -> usize {
         self.lanes.values().map(|lane| lane.running.len() + lane.unrecorded()).sum()
+    }
+
+    pub(super) fn has_running_items(&self) -> bool {
+        self.lanes.values().any(|lane| !lane.running.is_empty())
     }
 
     /// Returns whether the schedulers know everything, and have recorded all results.
@@ -232,6 +237,7 @@ impl<R> Runner<R> {
         if !order.stop.is_empty() {
             let stopped: Ranges = order.stop.into_iter().collect();
             lane.queue.retain(|queued| !stopped.contains(queued.index));
+            lane.running.values_mut().for_each(|run| run.is_interrupted &= !stopped.contains(run.index));
             stop(lane, &mut self.actions, |index| stopped.contains(index));
         }
     }
@@ -259,8 +265,9 @@ impl<R> Runner<R> {
 
     pub(super) fn handle_end(&mut self, now: Instant, batch: BatchId, run: u64, end: ItemEnd) {
         let Some(lane) = self.lanes.get_mut(&batch) else { return };
-        if let Some(run) = lane.running.remove(&run).filter(|run| !run.is_stopped) {
-            lane.version = next(&mut self.version);
+        let Some(run) = lane.running.remove(&run) else { return };
+        lane.version = next(&mut self.version);
+        if !run.is_stopped {
             lane.finish(now, lane.version, run, bounded(end));
         }
     }
@@ -382,10 +389,18 @@ impl<R> Runner<R> {
                 index,
                 attempt,
                 item,
+                is_followed: lane.queue.len() > 2 * lane.occupied(),
             }));
             lane.running.insert(
                 run,
-                Running { grant, index, started_at: now, is_stopped: false, _reservation: reservation },
+                Running {
+                    grant,
+                    index,
+                    started_at: now,
+                    is_stopped: false,
+                    is_interrupted: false,
+                    _reservation: reservation,
+                },
             );
             lane.version = run;
         }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::catalog::{Commit, Progress};
 use crate::engine::protocol::{encode, size};
 use crate::engine::ranges::{Ranges, single};
-use crate::model::{FailureGroup, ItemResult, Totals};
+use crate::model::{EXAMPLES_MAX, FailureGroup, ItemResult, Totals};
 
 /// The minimum interval between commits that nothing waits for.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,7 +30,6 @@ const CHECKPOINT_COMMITS: u32 = 32;
 const CHECKPOINT_COMMITS_MAX: u32 = 1_024;
 
 const FAILURE_GROUPS_MAX: usize = 16;
-const EXAMPLES_MAX: usize = 5;
 
 /// The period over which the rate of results is measured.
 const RATE_PERIOD: Duration = Duration::from_secs(10);
@@ -284,6 +283,9 @@ fn is_cancellation(result: &ItemResult) -> bool {
 
 fn count(totals: &mut Totals, result: &ItemResult) {
     totals.busy_us = totals.busy_us.saturating_add(result.duration_us);
+    if let Some(warning) = result.end.warning() {
+        totals.count_warning(result.index, warning);
+    }
     match &result.end.failure {
         None => totals.succeeded += 1,
         Some(_) if !result.is_final => totals.retried += 1,

@@ -12,6 +12,7 @@ use super::connection::Connection;
 use super::progress::Progress;
 use super::source::{LIST, Source, SourceArguments, check_separators};
 use super::submit::Submission;
+use super::warnings::Warnings;
 use crate::exit::Failure;
 use crate::output::{FormatArguments, plural, print};
 use crate::target::Target;
@@ -33,6 +34,8 @@ pub(crate) struct Add {
     #[arg(long)]
     close: bool,
     #[command(flatten)]
+    warnings: Warnings,
+    #[command(flatten)]
     target: Target,
     #[command(flatten)]
     format: FormatArguments,
@@ -48,9 +51,13 @@ impl Add {
         }
         // With a key, the same input must yield the same pages.
         self.source.is_streamed = self.key.is_none();
+        self.source.warnings = self.warnings;
         let source = self.source.open(&self.values, self.close)?;
         let connection = Connection::open(&self.target).await?;
         let status = find(&connection.cx, &self.batch).await?;
+        if status.spec.columns.is_empty() {
+            source.check_header(self.warnings).map_err(Failure::usage)?;
+        }
         let mut submission = Submission::new(&connection, status.id);
         let first = self.add(&mut submission, &status.spec, source).await.map_err(|failure| {
             let added = plural(submission.items, "item");

@@ -8,13 +8,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-use phalanx_batch::internal::{Items, Spec, StepPlan, plan_pipeline};
-use phalanx_jobs::items::{BatchId, Command, Item, Piece};
+use phalanx_batch::internal::{InputRoot, Items, Spec, StepPlan, plan_pipeline};
+use phalanx_jobs::items::{BatchId, Item, Piece};
 use phalanx_operator::api::batches::{BATCH_FILE_BYTES_MAX, BatchFile, BatchForm, FormError, pages};
 use phalanx_operator::forms::batch::Values;
 
 use super::source::{LIST, Source, SourceArguments, check_separators, unreadable};
 use super::submit::{Part, hash_uploads};
+use super::warnings::Warnings;
 use crate::exit::Failure;
 use crate::output::plural;
 
@@ -32,9 +33,12 @@ enum Origin {
     Flags(Vec<OsString>, SourceArguments),
 }
 
-/// Returns the placeholders and texts of a command's arguments and environment.
-pub(super) fn pieces(command: &Command) -> impl Iterator<Item = &Piece> {
-    command.words.iter().chain(command.environment.values()).flat_map(|word| &word.0)
+/// Returns whether one of the texts refers to a column by a name that cannot be a position.
+fn names_column<'a>(texts: impl Iterator<Item = &'a [u8]>, columns: &[String]) -> bool {
+    let is_name =
+        |name: &&String| !name.is_empty() && !name.parse().is_ok_and(|at: usize| at <= columns.len());
+    let mut texts = texts.map(String::from_utf8_lossy);
+    texts.any(|text| columns.iter().filter(is_name).any(|name| text.contains(&format!("{{{name}}}"))))
 }
 
 /// Returns whether standard input is a pipe or a file.
@@ -121,7 +125,8 @@ impl Definition {
             ),
         };
         check_separators(&words).map_err(|error| FormError::new("command", error))?;
-        arguments.output = out.map(Path::to_owned);
+        let warnings = Warnings { strict: form.strict };
+        (arguments.output, arguments.warnings) = (out.map(Path::to_owned), warnings);
         let (words, lists) =
             words.split_at(words.iter().position(|word| word == LIST).unwrap_or(words.len()));
         let source = self.source(form, &arguments, lists)?;
@@ -129,13 +134,21 @@ impl Definition {
         let values = Values { count: source.width, columns: &source.columns, has_files, is_open: form.open };
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         let mut command = form.template(&words, values)?;
-        if source.root.is_some() && !pieces(&command).any(|piece| *piece == Piece::In) {
-            errln!("phalanx: warning: the command does not use {{in}}, the file's path on the worker");
+        if source.root.is_some() && !command.pieces().any(|piece| *piece == Piece::In) {
+            let text = "the command does not use {in}, the file's path on the worker";
+            warnings.input(text).map_err(|error| FormError::new("command", error))?;
         }
-        let uploads = hash_uploads(&self.directory, &form.local.upload).await;
+        let texts = words.iter().copied().chain(form.env.values().chain(&form.stdout).map(String::as_bytes));
+        if !form.columns.is_empty() || !names_column(texts, &source.columns) {
+            source.check_header(warnings).map_err(|error| FormError::new("csv", error))?;
+        }
+        let uploads = hash_uploads(&self.directory, &form.local.upload, warnings).await;
         let uploads = uploads.map_err(|error| FormError::new("upload", error))?;
         command.uploads = uploads.iter().map(|upload| upload.1.clone()).collect();
-        let spec = form.spec(name.to_owned(), &command, values)?;
+        let mut spec = form.spec(name.to_owned(), &command, values)?;
+        if let Some(root) = arguments.input_root() {
+            spec.fields.set(&InputRoot(root)).map_err(|error| FormError::new("each", error))?;
+        }
         Ok(Part { id, spec, command, uploads, source, is_local: arguments.is_local() })
     }
 

@@ -11,11 +11,24 @@ use std::path::Path;
 use futures_util::TryStreamExt;
 use phalanx::{Entropy, SystemEntropy};
 use phalanx_jobs::items::{ChunkStore, Content, NamedFile};
-use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
 
 use super::content::{Discard, store_file};
 use crate::exit::Failure;
+
+/// The subdirectory that keeps the files that results have replaced.
+pub(super) const REPLACED: &str = ".replaced";
+
+/// Refuses a URL, which would otherwise name a local directory such as `s3:`.
+pub(super) fn refuse_url(path: &Path) -> Result<(), Failure> {
+    match path.to_string_lossy().contains("://") {
+        true => Err(Failure::usage(
+            "the output directory is a URL: name a local directory, and copy it afterwards",
+        )),
+        false => Ok(()),
+    }
+}
 
 /// An output directory, and the totals of the files that were saved in it.
 pub(super) struct Directory {
@@ -34,11 +47,14 @@ pub(super) struct Totals {
     pub(super) bytes: u64,
     /// The files among them that were already there.
     pub(super) unchanged: u64,
+    /// The different files that were moved to [`REPLACED`].
+    pub(super) replaced: u64,
 }
 
 impl Directory {
     /// Creates the directory if necessary, and checks that it is writable.
     pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+        refuse_url(path)?;
         let open = || -> io::Result<OwnedFd> {
             fs::create_dir_all(path)?;
             let root = rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
@@ -81,7 +97,7 @@ impl Directory {
         self.claim(index, &file.path)?;
         let mut names = file.path.split(|byte| *byte == b'/');
         let name = names.next_back().unwrap_or_default();
-        let parent = names.try_fold(self.root.try_clone()?, |parent, name| enter(&parent, name))?;
+        let parent = names.clone().try_fold(self.root.try_clone()?, |parent, name| enter(&parent, name))?;
         let is_unchanged = is_present(&parent, name, file).await.unwrap_or(false);
         if !is_unchanged {
             let mut temporary = Temporary::create(&parent, file.is_executable)?;
@@ -94,14 +110,46 @@ impl Directory {
             if missing > 0 {
                 return Err(wrong_size());
             }
+            self.set_aside(&parent, names, name)?;
             renameat(&parent, &temporary.name, &parent, name)?;
         }
-        self.totals.update(|Totals { files, bytes, unchanged }| Totals {
+        self.totals.update(|Totals { files, bytes, unchanged, replaced }| Totals {
+            replaced,
             files: files + 1,
             bytes: bytes + file.content.size(),
             unchanged: unchanged + u64::from(is_unchanged),
         });
         Ok(())
+    }
+
+    /// Moves the file `name`, if it exists, to the same `directories` below [`REPLACED`]. Earlier files there stay.
+    fn set_aside<'a>(
+        &self,
+        parent: &OwnedFd,
+        mut directories: impl Iterator<Item = &'a [u8]>,
+        name: &[u8],
+    ) -> io::Result<()> {
+        if file_type(parent, name)?.is_none_or(|kind| kind == FileType::Directory) {
+            return Ok(());
+        }
+        let top = enter(&self.root, REPLACED.as_bytes())?;
+        let target = directories.try_fold(top, |parent, name| enter(&parent, name))?;
+        let (mut free, mut version) = (name.to_vec(), 1);
+        while file_type(&target, &free)?.is_some() {
+            version += 1;
+            // A name has at most 255 bytes.
+            free = [&name[..name.len().min(240)], format!(".~{version}~").as_bytes()].concat();
+        }
+        renameat(parent, name, &target, free)?;
+        self.totals.update(|totals| Totals { replaced: totals.replaced + 1, ..totals });
+        Ok(())
+    }
+}
+
+fn file_type(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<FileType>> {
+    match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+        Err(Errno::NOENT) => Ok(None),
+        found => Ok(Some(FileType::from_raw_mode(found?.st_mode))),
     }
 }
 
@@ -228,6 +276,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn every_replaced_file_is_kept() {
+        let root = tempfile::tempdir().unwrap();
+        for text in ["first", "second", "second", "third"] {
+            save(&Directory::open(root.path()).unwrap(), 0, "a/b", text).await.unwrap();
+        }
+        let read = |path| fs::read_to_string(root.path().join(path)).unwrap_or_default();
+        let paths = [".replaced/a/b", ".replaced/a/b.~2~", ".replaced/a/b.~3~", "a/b"];
+        assert_eq!(paths.map(read), ["first", "second", "", "third"]);
+    }
+
+    #[tokio::test]
     async fn only_verified_files_appear_and_are_not_downloaded_twice() {
         const BYTES: &[u8] = &[7; 2_000];
         let root = tempfile::tempdir().unwrap();
@@ -241,6 +300,6 @@ mod tests {
         directory.save(0, &stored(2_000), &OneChunk(BYTES)).await.unwrap();
         directory.save(0, &stored(2_000), &Discard).await.unwrap();
         assert_eq!(fs::read(root.path().join("a")).unwrap(), BYTES);
-        assert_eq!(directory.totals.get(), Totals { files: 2, bytes: 4_000, unchanged: 1 });
+        assert_eq!(directory.totals.get(), Totals { files: 2, bytes: 4_000, unchanged: 1, replaced: 1 });
     }
 }

@@ -69,21 +69,21 @@ fn print_step(Part { spec, command, .. }: &Part, format: Format) -> Result<(), F
 
 /// Prints one line for each item, and returns their number.
 async fn print_items(Part { spec, command, source, .. }: &mut Part, format: Format) -> Result<u64, Failure> {
-    let mut count = 0;
+    let (mut count, input_root) = (0, spec.input_root());
     while let Some(page) = source.pages.next().await? {
         for item in (0..).map_while(|offset| page.get(offset)) {
+            let expand = |word: &Word| word.expand(count, &item, input_root.as_deref(), b".");
             if let (Some(root), [name]) = (&source.root, &item.values[..]) {
                 let path = root.join(OsStr::from_bytes(name));
                 File::open(&path).map_err(|error| Failure::usage(unreadable(&path, &error)))?;
             }
             if let Some(name) = &command.stdout_file {
-                check_file_name(count, &name.expand(count, &item, b""))?;
+                check_file_name(count, &expand(name))?;
             }
             match format {
-                Format::Table => print_while_read(&line(command, count, &item))?,
+                Format::Table => print_while_read(&line(command, &item, expand))?,
                 Format::Json => {
-                    let text =
-                        |word: &Word| String::from_utf8_lossy(&word.expand(count, &item, b".")).into_owned();
+                    let text = |word: &Word| String::from_utf8_lossy(&expand(word)).into_owned();
                     let words: Vec<String> = command.words.iter().map(text).collect();
                     let mut line = json!({"item": count + 1, "command": words});
                     if let Some(step) = &spec.step {
@@ -112,8 +112,7 @@ fn check_file_name(index: u64, path: &[u8]) -> Result<(), Failure> {
     )))
 }
 
-fn line(command: &Command, index: u64, item: &Item) -> String {
-    let expand = |word: &Word| word.expand(index, item, b".");
+fn line(command: &Command, item: &Item, expand: impl Fn(&Word) -> Vec<u8>) -> String {
     let variables =
         command.environment.iter().map(|(name, value)| format!("{name}={}", quote(&expand(value))));
     let words = command.words.iter().map(|word| quote(&expand(word)));

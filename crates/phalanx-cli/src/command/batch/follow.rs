@@ -4,6 +4,7 @@ use std::future::pending;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::time::Duration;
 
+use futures_util::future::try_join;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Spec, Status};
 use phalanx_jobs::items::{
@@ -44,6 +45,8 @@ pub(super) struct Reader<'a> {
     pub(super) upstream: Option<Filter>,
     /// The name of the step, if this reader is part of a pipeline's.
     pub(super) step: Option<String>,
+    /// Whether the batch is a step, even if it is read alone.
+    pub(super) is_step: bool,
     /// The first page that has not been read.
     pub(super) cursor: u64,
     pub(super) keeps_order: bool,
@@ -64,6 +67,7 @@ impl<'a> Reader<'a> {
             filter: Filter::Final,
             upstream: None,
             step: None,
+            is_step: false,
             cursor: 0,
             keeps_order: false,
             printer,
@@ -83,7 +87,15 @@ impl<'a> Reader<'a> {
         };
         let read = async {
             let status = connection.status(id, Duration::ZERO).await?;
-            self.read(&status, true).await
+            let Some(directory) = self.directory.take_if(|_| self.keeps_order) else {
+                return self.read(&status, true).await;
+            };
+            // Files do not wait for their turn, so that an interruption loses none.
+            let mut saver = Self { directory: Some(directory), ..Self::new(connection, id, progress) };
+            let (saved, printed) = try_join(saver.read(&status, true), self.read(&status, true)).await?;
+            self.errors += saver.errors;
+            // After a retry, one reader may have ended before the other.
+            Ok(if saved.round < printed.round { saved } else { printed })
         };
         tokio::select! {
             biased;
@@ -95,6 +107,7 @@ impl<'a> Reader<'a> {
     /// Reads at least the results that `status` counts. If `follows` is set, reads until the end.
     pub(super) async fn read(&mut self, status: &Status, follows: bool) -> Result<Status, Failure> {
         if status.steps.is_empty() {
+            self.is_step = status.spec.step.is_some();
             return self.read_batch((!follows).then_some(status)).await;
         }
         let mut readers: Vec<_> = status.steps.iter().map(|step| self.of_step(step, status)).collect();
@@ -126,6 +139,7 @@ impl<'a> Reader<'a> {
         Some(Self {
             filter: if is_final { self.filter } else { self.upstream? },
             step: step.spec.step.as_ref().map(|step| step.name.clone()),
+            is_step: true,
             keeps_order: self.keeps_order,
             printer: self.printer.as_ref().map(|printer| Printer::new(printer.format, printer.is_raw)),
             directory: self.directory.filter(|_| is_final),
@@ -139,7 +153,7 @@ impl<'a> Reader<'a> {
             (self.id, self.filter, if snapshot.is_some() { Duration::ZERO } else { POLL });
         let (mut cursor, mut order) =
             (self.cursor, self.keeps_order.then(|| ReorderBuffer::new(HELD_BYTES_MAX)));
-        let mut is_item_done = false;
+        let (mut is_item_done, printing_step) = (false, self.printing_step().await?);
         loop {
             let response = self.connection.persist(Request::Results { id, cursor, filter, wait }).await?;
             let Response::Results { results, cursor: next, is_caught_up, is_end } = response else {
@@ -162,7 +176,7 @@ impl<'a> Reader<'a> {
                 Some(order) => order.push(cursor, results, last.is_some()),
                 None => (results, None),
             };
-            self.save(&results).await?;
+            self.save(&results, printing_step.as_ref()).await?;
             self.print(&mut results).await?;
             match (again, last) {
                 (None, Some(status)) => {
@@ -175,12 +189,41 @@ impl<'a> Reader<'a> {
         }
     }
 
-    async fn save(&mut self, results: &[ItemResult]) -> Result<(), Failure> {
+    /// Returns the spec of a step whose standard output is its file, if files are saved.
+    async fn printing_step(&self) -> Result<Option<Spec>, Failure> {
+        if !self.is_step || self.directory.is_none() {
+            return Ok(None);
+        }
+        // The status of a pipeline has no commands.
+        let spec = self.connection.status(self.id, Duration::ZERO).await?.spec;
+        Ok(spec.command().is_some_and(|command| !command.writes_files()).then_some(spec))
+    }
+
+    /// Returns the outputs of a step's successful items, under the names that a later step would see.
+    async fn outputs(&self, results: &[ItemResult], spec: &Spec) -> Result<Vec<(u64, NamedFile)>, Failure> {
+        let printed =
+            results.iter().filter(|result| result.end.failure.is_none() && result.end.files.is_empty());
+        let indexes: Vec<u64> = printed.clone().map(|result| result.index).collect();
+        let (inputs, root) =
+            (items(&self.connection.cx.batches(), self.id, &indexes).await?, spec.input_root());
+        let files = printed.zip(inputs).map(|(ItemResult { index, end, .. }, item)| {
+            let path = item.name(*index, root.as_deref());
+            (*index, NamedFile { path, is_executable: false, content: end.output.clone() })
+        });
+        Ok(files.collect())
+    }
+
+    async fn save(&mut self, results: &[ItemResult], printing_step: Option<&Spec>) -> Result<(), Failure> {
         let Some(directory) = self.directory else { return Ok(()) };
         let chunks = &self.connection.chunks(self.id);
         let prefix = self.step.as_ref().map(|step| format!("{step}/")).unwrap_or_default();
         let files =
             results.iter().flat_map(|result| result.end.files.iter().map(|file| (result.index, file)));
+        let outputs = match printing_step {
+            Some(spec) => self.outputs(results, spec).await?,
+            None => Vec::new(),
+        };
+        let files = files.chain(outputs.iter().map(|(index, file)| (*index, file)));
         let saved = stream::iter(files).map(|(index, file)| {
             let file = NamedFile { path: [prefix.as_bytes(), &file.path].concat().into(), ..file.clone() };
             async move {

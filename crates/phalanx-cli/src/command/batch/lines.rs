@@ -23,6 +23,8 @@ pub(crate) struct Lines {
     is_after_return: bool,
     /// The number of the line that was read last, counted from 1.
     pub(crate) number: u64,
+    /// The line ending before the line that was read last.
+    pub(super) separator: &'static [u8],
     /// The maximum length of a line, if the lines are not the items of a batch.
     length_max: Option<usize>,
 }
@@ -39,7 +41,7 @@ impl Lines {
             _ => Encoding::Bytes,
         };
         let input = Box::new(Cursor::new(start).chain(input));
-        Ok(Self { input, encoding, is_after_return: false, number: 0, length_max: None })
+        Ok(Self { input, encoding, is_after_return: false, number: 0, separator: b"", length_max: None })
     }
 
     /// Reads lines that are not the items of a batch.
@@ -67,6 +69,7 @@ impl Lines {
 
     fn decode(&mut self) -> io::Result<Option<Vec<u8>>> {
         let (mut units, has_lines) = (Vec::new(), !matches!(self.encoding, Encoding::NulSeparated));
+        self.separator = if self.is_after_return { b"\r" } else { b"\n" };
         loop {
             let Some(unit) = self.unit()? else {
                 if units.is_empty() {
@@ -76,7 +79,7 @@ impl Lines {
             };
             let was_after_return = std::mem::replace(&mut self.is_after_return, unit == 0x0d);
             match unit {
-                0x0a if has_lines && was_after_return => {}
+                0x0a if has_lines && was_after_return => self.separator = b"\r\n",
                 0x0a | 0x0d if has_lines => break,
                 0 if self.length_max.is_some() => {
                     return Err(io::Error::other("contains a NUL byte: save the file as UTF-8"));

@@ -1,9 +1,11 @@
 //! `phalanx batch run --local`: runs a batch on a cluster inside this process.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use phalanx_jobs::items::STOP_GRACE;
+use tokio::time::{sleep, timeout};
 
 use crate::agent::{Embedded, docker_socket};
 use crate::command::interrupts::Interrupts;
@@ -12,6 +14,9 @@ use crate::target::Target;
 
 /// The interval between checks of the temporary directory's free space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time within which two signals count as one. `timeout` signals both its child and its process group.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The options of `batch run` that affect a local run.
 pub(super) struct Options<'a> {
@@ -23,7 +28,11 @@ pub(super) struct Options<'a> {
 }
 
 /// The cluster of one local run.
-pub(super) struct Local(Arc<Embedded>);
+pub(super) struct Local {
+    cluster: Arc<Embedded>,
+    /// Whether the command follows its batch, and so handles the first signal itself.
+    pub(super) is_attached: Cell<bool>,
+}
 
 impl Local {
     /// Points `target` at a new embedded cluster.
@@ -40,22 +49,39 @@ impl Local {
         let docker = docker.map_err(|why| Failure::usage(format!("cannot run the image: {why}")))?;
         let cluster = Arc::new(Embedded::new(options.parallelism.unwrap_or(0) as usize, docker));
         target.embed(cluster.clone());
-        Ok(Self(cluster))
+        Ok(Self { cluster, is_attached: Cell::new(false) })
     }
 
     /// Runs the command until it ends or a signal arrives, and then removes the cluster.
-    pub(super) async fn run(self, command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    pub(super) async fn run(
+        &self,
+        command: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
         let interrupted = async {
             // Until then the command may block on its input, and signals must keep their default action.
-            self.0.starting.notified().await;
+            self.cluster.starting.notified().await;
             let mut interrupts = Interrupts::listen()?;
             let signal = tokio::select! {
                 biased;
                 signal = interrupts.next() => signal,
                 () = warn_when_full() => interrupts.next().await,
             };
+            if self.is_attached.get() {
+                errln!(
+                    "phalanx: the batch was interrupted; stopping its items (press Ctrl-C again to kill them)"
+                );
+                sleep(REPEAT_INTERVAL).await;
+                Interrupts::listen()?.next().await;
+            }
             let exit = Exit::Program(128 + (signal & 0x7f) as u8);
             Err(Failure::new(exit, "the batch was interrupted, and its running items were killed"))
+        };
+        let command = async {
+            let result = command.await;
+            if result.is_err() {
+                let _ = timeout(STOP_GRACE, self.cluster.items_ended()).await;
+            }
+            result
         };
         let result = tokio::select! {
             biased;
@@ -66,7 +92,7 @@ impl Local {
                 _ => failure,
             }),
         };
-        self.0.stop().await;
+        self.cluster.stop().await;
         result
     }
 }

@@ -19,8 +19,10 @@ mod results;
 mod run;
 mod source;
 mod submit;
+mod table;
 mod template;
 mod views;
+mod warnings;
 
 use clap::{Args, Subcommand};
 use phalanx_operator::api::ApiOperation;
@@ -32,6 +34,7 @@ pub(crate) use self::definition::Definition;
 pub(crate) use self::flags::ScheduleArguments;
 pub(crate) use self::template::apply_schedule;
 pub(crate) use self::views::{command_line, dependencies, rounded};
+pub(crate) use self::warnings::Warnings;
 use crate::exit::Failure;
 use crate::output::{FormatArguments, print, print_table};
 use crate::target::Target;

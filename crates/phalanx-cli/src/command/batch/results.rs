@@ -11,10 +11,11 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::connection::Connection;
-use super::directory::{Directory, Totals};
+use super::directory::{Directory, REPLACED, Totals};
 use super::follow::{Printer, Reader};
 use super::progress::Progress;
 use super::views::{self, headline, quote};
+use super::warnings::{self, Warnings};
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, FormatArguments, RawArguments, escape, plural};
 use crate::size::Size;
@@ -35,6 +36,8 @@ pub(crate) struct Wait {
     #[arg(long, value_name = "DURATION")]
     timeout: Option<TimeSpan>,
     #[command(flatten)]
+    warnings: Warnings,
+    #[command(flatten)]
     target: Target,
     #[command(flatten)]
     format: FormatArguments,
@@ -53,8 +56,9 @@ impl Wait {
             Ok(status) => status?,
             Err(_) => find(&connection.cx, &id.to_string()).await?,
         };
-        self.format.done(&BatchView::from(&status))?;
-        summarize(&connection, &status, self.format.output).await
+        let batch = BatchView::from(&status);
+        self.format.done(&batch)?;
+        summarize(&connection, &status, self.format.output).await.and(self.warnings.results(&batch, None))
     }
 }
 
@@ -131,6 +135,15 @@ pub(super) fn check_downloads(connection: &Connection, errors: u64) -> Result<()
     }
 }
 
+/// Returns the warning about the files that were replaced in a directory, if there are any.
+pub(super) fn replacement_warning(directory: &Directory, path: &Path) -> Option<String> {
+    let (count, kept) =
+        (directory.totals.get().replaced, quote(path.join(REPLACED).as_os_str().as_encoded_bytes()));
+    let remedy = "use a new directory for each run, or name results after their items, as in {outdir}/{}";
+    (count > 0)
+        .then(|| format!("results replaced {}, now in {kept}: {remedy}", plural(count, "different file")))
+}
+
 /// Reports what was saved in a directory. Given the status of a finished batch, explains why nothing was.
 pub(super) fn report_files(
     connection: &Connection,
@@ -138,7 +151,7 @@ pub(super) fn report_files(
     path: &Path,
     status: Option<&Status>,
 ) {
-    let Totals { files, bytes, unchanged } = directory.totals.get();
+    let Totals { files, bytes, unchanged, .. } = directory.totals.get();
     let unchanged =
         if unchanged > 0 { format!(", of which {unchanged} were already there") } else { String::new() };
     let path = quote(path.as_os_str().as_encoded_bytes());
@@ -218,10 +231,12 @@ impl Logs {
         let reader = Reader::new(&connection, status.id, &progress);
         let (upstream, printer) = (Some(filter), Some(printer));
         let mut reader = Reader { filter, upstream, keeps_order: self.keep_order, printer, ..reader };
-        if self.follow {
-            reader.follow().await?;
-        } else if !reader.read(&status, false).await?.state.is_finished() {
+        let status = if self.follow { reader.follow().await? } else { reader.read(&status, false).await? };
+        if !self.follow && !status.state.is_finished() {
             errln!("phalanx: the batch has not finished; use --follow to wait for further results");
+        }
+        if filter == Filter::Final {
+            BatchView::from(&status).warnings.iter().for_each(|warning| warnings::print(&warning.message));
         }
         check_downloads(&connection, reader.errors)
     }
@@ -229,7 +244,7 @@ impl Logs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A file appears only once it is complete and verified, and replaces a different file of the same name. \
+A file appears only once it is complete and verified. A different file of the same name moves to DIR/.replaced. \
 Repeat the command to resume: files that are already there are not downloaded again.
 For a pipeline, saves the files of each final step in DIR/STEP. Name PIPELINE:STEP for any other step.")]
 pub(crate) struct Get {
@@ -244,6 +259,8 @@ pub(crate) struct Get {
     /// Keep downloading until the batch has finished; exit with 1 unless all items succeeded
     #[arg(short, long)]
     follow: bool,
+    #[command(flatten)]
+    warnings: Warnings,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -261,11 +278,13 @@ impl Get {
         let status = if self.follow { reader.follow().await? } else { reader.read(&status, false).await? };
         let (errors, name) = (reader.errors, &status.spec.name);
         drop(progress);
-        let Totals { files, bytes, unchanged } = directory.totals.get();
+        let Totals { files, bytes, unchanged, replaced } = directory.totals.get();
         let is_done = status.state == BatchState::Succeeded || self.item.is_some() && !directory.is_unused();
         let complete = is_done && errors == 0;
+        let batch = BatchView::from(&status);
         let view = json!({
             "name": name, "files": files, "bytes": bytes, "unchanged": unchanged, "complete": complete,
+            "replaced": replaced, "warnings": batch.warnings,
         });
         self.format.print(&view, |_| {
             report_files(&connection, &directory, &self.directory, self.item.is_none().then_some(&status));
@@ -275,9 +294,15 @@ impl Get {
         let reports_end = self.follow || !is_done && is_finished && directory.is_unused();
         if !is_done && !reports_end {
             let yet = if is_finished { "" } else { " yet" };
-            errln!("phalanx: some items have no files{yet}: {}", headline(&BatchView::from(&status)));
+            errln!("phalanx: some items have no files{yet}: {}", headline(&batch));
         }
+        let warned =
+            self.warnings.results(&batch, replacement_warning(&directory, &self.directory).as_deref());
         check_downloads(&connection, errors)?;
-        if reports_end { summarize(&connection, &status, self.format.output).await } else { Ok(()) }
+        if reports_end {
+            summarize(&connection, &status, self.format.output).await.and(warned)
+        } else {
+            warned
+        }
     }
 }

@@ -4,29 +4,31 @@ use std::ffi::OsString;
 use std::mem::take;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::pin::pin;
 
 use clap::Args;
 use phalanx::{Entropy, SystemEntropy};
-use phalanx_batch::internal::{Change, Filter, Request, Start};
-use phalanx_jobs::items::{BatchId, Piece};
+use phalanx_batch::internal::{Change, Filter, Request, Start, Status};
+use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::batches::{BatchForm, BatchView};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::timeout;
 
 use super::connection::Connection;
-use super::definition::{Definition, pieces};
-use super::directory::Directory;
+use super::definition::Definition;
+use super::directory::{Directory, refuse_url};
 use super::dry_run;
 use super::flags::{ProgramArguments, ScheduleArguments, SchedulingArguments};
 use super::follow::{Printer, Reader, is_final};
 use super::local::{Local, Options};
 use super::progress::Progress;
-use super::results::{check_downloads, report_files, summarize};
+use super::results::{check_downloads, replacement_warning, report_files, summarize};
 use super::source::SourceArguments;
 use super::submit::{CLEANUP_TIMEOUT, Part, signalled, submit};
 use super::template::apply_schedule;
 use super::views::quote;
+use super::warnings::{self, Warnings};
 use crate::command::interrupts::Interrupts;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, FormatArguments, RawArguments, plural, print, print_json_line};
@@ -69,7 +71,7 @@ pub(crate) struct Run {
     #[arg(long)]
     open: bool,
     /// Names of the items' values, such as url,depth; an empty queue needs them for several values
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with_all = ["csv", "jsonl"])]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "jsonl")]
     columns: Vec<String>,
     /// Print the command of each item and check the batch, but run nothing
     #[arg(long)]
@@ -80,6 +82,8 @@ pub(crate) struct Run {
     /// Print outputs in the order of the items, instead of the order in which they end
     #[arg(short, long, conflicts_with_all = ["detach", "every"])]
     keep_order: bool,
+    #[command(flatten)]
+    warnings: Warnings,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -100,7 +104,7 @@ impl Run {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let definition = self.definition()?;
         if !self.local {
-            return Box::pin(self.execute(&definition)).await;
+            return Box::pin(self.execute(&definition, None)).await;
         }
         let form = &definition.form;
         let options = Options {
@@ -113,7 +117,8 @@ impl Run {
             parallelism: form.max_running.filter(|_| !form.needs.contains_key("cores")),
             has_image: form.steps.values().chain([form]).any(|step| step.image.is_some()),
         };
-        Local::prepare(&mut self.target, &options)?.run(Box::pin(self.execute(&definition))).await
+        let local = Local::prepare(&mut self.target, &options)?;
+        local.run(Box::pin(self.execute(&definition, Some(&local)))).await
     }
 
     /// Reads the batch file, or else collects the flags.
@@ -121,6 +126,11 @@ impl Run {
         let mut definition = match &self.file {
             Some(path) => Definition::read(path)?,
             None => {
+                if !self.columns.is_empty() && self.source.has_header() {
+                    return Err(Failure::usage(
+                        "the header of --csv names the columns: remove --columns, or add --no-header",
+                    ));
+                }
                 let form = self.scheduling.fill(self.program.form()?)?;
                 let form = BatchForm { open: self.open, columns: take(&mut self.columns), ..form };
                 Definition::of_flags(form, take(&mut self.command), take(&mut self.source))
@@ -128,14 +138,17 @@ impl Run {
         };
         let form = &mut definition.form;
         form.name = self.name.clone().or(form.name.take());
+        form.strict |= self.warnings.strict;
+        self.warnings.strict = form.strict;
         self.schedule.fill(form);
         if self.out.is_none() && !self.detach {
             self.out = form.local.out.as_ref().map(|out| definition.directory.join(out));
         }
+        self.out.as_deref().map_or(Ok(()), refuse_url)?;
         Ok(definition)
     }
 
-    async fn execute(self, definition: &Definition) -> Result<(), Failure> {
+    async fn execute(self, definition: &Definition, local: Option<&Local>) -> Result<(), Failure> {
         if self.schedule.every.is_some() {
             return apply_schedule(definition, &self.target, self.format, self.dry_run).await;
         }
@@ -146,7 +159,7 @@ impl Run {
             (name, _) => format!("{}-{:08x}", name.as_deref().unwrap_or("batch"), id.0 >> 32),
         };
         let parts = definition.prepare(&name, id, self.out.as_deref()).await?;
-        self.check_out(&parts)?;
+        self.check_out(definition, &parts)?;
         if schedule.is_some() {
             errln!("phalanx: this is a single run; `phalanx schedule apply` creates the file's schedule");
         }
@@ -159,6 +172,7 @@ impl Run {
         let items =
             submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;
         if !self.detach {
+            local.inspect(|local| local.is_attached.set(true));
             return self.attach(&connection, (id, &name), directory.as_ref(), &mut interrupts).await;
         }
         self.format.print(&json!({"name": name, "id": id.to_string(), "items": items}), |_| {
@@ -171,13 +185,25 @@ impl Run {
         })
     }
 
-    /// Checks that the files of the batch, or of the pipeline's final steps, have a destination.
-    fn check_out(&self, parts: &[Part]) -> Result<(), Failure> {
-        let is_output = |piece: &Piece| matches!(piece, Piece::Out(_) | Piece::OutDirectory);
+    /// Checks that the files of the batch, or of the pipeline's final steps, have a destination that holds no input.
+    fn check_out(&self, definition: &Definition, parts: &[Part]) -> Result<(), Failure> {
         let mut last =
             parts.iter().filter(|part| is_final(&part.spec, parts.iter().map(|other| &other.spec)));
-        let writes_files =
-            last.any(|part| part.command.stdout_file.is_some() || pieces(&part.command).any(is_output));
+        let steps = &definition.form.steps;
+        let inputs = steps.values().flat_map(|step| &step.local.each);
+        let inputs: Vec<_> = inputs.flat_map(|each| definition.directory.join(each).canonicalize()).collect();
+        for step in last.clone().flat_map(|part| &part.spec.step) {
+            if let Some(path) = self.out.as_ref().map(|out| out.join(&step.name))
+                && path.canonicalize().is_ok_and(|path| inputs.iter().any(|input| input.starts_with(&path)))
+            {
+                return Err(Failure::usage(format!(
+                    "the results of step {} would replace the inputs in {}: use another --out, or rename the step",
+                    step.name,
+                    path.display()
+                )));
+            }
+        }
+        let writes_files = last.any(|part| part.command.writes_files());
         match (&self.out, self.detach) {
             (Some(_), true) => Err(Failure::usage(
                 "the cluster keeps a detached batch's files: omit --out, and use `phalanx batch get` later",
@@ -186,13 +212,10 @@ impl Run {
                 true => "the items write files: add --out DIR to save them",
                 false => "the items write files: add --out DIR to save them, or --detach to get them later",
             })),
-            (Some(_), false) if !writes_files => {
-                let who = if parts.len() > 1 { "the pipeline's final steps use" } else { "the command uses" };
-                errln!(
-                    "phalanx: warning: --out saves only files that items write to {{out}} or {{outdir}}, or \
-                     that --stdout names, and {who} none of them"
-                );
-                Ok(())
+            (Some(_), false) if !writes_files && steps.is_empty() => {
+                let text = "--out saves only files that items write to {out} or {outdir}, or that --stdout names, and \
+                            the command uses none of them";
+                self.warnings.input(text).map_err(Failure::usage)
             }
             _ => Ok(()),
         }
@@ -211,13 +234,14 @@ impl Run {
         let reader = Reader::new(connection, id, &progress);
         let upstream = Some(Filter::Failed);
         let mut reader = Reader { keeps_order: self.keep_order, printer, directory, upstream, ..reader };
-        let outcome = tokio::select! {
-            biased;
-            signal = interrupts.next() => Err(signal),
-            status = reader.follow() => Ok(status),
-        };
+        let outcome = follow_until_signal(&mut reader, interrupts).await;
         let errors = reader.errors;
         drop(progress);
+        let replaced =
+            directory.zip(self.out.as_deref()).and_then(|(it, path)| replacement_warning(it, path));
+        if !matches!(outcome, Ok(Ok(_))) {
+            replaced.as_deref().inspect(|text| warnings::print(text));
+        }
         let reattach = match &self.out {
             Some(out) => format!("phalanx batch get {name} {} --follow", quote(out.as_os_str().as_bytes())),
             None => format!("phalanx batch logs {name} --follow"),
@@ -232,7 +256,7 @@ impl Run {
                 return Err(failure);
             }
             Ok(Err(failure)) => return Err(failure.with_hint(&continues)),
-            Err(signal) if signal == Signal::INT.as_raw() => {
+            Err(signal) if signal == Signal::INT.as_raw() && !connection.is_local => {
                 return Err(signalled(signal, &cancel(connection, id, name, interrupts).await));
             }
             Err(signal) => return Err(signalled(signal, &continues)),
@@ -244,8 +268,31 @@ impl Run {
             }
             (Format::Table, None) => {}
         }
-        summarize(connection, &status, format).await.and(check_downloads(connection, errors))
+        let summary = summarize(connection, &status, format).await.and(check_downloads(connection, errors));
+        summary.and(self.warnings.results(&BatchView::from(&status), replaced.as_deref()))
     }
+}
+
+/// Reads results until the batch ends, or returns the number of a signal. A local batch does not outlive the command,
+/// so it is then cancelled, and its recorded results are still read.
+async fn follow_until_signal(
+    reader: &mut Reader<'_>,
+    interrupts: &mut Interrupts,
+) -> Result<Result<Status, Failure>, i32> {
+    let (connection, id) = (reader.connection, reader.id);
+    let mut following = pin!(reader.follow());
+    let outcome = tokio::select! {
+        biased;
+        signal = interrupts.next() => Err(signal),
+        status = &mut following => Ok(status),
+    };
+    let cancel = connection.call(Request::Change(id, Change::Cancel));
+    match (&outcome, connection.is_local) {
+        (Err(_), true) => drop(tokio::join!(biased; cancel, following)),
+        (Ok(Err(_)), true) => drop(cancel.await),
+        _ => {}
+    }
+    outcome
 }
 
 /// Cancels a batch unless another signal arrives first, and returns the message for the user.

@@ -13,14 +13,17 @@ use clap::Args;
 use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX};
 use phalanx_jobs::items::{Content, INLINE_BYTES_MAX, Item};
 use phalanx_operator::api::batches::BatchForm;
-use phalanx_operator::forms::batch::{ITEM_TEXT_BYTES_MAX, parse_range};
+use phalanx_operator::forms::batch::{ITEM_TEXT_BYTES_MAX, parse_range, range_warning};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::directory::REPLACED;
 use super::lines::{Lines, too_large};
-use super::records::{self, Rows};
+use super::records::{self, Records, Rows};
+use super::table;
+use super::warnings::Warnings;
 use crate::exit::Failure;
-use crate::output::escape;
+use crate::output::{escape, plural};
 
 /// The argument that starts a list of values.
 pub(super) const LIST: &str = ":::";
@@ -56,6 +59,9 @@ pub(super) struct SourceArguments {
     /// One item for each row of a CSV file, whose first row names the columns
     #[arg(long, value_name = "FILE", group = "source")]
     csv: Option<PathBuf>,
+    /// The first row of the CSV file is an item too
+    #[arg(long, requires = "csv")]
+    no_header: bool,
     /// One item for each line of a JSON Lines file
     #[arg(long, value_name = "FILE", group = "source")]
     jsonl: Option<PathBuf>,
@@ -65,6 +71,8 @@ pub(super) struct SourceArguments {
     /// Whether a partial page of text is sent when the input is slow.
     #[arg(skip)]
     pub(super) is_streamed: bool,
+    #[arg(skip)]
+    pub(super) warnings: Warnings,
 }
 
 /// Items that have not been read yet.
@@ -75,6 +83,8 @@ pub(super) struct Source {
     pub(super) width: usize,
     /// The directory of the files to send. Each item has a relative path, and a placeholder for the content.
     pub(super) root: Option<PathBuf>,
+    /// Whether the row that names the columns looks like data.
+    pub(super) is_header_doubtful: bool,
     pub(super) pages: Pages,
 }
 
@@ -98,7 +108,18 @@ pub(super) fn check_separators(words: &[OsString]) -> Result<(), Failure> {
 impl Source {
     /// Returns the source of items that are already in memory.
     pub(super) fn of_pages(pages: Vec<Items>, width: usize) -> Result<Self, Failure> {
-        Ok(Self { columns: Vec::new(), width, root: None, pages: Pages::spawn(pages.into_iter().map(Ok))? })
+        Ok(Self::new(width, Pages::spawn(pages.into_iter().map(Ok))?))
+    }
+
+    fn new(width: usize, pages: Pages) -> Self {
+        Self { columns: Vec::new(), width, root: None, is_header_doubtful: false, pages }
+    }
+
+    /// Warns if the header of a CSV file seems to be its first item.
+    pub(super) fn check_header(&self, warnings: Warnings) -> Result<(), String> {
+        let text = "1 row is not run, because it is taken as the header although it looks like data: add --no-header, \
+                    or refer to a column by its name";
+        if self.is_header_doubtful { warnings.input(text) } else { Ok(()) }
     }
 }
 
@@ -116,6 +137,7 @@ impl SourceArguments {
             lines: resolve(&form.local.lines),
             null: form.local.null,
             csv: resolve(&form.local.csv),
+            no_header: form.local.no_header,
             jsonl: resolve(&form.local.jsonl),
             ..Self::default()
         }
@@ -124,6 +146,16 @@ impl SourceArguments {
     /// Returns whether the items are read from files on this machine.
     pub(super) fn is_local(&self) -> bool {
         self.is_given() && self.range.is_none()
+    }
+
+    /// Returns the common prefix of the items, if they are the absolute paths of files that are not sent.
+    pub(super) fn input_root(&self) -> Option<Bytes> {
+        let root = std::path::absolute(self.each.as_ref().filter(|_| self.no_copy)?).ok()?;
+        Some(root.join("").into_os_string().into_vec().into())
+    }
+
+    pub(super) fn has_header(&self) -> bool {
+        self.csv.is_some() && !self.no_header
     }
 
     pub(super) fn is_given(&self) -> bool {
@@ -135,7 +167,7 @@ impl SourceArguments {
     /// Opens the source. `lists` is the end of the command line, from its first `:::`. If `may_be_absent` is
     /// set, standard input is not the default, and no source means no items.
     pub(super) fn open(&self, lists: &[OsString], may_be_absent: bool) -> Result<Source, Failure> {
-        let source = |width, pages| Source { columns: Vec::new(), width, root: None, pages };
+        let source = Source::new;
         if !lists.is_empty() {
             if self.is_given() {
                 return Err(Failure::usage("::: cannot be combined with another source of items"));
@@ -146,6 +178,7 @@ impl SourceArguments {
             return Ok(source(lists.len(), Pages::of(product(lists)?)?));
         }
         if let Some(range) = &self.range {
+            range_warning(range).map_or(Ok(()), |text| self.warnings.input(&text)).map_err(Failure::usage)?;
             let range = parse_range(range).map_err(Failure::usage)?;
             return Ok(source(1, Pages::spawn(std::iter::once(Ok(range)))?));
         }
@@ -167,7 +200,7 @@ impl SourceArguments {
     }
 
     fn files(&self, root: PathBuf) -> Result<ItemIterator, String> {
-        let (mut walk, no_copy) = (Walk::new(root.clone())?, self.no_copy);
+        let (mut walk, no_copy) = (Walk::new(root.clone(), self.warnings)?, self.no_copy);
         if let (Ok(root), Some(Ok(output))) =
             (root.canonicalize(), self.output.as_ref().map(fs::canonicalize))
         {
@@ -193,14 +226,15 @@ impl SourceArguments {
         };
         let lines = lines.map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
         let opened = match (&self.csv, &self.jsonl) {
-            (Some(_), _) => records::table(lines),
+            (Some(_), _) => table::open(lines, !self.no_header, self.warnings),
             (_, Some(_)) => records::json_lines(lines),
-            _ => Ok((Vec::new(), records::plain(lines))),
+            _ => Ok(records::plain(lines)),
         };
-        let (columns, rows) = opened.map_err(|error| Failure::usage(format!("{name}: {error}")))?;
+        let Records { columns, width, is_header_doubtful, rows } =
+            opened.map_err(|error| Failure::usage(format!("{name}: {error}")))?;
         let items = items_of(name, rows);
         let pages = if self.is_streamed { Pages::streamed(items) } else { Pages::of(items) }?;
-        Ok(Source { width: columns.len().max(1), columns, root: None, pages })
+        Ok(Source { width: width.max(1), columns, is_header_doubtful, root: None, pages })
     }
 }
 
@@ -310,11 +344,14 @@ pub(super) struct Walk {
     stack: Vec<(PathBuf, FileType)>,
     /// A directory that is not entered.
     skipped: Option<PathBuf>,
+    /// The first link or special file, and their number.
+    special: Option<(PathBuf, u64)>,
+    warnings: Warnings,
 }
 
 impl Walk {
-    pub(super) fn new(root: PathBuf) -> Result<Self, String> {
-        let mut walk = Self { root, stack: Vec::new(), skipped: None };
+    pub(super) fn new(root: PathBuf, warnings: Warnings) -> Result<Self, String> {
+        let mut walk = Self { root, stack: Vec::new(), skipped: None, special: None, warnings };
         walk.enter(Path::new(""))?;
         Ok(walk)
     }
@@ -334,19 +371,25 @@ impl Iterator for Walk {
     type Item = Result<PathBuf, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let (path, kind) = self.stack.pop()?;
+        while let Some((path, kind)) = self.stack.pop() {
             if kind.is_file() {
                 return Some(Ok(path));
             } else if !kind.is_dir() {
-                let kind = if kind.is_symlink() { "a symbolic link" } else { "not a regular file" };
-                errln!("phalanx: skipping {}, which is {kind}", escape::line(&path.to_string_lossy()));
+                self.special.get_or_insert((path, 0)).1 += 1;
             } else if self.skipped.as_ref() != Some(&path)
+                && !path.ends_with(REPLACED)
                 && let Err(error) = self.enter(&path)
             {
                 return Some(Err(error));
             }
         }
+        let (path, count) = self.special.take()?;
+        let text = format!(
+            "skipping {}, such as {}: only regular files are read, so copy the targets of links",
+            plural(count, "symbolic link or special file"),
+            self.root.join(path).display()
+        );
+        self.warnings.input(&text).err().map(Err)
     }
 }
 
@@ -410,7 +453,7 @@ mod tests {
     async fn csv_is_read_as_spreadsheets_save_it() {
         for text in [
             "id,name\n01,\"a,;\n\n\"\"b\"\n,\n\n2,",
-            "\u{feff}\r\nid; name\r\n01;\"a,;\r\n\r\n\"\"b\"\r\n;\r\n2;\r\n",
+            "\u{feff}\r\nid; name\r\n01;\"a,;\n\n\"\"b\"\r\n;\r\n2;\r\n",
             "id\tname\n01\t\"a,;\n\n\"\"b\"\n2\t\n",
             "sep=:\nid:name\n01:\"a,;\n\n\"\"b\"\n2:\n",
         ] {
@@ -418,6 +461,31 @@ mod tests {
         }
         assert_eq!(parse("csv", "\"a,b,c\";d\n1,5;2").await.unwrap(), ["a,b,c|d", "1,5|2"]);
         assert_eq!(parse("csv", "").await.unwrap(), [""]);
+    }
+
+    #[tokio::test]
+    async fn fields_keep_their_line_endings_and_stray_quotes() {
+        for (text, rows) in [
+            ("a,b\r\n\"1\r\n2\r3\n\",4\r\n", &[r"1\r\n2\r3\n|4"][..]),
+            ("a,b\n\"Al\" Y,5\"\n", &["\"Al\" Y|5\""]),
+            ("a\tb\n1\t\"x\n2\ty\n3\t7\" z\n4\t\"", &["1|\"x", "2|y", "3|7\" z", "4|\""]),
+        ] {
+            assert_eq!(parse("csv", text).await.unwrap()[1..], *rows, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn table_that_may_be_misread_is_noticed() {
+        let open = |text: &'static str| {
+            table::open(Lines::new(text.as_bytes(), false).unwrap(), true, Warnings { strict: true })
+        };
+        for text in ["0.1,a\n2,b", "s1,x\ns2,y", "cat.jpg\ndog.jpg", "/a\n/b", "2026-01-31\n2026-02-01"] {
+            assert!(open(text).unwrap().is_header_doubtful, "{text:?}");
+        }
+        for text in ["a,b\n1,2", "sample,fastq_1\nsample1,a.fq", "model.depth,km/h\n1.5,3", ",nan\n,1"] {
+            assert!(!open(text).unwrap().is_header_doubtful, "{text:?}");
+        }
+        assert!(open("a\tb\n1\t\"x\n2\t7\"\n").err().unwrap().contains("quotes join 2 lines"));
     }
 
     #[tokio::test]

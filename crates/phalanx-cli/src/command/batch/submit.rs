@@ -16,9 +16,10 @@ use super::connection::{Connection, unexpected};
 use super::content::{Discard, store_file};
 use super::progress::Progress;
 use super::source::{Source, Walk, unreadable};
+use super::warnings::{self, Warnings};
 use crate::command::interrupts::Interrupts;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, escape, plural};
+use crate::output::{Format, plural};
 
 /// The number of files that are uploaded concurrently.
 const CONCURRENCY: usize = 16;
@@ -42,7 +43,11 @@ pub(super) struct Upload(PathBuf, pub(super) NamedFile);
 
 /// Hashes the files and directories of `--upload`. A path below `directory` keeps its name on the worker, so
 /// that the command can use it as typed. Any other path keeps its last component.
-pub(super) async fn hash_uploads(directory: &Path, paths: &[PathBuf]) -> Result<Vec<Upload>, Failure> {
+pub(super) async fn hash_uploads(
+    directory: &Path,
+    paths: &[PathBuf],
+    warnings: Warnings,
+) -> Result<Vec<Upload>, Failure> {
     let mut files = Vec::new();
     for path in paths {
         let name: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
@@ -53,7 +58,7 @@ pub(super) async fn hash_uploads(directory: &Path, paths: &[PathBuf]) -> Result<
             files.push((name, path));
             continue;
         }
-        for below in Walk::new(path.clone()).map_err(Failure::usage)? {
+        for below in Walk::new(path.clone(), warnings).map_err(Failure::usage)? {
             let below = below.map_err(Failure::usage)?;
             files.push((name.join(&below), path.join(&below)));
         }
@@ -91,7 +96,7 @@ async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool
 /// Prints the caveats in the response to `Check` or `Create`.
 pub(super) fn print_warnings(response: &Response) {
     if let Response::Warnings(warnings) = response {
-        warnings.iter().for_each(|warning| errln!("phalanx: warning: {}", escape::line(warning)));
+        warnings.iter().for_each(|warning| warnings::print(warning));
     }
 }
 

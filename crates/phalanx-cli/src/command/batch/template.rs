@@ -12,6 +12,7 @@ use super::connection::Connection;
 use super::definition::Definition;
 use super::dry_run;
 use super::submit::{submit, withdraw};
+use super::warnings::Warnings;
 use crate::command::interrupts::Interrupts;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, escape, print, print_json_while_read, print_while_read};
@@ -31,6 +32,13 @@ pub(crate) async fn apply_schedule(
     let schedule = definition.form.schedule().and_then(|schedule| schedule.ok_or(missing));
     let schedule = schedule.map_err(|error| definition.locate(&error))?;
     let (name, timetable) = (schedule.name.clone(), schedule.check().map_err(ApiError::from)?);
+    if let Some(zone) = local_zone().filter(|_| definition.form.tz.is_none())
+        && Timetable::new(&schedule.every, &zone).is_ok_and(|local| !has_same_ticks(&local, &timetable))
+    {
+        let text =
+            format!("the schedule uses UTC, but this machine uses {zone}: add --tz {zone} or --tz UTC");
+        Warnings { strict: definition.form.strict }.input(&text).map_err(Failure::usage)?;
+    }
     let id = BatchId(SystemEntropy::new().bits64());
     let template = format!("template-{id}");
     let out = definition.form.local.out.as_ref().map(|out| definition.directory.join(out));
@@ -77,6 +85,21 @@ pub(crate) async fn apply_schedule(
         }
         _ => print(&format!("schedule {name} is {}; see `phalanx schedule describe {name}`\n", view.state)),
     })
+}
+
+/// Returns the name of this machine's time zone.
+fn local_zone() -> Option<String> {
+    let linked = || Some(std::fs::read_link("/etc/localtime").ok()?.to_str()?.to_owned());
+    let variable = std::env::var("TZ").ok().filter(|name| !name.ends_with("/etc/localtime"));
+    let name = variable.or_else(linked).or_else(|| std::fs::read_to_string("/etc/timezone").ok())?;
+    name.trim().trim_start_matches(':').rsplit("zoneinfo/").next().map(str::to_owned)
+}
+
+/// Compares the ticks of the next year, or at least those of a week.
+fn has_same_ticks(one: &Timetable, other: &Timetable) -> bool {
+    let now = SystemWallClock.unix_ms();
+    let pairs = one.ticks_after(now).zip(other.ticks_after(now)).take(7 * 24 * 60);
+    pairs.take_while(|(tick, _)| *tick < now + 367 * 86_400_000).all(|(one, other)| one == other)
 }
 
 fn print_ticks(timetable: &Timetable, format: Format) -> Result<(), Failure> {

@@ -19,6 +19,7 @@ pub(crate) fn rounded(seconds: f64) -> String {
 pub(super) fn counts(batch: &BatchView) -> String {
     let mut parts = vec![format!("{} of {} succeeded", batch.succeeded, plural(batch.items, "item"))];
     parts.extend((batch.failed > 0).then(|| format!("{} failed", batch.failed)));
+    parts.extend(warned(batch).map(|count| format!("{count} with warnings")));
     parts.extend(batch.running.filter(|count| *count > 0).map(|count| format!("{count} running")));
     if batch.state == "failed" && batch.max_failures.is_some_and(|max| batch.failed >= max) {
         parts.push("stopped by --max-failures".to_owned());
@@ -27,6 +28,11 @@ pub(super) fn counts(batch: &BatchView) -> String {
         parts.push(format!("{rate:.1}/s, ETA {}", rounded(seconds as f64)));
     }
     parts.join(", ")
+}
+
+/// Returns the number of items with a warning, unless it is zero.
+fn warned(batch: &BatchView) -> Option<u64> {
+    batch.warnings.iter().map(|warning| warning.count).reduce(u64::saturating_add)
 }
 
 /// Returns what a view shows: a batch, a pipeline or a step.
@@ -76,9 +82,11 @@ pub(super) fn failure(group: &FailureView, label: impl Fn(u64) -> String) -> Str
 
 pub(super) fn table(batches: &[BatchView]) -> Table {
     let header = ["BATCH", "STATE", "ITEMS", "SUCCEEDED", "FAILED", "RUNNING", "ETA", "OWNER", "CREATED"];
+    let has_warnings = batches.iter().any(|batch| warned(batch).is_some());
+    let header: Vec<_> = header.into_iter().chain(has_warnings.then_some("WARNINGS")).collect();
     let mut table = Table::new(&header).key_columns(&["BATCH", "STATE"]);
     for batch in batches.iter().flat_map(|batch| [batch].into_iter().chain(&batch.steps)) {
-        table.row([
+        let cells = [
             batch.name.clone(),
             batch.state.clone(),
             batch.items.to_string(),
@@ -88,7 +96,9 @@ pub(super) fn table(batches: &[BatchView]) -> Table {
             batch.eta_seconds.map(|seconds| rounded(seconds as f64)).unwrap_or_default(),
             batch.owner.clone(),
             batch.created.clone(),
-        ]);
+            warned(batch).unwrap_or(0).to_string(),
+        ];
+        table.row(cells.into_iter().take(header.len()));
     }
     table
 }
@@ -122,6 +132,7 @@ fn settings(batch: &BatchView) -> Vec<(&'static str, Option<String>)> {
         ("max running", batch.max_running.map(|count| count.to_string())),
         ("max failures", batch.max_failures.map(|count| count.to_string())),
         ("priority", (batch.priority != 0).then(|| batch.priority.to_string())),
+        ("strict", batch.strict.then(|| "yes".to_owned())),
         ("data set", batch.data_set.clone()),
     ]
 }
@@ -146,6 +157,7 @@ pub(super) fn description(batch: &BatchView) -> String {
         ("workers", (!workers.is_empty()).then(|| workers.join(", "))),
     ]);
     fields.extend(batch.waiting.iter().map(|reason| ("waiting", Some(reason.clone()))));
+    fields.extend(batch.warnings.iter().map(|warning| ("warning", Some(warning.message.clone()))));
     let line = |group: &FailureView| failure(group, |item| item.to_string());
     if batch.steps.is_empty() {
         fields.extend(batch.failures.iter().map(|group| ("failed", Some(line(group)))));

@@ -9,7 +9,7 @@ use phalanx_operator::api::schedules::{
     DescribeSchedule, ListSchedules, PauseSchedule, RemoveSchedule, ResumeSchedule, RunSchedule,
 };
 
-use super::batch::{Definition, ScheduleArguments, apply_schedule};
+use super::batch::{Definition, ScheduleArguments, Warnings, apply_schedule};
 use crate::exit::Failure;
 use crate::output::{FormatArguments, escape, print, print_table};
 use crate::target::Target;
@@ -49,6 +49,8 @@ pub(crate) struct Apply {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    warnings: Warnings,
+    #[command(flatten)]
     common: Common,
     #[command(flatten)]
     schedule: ScheduleArguments,
@@ -74,6 +76,7 @@ impl Apply {
     async fn run(self) -> Result<(), Failure> {
         let mut definition = Definition::read(&self.file)?;
         definition.form.name = self.name.or(definition.form.name);
+        definition.form.strict |= self.warnings.strict;
         self.schedule.fill(&mut definition.form);
         apply_schedule(&definition, &self.common.target, self.common.format, self.dry_run).await
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use bollard::Docker as Api;
 use bollard::query_parameters::{DownloadFromContainerOptionsBuilder, UploadToContainerOptionsBuilder};
@@ -16,7 +17,8 @@ use super::tar;
 use crate::docker::daemon::{is_not_found, to_docker_error};
 use crate::items::artifacts::Shipment;
 use crate::items::{
-    FileQuota, ITEM_BYTES_MAX, Invocation, Spool, Template, disk_failure, not_a_file, read_inputs,
+    FileQuota, ITEM_BYTES_MAX, Invocation, Spool, Template, disk_failure, is_incidental, not_a_file,
+    read_inputs,
 };
 
 /// The attempt's directory in the container.
@@ -35,10 +37,20 @@ enum Part {
 
 /// An archive of an attempt's directory. Everything in it is writable for all, because the image chooses the
 /// user.
-#[derive(Default)]
 pub(in crate::docker) struct Archive {
     parts: VecDeque<Part>,
     directories: BTreeSet<Vec<u8>>,
+    /// The modification time of all entries, in Unix seconds.
+    pub(super) modified: u64,
+}
+
+impl Default for Archive {
+    #[allow(clippy::disallowed_methods, reason = "programs in the container see the real clock")]
+    fn default() -> Self {
+        // The time is in the past, so that any write changes it.
+        let modified = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().saturating_sub(2);
+        Self { parts: VecDeque::new(), directories: BTreeSet::new(), modified }
+    }
 }
 
 impl Archive {
@@ -53,7 +65,9 @@ impl Archive {
                 EntryKind::File { .. } => archive.add(path, 0o666, spool.clone(), range),
                 EntryKind::Link(target) => {
                     let path = archive.add_parents(path);
-                    archive.parts.push_back(Part::Bytes(tar::link(&path, target.as_bytes()).into()));
+                    archive
+                        .parts
+                        .push_back(Part::Bytes(tar::link(&path, target.as_bytes(), archive.modified).into()));
                 }
             }
         }
@@ -107,7 +121,7 @@ impl Archive {
             }
             if !path.ends_with(b"/") {
                 let mode = if is_executable { 0o777 } else { 0o666 };
-                spool.write(&tar::header(&path, tar::FILE, mode, len), spools).await?;
+                spool.write(&tar::header(&path, tar::FILE, mode, len, parents.modified), spools).await?;
                 spool.fetch(&content, &*run.store, spools).await?;
                 spool.write(&Bytes::from(tar::padding(len)), spools).await?;
             }
@@ -120,8 +134,9 @@ impl Archive {
         let path = [&DIRECTORY.as_bytes()[1..], b"/", path].concat();
         for slash in (0..path.len()).filter(|at| path[*at] == b'/') {
             if self.directories.insert(path[..slash].to_vec()) {
-                self.parts
-                    .push_back(Part::Bytes(tar::header(&path[..=slash], tar::DIRECTORY, 0o777, 0).into()));
+                self.parts.push_back(Part::Bytes(
+                    tar::header(&path[..=slash], tar::DIRECTORY, 0o777, 0, self.modified).into(),
+                ));
             }
         }
         path
@@ -129,7 +144,7 @@ impl Archive {
 
     fn add(&mut self, path: &[u8], mode: u32, spool: Arc<Spool>, range: Range<u64>) {
         let (path, len) = (self.add_parents(path), range.end - range.start);
-        let header = Part::Bytes(tar::header(&path, tar::FILE, mode, len).into());
+        let header = Part::Bytes(tar::header(&path, tar::FILE, mode, len, self.modified).into());
         self.parts.extend([header, Part::Spooled(spool, range), Part::Bytes(tar::padding(len).into())]);
     }
 
@@ -160,6 +175,28 @@ impl Archive {
             api.clone().with_timeout(COPY_TIMEOUT).upload_to_container(container, Some(options), body).await;
         copied.map_err(|error| disk_failure(to_docker_error(error)))
     }
+}
+
+/// Returns a file that the item has written in its directory. The staged files have the time `modified`.
+pub(super) async fn leftover(
+    api: &Api,
+    container: &str,
+    (template, invocation): (&Template, &Invocation),
+    modified: u64,
+) -> Result<Option<String>, ItemFailure> {
+    let options = DownloadFromContainerOptionsBuilder::new().path(DIRECTORY).build();
+    let source = api.download_from_container(container, Some(options));
+    let mut reader = tar::Reader::new(source.map_err(|error| disk_failure(to_docker_error(error))).boxed());
+    let uploads = template.command.uploads.iter().map(|upload| &*upload.path);
+    let staged: BTreeSet<&[u8]> = uploads.chain(invocation.input.as_deref()).collect();
+    while let Some(entry) = reader.next().await? {
+        let path = entry.path.get(DIRECTORY.len()..).unwrap_or_default();
+        let is_staged = path.starts_with(b"inputs/") || (entry.modified == modified && staged.contains(path));
+        if entry.kind == tar::FILE && !is_staged && !is_incidental(path) {
+            return Ok(Some(String::from_utf8_lossy(path).into_owned()));
+        }
+    }
+    Ok(None)
 }
 
 /// Stores the files below `out/` of a container that has exited. A link or another special file fails the item.

@@ -2,24 +2,29 @@
 
 pub(super) mod files;
 mod tar;
+mod wrapper;
 
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
+use bollard::Docker as Api;
 use bollard::container::LogOutput;
 use bollard::errors::Error;
 use bollard::query_parameters::StartContainerOptions;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use phalanx_jobs::items::{BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher};
+use phalanx_jobs::items::{
+    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, STOP_GRACE, StopListener,
+};
+use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
 use self::files::{Archive, DIRECTORY};
+use self::wrapper::Image;
 use super::cleanup::RemovalGuard;
 use super::control::{ContainerControl, Output, attach};
 use super::daemon::to_docker_error;
@@ -29,7 +34,7 @@ use super::images;
 use super::policy::Permit;
 use super::run::Run;
 use crate::items::{
-    Capture, GRACE, ITEM_BYTES_MAX, Invocation, Template, after_exit, before_start, not_started,
+    Capture, GRACE, ITEM_BYTES_MAX, Invocation, Template, before_start, not_started, thread_limits,
 };
 use crate::output::Stream;
 
@@ -40,9 +45,15 @@ const MEMORY_BYTES_MIN: u64 = 6 << 20;
 #[derive(Debug)]
 pub(super) struct ContainerLauncher {
     shared: Arc<Shared>,
-    templates: Mutex<BTreeMap<BatchId, Arc<Template>>>,
+    batches: Mutex<BTreeMap<BatchId, Arc<Batch>>>,
     /// The directory for uploads and output that do not fit in memory.
     spools: Arc<Path>,
+}
+
+#[derive(Debug)]
+struct Batch {
+    template: Template,
+    image: OnceCell<Image>,
 }
 
 fn decode(template: &[u8]) -> Result<Template, String> {
@@ -59,19 +70,31 @@ fn interrupted(error: Error) -> ItemFailure {
 
 impl ContainerLauncher {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, templates: Mutex::default(), spools: std::env::temp_dir().into() }
+        Self { shared, batches: Mutex::default(), spools: std::env::temp_dir().into() }
     }
 
-    fn templates(&self) -> MutexGuard<'_, BTreeMap<BatchId, Arc<Template>>> {
-        self.templates.lock().unwrap_or_else(PoisonError::into_inner)
+    fn batches(&self) -> MutexGuard<'_, BTreeMap<BatchId, Arc<Batch>>> {
+        self.batches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn template(&self, run: &ItemRun) -> Result<Arc<Template>, String> {
-        let mut templates = self.templates();
-        if let Some(template) = templates.get(&run.batch) {
-            return Ok(template.clone());
+    fn batch(&self, run: &ItemRun) -> Result<Arc<Batch>, String> {
+        let mut batches = self.batches();
+        if let Some(batch) = batches.get(&run.batch) {
+            return Ok(batch.clone());
         }
-        Ok(templates.entry(run.batch).or_insert(Arc::new(decode(&run.template)?)).clone())
+        let batch = Batch { template: decode(&run.template)?, image: OnceCell::new() };
+        Ok(batches.entry(run.batch).or_insert(Arc::new(batch)).clone())
+    }
+
+    async fn read_image(&self, api: &Api, run: &Run, permit: &Permit) -> Result<Image, DockerError> {
+        let shared = &self.shared;
+        let registered = shared.tasks.register_item(shared.container_name());
+        let removal = RemovalGuard::new(api, &registered.container, false, &shared.runtime);
+        let labels = shared.owner.labels("image of a batch", false);
+        shared.create(api, &registered.container, run.clone(), permit, labels).await?;
+        let image = Image::read(api, &registered.container).await;
+        removal.remove_exited().await;
+        image.map_err(to_docker_error)
     }
 
     /// Describes an invocation as a container task would, and checks it against the policy.
@@ -94,21 +117,23 @@ impl ContainerLauncher {
     }
 
     async fn attempt(&self, item: &ItemRun) -> Result<ItemEnd, ItemFailure> {
-        let (shared, template) = (&self.shared, self.template(item).map_err(not_started)?);
+        let batch = self.batch(item).map_err(not_started)?;
+        let (shared, template) = (&self.shared, &batch.template);
         let invocation = template.expand(item, DIRECTORY.as_bytes())?;
-        let (mut run, mut permit) = self.permit(&template, &invocation).map_err(not_started)?;
+        let (mut run, mut permit) = self.permit(template, &invocation).map_err(not_started)?;
         let _secret_files = shared.add_secrets(&item.secrets, &mut run, &mut permit).map_err(not_started)?;
         let requires_memory_limit = permit.limits.memory_bytes.is_some();
-        let need = item
-            .needs
-            .get("memory")
-            .filter(|bytes| *bytes > 0.0)
-            .map(|bytes| MEMORY_BYTES_MIN.max(bytes as u64));
+        let need = item.needs.get("memory").filter(|bytes| *bytes > 0.0);
+        let need = need.map(|bytes| MEMORY_BYTES_MIN.max(bytes as u64));
         permit.limits.memory_bytes = permit.limits.memory_bytes.into_iter().chain(need).min();
         let api = shared.api().await.map_err(not_started)?;
         images::ensure(None, api, &shared.policy, &permit.image, run.pull).await.map_err(not_started)?;
+        let image = batch.image.get_or_try_init(|| Box::pin(self.read_image(api, &run, &permit)));
+        let image = image.await.map_err(not_started)?;
+        run.environment.extend(thread_limits(item, |name| image.variables.contains(name)));
+        let is_wrapped = image.wrap(&mut run);
         let archive =
-            Archive::fetch(&template, &invocation, item, &self.spools).await.map_err(before_start)?;
+            Archive::fetch(template, &invocation, item, &self.spools).await.map_err(before_start)?;
 
         let registered = shared.tasks.register_item(shared.container_name());
         let container = &registered.container;
@@ -119,9 +144,11 @@ impl ContainerLauncher {
         // A need is a limit only where the daemon can enforce one.
         created.warnings.retain(|warning| requires_memory_limit || !warning.contains("memory limit"));
         super::handler::check_limits(&created.warnings).map_err(not_started)?;
+        let modified = archive.modified;
         archive.copy_into(api, container).await.map_err(before_start)?;
         let failed = |error| not_started(to_docker_error(error));
         let output = attach(api, container).await.map_err(failed)?;
+        let stop = item.stop.listen();
         api.start_container(container, None::<StartContainerOptions>).await.map_err(failed)?;
 
         let control = ContainerControl {
@@ -129,13 +156,19 @@ impl ContainerLauncher {
             container: container.clone(),
             stop_signal: STOP_SIGNAL.into(),
         };
-        let mut capture = Capture::new(self.spools.clone(), invocation.stdout_file, ITEM_BYTES_MAX);
-        let files = match Box::pin(watch(&control, output, &mut capture, item.timeout)).await {
-            Ok(()) => {
-                Box::pin(files::collect(api, container, &*item.store, &self.spools, ITEM_BYTES_MAX)).await
+        let mut capture = Capture::new(self.spools.clone(), invocation.stdout_file.clone(), ITEM_BYTES_MAX);
+        let files = async {
+            watch((&control, is_wrapped), output, &mut capture, item, stop).await?;
+            let mut files =
+                files::collect(api, container, &*item.store, &self.spools, ITEM_BYTES_MAX).await?;
+            wrapper::take_report(&mut files, &mut capture)?;
+            if !capture.has_file(&files) {
+                let leftover = files::leftover(api, container, (template, &invocation), modified).await?;
+                capture.explain_missing_file(template, leftover.as_deref());
             }
-            Err(failure) => Err(failure),
+            Ok(files)
         };
+        let files = Box::pin(files).await;
         removal.remove_exited().await;
         capture.finish(files, &*item.store).await
     }
@@ -143,34 +176,43 @@ impl ContainerLauncher {
 
 /// Collects a container's output until it has exited or must be removed.
 async fn watch(
-    control: &ContainerControl,
+    (control, is_wrapped): (&ContainerControl, bool),
     output: Output,
     capture: &mut Capture,
-    limit: Option<Duration>,
+    item: &ItemRun,
+    mut stop: StopListener,
 ) -> Result<(), ItemFailure> {
     {
         let mut ending = pin!(async { tokio::try_join!(read(output, capture), exited(control)) });
         let expiry = async {
-            match limit {
+            match item.timeout {
                 Some(limit) => sleep(limit).await,
                 None => pending().await,
             }
         };
-        tokio::select! {
+        let stopped = tokio::select! {
             biased;
-            ended = &mut ending => ended?,
-            () = expiry => {
-                let _ = control.kill(&control.stop_signal).await;
-                let _ = timeout(GRACE, ending).await;
-                return Err(ItemFailure::timeout(limit.unwrap_or_default()));
-            }
+            ended = &mut ending => ended.map(|_| None)?,
+            () = stop.requested() => Some((STOP_GRACE, ItemFailure::new(Cause::Cancelled, ""))),
+            () = expiry => Some((GRACE, ItemFailure::timeout(item.timeout.unwrap_or_default()))),
         };
+        if let Some((grace, failure)) = stopped {
+            let terminated = async {
+                match is_wrapped {
+                    true => drop(wrapper::terminate(&control.api, &control.container).await),
+                    false => drop(control.kill(&control.stop_signal).await),
+                }
+                ending.await
+            };
+            let _ = timeout(grace, terminated).await;
+            return Err(failure);
+        }
     }
     let state = control.state().await.map_err(interrupted)?;
     match state.exit_code.filter(|_| state.running != Some(true)) {
-        Some(0) => Ok(()),
         Some(_) if state.oom_killed == Some(true) => Err(capture.failure(Cause::OutOfMemory)),
-        Some(code) => Err(after_exit(capture.failure(Cause::Exit(code as i32)), false)),
+        Some(0) => Ok(()),
+        Some(code) => Err(capture.failure(Cause::Exit(code as i32))),
         None => {
             Err(ItemFailure::new(Cause::Aborted, "the Docker daemon did not report the container's exit"))
         }
@@ -217,6 +259,6 @@ impl Launcher for ContainerLauncher {
     }
 
     fn release(&self, batch: BatchId) {
-        self.templates().remove(&batch);
+        self.batches().remove(&batch);
     }
 }

@@ -28,8 +28,8 @@ pub(super) fn padding(len: u64) -> &'static [u8] {
     &END[..(len.wrapping_neg() % BLOCK as u64) as usize]
 }
 
-/// Returns the blocks that precede an entry's content, in the GNU format.
-pub(super) fn header(path: &[u8], kind: u8, mode: u32, len: u64) -> Vec<u8> {
+/// Returns the blocks that precede an entry's content, in the GNU format. `modified` is in Unix seconds.
+pub(super) fn header(path: &[u8], kind: u8, mode: u32, len: u64, modified: u64) -> Vec<u8> {
     let mut block = [0; BLOCK];
     let (short, rest) = path.split_at(path.len().min(100));
     block[..short.len()].copy_from_slice(short);
@@ -40,7 +40,7 @@ pub(super) fn header(path: &[u8], kind: u8, mode: u32, len: u64) -> Vec<u8> {
         block[124] = 0x80;
         block[128..136].copy_from_slice(&len.to_be_bytes());
     }
-    block[136..156].copy_from_slice(b"00000000000\0        ");
+    block[136..156].copy_from_slice(format!("{:011o}\0        ", modified % (1 << 33)).as_bytes());
     block[156] = kind;
     block[257..265].copy_from_slice(b"ustar  \0");
     let checksum: u32 = block.iter().copied().map(u32::from).sum();
@@ -49,13 +49,14 @@ pub(super) fn header(path: &[u8], kind: u8, mode: u32, len: u64) -> Vec<u8> {
         return block.to_vec();
     }
     let len = path.len() as u64 + 1;
-    [&header(b"././@LongLink", LONG_NAME, 0, len)[..], path, b"\0", padding(len), &block].concat()
+    [&header(b"././@LongLink", LONG_NAME, 0, len, 0)[..], path, b"\0", padding(len), &block].concat()
 }
 
 /// Returns the blocks of a symbolic link.
-pub(super) fn link(path: &[u8], target: &[u8]) -> Vec<u8> {
+pub(super) fn link(path: &[u8], target: &[u8], modified: u64) -> Vec<u8> {
     let len = target.len() as u64 + 1;
-    let (long, link) = (header(b"././@LongLink", LONG_LINK, 0, len), header(path, SYMBOLIC_LINK, 0o777, 0));
+    let (long, link) =
+        (header(b"././@LongLink", LONG_LINK, 0, len, 0), header(path, SYMBOLIC_LINK, 0o777, 0, modified));
     [&long[..], target, b"\0", padding(len), &link].concat()
 }
 
@@ -67,6 +68,7 @@ pub(super) struct Entry {
     pub(super) kind: u8,
     pub(super) mode: u32,
     pub(super) len: u64,
+    pub(super) modified: u64,
 }
 
 /// Reads an archive in the ustar, PAX or GNU format.
@@ -169,7 +171,8 @@ impl<'a> Reader<'a> {
                     let (mode, len) =
                         (number(&block[100..108], 8).unwrap_or_default() as u32, entry.len.max(len));
                     (self.remaining, self.padding) = (len, padding(len).len());
-                    return Ok(Some(Entry { kind, mode, len, ..entry }));
+                    let modified = number(&block[136..148], 8).unwrap_or_default();
+                    return Ok(Some(Entry { kind, mode, len, modified, ..entry }));
                 }
             }
         }

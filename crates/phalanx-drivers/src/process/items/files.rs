@@ -66,11 +66,16 @@ pub(super) async fn stage_input(
     run: &ItemRun,
     owner: Owner,
 ) -> Result<(), ItemFailure> {
-    let (Some(path), Some(content)) = (&invocation.input, &run.item.file) else { return Ok(()) };
-    check_capacity(site, content.size())?;
-    let (mut file, mut pieces) = (create(site, path, false, owner).await?, content.stream(&*run.store));
-    while let Some(piece) = pieces.try_next().await? {
-        file = append(file, piece).await?;
+    if let (Some(path), Some(content)) = (&invocation.input, &run.item.file) {
+        check_capacity(site, content.size())?;
+        let (mut file, mut pieces) = (create(site, path, false, owner).await?, content.stream(&*run.store));
+        while let Some(piece) = pieces.try_next().await? {
+            file = append(file, piece).await?;
+        }
+        blocking(move || backdate(&file)).await?;
+    }
+    if invocation.directories.iter().all(|path| path == b"out") {
+        return Ok(());
     }
     let (directory, paths) = (site.directory.clone(), invocation.directories.clone());
     blocking(move || {

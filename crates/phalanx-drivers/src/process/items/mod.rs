@@ -4,9 +4,12 @@
 //! directory and pooled process for the next item, because creating them costs ten times as much as a short
 //! program.
 
+mod activity;
 pub(super) mod artifacts;
+mod background;
 mod directory;
 mod files;
+mod memory_kills;
 mod pool;
 mod python;
 mod site;
@@ -22,19 +25,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use phalanx_jobs::items::{BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, Piece, Pool};
+use phalanx_jobs::items::{
+    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, NamedFile, Piece, Pool, WarningKind,
+};
 use tokio::time::{Instant, sleep};
 
+use self::background::{OpenFile, Straggler};
 use self::directory::as_path;
 use self::pool::{Exchange, stray_output};
 pub use self::python::{Interpreters, Python};
 use self::site::Site;
 use self::slot::{Attempt, Outcome, Slot};
-use self::supervision::{Request, Spawn};
+use self::supervision::{Remains, Request, Spawn};
 pub(super) use self::supervision::{exec_limited, run as supervise};
 use super::class::{Exit, Limits, ProcessError, Run};
 use super::policy::{Permit, Policy, SEARCH};
-use crate::items::{Capture, Invocation, Template, after_exit, before_start, blocking, not_started};
+use crate::items::{
+    Capture, Invocation, Template, before_start, blocking, killed_writer, not_started, thread_limits,
+};
 use crate::output::Stream;
 use crate::secrets::SecretStore;
 
@@ -150,14 +158,17 @@ impl ProcessLauncher {
         template: &Template,
         mut invocation: Invocation,
         site: &Site,
+        run: &ItemRun,
     ) -> Result<Request, ItemFailure> {
         let (secrets, files) = &site.secrets;
         invocation
             .environment
             .extend(files.variables(secrets).into_iter().map(|(name, text)| (name, text.into())));
         let permit = self.permit(template, &invocation, &site.path).map_err(not_started)?;
-        let Invocation { words, mut environment, .. } = invocation;
+        let Invocation { words, mut environment, input, .. } = invocation;
         add_default_variables(&mut environment, &self.policy, site);
+        let limits = thread_limits(run, |name| environment.contains_key(name));
+        environment.extend(limits.into_iter().map(|(name, count)| (name, count.into())));
         let is_in_place = self.policy.runs_items_in_place() && template.command.uploads.is_empty();
         let is_fresh = template.command.directory.is_none() && !is_in_place;
         let directory = if is_fresh { site.path.clone() } else { permit.directory };
@@ -166,6 +177,7 @@ impl ProcessLauncher {
             words,
             environment,
             directory,
+            input,
             has_private_frames: false,
         }))
     }
@@ -184,7 +196,7 @@ impl ProcessLauncher {
         let (policy, template) = (&self.policy, &batch.template);
         let mut slot = loop {
             let Some(mut slot) = batch.take(run) else { break Box::pin(self.new_slot(template, run)).await? };
-            if slot.ready().await.is_ok() && !slot.site.is_disk_full() {
+            if slot.ready().await.is_ok() && slot.is_intact() && !slot.site.is_disk_full() {
                 break slot;
             }
         };
@@ -196,28 +208,48 @@ impl ProcessLauncher {
             let staged = files::stage_step_inputs(&slot.site, run, policy.user, policy.item_bytes_max);
             Box::pin(staged).await.map_err(before_start)?;
         }
-        let request = self.spawn_request(template, invocation, &slot.site)?;
+        let request = self.spawn_request(template, invocation, &slot.site, run)?;
         slot.send(&request).await;
-        let outcome =
-            slot.watch(Attempt { capture: &mut capture, exchange: None, timeout: run.timeout }).await;
+        let outcome = slot.watch(Attempt { capture: &mut capture, exchange: None, run }).await;
         let files = match outcome {
-            Ok(Outcome::Exited { has_files: true, .. }) => {
-                let directory = slot.site.directory.clone();
-                let files =
-                    Box::pin(files::collect(directory, &*run.store, policy.user, policy.item_bytes_max))
-                        .await;
-                slot.send(&Request::Reset).await;
-                files
+            Ok(Outcome::Exited { exit, remains }) if exit.is_success() => {
+                self.collect(&mut slot, remains, &mut capture, template, run).await
             }
-            Ok(Outcome::Exited { exit, .. }) if !exit.is_success() => {
-                Err(after_exit(capture.failure(cause(exit, &slot)), slot.site.is_disk_full()))
-            }
+            Ok(Outcome::Exited { exit, .. }) => Err(blame_disk(capture.failure(cause(exit)), &slot.site)),
             outcome => outcome.map(|_| Vec::new()),
         };
-        // The kernel's count of kills is never reset, so it would be blamed for the next failure.
-        slot.is_spent |= slot.is_out_of_memory();
         batch.put(slot, run);
         capture.finish(files, &*run.store).await
+    }
+
+    /// Stores the files of a program that has exited with 0, unless they may be incomplete.
+    async fn collect(
+        &self,
+        slot: &mut Slot,
+        remains: Remains,
+        capture: &mut Capture,
+        template: &Template,
+        run: &ItemRun,
+    ) -> Result<Vec<NamedFile>, ItemFailure> {
+        if let Some(Straggler { name, open }) = remains.straggler {
+            if open == Some(OpenFile::Output) {
+                slot.is_spent = true;
+                return Err(killed_writer(&format!("the background process `{name}`")));
+            }
+            capture.warn(WarningKind::KilledProcess, &name);
+        }
+        let mut files = Vec::new();
+        if remains.has_files {
+            let (directory, policy) = (slot.site.directory.clone(), &self.policy);
+            let collected =
+                Box::pin(files::collect(directory, &*run.store, policy.user, policy.item_bytes_max)).await;
+            slot.send(&Request::Reset).await;
+            files = slot.site.check_present().and(collected)?;
+        }
+        if !capture.has_file(&files) {
+            capture.explain_missing_file(template, remains.leftover.as_deref());
+        }
+        Ok(files)
     }
 
     async fn run_pooled(&self, batch: &Batch, run: &ItemRun, pool: Pool) -> Result<ItemEnd, ItemFailure> {
@@ -225,19 +257,28 @@ impl ProcessLauncher {
         loop {
             let mut exchange = Exchange::new(pool, run)?;
             let (mut slot, is_reused) = match batch.take(run) {
-                Some(slot) if slot.has_output() => return Err(stray_output()),
                 Some(slot) => (slot, true),
                 None => {
                     let mut slot = Box::pin(self.new_slot(template, run)).await?;
-                    let request = self.spawn_request(template, template.expand(run, b"")?, &slot.site)?;
+                    let request =
+                        self.spawn_request(template, template.expand(run, b"")?, &slot.site, run)?;
                     slot.send(&request).await;
                     (slot, false)
                 }
             };
             let mut capture = Capture::new(slot.site.spools.clone(), None, self.policy.item_bytes_max);
-            let attempt =
-                Attempt { capture: &mut capture, exchange: Some(&mut exchange), timeout: run.timeout };
-            let outcome = slot.watch(attempt).await;
+            let outcome = if is_reused && slot.has_output() {
+                Err(stray_output())
+            } else if is_reused && !slot.is_intact() {
+                continue;
+            } else {
+                slot.watch(Attempt { capture: &mut capture, exchange: Some(&mut exchange), run }).await
+            };
+            // Only a violation of the protocol aborts an exchange. The number in a frame protects other items.
+            if let (Pool::Lines, Err(ItemFailure { cause: Cause::Aborted, .. })) = (pool, &outcome) {
+                capture.warning = None;
+                capture.warn(WarningKind::ExtraLine, "");
+            }
             slot.is_spent |= !matches!(outcome, Ok(Outcome::Responded));
             let (output, failure) = match outcome {
                 Ok(Outcome::Exited { exit, .. }) if !exchange.is_complete => {
@@ -245,11 +286,11 @@ impl ProcessLauncher {
                     if is_reused && slot.unread() == exchange.sent as u64 {
                         continue;
                     }
-                    let mut failure = capture.failure(cause(exit, &slot));
+                    let mut failure = capture.failure(cause(exit));
                     if failure.message.is_empty() {
                         failure.message = "the pooled process exited without writing a result".to_owned();
                     }
-                    (&exchange.response[..], Some(after_exit(failure, slot.site.is_disk_full())))
+                    (&exchange.response[..], Some(blame_disk(failure, &slot.site)))
                 }
                 Ok(_) => exchange.result(),
                 Err(failure) => (&[][..], Some(failure)),
@@ -299,9 +340,18 @@ fn add_default_variables(environment: &mut BTreeMap<String, Vec<u8>>, policy: &P
     environment.entry("HOME".to_owned()).or_insert_with(|| site.path.as_os_str().as_bytes().to_vec());
 }
 
-fn cause(exit: Exit, slot: &Slot) -> Cause {
+/// Blames the disk for a program's exit if it is full. Otherwise a worker that fails quickly would take, and fail,
+/// most items of a batch.
+fn blame_disk(failure: ItemFailure, site: &Site) -> ItemFailure {
+    if !site.is_disk_full() {
+        return failure;
+    }
+    let message = format!("{} with a full disk: {}", failure.cause, failure.message);
+    ItemFailure::new(Cause::Storage, message.trim_end_matches(": "))
+}
+
+fn cause(exit: Exit) -> Cause {
     match exit {
-        _ if slot.is_out_of_memory() => Cause::OutOfMemory,
         Exit::Code(code) => Cause::Exit(code),
         Exit::Signal(signal) => Cause::Signal(signal),
     }

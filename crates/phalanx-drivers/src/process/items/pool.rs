@@ -14,7 +14,7 @@ const HEADER_BYTES: usize = LENGTH_BYTES + 8 + 1;
 
 /// An item on its way to a pooled process, and the response so far.
 pub(super) struct Exchange {
-    pool: Pool,
+    pub(super) pool: Pool,
     number: u64,
     request: Vec<u8>,
     /// The number of bytes of the request that were written.

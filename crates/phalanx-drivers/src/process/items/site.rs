@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_jobs::internal::SecretValues;
+use phalanx_jobs::items::{Cause, ItemFailure};
 
 use super::directory::Directory;
 use super::supervision::THREADS;
@@ -122,6 +123,19 @@ impl Site {
             let is_low = disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN;
             (is_low && disk.f_bavail < disk.f_blocks / 20) || (disk.f_files > 0 && disk.f_favail == 0)
         })
+    }
+
+    /// Fails if another program has deleted or moved the directory. The item then runs again.
+    pub(super) fn check_present(&self) -> Result<(), ItemFailure> {
+        match (fs::symlink_metadata(&self.path), self.directory.0.metadata()) {
+            (Ok(named), Ok(open)) if named.ino() == open.ino() => Ok(()),
+            _ => {
+                let path = self.path.display();
+                let message =
+                    format!("the item's directory {path} was deleted: exclude it from cleanup jobs");
+                Err(ItemFailure::new(Cause::WorkerLost, &message))
+            }
+        }
     }
 
     /// Returns the path of the named pipe that is the standard input of a pooled process.

@@ -8,21 +8,22 @@ use std::process::Command;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use phalanx_jobs::items::{Cause, ItemFailure};
+use phalanx_jobs::items::{Cause, ItemFailure, ItemRun, Pool, STOP_GRACE, WarningKind};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::io::ioctl_fionread;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::activity::{Activity, activity};
 use super::directory::give;
+use super::memory_kills::MemoryKills;
 use super::pool::{Exchange, stray_output};
 use super::site::{Site, reap};
-use super::supervision::{Report, Request, Setup};
+use super::supervision::{Remains, Report, Request, Setup};
 use crate::items::{Capture, GRACE, blocking, not_started};
 use crate::output::Stream;
-use crate::process::cgroup::was_out_of_memory;
 use crate::process::class::Exit;
 use crate::process::policy::Policy;
 use crate::process::protocol::{Resources, encode, take};
@@ -39,6 +40,12 @@ const SMALL_BYTES: u64 = 64 << 20;
 
 /// The size of one read of an item's output: the capacity of a pipe.
 const READ_BYTES: usize = 64 << 10;
+
+/// The run time below which the items of a pooled process share their checks, which would cost more than an item.
+const SHORT: Duration = Duration::from_millis(5);
+
+/// How long a pooled process may work after a line before that line is accepted with a warning.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The socket to a supervisor.
 struct Control {
@@ -69,6 +76,11 @@ pub(super) struct Slot {
     stdin: Option<pipe::Sender>,
     buffer: Box<[u8]>,
     bytes_max: u64,
+    kills: MemoryKills,
+    /// When the directory and the kills were last checked.
+    checked_at: Instant,
+    /// The state in which a pooled process was found after its last confirmed line.
+    idle_activity: Option<Activity>,
     /// Whether the slot must not get another item.
     pub(super) is_spent: bool,
     pub(super) site: Site,
@@ -78,7 +90,7 @@ pub(super) struct Slot {
 pub(super) enum Outcome {
     Exited {
         exit: Exit,
-        has_files: bool,
+        remains: Remains,
     },
     /// A pooled process has responded, and keeps running.
     Responded,
@@ -88,7 +100,7 @@ pub(super) enum Outcome {
 pub(super) struct Attempt<'a> {
     pub(super) capture: &'a mut Capture,
     pub(super) exchange: Option<&'a mut Exchange>,
-    pub(super) timeout: Option<Duration>,
+    pub(super) run: &'a ItemRun,
 }
 
 impl Slot {
@@ -118,6 +130,7 @@ impl Slot {
         let setup = Setup {
             directory: site.path.clone(),
             stdin: if is_pool { site.fifo() } else { "/dev/null".into() },
+            is_pool,
             cgroup_joins: site.groups.procs_files(),
             resources,
             user: policy.user,
@@ -134,6 +147,9 @@ impl Slot {
             stdin,
             buffer: vec![0; READ_BYTES].into(),
             bytes_max: policy.item_bytes_max,
+            kills: MemoryKills::open(&site.groups),
+            checked_at: Instant::now(),
+            idle_activity: None,
             is_spent: false,
             site,
         };
@@ -171,45 +187,114 @@ impl Slot {
         ioctl_fionread(&self.pipes[0]).is_ok_and(|bytes| bytes > 0)
     }
 
+    /// Returns whether nothing has disturbed an idle slot, so that it can take another item.
+    pub(super) fn is_intact(&mut self) -> bool {
+        if Instant::now() < self.checked_at + SHORT {
+            return true;
+        }
+        self.checked_at = Instant::now();
+        !self.kills.has_risen() && self.site.check_present().is_ok()
+    }
+
     /// Collects an item's output until it ends. After a failure, none of its processes is left.
     pub(super) async fn watch(&mut self, mut attempt: Attempt<'_>) -> Result<Outcome, ItemFailure> {
-        let started = Instant::now();
-        let deadline = attempt.timeout.and_then(|limit| started.checked_add(limit));
-        let mut interval = MEASURE_INTERVAL;
-        let failure = loop {
-            let alarm = deadline.into_iter().fold(Instant::now() + interval, Instant::min);
-            match self.pump(&mut attempt, alarm).await {
-                Ok(Some(outcome)) => match self.complete(&mut attempt).await {
-                    Ok(()) => return Ok(outcome),
-                    Err(failure) => break failure,
-                },
-                Err(failure) => break failure,
-                Ok(None) if Some(alarm) == deadline => {
-                    self.send(&Request::Terminate).await;
-                    // The item has failed, whatever it does in its grace period.
-                    let is_pooled = attempt.exchange.take().is_some();
-                    let _ = self.pump(&mut attempt, Instant::now() + GRACE).await;
-                    let mut failure = ItemFailure::timeout(attempt.timeout.unwrap_or_default());
-                    if is_pooled {
-                        failure.message +=
-                            "; check that the pooled process flushes its output after each result";
-                    }
-                    break failure;
-                }
-                Ok(None) => {}
-            }
-            let before = Instant::now();
-            if let Err(failure) = self.check_disk(attempt.capture.len()).await {
-                break failure;
-            }
-            // Measuring a large tree must not take more than a small share of the time.
-            interval = MEASURE_INTERVAL.max((Instant::now() - before) * 20);
+        let (started, mut stop) = (Instant::now(), attempt.run.stop.listen());
+        let ended = tokio::select! {
+            biased;
+            () = stop.requested() => Err(ItemFailure::new(Cause::Cancelled, "")),
+            ended = self.follow(&mut attempt, started) => ended,
+        };
+        let failure = match ended {
+            Ok(Outcome::Responded) if Instant::now() < self.checked_at + SHORT => return ended,
+            Ok(outcome) => match self.check_disturbance(attempt.capture) {
+                Ok(()) => return Ok(outcome),
+                Err(failure) => failure,
+            },
+            Err(failure) => failure,
         };
         attempt.exchange = None;
+        if let Cause::Cancelled | Cause::Timeout = failure.cause {
+            // The item has failed, whatever it does in its grace period.
+            let grace = if failure.cause == Cause::Timeout { GRACE } else { STOP_GRACE };
+            self.send(&Request::Terminate).await;
+            let _ = self.pump(&mut attempt, Instant::now() + grace).await;
+        }
         self.kill().await;
         let _ = self.drain(Stream::Stdout, &mut attempt).await;
         let _ = self.drain(Stream::Stderr, &mut attempt).await;
-        Err(if self.is_out_of_memory() { attempt.capture.failure(Cause::OutOfMemory) } else { failure })
+        self.check_disturbance(attempt.capture).and(Err(failure))
+    }
+
+    /// Fails if the item has lost its directory, or a process for lack of memory.
+    fn check_disturbance(&mut self, capture: &mut Capture) -> Result<(), ItemFailure> {
+        self.checked_at = Instant::now();
+        if self.kills.has_risen() {
+            if self.site.groups.limits_memory {
+                return Err(capture.failure(Cause::OutOfMemory));
+            }
+            self.is_spent = true;
+            capture.warn(WarningKind::MemoryKill, "");
+        }
+        self.site.check_present()
+    }
+
+    /// Waits for the item's end, and enforces its time limit and its disk limit.
+    async fn follow(&mut self, attempt: &mut Attempt<'_>, started: Instant) -> Result<Outcome, ItemFailure> {
+        let deadline = attempt.run.timeout.and_then(|limit| started.checked_add(limit));
+        let mut interval = MEASURE_INTERVAL;
+        loop {
+            let alarm = deadline.into_iter().fold(Instant::now() + interval, Instant::min);
+            if let Some(outcome) = self.pump(attempt, alarm).await? {
+                self.complete(attempt).await?;
+                // In a stream of short items, a later item finds an extra line.
+                let is_streaming = attempt.run.is_followed
+                    && self.idle_activity.is_some()
+                    && Instant::now() < started + SHORT;
+                if !is_streaming && attempt.exchange.as_ref().is_some_and(|it| it.pool == Pool::Lines) {
+                    Box::pin(self.confirm_line(attempt)).await?;
+                }
+                return Ok(outcome);
+            }
+            if Some(alarm) == deadline {
+                let mut failure = ItemFailure::timeout(attempt.run.timeout.unwrap_or_default());
+                if attempt.exchange.is_some() {
+                    failure.message += "; check that the pooled process flushes its output after each result";
+                }
+                return Err(failure);
+            }
+            let before = Instant::now();
+            self.check_disk(attempt.capture.len()).await?;
+            // Measuring a large tree must not take more than a small share of the time.
+            interval = MEASURE_INTERVAL.max((Instant::now() - before) * 20);
+        }
+    }
+
+    /// Waits until a pooled process is idle, and fails if it writes another line first.
+    async fn confirm_line(&mut self, attempt: &mut Attempt<'_>) -> Result<(), ItemFailure> {
+        let Some(supervisor) = self.site.supervisor.as_ref().map(std::process::Child::id) else {
+            return Ok(());
+        };
+        let (started, fifo) = (Instant::now(), self.site.fifo());
+        // A process that has once stayed busy does not delay its further items.
+        while self.idle_activity != Some(Activity::Running) {
+            let found = activity(supervisor, &fifo);
+            self.complete(attempt).await?;
+            let waited = Instant::now() - started;
+            let may_poll = self.idle_activity != Some(Activity::Reading);
+            if matches!(
+                (found, may_poll),
+                (None | Some(Activity::Reading), _) | (Some(Activity::Polling), true)
+            ) {
+                self.idle_activity = found;
+                break;
+            } else if waited >= CONFIRM_TIMEOUT {
+                self.idle_activity = Some(Activity::Running);
+                attempt.capture.warn(WarningKind::BusyProcess, "");
+            } else {
+                sleep(waited / 8).await;
+            }
+        }
+        Ok(())
     }
 
     /// Kills the slot's processes, including its supervisor.
@@ -218,11 +303,6 @@ impl Slot {
         let _ = self.control.socket.shutdown().await;
         let (supervisor, path) = (self.site.supervisor.take(), self.site.path.clone());
         let _ = tokio::task::spawn_blocking(move || reap(supervisor, &path)).await;
-    }
-
-    /// Returns whether the kernel has killed one of the slot's processes for lack of memory.
-    pub(super) fn is_out_of_memory(&self) -> bool {
-        self.site.groups.limits_memory && was_out_of_memory(&self.site.groups.directories)
     }
 
     /// Moves bytes until the item ends, or returns `None` at `alarm`.
@@ -313,7 +393,7 @@ impl Attempt<'_> {
 
 fn outcome(report: io::Result<Report>) -> Result<Outcome, ItemFailure> {
     match report {
-        Ok(Report::Exited { exit, has_files }) => Ok(Outcome::Exited { exit, has_files }),
+        Ok(Report::Exited { exit, remains }) => Ok(Outcome::Exited { exit, remains }),
         Ok(Report::Failed(why)) => Err(not_started(why)),
         Ok(Report::Ready) | Err(_) => Err(ItemFailure::new(
             Cause::WorkerLost,

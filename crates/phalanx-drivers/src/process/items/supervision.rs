@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io::{self, BufReader, ErrorKind, Write};
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -20,11 +20,13 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use rustix::fs::{OFlags, fcntl_setfl};
-use rustix::io::{Errno, dup};
-use rustix::process::{Pid, Signal, WaitOptions, getpid, set_child_subreaper, wait};
+use rustix::io::dup;
+use rustix::process::{Pid, getpid, set_child_subreaper};
 use serde::{Deserialize, Serialize};
 
-use super::directory::{Directory, Owner};
+use super::background::{Background, Straggler, has_children};
+use super::directory::{Directory, Owner, as_path};
+use crate::items::is_incidental;
 use crate::process::class::Exit;
 use crate::process::protocol::{Resources, encode, read};
 use crate::process::supervisor::{LIMIT, OWN_PROGRAM};
@@ -44,6 +46,7 @@ pub(super) struct Setup {
     pub(super) directory: PathBuf,
     /// The standard input of the programs.
     pub(super) stdin: PathBuf,
+    pub(super) is_pool: bool,
     pub(super) cgroup_joins: Vec<PathBuf>,
     pub(super) resources: Resources,
     pub(super) user: Owner,
@@ -55,7 +58,7 @@ pub(super) struct Setup {
 pub(super) enum Request {
     /// Start a program. The response is [`Report::Exited`] or [`Report::Failed`].
     Start(Spawn),
-    /// Send SIGTERM to the program's process group.
+    /// Send SIGTERM to the program and its descendants.
     Terminate,
     /// Remove what the last item has left. The response is [`Report::Ready`] or [`Report::Failed`].
     Reset,
@@ -67,6 +70,8 @@ pub(super) struct Spawn {
     pub(super) words: Vec<Vec<u8>>,
     pub(super) environment: BTreeMap<String, Vec<u8>>,
     pub(super) directory: PathBuf,
+    /// The path of the input file in the slot's directory.
+    pub(super) input: Option<Vec<u8>>,
     /// Whether the slot's input and output are the descriptors in `PHALANX_FRAMES` instead of the standard
     /// streams. The program's standard output then goes to its standard error.
     pub(super) has_private_frames: bool,
@@ -77,10 +82,23 @@ pub(super) enum Report {
     /// The directory is as it was at the setup.
     Ready,
     /// The program and all its descendants are gone. Without files to collect, a reset follows unrequested.
-    Exited { exit: Exit, has_files: bool },
+    Exited { exit: Exit, remains: Remains },
     /// The slot cannot be used again.
     Failed(String),
 }
+
+/// The files and processes that a successful program has left.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Remains {
+    /// Whether `out/` has something to collect.
+    pub(super) has_files: bool,
+    /// A new or changed file outside `out/`, if there is nothing to collect.
+    pub(super) leftover: Option<String>,
+    pub(super) straggler: Option<Straggler>,
+}
+
+/// A running program, and the path and fingerprint of its input file at the start.
+type Program = (Arc<Tree>, Option<(PathBuf, Fingerprint)>);
 
 /// The metadata by which a change of a staged entry is detected.
 type Fingerprint = (u64, u32, Option<[i64; 5]>);
@@ -94,17 +112,20 @@ fn fingerprint(metadata: &Metadata) -> Fingerprint {
 /// The slot's directory, and the entries with which each item starts.
 struct Workspace {
     directory: Directory,
+    /// The real path of `out/`, unless the slot is for a pooled process.
+    out: Option<PathBuf>,
     mode: u32,
     staged: BTreeMap<PathBuf, Fingerprint>,
 }
 
 impl Workspace {
-    fn open(path: &Path) -> io::Result<Self> {
+    fn open(path: &Path, is_pool: bool) -> io::Result<Self> {
         let (directory, mut staged) = (Directory::open(path)?, BTreeMap::new());
         directory.walk(&mut |_, path, metadata| {
             Ok(staged.insert(path.to_owned(), fingerprint(metadata)).is_none())
         })?;
-        Ok(Self { mode: directory.0.metadata()?.mode(), directory, staged })
+        let out = Some(path.canonicalize()?.join("out")).filter(|_| !is_pool);
+        Ok(Self { mode: directory.0.metadata()?.mode(), directory, out, staged })
     }
 
     /// Removes all new and changed entries, and fails unless the staged ones are intact.
@@ -115,19 +136,49 @@ impl Workspace {
             intact += usize::from(is_intact);
             if is_intact { Ok(true) } else { parent.remove(path).map(|()| false) }
         })?;
-        if intact < self.staged.len() || self.directory.0.metadata()?.mode() != self.mode {
+        if !self.is_complete(intact) {
             return Err(io::Error::other("the item changed its uploads or directories"));
         }
+        Self::ready()
+    }
+
+    fn ready() -> io::Result<Report> {
         // Runtimes such as Node make their streams non-blocking, which the next item would inherit.
         fcntl_setfl(io::stdout(), OFlags::empty())?;
         fcntl_setfl(io::stderr(), OFlags::empty())?;
         Ok(Report::Ready)
     }
 
-    fn has_files(&self) -> bool {
-        let entries = fs::read_dir(self.directory.entry("out"));
-        entries
-            .map_or_else(|error| error.kind() != ErrorKind::NotFound, |mut entries| entries.next().is_some())
+    fn is_complete(&self, intact: usize) -> bool {
+        intact == self.staged.len() && self.directory.0.metadata().is_ok_and(|it| it.mode() == self.mode)
+    }
+
+    fn input(&self, spawn: &Spawn) -> Option<(PathBuf, Fingerprint)> {
+        let path = as_path(spawn.input.as_ref()?);
+        Some((path.to_owned(), fingerprint(&self.directory.entry(path).symlink_metadata().ok()?)))
+    }
+
+    /// Looks for the files that a program has written. Also returns whether the directory needs no reset.
+    fn survey(&self, input: Option<&(PathBuf, Fingerprint)>) -> (Remains, bool) {
+        // A new mode or a hard link leaves the inode, the size and the modification time as they were.
+        let content =
+            |(inode, _, times): &Fingerprint| (*inode, times.map(|[size, at, nanos, ..]| [size, at, nanos]));
+        let (mut remains, mut intact, mut entries) = (Remains::default(), 0, 0);
+        let walked = self.directory.walk(&mut |_, path, metadata| {
+            let (now, staged) = (fingerprint(metadata), self.staged.get(path));
+            (intact, entries) = (intact + usize::from(staged == Some(&now)), entries + 1);
+            let before = staged.or(input.filter(|input| input.0 == path).map(|input| &input.1));
+            let is_ignored = path.starts_with("inputs") || is_incidental(path.as_os_str().as_bytes());
+            if path.starts_with("out") {
+                remains.has_files |= !metadata.is_dir();
+            } else if metadata.is_file() && !is_ignored && before.map(content) != Some(content(&now)) {
+                remains.leftover.get_or_insert_with(|| path.to_string_lossy().into_owned());
+            }
+            Ok(!remains.has_files && (path.starts_with("out") || !is_ignored && remains.leftover.is_none()))
+        });
+        // If the unreadable entry is below `out/`, collecting reports the error.
+        remains.has_files |= walked.is_err();
+        (remains, intact == entries && self.is_complete(intact))
     }
 }
 
@@ -145,10 +196,11 @@ pub(in crate::process) fn run() -> i32 {
             return 0;
         }
     };
+    let background = &Background::default();
     std::thread::scope(|scope| {
         let (jobs, queue) = sync_channel(1);
         let (socket, workspace) = (&socket, &workspace);
-        let finish = move || finish_items(&queue, socket, workspace);
+        let finish = move || finish_items(&queue, socket, workspace, background);
         if let Err(error) = std::thread::Builder::new().spawn_scoped(scope, finish) {
             return report(socket, Err(error));
         }
@@ -156,14 +208,19 @@ pub(in crate::process) fn run() -> i32 {
         let mut current: Option<Arc<Tree>> = None;
         while let Ok(Some(request)) = read(&mut requests) {
             match request {
-                Request::Start(spawn) => match start(spawn, &stdin, setup.resources) {
-                    Ok(tree) => _ = jobs.send(Some(current.insert(Arc::new(tree)).clone())),
-                    Err(error) => report(socket, Err(error)),
-                },
-                Request::Terminate => current.iter().for_each(|tree| tree.signal(Signal::TERM)),
+                Request::Start(spawn) => {
+                    match (workspace.input(&spawn), start(spawn, &stdin, setup.resources)) {
+                        (input, Ok(tree)) => {
+                            _ = jobs.send(Some((current.insert(Arc::new(tree)).clone(), input)))
+                        }
+                        (_, Err(error)) => report(socket, Err(error)),
+                    }
+                }
+                Request::Terminate => current.iter().for_each(|tree| background.terminate(tree)),
                 Request::Reset => _ = jobs.send(None),
             }
         }
+        background.abandon();
         current.inspect(|tree| tree.kill());
     });
     let is_alone = sweep();
@@ -185,7 +242,7 @@ fn prepare(setup: &Setup) -> io::Result<(Workspace, File)> {
         launch::switch_user(user, group, &setup.user_groups)
             .map_err(|error| launch::with_context("cannot switch user", &error))?;
     }
-    let workspace = Workspace::open(&setup.directory)
+    let workspace = Workspace::open(&setup.directory, setup.is_pool)
         .map_err(|error| launch::with_context(&setup.directory.display().to_string(), &error))?;
     Ok((workspace, File::open(&setup.stdin)?))
 }
@@ -197,24 +254,35 @@ fn report(mut socket: &File, report: io::Result<Report>) {
 }
 
 /// Waits for each program that was started, and resets the directory. `None` requests only the reset.
-fn finish_items(queue: &Receiver<Option<Arc<Tree>>>, socket: &File, workspace: &Workspace) {
-    for tree in queue {
-        if let Some(tree) = tree {
-            let exited = tree.wait().and_then(|status| {
+fn finish_items(
+    queue: &Receiver<Option<Program>>,
+    socket: &File,
+    workspace: &Workspace,
+    background: &Background,
+) {
+    for program in queue {
+        let mut is_fresh = false;
+        if let Some((tree, input)) = program {
+            let exited = tree.wait_for_leader().and_then(|status| {
+                let out = workspace.out.as_deref().filter(|_| status.success());
+                let (straggler, mut remains) = (background.wait(out), Remains::default());
                 // Asking the kernel first saves a scan of `/proc` for most items.
-                if !matches!(wait(WaitOptions::NOHANG), Err(Errno::CHILD)) && !sweep() {
+                if has_children() && !sweep() {
                     return Err(io::Error::other("cannot kill all of the item's processes"));
                 }
+                if out.is_some() {
+                    (remains, is_fresh) = workspace.survey(input.as_ref());
+                }
                 let exit = status.signal().map_or(Exit::Code(status.code().unwrap_or(-1)), Exit::Signal);
-                Ok(Report::Exited { exit, has_files: exit.is_success() && workspace.has_files() })
+                Ok(Report::Exited { exit, remains: Remains { straggler, ..remains } })
             });
-            let resets = matches!(exited, Ok(Report::Exited { has_files: false, .. }));
+            let resets = matches!(&exited, Ok(Report::Exited { remains, .. }) if !remains.has_files);
             report(socket, exited);
             if !resets {
                 continue;
             }
         }
-        report(socket, workspace.reset());
+        report(socket, if is_fresh { Workspace::ready() } else { workspace.reset() });
     }
 }
 

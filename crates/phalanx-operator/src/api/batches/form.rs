@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::path::PathBuf;
 
-use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec};
+use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec, Strict, ThreadLimit};
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::{Command, Item, Piece, Pool};
 use phalanx_jobs::wire::ClassId;
@@ -82,6 +82,8 @@ pub struct BatchForm {
     pub lost_after: Option<Text<TimeSpan>>,
     /// The data set that stores the outputs. By default, the control nodes store them.
     pub data_set: Option<String>,
+    /// Turn warnings into failures, such as that for an item that writes no file.
+    pub strict: bool,
     /// The steps of a pipeline, by name. Each has the keys of a batch, and inherits the pipeline's settings.
     #[schemars(with = "BTreeMap<String, BTreeMap<String, serde_json::Value>>")]
     pub steps: BTreeMap<String, BatchForm>,
@@ -114,6 +116,7 @@ pub struct LocalFiles {
     pub lines: Option<PathBuf>,
     pub null: bool,
     pub csv: Option<PathBuf>,
+    pub no_header: bool,
     pub jsonl: Option<PathBuf>,
     pub upload: Vec<PathBuf>,
     pub out: Option<PathBuf>,
@@ -277,6 +280,12 @@ impl BatchForm {
         }
         let secrets = self.secrets.iter().map(|(variable, source)| SecretRef::new(variable, source));
         spec.secrets = secrets.collect::<Result<_, _>>().map_err(|error| FormError::new("secrets", error))?;
+        if self.strict {
+            spec.fields.set(&Strict).map_err(|error| FormError::new("strict", error))?;
+        }
+        if self.needs.get("cores").is_some_and(|cores| *cores > 0.0) {
+            spec.fields.set(&ThreadLimit).map_err(|error| FormError::new("cores", error))?;
+        }
         Ok(Spec {
             template: template.into(),
             columns: values.columns.to_vec(),

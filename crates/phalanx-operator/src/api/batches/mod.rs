@@ -23,7 +23,7 @@ pub use self::form::{BatchForm, FormError, ItemValues, LocalFiles, PoolFraming, 
 pub use self::results::{GetBatchLogs, GetBatchTimeline, ListBatchResults, OutputReader, attempts, items};
 pub use self::submit::{AddBatchItems, AddedItems, SubmitBatch, SubmittedBatch};
 pub(super) use self::submit::{Submission, discard};
-pub use self::views::{AttemptView, BatchView, FailureView, FileView, ItemView, state_name};
+pub use self::views::{AttemptView, BatchView, FailureView, FileView, ItemView, WarningView, state_name};
 pub(super) use self::views::{command_of, stalled_batches};
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec, Text};
 use crate::AskError;

@@ -45,6 +45,7 @@ impl BatchForm {
             ("stdout", self.stdout.is_some()),
             ("pool", self.pool.is_some()),
             ("no-copy", self.local.no_copy),
+            ("no-header", self.local.no_header),
             ("null", self.local.null),
         ];
         refuse(own.into_iter().chain(self.sources()), "a pipeline has this setting only in its steps")?;
@@ -133,6 +134,7 @@ impl BatchForm {
         let local = &self.local;
         refuse([("no-copy", local.no_copy && local.each.is_none())], "needs a directory in `each`")?;
         refuse([("null", local.null && local.lines.is_none())], "needs a file in `lines`")?;
+        refuse([("no-header", local.no_header && local.csv.is_none())], "needs a file in `csv`")?;
         let uploads = self.dir.is_some() && !local.upload.is_empty();
         refuse([("cwd", uploads)], "uploads need a fresh directory: remove `cwd` or `upload`")?;
         let unpooled = [("image", self.image.is_some()), ("stdout", self.stdout.is_some())];
@@ -185,6 +187,7 @@ impl BatchForm {
             priority: step.priority.or(self.priority),
             lost_after: step.lost_after.or(self.lost_after),
             data_set: step.data_set.or_else(|| self.data_set.clone()),
+            strict: step.strict || self.strict,
             ..step
         }
     }

@@ -13,7 +13,7 @@ use super::form::{BatchForm, FormError, ItemValues, pages};
 use super::{find, unexpected};
 use crate::api::{ApiOperation, Context, Spec};
 use crate::forms::ApiError;
-use crate::forms::batch::Values;
+use crate::forms::batch::{Values, range_warning};
 
 /// Appends pages of items under keys that follow `key`. Returns the index of the first item, and the number of
 /// items that were already added.
@@ -55,14 +55,21 @@ pub(in crate::api) struct Submission {
     id: BatchId,
     /// The batch, or the steps of the pipeline, each with its pages of items.
     parts: Vec<((BatchId, batch::Spec), Vec<Items>)>,
+    warnings: Vec<String>,
 }
 
 impl Submission {
     /// Validates a form, as far as that is possible without the cluster.
     pub(in crate::api) fn new(form: &BatchForm, id: BatchId, name: &str) -> Result<Self, ApiError> {
-        let (mut steps, mut pages) = (Vec::new(), Vec::new());
+        let (mut steps, mut pages, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
         for (step, form) in form.plan()? {
             let (spec, items) = prepare(&form, name.to_owned()).map_err(|error| error.in_step(&step))?;
+            match form.range.as_deref().and_then(range_warning) {
+                Some(warning) if form.strict => {
+                    return Err(FormError::new("range", warning).in_step(&step).into());
+                }
+                warning => warnings.extend(warning),
+            }
             steps.push(StepPlan { name: step, after: form.after, each: form.each, spec });
             pages.push(items);
         }
@@ -70,7 +77,7 @@ impl Submission {
             true => steps.into_iter().map(|step| (id, step.spec)).collect(),
             false => plan_pipeline(name, id, steps).map_err(ApiError::usage)?,
         };
-        Ok(Self { id, parts: specs.into_iter().zip(pages).collect() })
+        Ok(Self { id, parts: specs.into_iter().zip(pages).collect(), warnings })
     }
 
     /// Stores all items, and then applies `start`. Returns the warnings. A dry run only checks the specs.
@@ -80,7 +87,7 @@ impl Submission {
         mut start: Option<Start>,
         is_dry_run: bool,
     ) -> Result<Vec<String>, ApiError> {
-        let (group, mut warnings, mut is_created) = (self.id, Vec::new(), false);
+        let (group, mut warnings, mut is_created) = (self.id, self.warnings, false);
         let stored = async {
             for ((id, spec), mut pages) in self.parts {
                 let items = if pages.is_empty() { Items::List(Vec::new()) } else { pages.remove(0) };

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use phalanx::BatchState;
-use phalanx_batch::internal::{FailureGroup, ItemResult, Spec, Status};
-use phalanx_jobs::items::{Command, Content, Item};
+use phalanx_batch::internal::{FailureGroup, ItemResult, Spec, Status, Strict, WarningGroup};
+use phalanx_jobs::items::{Command, Content, Item, WarningKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +55,12 @@ pub struct BatchView {
     pub unplaced: Option<u64>,
     /// The failed items by cause.
     pub failures: Vec<FailureView>,
+    /// The reasons to doubt the results, by kind. A pipeline has those of all its steps.
+    #[serde(default)]
+    pub warnings: Vec<WarningView>,
+    /// Whether an item with a warning fails.
+    #[serde(default)]
+    pub strict: bool,
     /// The program and its arguments. Null in a list, for a job class in Rust, and without permission to run the
     /// class.
     pub command: Option<Vec<String>>,
@@ -95,6 +101,32 @@ pub struct FailureView {
     pub message: String,
 }
 
+/// The items that have one kind of warning.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct WarningView {
+    /// One of no-file, discarded-file, killed-process, memory-kill, extra-line and busy-process.
+    #[schemars(with = "String")]
+    pub kind: WarningKind,
+    pub count: u64,
+    /// The numbers of the first few items.
+    pub items: Vec<u64>,
+    /// The problem and its remedy, with the count and the step.
+    pub message: String,
+}
+
+impl WarningView {
+    fn new(WarningGroup { first, count, examples }: WarningGroup, spec: &Spec) -> Self {
+        let mut items: Vec<u64> = examples.iter().map(|index| index + 1).collect();
+        items.sort_unstable();
+        let numbers = items.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+        let more = if count > items.len() as u64 { " and others" } else { "" };
+        let step = spec.step.as_ref().map(|step| format!(" of step {}", step.name)).unwrap_or_default();
+        let plural = if count == 1 { "" } else { "s" };
+        let message = first.describe(&format!("{count} item{plural}{step} (number{plural} {numbers}{more})"));
+        Self { kind: first.kind, count, items, message }
+    }
+}
+
 /// Returns the name of a state, as in [`BatchView::state`].
 #[must_use]
 pub fn state_name(state: BatchState) -> String {
@@ -127,7 +159,8 @@ impl BatchView {
         let times: Option<Vec<u64>> =
             unfinished.map(|step| step.eta_seconds.filter(|_| !step.open)).collect();
         let eta_seconds = times.and_then(|times| times.into_iter().max());
-        Self { eta_seconds, scheduler: None, needs: BTreeMap::new(), steps, ..self }
+        let warnings = steps.iter().flat_map(|step| step.warnings.clone()).collect();
+        Self { eta_seconds, warnings, scheduler: None, needs: BTreeMap::new(), steps, ..self }
     }
 
     fn without_steps(status: &Status) -> Self {
@@ -171,6 +204,8 @@ impl BatchView {
             stalled: !is_known || reasons.iter().any(|reason| reason.is_stalled),
             unplaced: activity.map(|activity| activity.unplaced).or(is_known.then_some(0)),
             failures: totals.failures.iter().map(FailureView::from).collect(),
+            warnings: totals.warnings().into_iter().map(|group| WarningView::new(group, spec)).collect(),
+            strict: spec.has::<Strict>(),
             command: command_of(spec).map(words),
             columns: spec.columns.clone(),
             needs: spec.needs.iter().map(|(name, amount)| (name.to_owned(), amount)).collect(),
@@ -264,6 +299,8 @@ pub struct ItemView {
     pub values: Vec<String>,
     /// The details of the failure.
     pub message: Option<String>,
+    /// A reason to doubt the result.
+    pub warning: Option<String>,
     /// The standard output, if it is small and valid UTF-8. The route `batch/output` downloads any output.
     pub output: Option<String>,
     /// The output in hexadecimal, if it is small and not valid UTF-8.
@@ -298,6 +335,7 @@ impl ItemView {
             attempt: result.into(),
             values: item.values.iter().map(|value| lossy(value)).collect(),
             message: end.failure.as_ref().map(|failure| failure.message.clone()),
+            warning: end.warning().map(|warning| warning.describe("the item")),
             output_hex: output.as_deref().and_then(hex),
             output: output.and_then(|output| String::from_utf8(output.into()).ok()),
             output_bytes: end.output.size(),

@@ -75,8 +75,10 @@ impl Batch {
         }
         let is_connected = |post: &Post| post.is_eligible && !post.is_silent;
         if unplaced > 0 && self.are_workers_full() {
-            reasons
-                .push(normal(format!("The workers' resources are in use; each item needs {}.", spec.needs)));
+            reasons.push(normal(format!(
+                "The workers' resources are in use, or they run their maximum of items; each item needs {}.",
+                spec.needs
+            )));
         } else if unplaced > 0 && self.has_worker_list && !self.posts.values().any(is_connected) {
             let selector = if spec.selector.is_empty() {
                 String::new()

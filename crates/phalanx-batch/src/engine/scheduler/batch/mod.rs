@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use phalanx_base::{Boot, Generation, NodeId, planted};
 use phalanx_jobs::internal::SecretValues;
-use phalanx_jobs::items::{BatchId, Cause};
+use phalanx_jobs::items::{BatchId, Cause, WarningKind};
 use tokio::time::Instant;
 
 use super::journal::{Checkpoint, Journal};
@@ -409,6 +409,8 @@ impl Batch {
         let is_final = match end.failure.as_ref().map(|failure| failure.cause) {
             None => true,
             Some(Cause::WorkerLost) => losses + 1 >= LOSSES_MAX,
+            // A new process could succeed with the extra line as its result.
+            Some(_) if end.warning().is_some_and(|warning| warning.kind == WarningKind::ExtraLine) => true,
             Some(_) => ticket.attempt.saturating_sub(losses) > retries,
         };
         self.journal.push(ItemResult {

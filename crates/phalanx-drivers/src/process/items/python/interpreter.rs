@@ -8,12 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_jobs::items::{BatchId, Cause, ItemFailure, ItemRun, Pool};
-use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::deliveries::{Deliveries, held_len};
-use crate::items::{Capture, GRACE, Invocation, Spool, Template, before_start, blocking};
+use crate::items::{Capture, Invocation, Spool, Template, before_start, blocking};
 use crate::process::items::directory::Owner;
 use crate::process::items::pool::Exchange;
 use crate::process::items::slot::{Attempt, Outcome, Slot};
@@ -41,18 +39,14 @@ pub(super) enum Response {
     Failed(ItemFailure),
 }
 
-/// Dropping an interpreter kills it. One that runs an item gets SIGTERM and a grace period first.
+/// Dropping an interpreter kills it.
 pub(super) struct Interpreter {
-    /// `None` only while the interpreter is dropped.
-    slot: Option<Box<Slot>>,
+    pub(super) slot: Box<Slot>,
     /// The open [`PROGRESS`] file, which the supervisor unlinks when the process exits.
     progress: File,
     owner: Owner,
     /// The batch whose function the process has.
     batch: Option<BatchId>,
-    is_running: bool,
-    /// The number of the launcher's interpreters that are in their grace period.
-    stopping: watch::Sender<usize>,
 }
 
 impl Interpreter {
@@ -60,7 +54,6 @@ impl Interpreter {
         mut slot: Box<Slot>,
         request: &Request,
         owner: Owner,
-        stopping: watch::Sender<usize>,
     ) -> Result<Self, ItemFailure> {
         let directory = slot.site.directory.clone();
         let progress = blocking(move || {
@@ -69,11 +62,7 @@ impl Interpreter {
         });
         let progress = progress.await.map_err(before_start)?;
         slot.send(request).await;
-        Ok(Self { slot: Some(slot), progress, owner, batch: None, is_running: false, stopping })
-    }
-
-    fn slot(&mut self) -> Result<&mut Slot, ItemFailure> {
-        self.slot.as_deref_mut().ok_or_else(|| ItemFailure::new(Cause::Aborted, "the interpreter has ended"))
+        Ok(Self { slot, progress, owner, batch: None })
     }
 
     /// Runs an item, except for the calls in `crashes`. `function` has the upload that the batch's items share.
@@ -86,7 +75,7 @@ impl Interpreter {
         capture: &mut Capture,
     ) -> Result<Response, ItemFailure> {
         let (owner, is_new_batch) = (self.owner, self.batch.replace(run.batch) != Some(run.batch));
-        let site = &self.slot()?.site;
+        let site = &self.slot.site;
         if is_new_batch {
             files::stage_uploads(site, function, &*run.store, owner).await.map_err(before_start)?;
         }
@@ -100,15 +89,13 @@ impl Interpreter {
         let item = run.item.values.first().filter(|_| !is_in_file).cloned().unwrap_or_default();
         let flags = Bytes::from(vec![is_new_batch.into(), is_in_file.into()]);
         let mut exchange = Exchange::with_values(Pool::Frames, run, &[&[flags, item], crashes].concat())?;
-        self.is_running = true;
-        let attempt = Attempt { capture, exchange: Some(&mut exchange), timeout: run.timeout };
-        let outcome = watch_with_memory_limit(self.slot()?, attempt, run).await;
-        self.is_running = false;
-        let slot = self.slot()?;
+        let attempt = Attempt { capture, exchange: Some(&mut exchange), run };
+        let outcome = watch_with_memory_limit(&mut self.slot, attempt, run).await;
+        let slot = &mut self.slot;
         slot.is_spent |= !matches!(outcome, Ok(Outcome::Responded));
         Ok(match outcome {
             Ok(Outcome::Exited { exit, .. }) if !exchange.is_complete => {
-                let failure = capture.failure(cause(exit, slot));
+                let failure = capture.failure(cause(exit));
                 match slot.unread() == exchange.sent as u64 {
                     true => Response::Unread(failure),
                     false => self.crash(failure),
@@ -141,7 +128,7 @@ impl Interpreter {
 
     /// Opens and unlinks the file in which the process has left a large result.
     pub(super) async fn take_result(&mut self, bytes_max: u64) -> Result<Spool, ItemFailure> {
-        let (directory, owner) = (self.slot()?.site.directory.clone(), self.owner);
+        let (directory, owner) = (self.slot.site.directory.clone(), self.owner);
         let (len, file) = blocking(move || {
             let file = directory.read(RESULT.as_ref(), owner)?;
             directory.descend("out".as_ref(), None)?.remove(Path::new(RESULT))?;
@@ -157,13 +144,9 @@ impl Interpreter {
     }
 
     /// Returns a capture for an item's output, and a value that must outlive it.
-    pub(super) fn capture(&mut self, bytes_max: u64) -> Result<(Capture, impl Send + use<>), ItemFailure> {
-        let site = &self.slot()?.site;
-        Ok((Capture::new(site.spools.clone(), None, bytes_max), site.base.clone()))
-    }
-
-    pub(super) fn is_reusable(&self) -> bool {
-        self.slot.as_ref().is_some_and(|slot| !slot.is_spent && !slot.is_out_of_memory())
+    pub(super) fn capture(&self, bytes_max: u64) -> (Capture, impl Send + use<>) {
+        let site = &self.slot.site;
+        (Capture::new(site.spools.clone(), None, bytes_max), site.base.clone())
     }
 }
 
@@ -208,21 +191,4 @@ fn private_memory(supervisor: u32) -> u64 {
         line.split_whitespace().next()?.parse::<u64>().ok()
     });
     kibibytes.max().unwrap_or_default() << 10
-}
-
-impl Drop for Interpreter {
-    fn drop(&mut self) {
-        let Some(mut slot) = self.slot.take().filter(|_| self.is_running) else { return };
-        let Ok(runtime) = Handle::try_current() else { return };
-        let stopping = self.stopping.clone();
-        stopping.send_modify(|count| *count += 1);
-        runtime.spawn(async move {
-            let mut capture = Capture::new(slot.site.spools.clone(), None, u64::MAX);
-            slot.send(&Request::Terminate).await;
-            let attempt = Attempt { capture: &mut capture, exchange: None, timeout: None };
-            let _ = timeout(GRACE, slot.watch(attempt)).await;
-            slot.kill().await;
-            stopping.send_modify(|count| *count -= 1);
-        });
-    }
 }

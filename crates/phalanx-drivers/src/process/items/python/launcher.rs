@@ -9,14 +9,14 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::Resources;
 use phalanx_jobs::items::{
-    BatchId, Content, Item, ItemEnd, ItemFailure, ItemRun, Launcher, NamedFile, Pool, Word,
+    BatchId, Cause, Content, Item, ItemEnd, ItemFailure, ItemRun, Launcher, NamedFile, Pool, Word,
 };
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::deliveries::Deliveries;
 use super::interpreter::{Interpreter, Response};
-use crate::items::{Capture, Template, not_started};
+use crate::items::{Capture, THREAD_VARIABLES, Template, not_started, threads};
+use crate::output::Stream;
 use crate::process::items::supervision::{Request, Spawn};
 use crate::process::items::{IDLE_TIMEOUT, add_default_variables, lock, start_slot};
 use crate::process::policy::{Permit, Policy};
@@ -24,18 +24,6 @@ use crate::process::policy::{Permit, Policy};
 /// The upload that an interpreter executes, and the one with the function that a batch's items call.
 const RUNTIME: &str = "runtime.zip";
 const FUNCTION: &str = "function";
-
-/// The environment variables that size the thread pools of numerical libraries.
-const THREAD_VARIABLES: [&str; 8] = [
-    "OMP_NUM_THREADS",
-    "OPENBLAS_NUM_THREADS",
-    "MKL_NUM_THREADS",
-    "BLIS_NUM_THREADS",
-    "NUMEXPR_NUM_THREADS",
-    "NUMBA_NUM_THREADS",
-    "POLARS_MAX_THREADS",
-    "LOKY_MAX_CPU_COUNT",
-];
 
 /// The size up to which an output is part of the item's result, which saves the synced write of a chunk.
 const INLINE_OUTPUT_BYTES_MAX: usize = 32 << 10;
@@ -54,7 +42,6 @@ pub(super) struct PythonLauncher {
     idle_max: usize,
     batches: Mutex<BTreeMap<BatchId, Arc<Batch>>>,
     idle: Mutex<IdleList>,
-    stopping: watch::Sender<usize>,
 }
 
 impl std::fmt::Debug for PythonLauncher {
@@ -116,7 +103,6 @@ impl PythonLauncher {
             idle_max: std::thread::available_parallelism().map_or(1, usize::from) * 2,
             batches: Mutex::default(),
             idle: Mutex::default(),
-            stopping: watch::Sender::new(0),
         }
     }
 
@@ -131,7 +117,8 @@ impl PythonLauncher {
         if !runtime.command.uploads.iter().any(|upload| upload.path == RUNTIME) {
             return Err("a batch of the class `python` must be submitted by the Python package".to_owned());
         }
-        let text = |word: &Word| String::from_utf8_lossy(&word.expand(0, &Item::default(), b"")).into_owned();
+        let text =
+            |word: &Word| String::from_utf8_lossy(&word.expand(0, &Item::default(), None, b"")).into_owned();
         let (own, wanted) = (&self.version, runtime.command.words.first().map(text).unwrap_or_default());
         if wanted != *own {
             return Err(format!("the worker runs Python {own}, but the client runs Python {wanted:.16}"));
@@ -164,7 +151,7 @@ impl PythonLauncher {
     }
 
     fn put(self: &Arc<Self>, key: Key, interpreter: Interpreter) {
-        if !interpreter.is_reusable() {
+        if interpreter.slot.is_spent {
             return;
         }
         // Tasks and items of other classes may need the devices next.
@@ -193,17 +180,12 @@ impl PythonLauncher {
     }
 
     async fn start(&self, batch: &Batch, key: &Key, run: &ItemRun) -> Result<Interpreter, ItemFailure> {
-        if !key.devices.is_empty() {
-            // A terminated item has given up its devices, but may still use them.
-            let _ = self.stopping.subscribe().wait_for(|count| *count == 0).await;
-        }
         let policy = &self.policy;
         let slot = start_slot(policy, self.permit.limits, &batch.runtime, run).await?;
         let mut environment = key.environment.clone();
         add_default_variables(&mut environment, policy, &slot.site);
-        let threads = run.needs.get("cores").unwrap_or_default().max(1.0) as u32;
         for name in THREAD_VARIABLES {
-            environment.entry(name.to_owned()).or_insert_with(|| threads.to_string().into());
+            environment.entry(name.to_owned()).or_insert_with(|| threads(run).to_string().into());
         }
         let program = self.permit.program.as_os_str().as_bytes().to_vec();
         let runtime = slot.site.path.join(RUNTIME).as_os_str().as_bytes().to_vec();
@@ -214,24 +196,27 @@ impl PythonLauncher {
             program,
             environment,
             directory: directory.clone(),
+            input: None,
             has_private_frames: true,
         });
-        Interpreter::start(slot, &request, policy.user, self.stopping.clone()).await
+        Interpreter::start(slot, &request, policy.user).await
     }
 
     /// Returns an interpreter, and whether it is warm.
     async fn get(&self, batch: &Batch, key: &Key, run: &ItemRun) -> Result<(Interpreter, bool), ItemFailure> {
-        match self.take(key) {
-            Some(interpreter) => Ok((interpreter, true)),
-            None => Ok((Box::pin(self.start(batch, key, run)).await?, false)),
+        while let Some(mut interpreter) = self.take(key) {
+            if interpreter.slot.is_intact() {
+                return Ok((interpreter, true));
+            }
         }
+        Ok((Box::pin(self.start(batch, key, run)).await?, false))
     }
 
     async fn attempt(self: &Arc<Self>, run: &ItemRun) -> Result<ItemEnd, ItemFailure> {
         let batch = self.batch(run).map_err(not_started)?;
         let key = Key::new(&batch, run)?;
         let (mut interpreter, mut is_warm) = self.get(&batch, &key, run).await?;
-        let (mut capture, _spool_directory) = interpreter.capture(self.policy.item_bytes_max)?;
+        let (mut capture, _spool_directory) = interpreter.capture(self.policy.item_bytes_max);
         let mut crashes = Vec::new();
         let failure = loop {
             match interpreter.run(run, &batch.function, &self.deliveries, &crashes, &mut capture).await? {
@@ -240,7 +225,8 @@ impl PythonLauncher {
                 }
                 Response::Unread(_) if is_warm => {}
                 Response::Unread(ItemFailure { cause, message }) => {
-                    break not_started(format!("Python ended at startup ({cause}): {message}"));
+                    let message = format!("Python ended at startup ({cause}): {message}");
+                    break ItemFailure::new(Cause::NotStarted, &message);
                 }
                 // The item runs again without that call. Its other calls are not to blame.
                 Response::Crashed(position, ItemFailure { cause, message }) => {
@@ -264,7 +250,7 @@ impl PythonLauncher {
         self: &Arc<Self>,
         key: Key,
         mut interpreter: Interpreter,
-        capture: Capture,
+        mut capture: Capture,
         (output, failure): (Bytes, Option<ItemFailure>),
         run: &ItemRun,
     ) -> Result<ItemEnd, ItemFailure> {
@@ -274,6 +260,11 @@ impl PythonLauncher {
             Some(_) => None,
         };
         self.put(key, interpreter);
+        // An executor has no summary, but shows the output of its calls.
+        if let Some(warning) = &capture.warning {
+            let line = format!("phalanx: warning: {}\n", warning.describe("a call"));
+            capture.write(Stream::Stderr, line.as_bytes()).await?;
+        }
         let mut end = capture.finish(failure.map_or(Ok(Vec::new()), Err), &*run.store).await?;
         end.output = match file {
             Some(file) => file.store(0..file.len(), &*run.store).await?,

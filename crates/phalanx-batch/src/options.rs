@@ -1,0 +1,113 @@
+//! The settings and totals that batches have gained since 0.1.13, which are stored as added fields.
+
+use bytes::Bytes;
+use phalanx_base::extensions::Extension;
+use phalanx_base::fields::Extensible;
+use phalanx_jobs::items::ItemWarning;
+use serde::{Deserialize, Serialize};
+
+use crate::model::{EXAMPLES_MAX, Spec, Totals};
+
+/// Makes an attempt fail if it has a warning.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Strict;
+
+/// Limits the thread pools of an item to the cores that it needs.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ThreadLimit;
+
+/// The directory, with a trailing slash, whose files the items name by their absolute paths.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct InputRoot(pub Bytes);
+
+impl Extension for Strict {
+    const TAG: u16 = 1;
+    const IS_CRITICAL: bool = true;
+}
+
+impl Extension for ThreadLimit {
+    const TAG: u16 = 2;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extension for InputRoot {
+    const TAG: u16 = 3;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extensible for Spec {
+    const KIND: u8 = 2;
+    const TAGS: &'static [u16] = &[Strict::TAG, ThreadLimit::TAG, InputRoot::TAG];
+}
+
+impl Spec {
+    /// Returns whether the setting `E` is present.
+    #[must_use]
+    pub fn has<E: Extension>(&self) -> bool {
+        matches!(self.fields.get::<E>(), Ok(Some(_)))
+    }
+
+    /// Returns the batch's [`InputRoot`].
+    #[must_use]
+    pub fn input_root(&self) -> Option<Bytes> {
+        self.fields.get().ok()?.map(|InputRoot(root)| root)
+    }
+}
+
+/// The items that have one kind of warning.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WarningGroup {
+    /// The warning of the first item.
+    pub first: ItemWarning,
+    /// The number of items.
+    pub count: u64,
+    /// The indexes of the first few items.
+    pub examples: Vec<u64>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct WarningGroups(Vec<WarningGroup>);
+
+impl Extension for WarningGroups {
+    const TAG: u16 = 1;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extensible for Totals {
+    const KIND: u8 = 5;
+    const TAGS: &'static [u16] = &[WarningGroups::TAG];
+}
+
+impl Totals {
+    /// Returns the warnings by kind. Unlike failures, they remain after a retry.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<WarningGroup> {
+        self.fields.get::<WarningGroups>().ok().flatten().unwrap_or_default().0
+    }
+
+    pub(crate) fn count_warning(&mut self, index: u64, warning: ItemWarning) {
+        self.edit_warnings(|groups| match groups.iter_mut().find(|group| group.first.kind == warning.kind) {
+            Some(group) if group.examples.contains(&index) => {}
+            Some(group) => {
+                group.count += 1;
+                group.examples.extend((group.examples.len() < EXAMPLES_MAX).then_some(index));
+            }
+            None => groups.push(WarningGroup { first: warning, count: 1, examples: vec![index] }),
+        });
+    }
+
+    /// Removes the text that comes from the items' programs.
+    pub(crate) fn redact(&mut self) {
+        self.failures.iter_mut().for_each(|group| group.message.clear());
+        self.edit_warnings(|groups| groups.iter_mut().for_each(|group| group.first.detail.clear()));
+    }
+
+    fn edit_warnings(&mut self, edit: impl FnOnce(&mut Vec<WarningGroup>)) {
+        let mut groups = self.warnings();
+        edit(&mut groups);
+        if !groups.is_empty() {
+            // One bounded group for each kind stays below the size limit of the fields.
+            let _ = self.fields.set(&WarningGroups(groups));
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Parses CSV and tab-separated files.
+//!
+//! Spreadsheets quote the fields of both formats, but most programs write tab-separated text without any quoting. So
+//! a quote has a meaning only if it encloses a whole field. CSV libraries drop other quotes, and merge the rows
+//! between them.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use phalanx_batch::internal::ITEM_BYTES_MAX;
+
+use super::lines::Lines;
+use super::records::{Records, Row, next_filled};
+use super::warnings::Warnings;
+
+struct Line {
+    number: u64,
+    /// The line ending that precedes the text.
+    separator: &'static [u8],
+    text: Vec<u8>,
+}
+
+/// A position in [`Table::pending`]: a line, and a byte in it.
+type Position = (usize, usize);
+
+struct Table {
+    lines: Lines,
+    /// The lines from the start of the current row on, as far as they were read.
+    pending: VecDeque<Line>,
+    delimiter: u8,
+    /// Taken by the first warning.
+    warnings: Option<Warnings>,
+}
+
+/// Opens a table, whose first row names the columns if it `has_header`.
+pub(super) fn open(mut lines: Lines, has_header: bool, warnings: Warnings) -> Result<Records, String> {
+    let text = next_filled(&mut lines)?.unwrap_or_default();
+    let (delimiter, pending) = match text[..] {
+        [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', declared] => (declared, VecDeque::new()),
+        _ => (detect_delimiter(&text), [Line { number: lines.number, separator: b"", text }].into()),
+    };
+    let mut table = Table { lines, pending, delimiter, warnings: Some(warnings) };
+    let header = if has_header { table.row()?.unwrap_or_default().1 } else { Vec::new() };
+    let text = |field: &Bytes| String::from_utf8_lossy(field).trim().to_owned();
+    let columns: Vec<String> = header.iter().map(text).collect();
+    let is_repeated = |(at, name): &(usize, &String)| !name.is_empty() && columns[..*at].contains(name);
+    if let Some((_, name)) = columns.iter().enumerate().find(is_repeated) {
+        return Err(format!(
+            "the header names the column {name:?} twice; if the file has none, use --no-header"
+        ));
+    }
+    let mut first = table.row()?;
+    let values: Vec<String> = first.iter().flat_map(|row| &row.1).map(text).collect();
+    let is_header_doubtful = columns.iter().zip(&values).any(|(name, value)| resembles_data(name, value));
+    let (width, model) = if has_header { (columns.len(), "header") } else { (values.len(), "first row") };
+    let rows = move || match if first.is_some() { first.take() } else { table.row()? } {
+        Some((line, values)) if values.len() != width => {
+            Err(format!("line {line}: has {} fields, but the {model} has {width}", values.len()))
+        }
+        row => Ok(row),
+    };
+    Ok(Records { columns, width, is_header_doubtful, rows: Box::new(rows) })
+}
+
+/// Returns whether the name of a column is a number, a path or an address, or has the pattern of its first value.
+fn resembles_data(name: &str, value: &str) -> bool {
+    let is_digit = |letter: char| letter.is_ascii_digit();
+    let has_pattern = name.replace(is_digit, "") == value.replace(is_digit, "");
+    let extensions = name.rsplit_once('.').zip(value.rsplit_once('.'));
+    name.contains(is_digit) && (has_pattern || name.parse::<f64>().is_ok())
+        || !name.is_empty() && name == value
+        || extensions.is_some_and(|((_, one), (_, other))| !one.is_empty() && one == other)
+        || ['/', '@'].iter().any(|mark| name.contains(*mark) && value.contains(*mark))
+}
+
+/// Returns the candidate that is most frequent outside quotes. A tie goes to the one that is rarer in text.
+fn detect_delimiter(header: &[u8]) -> u8 {
+    let parts = || header.split(|byte| *byte == b'"');
+    // An odd number of quotes encloses nothing.
+    let unquoted = || parts().step_by(1 + parts().count() % 2).flatten();
+    let counts = [b',', b';', b'\t']
+        .map(|candidate| (unquoted().filter(|byte| **byte == candidate).count(), candidate));
+    counts
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .max_by_key(|(count, _)| *count)
+        .map_or(b',', |(_, best)| best)
+}
+
+impl Table {
+    /// Returns whether the pending line at `index` exists, and reads it if necessary.
+    fn has_line(&mut self, index: usize) -> Result<bool, String> {
+        if index == self.pending.len()
+            && let Some(text) = self.lines.read()?
+        {
+            self.pending.push_back(Line { number: self.lines.number, separator: self.lines.separator, text });
+        }
+        Ok(index < self.pending.len())
+    }
+
+    /// Returns the next row that is not blank.
+    fn row(&mut self) -> Result<Option<Row>, String> {
+        while self.has_line(0)? {
+            let (number, mut fields, (mut line, mut at)) = (self.pending[0].number, Vec::new(), (0, 0));
+            while at <= self.pending[line].text.len() {
+                let (field, end) = self.quoted((line, at))?.unwrap_or_else(|| self.plain((line, at)));
+                fields.push(Bytes::from(field));
+                (line, at) = (end.0, end.1 + 1);
+            }
+            let is_row = |line: Line| line.text.split(|byte| *byte == b'\t').count() == fields.len();
+            let may_be_rows = self.pending.drain(..=line).all(is_row) && line > 0 && self.delimiter == b'\t';
+            if let Some(warnings) = self.warnings.take_if(|_| may_be_rows) {
+                let count = line + 1;
+                warnings.input(&format!(
+                    "quotes join {count} lines into one row, starting with line {number}: if they are separate rows, \
+                     enclose those fields in quotes, and double the quotes inside"
+                ))?;
+            }
+            if fields.iter().any(|field| !field.trim_ascii().is_empty()) {
+                return Ok(Some((number, fields)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the text up to the next delimiter, and its end.
+    fn plain(&self, (line, at): Position) -> (Vec<u8>, Position) {
+        let field =
+            self.pending[line].text[at..].split(|byte| *byte == self.delimiter).next().unwrap_or_default();
+        (field.to_vec(), (line, at + field.len()))
+    }
+
+    /// Returns the content and the end of a field, if quotes enclose it.
+    fn quoted(&mut self, start: Position) -> Result<Option<(Vec<u8>, Position)>, String> {
+        if self.pending[start.0].text.get(start.1) != Some(&b'"') {
+            return Ok(None);
+        }
+        let (mut field, mut line, mut at) = (Vec::new(), start.0, start.1 + 1);
+        let mut bytes: usize = self.pending.range(..line).map(|line| line.text.len() + 1).sum();
+        while bytes <= ITEM_BYTES_MAX {
+            match self.pending[line].text[at..] {
+                [b'"', b'"', ..] => {
+                    field.push(b'"');
+                    at += 2;
+                }
+                [b'"', ..] => match self.plain((line, at + 1)) {
+                    (rest, end) if rest.trim_ascii().is_empty() => {
+                        return Ok(Some(([field, rest].concat(), end)));
+                    }
+                    _ if line == start.0 => return Ok(None),
+                    _ => break,
+                },
+                [byte, ..] => {
+                    field.push(byte);
+                    at += 1;
+                }
+                [] => {
+                    (line, at, bytes) = (line + 1, 0, bytes + at + 1);
+                    if !self.has_line(line)? {
+                        break;
+                    }
+                    field.extend(self.pending[line].separator);
+                }
+            }
+        }
+        match self.delimiter {
+            b'\t' => Ok(None),
+            _ => Err(format!("line {}: a quote is not closed", self.pending[start.0].number)),
+        }
+    }
+}

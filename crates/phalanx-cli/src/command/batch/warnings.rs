@@ -1,0 +1,41 @@
+//! Warnings about input and results that may not be what the user meant.
+
+use clap::Args;
+use phalanx_operator::api::batches::BatchView;
+
+use crate::exit::Failure;
+use crate::output::escape;
+
+/// The option that decides whether a warning is a failure
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(crate) struct Warnings {
+    /// Turn warnings about the input and the results into failures
+    #[arg(long)]
+    pub(crate) strict: bool,
+}
+
+impl Warnings {
+    /// Prints a warning about the input, or returns it as an error.
+    pub(super) fn input(self, text: &str) -> Result<(), String> {
+        if self.strict {
+            return Err(escape::line(text).into_owned());
+        }
+        print(text);
+        Ok(())
+    }
+
+    /// Prints the warnings about a batch's results, and one about saving them. In strict mode, then fails.
+    pub(super) fn results(self, batch: &BatchView, saving: Option<&str>) -> Result<(), Failure> {
+        let texts = batch.warnings.iter().map(|warning| &*warning.message).chain(saving);
+        match texts.inspect(|text| print(text)).count() {
+            1.. if self.strict || batch.strict => {
+                Err(Failure::failed("--strict turns these warnings into a failure"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(super) fn print(text: &str) {
+    errln!("phalanx: warning: {}", escape::line(text));
+}
