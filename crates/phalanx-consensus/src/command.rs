@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::rules::group::{GroupId, Position, RaftId};
+use crate::rules::history::Boundary;
 use crate::transaction::Transaction;
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
@@ -28,7 +29,25 @@ pub(crate) enum Payload {
     Members(Members),
 }
 
+/// An upper bound on the size of an entry with [`Command::BeginEpoch`], which saves decoding most others.
+const EPOCH_BYTES_MAX: usize = 48;
+
 impl LogEntry {
+    /// Returns the entry's effect on the epochs.
+    pub(crate) fn boundary(&self) -> Option<Boundary> {
+        match &self.payload {
+            Payload::Blank => Some(Boundary::Election),
+            Payload::Members(members) => Some(Boundary::Voters(members.voter_count())),
+            Payload::Proposal(bytes) if bytes.len() > EPOCH_BYTES_MAX => None,
+            Payload::Proposal(bytes) => {
+                match postcard::from_bytes::<(Stamp, Proposal)>(bytes).ok()?.1.commands[..] {
+                    [Command::BeginEpoch { nonce, voters }] => Some(Boundary::Nonce { nonce, voters }),
+                    _ => None,
+                }
+            }
+        }
+    }
+
     /// Returns roughly the encoded size.
     pub(crate) fn weight(&self) -> usize {
         64 + match &self.payload {
@@ -46,6 +65,21 @@ pub(crate) struct Members {
     pub(crate) voters: Vec<BTreeSet<RaftId>>,
     /// The node names of all voters and learners.
     pub(crate) names: BTreeMap<RaftId, String>,
+}
+
+impl Members {
+    /// Returns the number of voters, or the smaller number while it changes.
+    pub(crate) fn voter_count(&self) -> usize {
+        self.voters.iter().map(BTreeSet::len).min().unwrap_or(0)
+    }
+
+    pub(crate) fn is_voter(&self, id: RaftId) -> bool {
+        self.voters.iter().any(|voters| voters.contains(&id))
+    }
+
+    pub(crate) fn is_sole_voter(&self, id: RaftId) -> bool {
+        self.is_voter(id) && self.voters.iter().flatten().all(|voter| *voter == id)
+    }
 }
 
 /// A node's vote in a term.
@@ -84,6 +118,28 @@ pub(crate) enum Command {
     /// Makes the members of a rival group join this one.
     Absorb(GroupId),
     Restore(Restore),
+    /// A leader's random number, alone in its proposal. Nodes of 0.1.13 cannot decode this command or those below.
+    BeginEpoch {
+        nonce: u64,
+        voters: usize,
+    },
+    MakeStrict,
+    /// Chooses this history, and makes the members of these rivals discard theirs.
+    Keep(Vec<GroupId>),
+    RemoveVoter(RaftId),
+    /// Makes each replica announce the hash of its map.
+    Compare,
+}
+
+impl Command {
+    pub(crate) fn needs_epochs(&self) -> bool {
+        matches!(self, Self::MakeStrict | Self::Keep(_) | Self::RemoveVoter(_) | Self::Compare)
+    }
+
+    /// Returns whether the command resolves a fork or lets a node join, and so is accepted while other writes are refused.
+    pub(crate) fn may_unblock(&self) -> bool {
+        matches!(self, Self::Keep(_) | Self::Absorb(_) | Self::Import(_))
+    }
 }
 
 /// The result of one command.

@@ -21,11 +21,13 @@ pub enum StateError {
         name: String,
     },
     /// No leader with a majority of the voters was reachable.
-    #[error("{}", no_quorum(unreachable))]
+    #[error("{}", obstacle.map_or_else(|| no_quorum(unreachable), |obstacle| obstacle.to_string()))]
     #[non_exhaustive]
     NoQuorum {
         /// The voters that this node cannot reach. Empty if it does not know of any.
         unreachable: Vec<NodeId>,
+        #[doc(hidden)]
+        obstacle: Option<Obstacle>,
     },
     /// The leader was lost before it confirmed the transaction, which may or may not take effect. It cannot take
     /// effect after a later transaction that this node has committed.
@@ -71,6 +73,48 @@ fn no_quorum(unreachable: &[NodeId]) -> String {
             names.join(", ")
         ),
     }
+}
+
+/// The reason why a node of a strict cluster serves no reads and writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum Obstacle {
+    /// The node has no replica.
+    #[error(
+        "this control node has no cluster state, and waits to copy it from another one; if all copies are lost, run \
+         `phalanx snapshot restore`, or `phalanx state create` for an empty cluster"
+    )]
+    NoState,
+    /// The node's group has a rival, and fewer than three voters.
+    #[error(
+        "the control nodes have different histories of the cluster state; run `phalanx state keep` or `phalanx state \
+         merge` on a node that has the right one"
+    )]
+    Rivals,
+    /// A new group does not have three voters yet, or the only voter has no disk.
+    #[error("the cluster state waits for control nodes with data directories to become voters; start them")]
+    TooFewVoters,
+}
+
+/// The reason why a group was not created, made strict or chosen.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum HistoryError {
+    /// This node has state, or cannot read its file.
+    #[error("the control node {0} already has cluster state; see `phalanx state`")]
+    HasState(NodeId),
+    /// This node would be a voter without a disk.
+    #[error("the voters of a strict cluster need data directories, and {0} has none")]
+    NotDurable(NodeId),
+    /// A node that the command depends on did not respond.
+    #[error("a control node did not respond; start it or remove it, and retry")]
+    Unreachable,
+    /// The group has no epochs.
+    #[error(
+        "some control nodes are not running, or have version 0.1.13 or earlier; start, upgrade or remove them"
+    )]
+    NoEpochs,
+    /// The command was not committed.
+    #[error(transparent)]
+    State(#[from] StateError),
 }
 
 /// The reason why the cluster state was not recovered.

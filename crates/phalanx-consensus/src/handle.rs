@@ -123,7 +123,7 @@ impl Consensus {
                 return Ok(());
             }
         }
-        Err(StateError::NoQuorum { unreachable: self.local_status().unreachable_voters() })
+        Err(self.local_status().no_quorum())
     }
 
     async fn submit(
@@ -148,7 +148,7 @@ impl Consensus {
     }
 
     /// Waits until the local replica has applied a log index. Returns false if the node loses its leader first.
-    async fn reach(&self, index: Option<(GroupId, u64)>) -> bool {
+    pub(crate) async fn reach(&self, index: Option<(GroupId, u64)>) -> bool {
         let Some((group, index)) = index else { return true };
         let has_applied = |header: &Arc<Header>| {
             header.group.as_ref().is_some_and(|own| own.id == group)
@@ -223,7 +223,7 @@ impl Consensus {
     }
 
     /// Sends a request to a node from the node's own executor.
-    async fn request(&self, to: NodeId, request: Request, limit: Duration) -> Option<Response> {
+    pub(crate) async fn request(&self, to: NodeId, request: Request, limit: Duration) -> Option<Response> {
         let (shared, (reply, response)) = (self.shared.clone(), oneshot::channel());
         self.spawn(async move { drop(reply.send(timeout(limit, shared.request(&to, request)).await)) });
         response.await.ok()?.ok()?.ok()
@@ -273,19 +273,6 @@ impl Consensus {
             Some(Response::Done) => Ok(source),
             _ => Err(RecoverError::Unavailable),
         }
-    }
-
-    /// Makes the nodes of all rival groups join this node's group, and import their objects. Returns the number of
-    /// those groups. The nodes move shortly afterwards.
-    ///
-    /// # Errors
-    /// Returns [`StateError`] if the decision was not committed.
-    pub async fn absorb_rivals(&self) -> Result<usize, StateError> {
-        let rivals = self.shared.route.borrow().facts.rivals.clone();
-        for rival in &rivals {
-            self.execute(Command::Absorb(*rival)).await?;
-        }
-        Ok(rivals.len())
     }
 
     /// Hands over leadership, and this node's vote if the others need that, within five seconds. Reads and writes

@@ -5,8 +5,9 @@ use phalanx_base::{Boot, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Ballot, LogEntry, Outcome, Proposal};
-use crate::rules::announcement::Announcement;
+use crate::rules::announcement::{Announcement, Extra};
 use crate::rules::group::{GroupId, Position, RaftId};
+use crate::rules::history::Outline;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -42,6 +43,16 @@ pub(crate) enum Request {
         is_bulk: bool,
         request: Bytes,
     },
+    /// A whole announcement. A node of 0.1.13 refuses this request and the next one, because it cannot decode them.
+    AnnounceHistory(Box<(Bulletin, Extra)>),
+    /// Like `Raft`, from a member whose log has epochs.
+    RaftWithEpochs {
+        from: NodeId,
+        group: GroupId,
+        to: RaftId,
+        rpc: Rpc,
+        log: Outline,
+    },
 }
 
 /// A numbered announcement.
@@ -50,6 +61,20 @@ pub(crate) struct Bulletin {
     pub(crate) boot: Boot,
     pub(crate) number: u64,
     pub(crate) announcement: Announcement,
+}
+
+impl Bulletin {
+    /// Moves out the part that the released encoding omits.
+    pub(crate) fn split(mut self) -> Box<(Self, Extra)> {
+        let extra = std::mem::take(&mut self.announcement.extra);
+        Box::new((self, extra))
+    }
+
+    pub(crate) fn joined((mut bulletin, extra): (Self, Extra)) -> Self {
+        bulletin.announcement.group.iter_mut().for_each(|group| group.is_strict = extra.history.is_strict);
+        bulletin.announcement.extra = extra;
+        bulletin
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,6 +137,11 @@ pub(crate) enum Response {
     },
     /// The number of log entries that each member lacks.
     Lag(Vec<(RaftId, u64)>),
+    /// Like `Announced`, with the whole announcement.
+    AnnouncedHistory {
+        is_recorded: bool,
+        bulletin: Box<(Bulletin, Extra)>,
+    },
 }
 
 /// The reason why a request got no response.
@@ -131,6 +161,10 @@ pub enum RequestError {
 impl Request {
     /// Returns whether the request belongs on the lane for large transfers.
     pub(crate) fn is_bulk(&self) -> bool {
-        matches!(self, Self::Raft { rpc: Rpc::Snapshot { .. }, .. })
+        matches!(
+            self,
+            Self::Raft { rpc: Rpc::Snapshot { .. }, .. }
+                | Self::RaftWithEpochs { rpc: Rpc::Snapshot { .. }, .. }
+        )
     }
 }

@@ -42,6 +42,10 @@ pub struct ControlNodes {
     pub live: Vec<Boot>,
     /// Whether this node has found enough of the others to conclude that the cluster has no state yet.
     pub may_form: bool,
+    /// Whether a control node that was not removed is not alive, so that its version is unknown.
+    pub has_absent: bool,
+    /// Whether this node had a replica in an earlier run.
+    pub had_state: bool,
 }
 
 /// A client for requests to the other control nodes. Cheap to clone.

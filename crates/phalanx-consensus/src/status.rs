@@ -1,6 +1,10 @@
 //! A control node's view of the replication of the cluster state.
 
+use std::time::Duration;
+
 use phalanx_base::NodeId;
+
+use crate::error::{Obstacle, StateError};
 
 /// The way in which the cluster state is replicated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -37,8 +41,28 @@ pub struct StateStatus {
     pub storage_error: Option<String>,
     /// The live control nodes that cannot use their replicas, including this one.
     pub failing: Vec<NodeId>,
-    /// The live control nodes that belong to another quorum group, with a state of its own.
+    /// The live control nodes that have another state, which only an operator can merge or discard.
     pub rivals: Vec<NodeId>,
+    /// Whether the cluster is strict: no node creates, takes over, shrinks or merges the state by itself.
+    pub is_strict: bool,
+    /// Whether all control nodes are upgraded, so that forks are detected.
+    #[doc(hidden)]
+    pub has_epochs: bool,
+    /// The live control nodes whose replicas have forked from this node's.
+    #[doc(hidden)]
+    pub forked: Vec<NodeId>,
+    /// The live control nodes that are too old for epochs. Once the group has epochs, they are refused.
+    #[doc(hidden)]
+    pub outdated: Vec<NodeId>,
+    /// The live control nodes that would not wait for a group after losing their disks.
+    #[doc(hidden)]
+    pub lenient: Vec<NodeId>,
+    /// The reason why this node serves no reads and writes, even if it has a leader.
+    #[doc(hidden)]
+    pub obstacle: Option<Obstacle>,
+    /// The round-trip time to a majority of the voters when it was last measured, if it is long.
+    #[doc(hidden)]
+    pub round_trip: Option<Duration>,
 }
 
 /// A control node that has a replica of the cluster state.
@@ -57,6 +81,10 @@ pub struct StateMember {
 }
 
 impl StateStatus {
+    pub(crate) fn no_quorum(&self) -> StateError {
+        StateError::NoQuorum { unreachable: self.unreachable_voters(), obstacle: self.obstacle }
+    }
+
     /// Returns the voters that this node cannot reach.
     #[must_use]
     pub fn unreachable_voters(&self) -> Vec<NodeId> {

@@ -15,10 +15,11 @@ use tokio::sync::oneshot;
 pub use format::{SnapshotDecoder, SnapshotInfo};
 
 use crate::command::{Command, Restore, RestoreRules};
-use crate::error::StateError;
+use crate::error::{Obstacle, StateError};
 use crate::handle::Consensus;
 use crate::network::CHUNK_BYTES;
 use crate::storage::restore::Entries;
+use crate::storage::{self, Storage};
 use crate::transaction::weight;
 use format::Encoder;
 
@@ -84,6 +85,37 @@ struct Download {
     encoder: Encoder,
 }
 
+impl Download {
+    /// Returns the next bytes of the file, and the rest of the download unless they are the last. Blocks.
+    fn advance(mut self: Box<Self>) -> storage::Result<(Vec<u8>, Option<Box<Self>>)> {
+        let Self { entries, encoder } = &mut *self;
+        let has_more = match entries {
+            Some(entries) => entries.visit(|key, value| encoder.entry(key, value) < CHUNK_BYTES)?,
+            None => false,
+        };
+        Ok(if has_more { (self.encoder.take(), Some(self)) } else { (self.encoder.finish(), None) })
+    }
+}
+
+/// Writes a replica that is about to be discarded to a snapshot file. Returns the file's location, which is empty if
+/// the node has no disk. Blocks.
+pub(crate) fn save_replica(storage: &Storage, cluster: &str, unix_ms: u64) -> storage::Result<String> {
+    let (disk, entries) = (storage.disk()?, storage.read(|reader| Entries::open(reader).map(Some))?);
+    let Some(revision) = entries.as_ref().map(|entries| entries.revision).filter(|_| disk.is_durable())
+    else {
+        return Ok(String::new());
+    };
+    let mut rest = Some(Box::new(Download { entries, encoder: Encoder::new(cluster, unix_ms, revision) }));
+    let mut chunks = std::iter::from_fn(|| {
+        let advanced = rest.take()?.advance().map_err(std::io::Error::other);
+        Some(advanced.map(|(bytes, download)| {
+            rest = download;
+            bytes
+        }))
+    });
+    Ok(disk.save(&format!("discarded-{unix_ms}-{revision}.snapshot"), &mut chunks)?)
+}
+
 struct Upload {
     decoder: SnapshotDecoder,
     /// The cluster from which the file must come.
@@ -128,21 +160,12 @@ impl Consensus {
     /// # Errors
     /// Returns [`SnapshotError`] if the cursor is invalid, or the replica cannot be read.
     pub async fn read_snapshot(&self, cursor: u64) -> Result<(Vec<u8>, Option<u64>), SnapshotError> {
-        let Some(Transfer::Download(mut download)) = self.transfers.take(cursor) else {
+        let Some(Transfer::Download(download)) = self.transfers.take(cursor) else {
             return Err(SnapshotError::Interrupted);
         };
-        let reading = self.shared.storage.run(|_| {
-            let Download { entries, encoder } = &mut *download;
-            let has_more = match entries {
-                Some(entries) => entries.visit(|key, value| encoder.entry(key, value) < CHUNK_BYTES)?,
-                None => false,
-            };
-            Ok((download, has_more))
-        });
-        Ok(match reading.await.map_err(|error| StateError::Storage(error.to_string()))? {
-            (mut download, true) => (download.encoder.take(), Some(self.park(Transfer::Download(download)))),
-            (download, false) => (download.encoder.finish(), None),
-        })
+        let read = self.shared.storage.run(|_| download.advance()).await;
+        let (bytes, rest) = read.map_err(|error| StateError::Storage(error.to_string()))?;
+        Ok((bytes, rest.map(|download| self.park(Transfer::Download(download)))))
     }
 
     /// Starts a restore from a file of the cluster `cluster`, or of any. Returns the cursor for
@@ -219,6 +242,10 @@ impl Consensus {
     }
 
     async fn commit_chunk(&self, chunk: Restore) -> Result<u64, SnapshotError> {
+        if self.local_status().obstacle == Some(Obstacle::NoState) {
+            // If another node has state, the chunk goes to that node's group instead.
+            let _ = self.create().await;
+        }
         self.execute(Command::Restore(chunk)).await.map_err(|error| match error {
             StateError::ConditionFailed { .. } => SnapshotError::Interrupted,
             StateError::QuotaExceeded { quota } => SnapshotError::QuotaExceeded(quota),

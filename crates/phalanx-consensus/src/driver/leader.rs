@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
-use super::peers::{GONE_AFTER, Peers};
+use super::peers::{GONE_AFTER, Peer, Peers};
 use super::shared::Shared;
 use crate::command::{Command, Proposal};
 use crate::raft::{Member, Progress};
@@ -62,9 +62,7 @@ impl<'a> Leader<'a> {
                 Some(Change::RemoveLearners(ids)) => member.remove_learners(ids).await,
                 Some(Change::SetVoters(ids)) => member.set_voters(ids).await,
                 Some(Change::EnterQuorumMode) => {
-                    let commands = vec![Command::EnterQuorumMode];
-                    let proposal = Proposal { client: shared.entropy.bits64(), sequence: 1, commands };
-                    member.commit(shared.stamp(&proposal)).await.is_ok()
+                    return propose(&shared, member, Command::EnterQuorumMode).await;
                 }
                 Some(Change::TransferLeadership(to)) => {
                     member.transfer_leadership(to).await;
@@ -75,6 +73,12 @@ impl<'a> Leader<'a> {
                 sleep(RETRY_DELAY).await;
             }
         }))
+    }
+
+    /// Returns whether every member is alive, in sync and aware of the voters, so that epochs can begin.
+    pub(super) fn has_all_members(&self) -> bool {
+        let has_former_voter = self.peers.live().any(|(_, node)| node.extra.is_sole_voter);
+        !has_former_voter && self.roll().members.iter().all(|member| member.condition == Condition::Ready)
     }
 
     /// Returns whether a new leader has yet to learn the position of a live voter, which would look as if it lagged.
@@ -92,6 +96,7 @@ impl<'a> Leader<'a> {
         Roll {
             leader: self.member.id,
             is_quorum: knows_quorum(self.own),
+            is_strict: self.own.extra.history.is_strict,
             is_joint: members.voters.len() > 1,
             members: members.names.iter().map(|(id, name)| self.candidate(*id, name)).collect(),
         }
@@ -105,6 +110,8 @@ impl<'a> Leader<'a> {
             None => (None, u64::MAX, false),
         };
         let condition = match node {
+            _ if self.own.extra.history.removed.contains(&id) => Condition::Removed,
+            _ if peer.is_some_and(Peer::is_excluded) => Condition::Gone,
             None if peer.is_none() && Instant::now() >= self.started_at + GONE_AFTER => Condition::Gone,
             None => Condition::Behind,
             Some(node) if node.raft_id != Some(id) || !node.is_healthy() => Condition::Gone,
@@ -140,6 +147,7 @@ impl<'a> Leader<'a> {
             let has_state = node.raft_id.is_some_and(|id| self.progress.matched.contains_key(&id));
             node.is_healthy()
                 && !node.is_stopping
+                && (node.is_durable || !self.own.extra.history.is_strict)
                 // A detached node may need a write of its own, its import, before it can join.
                 && node.group_id().is_none_or(|group| group == self.member.group && node.raft_id.is_some())
                 && (has_state || state_bytes <= QUICK_SNAPSHOT_BYTES)
@@ -154,6 +162,17 @@ impl<'a> Leader<'a> {
                 .collect(),
         )
     }
+}
+
+/// Commits one of the leader's own commands, and waits a moment after a failure.
+pub(super) fn propose(shared: &Shared, member: Arc<Member>, command: Command) -> BoxFuture<'static, ()> {
+    let entry =
+        shared.stamp(&Proposal { client: shared.entropy.bits64(), sequence: 1, commands: vec![command] });
+    Box::pin(async move {
+        if member.commit(entry).await.is_err() {
+            sleep(RETRY_DELAY).await;
+        }
+    })
 }
 
 fn knows_quorum(node: &Announcement) -> bool {

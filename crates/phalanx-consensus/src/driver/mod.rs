@@ -2,12 +2,14 @@
 //! control nodes, and publishes where requests must go.
 
 mod leader;
+mod observation;
 mod peers;
 pub(crate) mod queue;
 mod replica;
 mod report;
 mod server;
 pub(crate) mod shared;
+mod watchdog;
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -22,34 +24,31 @@ use phalanx_base::{Boot, Entropy, NodeId, Spawn};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::error::RecoverError;
+use crate::command::Command;
+use crate::error::{HistoryError, RecoverError, StateError};
 use crate::message::{Bulletin, Request, RequestError, Response};
 use crate::network::{Client, ControlNodes, Network};
 use crate::raft::Progress;
-use crate::rules::announcement::{Announcement, Standing, StorageState};
+use crate::rules::anchor::Lineage;
+use crate::rules::announcement::{Announcement, Standing};
 use crate::rules::group::{Group, GroupId};
 use crate::rules::lifecycle::{NotRecoverable, Situation, Step};
 use crate::status::StateStatus;
+use crate::storage::identity::Founding;
 use crate::storage::mirror::Mirror;
-use crate::storage::{Disk, Storage};
-use leader::Leader;
+use crate::storage::{Disk, Storage, StorageError};
+use leader::{Leader, propose};
 use peers::Peers;
 use queue::{Queue, Waiting};
 use replica::Replica;
 use shared::{Input, Route, Shared};
+use watchdog::Watchdog;
 
 /// The default limit on the size of the state.
 pub const DEFAULT_QUOTA: u64 = 2 << 30;
 
 /// The interval at which a node that has a group checks its timers and the progress of Raft.
 const TICK: Duration = Duration::from_millis(250);
-
-/// How long a leader counts as working after its last contact with a majority, or with this node.
-const CONTACT_TIMEOUT: Duration = Duration::from_millis(2_200);
-
-/// How long a restarted member of a single-voter group waits for the other members before it acts without them.
-/// One of them may have taken over.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time after which live voters are no longer expected to elect a leader.
 const ELECTION_OVERDUE: Duration = Duration::from_secs(4);
@@ -66,6 +65,14 @@ const IMPORT_RETRY: Duration = Duration::from_millis(500);
 /// The log keeps between one and two times this many bytes, however few entries that is.
 const LOG_BYTES: u64 = 64 << 20;
 
+/// The interval at which the leader compares the replicas, if the state has changed.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
+
+/// A voter without a leader stretches its timeouts by [`SLOW_SCALE`] if the round-trip time is above this range, and
+/// restores them if it is below.
+const SLOW_ROUND_TRIP: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_millis(400);
+const SLOW_SCALE: u32 = 4;
+
 /// The capacity of the driver's inbox: enough for an announcement from every node of a large cluster.
 const INBOX_MAX: usize = 1_024;
 
@@ -73,6 +80,12 @@ const INBOX_MAX: usize = 1_024;
 pub struct Settings {
     /// The node's name and generation.
     pub boot: Boot,
+    /// The cluster's name, for snapshot files.
+    pub cluster: String,
+    /// Whether the node waits for a group while it is empty, and creates only strict ones.
+    pub is_strict: bool,
+    /// The number of durable nodes, if it exceeds three, with which strict nodes form a group without a command.
+    pub expected_nodes: usize,
     /// The node's failure zone.
     pub zone: String,
     /// The limit on the size of the state that this node enforces while it leads.
@@ -97,28 +110,23 @@ pub struct Settings {
 
 /// Starts the driver and the queues. Returns the shared state, and the queues of writes and of reads.
 pub(crate) fn start(settings: Settings) -> (Arc<Shared>, [mpsc::Sender<Waiting>; 2]) {
-    let Settings { boot, zone, quota, time_scale, disk, mirror, network, nodes, spawn, entropy, unix_ms } =
-        settings;
+    let Settings {
+        boot, zone, quota, time_scale, disk, mirror, network, nodes, spawn, entropy, unix_ms, ..
+    } = settings;
     let (inbox, inputs) = mpsc::channel(INBOX_MAX);
     let (route, status) =
         (watch::Sender::default(), watch::Sender::new(StateStatus { quota, ..Default::default() }));
-    let announcement = Announcement {
-        zone,
-        is_durable: disk.is_durable(),
-        storage: StorageState::Healthy,
-        group: None,
-        raft_id: None,
-        standing: Standing::Leaderless { position: None, is_voter: false },
-        is_stopping: false,
-        wants_group: false,
-    };
+    let (announcement, lineage) =
+        (Announcement::blank(zone, disk.is_durable(), settings.is_strict), watch::Sender::default());
     let shared = Arc::new(Shared {
         client: Client { me: boot.node.clone(), network, nodes: nodes.clone(), spawn: spawn.clone() },
         storage: Storage::new(disk, spawn.clone(), mirror),
         entropy,
         unix_ms,
         quota,
-        time_scale,
+        cluster: settings.cluster,
+        time_scale: time_scale.into(),
+        lineage: lineage.subscribe(),
         inbox,
         route: route.subscribe(),
         status: status.subscribe(),
@@ -143,6 +151,13 @@ pub(crate) fn start(settings: Settings) -> (Arc<Shared>, [mpsc::Sender<Waiting>;
         started_at: Instant::now(),
         is_settled: false,
         compacted: (0, 0),
+        lineage,
+        expected_nodes: settings.expected_nodes,
+        time_scale_min: time_scale,
+        watchdog: Watchdog::default(),
+        is_hung: false,
+        export_error: None,
+        compared: (Instant::now(), 0),
     };
     spawn.spawn(Box::pin(driver.run()));
     let queues = [(); 2].map(|()| {
@@ -178,13 +193,22 @@ struct Driver {
     is_settled: bool,
     /// The member's appended bytes and applied index when its log was last compacted.
     compacted: (u64, u64),
+    lineage: watch::Sender<Lineage>,
+    expected_nodes: usize,
+    time_scale_min: u32,
+    watchdog: Watchdog,
+    is_hung: bool,
+    /// Why the replica cannot be read or saved before it joins another group.
+    export_error: Option<StorageError>,
+    /// The time and the revision at which this node last started a comparison of the replicas.
+    compared: (Instant, u64),
 }
 
 /// An import in flight. The node joins the group if it succeeds.
 struct Import {
     group: Group,
     leader: NodeId,
-    work: BoxFuture<'static, bool>,
+    work: BoxFuture<'static, Result<bool, StorageError>>,
 }
 
 impl Driver {
@@ -208,8 +232,9 @@ impl Driver {
                 Some((to, number, result)) = self.exchanges.next() => {
                     self.peers.end_exchange(&to, number, result, Instant::now());
                 }
-                Some(is_imported) = optional(self.import.as_mut().map(|import| &mut import.work)) => {
-                    if let Some(import) = self.import.take().filter(|_| is_imported) {
+                Some(imported) = optional(self.import.as_mut().map(|import| &mut import.work)) => {
+                    self.export_error = imported.clone().err();
+                    if let Some(import) = self.import.take().filter(|_| imported == Ok(true)) {
                         self.join(import.group).await;
                     }
                 }
@@ -243,8 +268,19 @@ impl Driver {
         match input {
             Input::Announced(bulletin, reply) => {
                 let is_recorded = self.peers.record(*bulletin, Instant::now());
-                let _ = reply.send(Response::Announced { is_recorded, bulletin: self.own.clone().into() });
+                let _ = reply
+                    .send(Response::AnnouncedHistory { is_recorded, bulletin: self.own.clone().split() });
             }
+            Input::AnnouncedByOutdated(bulletin, reply) => {
+                let is_recorded = self.peers.record_outdated(*bulletin, Instant::now());
+                // Without a response, the outdated node neither joins this group nor starts one.
+                if !self.own.announcement.extra.history.has_epochs() {
+                    let _ =
+                        reply.send(Response::Announced { is_recorded, bulletin: self.own.clone().into() });
+                }
+            }
+            Input::Create(reply) => drop(reply.send(self.create().await)),
+            Input::CheckStrict(reply) => drop(reply.send(self.check_strict())),
             Input::LogReverted(id, reply) => {
                 if self.own.announcement.raft_id == Some(id) {
                     tracing::warn!(
@@ -257,6 +293,7 @@ impl Driver {
                 let _ = reply.send(());
             }
             Input::PlanRecovery(reply) => {
+                self.observe();
                 drop(reply.send(self.plan_recovery().map(|(source, group)| (source, group.id))));
             }
             Input::Recover(group, reply) => drop(reply.send(self.recover(group).await)),
@@ -282,6 +319,7 @@ impl Driver {
         while self.step().await {
             self.observe();
         }
+        self.adapt_timeouts().await;
         self.lead();
         self.compact().await;
         self.publish();
@@ -300,12 +338,19 @@ impl Driver {
         Situation {
             me,
             nodes: self.peers.live().chain([(me, &self.own.announcement)]).collect(),
+            forks: self.peers.forks().collect(),
+            expected_nodes: self.expected_nodes,
             is_complete: self.peers.is_complete() && self.is_settled,
             has_state: self.shared.storage.header().borrow().group.is_some(),
-            may_form: self.nodes.borrow().may_form,
+            may_form: self.nodes.borrow().may_form && !self.has_lost_state(),
             is_election_overdue: Instant::now()
-                >= self.peers.changed_at + ELECTION_OVERDUE * self.shared.time_scale,
+                >= self.peers.changed_at + self.shared.scaled(ELECTION_OVERDUE),
         }
+    }
+
+    /// Returns whether the node's state file has vanished. An empty cluster then starts only on an operator's command.
+    fn has_lost_state(&self) -> bool {
+        self.nodes.borrow().had_state && self.replica.identity.is_none() && self.replica.failure.is_none()
     }
 
     /// Takes the next step toward the right group. Returns whether the node's identity has changed.
@@ -325,9 +370,13 @@ impl Driver {
                 if has_state {
                     tracing::info!("taking over the cluster state, because its leader is gone");
                 }
-                self.replica.found(None).await;
+                self.found(None, false).await;
             }
             Some(Step::Detach) => self.replica.detach().await,
+            Some(Step::Secede(branch)) => {
+                tracing::warn!("this node's replica of the cluster state has forked; joining the other side");
+                self.replica.secede(branch).await;
+            }
             Some(Step::DiscardDamaged) => {
                 tracing::warn!("moving the damaged cluster state aside, to copy it from the leader");
                 self.replica.open(true).await;
@@ -337,13 +386,19 @@ impl Driver {
     }
 
     fn start_import(&self, group: Group, leader: NodeId) -> Import {
-        let import = replica::import(self.shared.clone(), group.clone(), leader.clone());
+        let announced = self.peers.get(leader.as_str()).and_then(|peer| peer.announcement());
+        let history = announced.map(|node| node.extra.history.clone()).unwrap_or_default();
+        let export = replica::export(self.shared.clone(), group.clone(), history);
+        let (shared, id, to) = (self.shared.clone(), group.id, leader.clone());
         let work = Box::pin(async move {
-            let is_imported = import.await.is_some();
-            if !is_imported {
+            let imported = match export.await {
+                Ok(Some(export)) => Ok(replica::import(&shared, export, id, to).await.is_some()),
+                nothing => nothing.map(|_| true),
+            };
+            if imported != Ok(true) {
                 sleep(IMPORT_RETRY).await;
             }
-            is_imported
+            imported
         });
         Import { group, leader, work }
     }
@@ -351,6 +406,96 @@ impl Driver {
     async fn join(&mut self, group: Group) {
         tracing::debug!(group = group.id, "joining a group");
         self.replica.join(group).await;
+    }
+
+    /// Starts a group as its only voter. `replaces` is the quorum group that an operator has declared lost.
+    async fn found(&mut self, replaces: Option<Group>, is_ordered: bool) {
+        let Shared { client, entropy, unix_ms, storage, .. } = self.shared.as_ref();
+        let is_empty = storage.header().borrow().group.is_none();
+        let founding = Founding {
+            node: client.me.clone(),
+            group: entropy.bits64(),
+            raft_id: entropy.bits64(),
+            unix_ms: unix_ms(),
+            has_epochs: is_empty && self.are_all_upgraded(),
+            is_strict: (is_empty && self.own.announcement.extra.is_strict_node)
+                || replaces.as_ref().is_some_and(|lost| lost.is_strict),
+            is_ordered,
+            replaces,
+        };
+        self.export_error = None;
+        self.replica.found(founding).await;
+        self.observe();
+    }
+
+    fn are_all_upgraded(&self) -> bool {
+        self.peers.is_complete() && self.peers.outdated().next().is_none() && !self.nodes.borrow().has_absent
+    }
+
+    async fn create(&mut self) -> Result<(), HistoryError> {
+        self.observe();
+        self.situation().check_creation()?;
+        self.found(None, true).await;
+        self.replica
+            .failure
+            .as_ref()
+            .map_or(Ok(()), |it| Err(StateError::Storage(it.error.to_string()).into()))
+    }
+
+    fn check_strict(&mut self) -> Result<(), HistoryError> {
+        self.observe();
+        let (nodes, members) = (self.situation().nodes, &self.progress.members);
+        if !self.own.announcement.extra.history.has_epochs() {
+            return Err(HistoryError::NoEpochs);
+        }
+        // A learner that misses the change could still take over.
+        for id in members.names.keys() {
+            let (name, node) =
+                nodes.iter().find(|(_, it)| it.raft_id == Some(*id)).ok_or(HistoryError::Unreachable)?;
+            if members.is_voter(*id) && !node.is_durable {
+                return Err(HistoryError::NotDurable((*name).clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the time in which a majority of the voters responds, if this node is one of several.
+    fn round_trip(&self) -> Option<Duration> {
+        let members = &self.progress.members;
+        let voters = members
+            .voters
+            .last()
+            .filter(|it| self.own.announcement.raft_id.is_some_and(|id| it.contains(&id)))?;
+        let mut times: Vec<_> =
+            voters.iter().filter_map(|id| self.peers.round_trip(members.names.get(id)?)).collect();
+        times.sort_unstable();
+        times.get((voters.len() / 2).checked_sub(1)?).copied()
+    }
+
+    /// Fits the timeouts to the links while there is no working leader. With short ones, no election would finish, and
+    /// a leader would refuse writes because its lease has expired.
+    async fn adapt_timeouts(&mut self) {
+        let is_late = self.progress.is_leader
+            && self.progress.quorum_age > Some(self.shared.scaled(SLOW_ROUND_TRIP.end * 2));
+        let is_leaderless =
+            matches!(self.own.announcement.standing, Standing::Leaderless { is_voter: true, .. });
+        if self.is_hung || !(is_late || is_leaderless) {
+            return;
+        }
+        let members = &self.progress.members;
+        for (_, name) in members.names.iter().filter(|(id, _)| members.is_voter(**id)) {
+            self.peers.measure(name, Instant::now());
+        }
+        let scale = match self.round_trip() {
+            Some(time) if time > SLOW_ROUND_TRIP.end => SLOW_SCALE.max(self.time_scale_min),
+            Some(time) if !time.is_zero() && time < SLOW_ROUND_TRIP.start => self.time_scale_min,
+            _ => return,
+        };
+        if self.shared.time_scale.swap(scale, Ordering::Relaxed) != scale {
+            tracing::info!(scale, "adapting the timeouts of the cluster state to the round-trip time");
+            self.replica.restart().await;
+            self.observe();
+        }
     }
 
     fn plan_recovery(&self) -> Result<(NodeId, Group), RecoverError> {
@@ -380,8 +525,9 @@ impl Driver {
             "recovering the cluster state from this node's replica; acknowledged writes may be missing"
         );
         self.import = None;
-        self.replica.found(Some(group).filter(|group| group.is_quorum)).await;
-        self.observe();
+        // Both sides of a fork have the group's ID. They become rivals, so that the operator can still merge them.
+        let id = self.peers.forks().next().map_or(group.id, |(.., fork)| fork.own);
+        self.found(Some(Group { id, ..group }).filter(|group| group.is_quorum), true).await;
         self.replica.failure.is_none()
     }
 
@@ -397,10 +543,32 @@ impl Driver {
         })
     }
 
-    /// Starts the leader's next change of the members.
+    /// Starts the leader's next epoch, comparison, or change of the members.
     fn lead(&mut self) {
         let in_flight = self.change.take();
-        self.change = self.leader().and_then(|leader| in_flight.or_else(|| leader.next_change(&self.shared)));
+        let Some((member, _)) =
+            self.replica.member.as_ref().filter(|_| self.progress.is_leader && !self.is_hung)
+        else {
+            return;
+        };
+        let (history, revision) =
+            (&self.own.announcement.extra.history, self.shared.storage.header().borrow().revision);
+        let (leader, lacks_nonce) = (self.leader(), history.lacks_nonce(self.progress.term, member.id));
+        let may_begin = |leader: &Leader<'_>| {
+            !history.has_epochs() && self.are_all_upgraded() && leader.has_all_members()
+        };
+        let is_due = Instant::now() >= self.compared.0 + COMPARE_INTERVAL && revision != self.compared.1;
+        self.change = if in_flight.is_some() {
+            in_flight.filter(|_| lacks_nonce || leader.is_some())
+        } else if lacks_nonce || leader.as_ref().is_some_and(may_begin) {
+            let (nonce, voters) = (self.shared.entropy.bits64(), self.progress.members.voter_count());
+            Some(propose(&self.shared, member.clone(), Command::BeginEpoch { nonce, voters }))
+        } else if is_due && history.has_epochs() && self.peers.forks().next().is_none() {
+            self.compared = (Instant::now(), revision);
+            Some(propose(&self.shared, member.clone(), Command::Compare))
+        } else {
+            leader.and_then(|leader| leader.next_change(&self.shared))
+        };
     }
 
     /// Shortens a log of few but large entries. openraft limits only their number.
@@ -417,7 +585,10 @@ impl Driver {
     fn announce(&mut self) {
         let number = self.own.number;
         for to in self.peers.start_exchanges(number, Instant::now()) {
-            let request = Request::Announce(self.own.clone().into());
+            let request = match self.peers.get(to.node.as_str()).is_some_and(|peer| peer.is_outdated) {
+                true => Request::Announce(self.own.clone().into()),
+                false => Request::AnnounceHistory(self.own.clone().split()),
+            };
             let response = self.shared.client.request(&to.node, &request, EXCHANGE_TIMEOUT);
             self.exchanges.push(Box::pin(async move { (to, number, response.await) }));
         }
@@ -443,66 +614,10 @@ impl Driver {
             !voters.contains(&member.id) || voting.count() > voters.len() / 2
         };
         let Progress { is_leader, are_members_committed, members, .. } = &self.progress;
+        // A strict group does not shrink, so waiting would not save its quorum.
         staying.is_empty()
+            || (group.is_strict && staying.len() <= members.voter_count() / 2)
             || (!is_leader && *are_members_committed && members.voters.iter().all(keeps_majority))
-    }
-
-    /// Reads the state of the replica and of Raft into this node's announcement.
-    fn observe(&mut self) {
-        let member = self.replica.member.as_ref().map(|(member, _)| member.clone());
-        self.progress = member.map(|member| member.progress()).unwrap_or_default();
-        let has_answered = |name: &String| {
-            name == self.own.boot.node.as_str()
-                || self.peers.get(name).is_some_and(|peer| peer.announcement().is_some())
-        };
-        let names = &self.progress.members.names;
-        self.is_settled |= (self.replica.identity.is_none() && self.replica.failure.is_none())
-            || (!names.is_empty() && names.values().all(has_answered))
-            || Instant::now() >= self.started_at + SETTLE_TIMEOUT;
-        let group = self.replica.group();
-        let announcement = Announcement {
-            storage: self.replica.failure.as_ref().map_or(StorageState::Healthy, |failure| failure.state),
-            raft_id: self.replica.identity.as_ref().and_then(|identity| identity.raft_id),
-            standing: self.standing(group.as_ref()),
-            is_stopping: self.own.announcement.is_stopping || self.departure.is_some(),
-            wants_group: group.is_none() && self.shared.wants_group.load(Ordering::Relaxed),
-            group,
-            ..self.own.announcement.clone()
-        };
-        if announcement != self.own.announcement {
-            (self.own.announcement, self.own.number) = (announcement, self.own.number + 1);
-            self.peers.changed_at = Instant::now();
-        }
-    }
-
-    fn standing(&self, group: Option<&Group>) -> Standing {
-        let identity = self.replica.identity.as_ref();
-        let (Progress { is_leader, quorum_age, last, members, .. }, id) =
-            (&self.progress, identity.and_then(|identity| identity.raft_id));
-        let votes = |voters: &BTreeSet<_>| id.is_some_and(|id| voters.contains(&id));
-        let is_alone = members.voters.iter().all(|voters| voters.len() == 1 && votes(voters));
-        let has_quorum =
-            is_alone || quorum_age.is_some_and(|age| age < CONTACT_TIMEOUT * self.shared.time_scale);
-        if *is_leader && has_quorum && (self.is_settled || !is_alone) {
-            Standing::Leading
-        } else if group.and_then(|group| self.followed(group.id)).is_some() {
-            Standing::Following
-        } else {
-            let position = (*last).max(identity.and_then(|identity| identity.position));
-            Standing::Leaderless { position, is_voter: members.voters.iter().any(votes) }
-        }
-    }
-
-    /// Returns the node that replicates to this one, if it leads `group` with a quorum by its own account.
-    fn followed(&self, group: GroupId) -> Option<NodeId> {
-        let (leader, _) = self
-            .shared
-            .contact()
-            .clone()
-            .filter(|(_, at)| Instant::now() < *at + CONTACT_TIMEOUT * self.shared.time_scale)?;
-        let peer = self.peers.get(leader.as_str()).filter(|peer| peer.absent_since.is_none())?;
-        let node = peer.announcement()?;
-        (node.standing == Standing::Leading && node.group_id() == Some(group)).then_some(leader)
     }
 }
 

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::message::{Bulletin, RequestError, Response};
 use crate::rules::announcement::Announcement;
+use crate::rules::fork::Fork;
 
 /// How long a member may be unreachable before the leader replaces it. A restart takes less.
 pub(super) const GONE_AFTER: Duration = Duration::from_secs(30);
@@ -18,11 +19,16 @@ pub(super) const GONE_AFTER: Duration = Duration::from_secs(30);
 /// The bounds of the backoff after a failed exchange.
 const BACKOFF: std::ops::Range<Duration> = Duration::from_millis(20)..Duration::from_secs(1);
 
+/// The interval at which a voter without a leader measures the round-trip time.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The control nodes that are alive, or were a short time ago.
 pub(super) struct Peers {
     peers: BTreeMap<NodeId, Peer>,
     /// When a node last came, went or changed its announcement.
     pub(super) changed_at: Instant,
+    /// Whether this node has epochs, and so sends nothing to outdated nodes.
+    refuses_outdated: bool,
 }
 
 pub(super) struct Peer {
@@ -33,6 +39,15 @@ pub(super) struct Peer {
     received: Option<(u64, Announcement)>,
     /// Whether the node's version has no cluster state.
     is_unsupported: bool,
+    /// Whether the node's version has no epochs.
+    pub(super) is_outdated: bool,
+    /// Whether the node is outdated, and its announcement is ignored.
+    is_refused: bool,
+    pub(super) fork: Option<Fork>,
+    /// The start of the last exchange, and the durations of the last successful ones.
+    started_at: Instant,
+    round_trips: [Duration; 3],
+    is_measured: bool,
     /// The number of this node's latest announcement that the peer has recorded.
     sent: u64,
     /// The earliest time for the next exchange, or `None` while one is in flight.
@@ -48,6 +63,12 @@ impl Peer {
             absent_since: None,
             received: None,
             is_unsupported: false,
+            is_outdated: false,
+            is_refused: false,
+            fork: None,
+            started_at: now,
+            round_trips: Default::default(),
+            is_measured: true,
             sent: 0,
             send_at,
             backoff,
@@ -65,27 +86,76 @@ impl Peer {
     }
 
     fn takes_part(&self) -> bool {
-        self.absent_since.is_none() && !self.is_unsupported
+        self.absent_since.is_none() && !self.is_unsupported && !self.is_refused
+    }
+
+    /// Returns whether the node cannot be a member of this node's group, whatever it announces.
+    pub(super) fn is_excluded(&self) -> bool {
+        self.is_refused || self.fork.is_some()
     }
 
     fn needs_exchange(&self, number: u64) -> bool {
-        self.takes_part() && (!self.has_recorded(number) || self.received.is_none())
+        self.takes_part() && (!self.has_recorded(number) || self.received.is_none() || !self.is_measured)
     }
 }
 
 impl Peers {
     pub(super) fn new(now: Instant) -> Self {
-        Self { peers: BTreeMap::new(), changed_at: now }
+        Self { peers: BTreeMap::new(), changed_at: now, refuses_outdated: false }
     }
 
     pub(super) fn get(&self, node: &str) -> Option<&Peer> {
         self.peers.get(&NodeId::new(node).ok()?)
     }
 
-    /// Returns the announcements of the live nodes.
+    /// Returns the announcements of the live nodes, except those whose replicas have forked from this one.
     pub(super) fn live(&self) -> impl Iterator<Item = (&NodeId, &Announcement)> {
-        let live = self.peers.iter().filter(|(_, peer)| peer.takes_part());
+        let live = self.peers.iter().filter(|(_, peer)| peer.takes_part() && peer.fork.is_none());
         live.filter_map(|(name, peer)| Some((name, peer.announcement()?)))
+    }
+
+    pub(super) fn forks(&self) -> impl Iterator<Item = (&NodeId, &Announcement, Fork)> {
+        let live = self.peers.iter().filter(|(_, peer)| peer.takes_part());
+        live.filter_map(|(name, peer)| Some((name, peer.announcement()?, peer.fork?)))
+    }
+
+    /// Returns the live nodes that do not support epochs.
+    pub(super) fn outdated(&self) -> impl Iterator<Item = &NodeId> {
+        let live = self.peers.iter().filter(|(_, peer)| peer.absent_since.is_none());
+        live.filter(|(_, peer)| peer.is_outdated || peer.is_unsupported).map(|(name, _)| name)
+    }
+
+    /// Compares each node's history with this node's. `leader` is the node that has just replicated to this one.
+    pub(super) fn compare(&mut self, own: &Announcement, leader: Option<&NodeId>) {
+        self.refuses_outdated = own.extra.history.has_epochs();
+        for (name, peer) in &mut self.peers {
+            // A group that has formed apart from an older cluster still merges into it.
+            let groups = peer.announcement().and_then(|node| node.group.as_ref()).zip(own.group.as_ref());
+            let wins =
+                groups.is_some_and(|(theirs, ours)| theirs.formed_ms != ours.formed_ms && theirs.beats(ours));
+            peer.is_refused = self.refuses_outdated && peer.is_outdated && !wins;
+            // The first epoch can arrive before the leader's announcement of it.
+            let is_current = |node: &&Announcement| node.extra.history.has_epochs() || leader != Some(name);
+            peer.fork = peer.announcement().filter(is_current).and_then(|node| Fork::between(own, node));
+        }
+    }
+
+    /// Returns the shortest recent round-trip time to a live node, which a busy moment does not raise.
+    pub(super) fn round_trip(&self, node: &str) -> Option<Duration> {
+        self.get(node).filter(|peer| peer.takes_part())?.round_trips.into_iter().min()
+    }
+
+    /// Schedules an exchange with a node, unless one has just started.
+    pub(super) fn measure(&mut self, node: &str, now: Instant) {
+        if let Some(peer) = NodeId::new(node).ok().and_then(|node| self.peers.get_mut(&node)) {
+            peer.is_measured &= now < peer.started_at + MEASURE_INTERVAL;
+        }
+    }
+
+    /// Like [`record`](Self::record), for the announcement of an outdated node.
+    pub(super) fn record_outdated(&mut self, bulletin: Bulletin, now: Instant) -> bool {
+        self.current(&bulletin.boot).into_iter().for_each(|peer| peer.is_outdated = true);
+        self.record(bulletin, now)
     }
 
     /// Returns whether every live node has announced itself.
@@ -132,6 +202,11 @@ impl Peers {
         let due = self.peers.iter_mut().filter(|(_, peer)| peer.needs_exchange(number));
         due.filter_map(|(name, peer)| {
             peer.send_at.take_if(|at| *at <= now)?;
+            if peer.is_outdated && self.refuses_outdated {
+                peer.send_at = Some(now + BACKOFF.end);
+                return None;
+            }
+            (peer.started_at, peer.is_measured) = (now, true);
             Some(Boot { node: name.clone(), generation: peer.generation })
         })
         .collect()
@@ -151,13 +226,19 @@ impl Peers {
         now: Instant,
     ) {
         let is_unsupported = result == Err(RequestError::Unsupported);
+        let is_outdated = result == Ok(Response::Refused);
         let is_recorded = match result {
+            Ok(Response::AnnouncedHistory { is_recorded, bulletin }) => {
+                self.record(Bulletin::joined(*bulletin), now) && is_recorded
+            }
             Ok(Response::Announced { is_recorded, bulletin }) => self.record(*bulletin, now) && is_recorded,
             _ => false,
         };
         let Some(peer) = self.current(to) else { return };
         peer.is_unsupported = is_unsupported;
+        peer.is_outdated |= is_outdated;
         if is_recorded {
+            peer.round_trips = [now - peer.started_at, peer.round_trips[0], peer.round_trips[1]];
             (peer.sent, peer.send_at, peer.backoff) = (peer.sent.max(number), Some(now), BACKOFF.start);
         } else {
             (peer.send_at, peer.backoff) = (Some(now + peer.backoff), (peer.backoff * 2).min(BACKOFF.end));

@@ -97,6 +97,7 @@ impl Queue {
         while self.route.has_changed().is_ok() {
             let route = self.route.borrow_and_update().facts.clone();
             match (&route.leader, route.group, doubt) {
+                _ if route.is_blocked => {}
                 (Some(_), _, Some(doubt)) if !doubt.allows_retry(&route) => return Err(StateError::Unknown),
                 (Some(leader), Some(group), _) => {
                     let attempt =
@@ -154,18 +155,18 @@ impl Queue {
     /// Fails the requests that have waited too long.
     fn expire(&self, batch: &mut Vec<Waiting>, doubt: Option<InDoubt>) -> Result<(), StateError> {
         let (route, now) = (self.route.borrow().facts.clone(), Instant::now());
-        let quorum_timeout = QUORUM_TIMEOUT * self.shared.time_scale;
+        let quorum_timeout = self.shared.scaled(QUORUM_TIMEOUT);
         if let Some(doubt) = doubt {
             // A leader with a quorum is only slow, and is worth a longer wait.
-            let limit = if route.leader.is_some() { REQUEST_TIMEOUT } else { quorum_timeout };
+            let limit =
+                if route.leader.is_some() && !route.is_blocked { REQUEST_TIMEOUT } else { quorum_timeout };
             return if now < doubt.since + limit { Ok(()) } else { Err(StateError::Unknown) };
         }
         if let Some(error) = route.storage_error {
             return Err(StateError::Storage(error));
         }
         for expired in batch.extract_if(.., |waiting| now >= waiting.since + quorum_timeout) {
-            let unreachable = self.shared.status.borrow().unreachable_voters();
-            let _ = expired.reply.send(Err(StateError::NoQuorum { unreachable }));
+            let _ = expired.reply.send(Err(self.shared.status.borrow().no_quorum()));
         }
         Ok(())
     }

@@ -1,19 +1,23 @@
 //! A node's replica: opens its database, runs Raft on it, and moves it between groups.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
 use tokio::time::Instant;
 
 use super::shared::Shared;
+use crate::backup::save_replica;
 use crate::command::{Command, Proposal};
 use crate::message::{Request, Response};
 use crate::raft::{Member, ProgressWatch};
 use crate::rules::announcement::StorageState;
-use crate::rules::group::Group;
+use crate::rules::group::{Group, GroupId};
+use crate::rules::handover::Handover;
+use crate::rules::history::History;
 use crate::storage::identity::{self, Founding, Identity};
-use crate::storage::merge::Export;
+use crate::storage::merge::{DISCARDED, Export, FORKED};
 use crate::storage::{Result, Storage, StorageError, Writer};
 
 /// The bounds of the backoff between attempts to use a failed disk. Each attempt checks the whole file.
@@ -107,11 +111,18 @@ impl Replica {
         self.change(move |writer| writer.detach(me)).await;
     }
 
-    /// Starts a group as its only voter. `replaces` is the quorum group that an operator has declared lost.
-    pub(super) async fn found(&mut self, replaces: Option<Group>) {
-        let Shared { client, entropy, unix_ms, .. } = self.shared.as_ref();
-        let (node, group, raft_id) = (client.me.clone(), entropy.bits64(), entropy.bits64());
-        let founding = Founding { node, group, raft_id, unix_ms: unix_ms(), replaces };
+    pub(super) async fn secede(&mut self, branch: Group) {
+        let me = self.shared.client.me.clone();
+        self.change(move |writer| writer.secede(me, branch)).await;
+    }
+
+    /// Restarts Raft, which reads its timeouts only once.
+    pub(super) async fn restart(&mut self) {
+        self.change(|_| Ok(())).await;
+    }
+
+    /// Starts a group as its only voter.
+    pub(super) async fn found(&mut self, founding: Founding) {
         self.change(move |writer| {
             writer.detach(founding.node.clone())?;
             writer.found(founding)
@@ -149,7 +160,15 @@ impl Replica {
         if let Some(Identity { group, raft_id: Some(id), .. }) = &self.identity {
             let Shared { client, entropy, time_scale, .. } = self.shared.as_ref();
             let (storage, client) = (self.storage.clone(), client.clone());
-            match Member::start((group.id, *id), storage, client, entropy.clone(), *time_scale).await {
+            match Member::start(
+                (group.id, *id),
+                storage,
+                client,
+                entropy.clone(),
+                time_scale.load(Ordering::Relaxed),
+            )
+            .await
+            {
                 Ok(member) => {
                     let watch = member.watch();
                     self.member = Some((Arc::new(member), watch));
@@ -195,12 +214,38 @@ fn probe(storage: &Storage) -> Result<()> {
     probed.inspect_err(|_| drop(storage.reopen(false)))
 }
 
-/// Sends the objects of a detached replica to the leader of `winner`. Returns `None` unless that group now has
-/// them all.
-pub(super) async fn import(shared: Arc<Shared>, winner: Group, leader: NodeId) -> Option<()> {
-    let (group, client) = (winner.id, shared.entropy.bits64());
-    let export = shared.storage.run(move |storage| storage.read(|reader| Export::new(reader, &winner)));
-    let Some(mut export) = export.await.ok()? else { return Some(()) };
+/// Finds what a detached replica must send to `winner`, whose leader has `history`. If the replica has writes that
+/// will be discarded, saves it first.
+pub(super) async fn export(shared: Arc<Shared>, winner: Group, history: History) -> Result<Option<Export>> {
+    let (me, cluster) = (shared.client.me.clone(), shared.cluster.clone());
+    let exported = shared.storage.run(move |storage| {
+        let Some(mut export) = storage.read(|reader| Export::new(reader, &winner, &history))? else {
+            return Ok(None);
+        };
+        match export.handover {
+            Handover::Discard => {
+                let location = save_replica(storage, &cluster, export.timestamp)?;
+                tracing::warn!(snapshot = location, "discarding writes that the chosen cluster state lacks");
+                export.add_notice(&format!("{DISCARDED}{me}"), location);
+            }
+            Handover::Import { is_fork: true, .. } => {
+                export.add_notice(&format!("{FORKED}{me}"), String::new())
+            }
+            Handover::Import { .. } | Handover::Nothing => {}
+        }
+        Ok(Some(export))
+    });
+    exported.await
+}
+
+/// Sends the objects of a detached replica to the leader of `group`. Returns `None` unless that group now has them all.
+pub(super) async fn import(
+    shared: &Shared,
+    mut export: Export,
+    group: GroupId,
+    leader: NodeId,
+) -> Option<()> {
+    let client = shared.entropy.bits64();
     for sequence in 1.. {
         let source = shared.client.me.to_string();
         let (chunk, rest) =

@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use phalanx_base::NodeId;
 
-use super::Driver;
 use super::shared::{Route, RouteFacts};
-use crate::rules::announcement::Standing;
+use super::watchdog::HUNG_AFTER;
+use super::{Driver, SLOW_ROUND_TRIP};
+use crate::error::Obstacle;
+use crate::rules::anchor::Lineage;
+use crate::rules::announcement::{Announcement, Standing};
 use crate::status::{StateMember, StateMode, StateStatus};
 
 impl Driver {
@@ -16,6 +19,9 @@ impl Driver {
         let (rival_nodes, mut rivals): (Vec<_>, Vec<_>) = situation.rivals().into_iter().unzip();
         rivals.sort_unstable();
         rivals.dedup();
+        let members =
+            situation.nodes.values().filter(|node| node.is_healthy() && node.group_id() == own.group_id());
+        let obstacle = situation.obstacle().or(self.has_lost_state().then_some(Obstacle::NoState));
         let facts = RouteFacts {
             group: member.as_ref().map(|member| member.group),
             parent: own.group.as_ref().and_then(|group| group.parent()),
@@ -27,10 +33,14 @@ impl Driver {
             backups: self
                 .leader()
                 .and_then(|leader| leader.backups(self.shared.storage.header().borrow().bytes)),
-            storage_error: self.replica.failure.as_ref().map(|failure| failure.error.to_string()),
+            storage_error: self.storage_error(),
             rivals,
+            forked: situation.forks.iter().map(|(name, ..)| (*name).clone()).collect(),
+            is_blocked: obstacle.is_some(),
+            compared: members.map(|node| Some(node.extra.history.compared?.0)).min().flatten(),
         };
         let failing = situation.nodes.iter().filter(|(_, node)| !node.is_healthy());
+        let lenient = situation.nodes.iter().filter(|(_, node)| !node.extra.is_strict_node);
         let status = StateStatus {
             mode: match &own.group {
                 None => StateMode::Unformed,
@@ -43,8 +53,16 @@ impl Driver {
             failing: failing.map(|(name, _)| (*name).clone()).collect(),
             rivals: rival_nodes.into_iter().cloned().collect(),
             quota: self.shared.quota,
+            is_strict: own.extra.history.is_strict,
+            has_epochs: own.extra.history.has_epochs(),
+            forked: facts.forked.clone(),
+            outdated: self.peers.outdated().cloned().collect(),
+            lenient: lenient.map(|(name, _)| (*name).clone()).collect(),
+            obstacle,
+            round_trip: self.round_trip().filter(|time| *time > SLOW_ROUND_TRIP.end),
             ..StateStatus::default()
         };
+        self.publish_lineage(facts.leader.as_ref().and_then(|leader| situation.nodes.get(leader).copied()));
         // The status comes first, because a request that the route refuses reads its reason there.
         self.status.send_if_modified(|old| std::mem::replace(old, status) != *old);
         self.route.send_if_modified(|old| {
@@ -55,10 +73,25 @@ impl Driver {
         });
     }
 
+    fn publish_lineage(&self, leader: Option<&Announcement>) {
+        let leader = leader.or(Some(&self.own.announcement).filter(|own| own.extra.is_sole_voter));
+        let own = self.shared.storage.header().borrow().history.clone();
+        let lineage = Lineage { own, leader: leader.map(|leader| leader.extra.history.clone()) };
+        self.lineage.send_if_modified(|old| std::mem::replace(old, lineage) != *old);
+    }
+
+    fn storage_error(&self) -> Option<String> {
+        let failure = self.replica.failure.as_ref().map(|failure| failure.error.to_string());
+        let hang = || self.is_hung.then(|| format!("its disk has not completed a write for {HUNG_AFTER:?}"));
+        let export =
+            self.export_error.as_ref().map(|error| format!("cannot save it before it is replaced: {error}"));
+        failure.or_else(hang).or(export)
+    }
+
     fn members(&self, has_leader: bool) -> Vec<StateMember> {
         let (members, own) = (&self.progress.members, &self.own.announcement);
         let members = members.names.iter().filter_map(|(id, name)| {
-            let peer = self.peers.get(name).filter(|peer| peer.absent_since.is_none());
+            let peer = self.peers.get(name).filter(|peer| peer.absent_since.is_none() && !peer.is_excluded());
             let node = if name == self.own.boot.node.as_str() {
                 Some(own)
             } else {

@@ -8,11 +8,12 @@ use phalanx_base::NodeId;
 use tokio::time::{Instant, timeout};
 
 use super::shared::{Input, Route, Shared};
-use crate::command::{Proposal, Stamp, encode};
-use crate::message::{Request, RequestError, Response, Rpc};
+use crate::command::{Command, Proposal, Stamp, encode};
+use crate::message::{Bulletin, Request, RequestError, Response, Rpc};
 use crate::network::REQUEST_TIMEOUT;
 use crate::raft::{Member, NotCommitted};
 use crate::rules::group::{GroupId, RaftId};
+use crate::rules::history::{Admission, Outline};
 
 impl Shared {
     /// Sends a request to a node, which may be this one.
@@ -27,8 +28,21 @@ impl Shared {
 
     pub(crate) async fn serve(&self, request: Request) -> Response {
         let response = match request {
-            Request::Announce(bulletin) => self.ask(|reply| Input::Announced(bulletin, reply)).await,
-            Request::Raft { from, group, to, rpc } => self.serve_raft(from, (group, to), rpc).await,
+            Request::Announce(bulletin) => {
+                self.ask(|reply| Input::AnnouncedByOutdated(bulletin, reply)).await
+            }
+            Request::AnnounceHistory(whole) => {
+                // A refusal would mean that this node is outdated.
+                let response =
+                    self.ask(|reply| Input::Announced(Bulletin::joined(*whole).into(), reply)).await;
+                response.or(Some(Response::Unknown))
+            }
+            Request::RaftWithEpochs { from, group, to, rpc, log } => {
+                self.serve_raft(from, (group, to), rpc, log).await
+            }
+            Request::Raft { from, group, to, rpc } => {
+                self.serve_raft(from, (group, to), rpc, Outline::default()).await
+            }
             Request::Propose { group, proposal } => self.commit(group, &proposal).await,
             Request::ReadIndex { group } => self.read_index(group).await,
             Request::Lag { group } => self.leader_of(group).map(|member| lag(&member)),
@@ -41,13 +55,27 @@ impl Shared {
         response.unwrap_or(Response::Refused)
     }
 
-    async fn serve_raft(&self, from: NodeId, (group, to): (GroupId, RaftId), rpc: Rpc) -> Option<Response> {
+    async fn serve_raft(
+        &self,
+        from: NodeId,
+        (group, to): (GroupId, RaftId),
+        rpc: Rpc,
+        log: Outline,
+    ) -> Option<Response> {
         let member = self.route.borrow().member.clone();
         let member = member.filter(|member| (member.group, member.id) == (group, to))?;
+        let is_from_leader = matches!(rpc, Rpc::Append { .. } | Rpc::Snapshot { .. });
+        match member.admit(&log) {
+            _ if self.route.borrow().facts.forked.contains(&from) => return None,
+            Admission::Accept => {}
+            Admission::Rejoin if is_from_leader => {
+                return self.ask(|reply| Input::LogReverted(to, reply)).await.and(None);
+            }
+            Admission::Rejoin | Admission::Refuse => return None,
+        }
         if rpc == Rpc::LogReverted {
             return self.ask(|reply| Input::LogReverted(to, reply)).await.map(|()| Response::Done);
         }
-        let is_from_leader = matches!(rpc, Rpc::Append { .. } | Rpc::Snapshot { .. });
         let response = member.serve(rpc).await;
         if is_from_leader && matches!(response, Response::Done | Response::Conflict) {
             let is_news = self.route.borrow().facts.leader.as_ref() != Some(&from);
@@ -87,6 +115,13 @@ impl Shared {
 
     async fn commit(&self, group: GroupId, proposal: &Proposal) -> Option<Response> {
         let member = self.leader_of(group)?;
+        let has_epochs = self.storage.header().borrow().history.has_epochs();
+        let is_blocked = self.route.borrow().facts.is_blocked;
+        let is_allowed =
+            |it: &Command| (has_epochs || !it.needs_epochs()) && (!is_blocked || it.may_unblock());
+        if !proposal.commands.iter().all(is_allowed) {
+            return None;
+        }
         let commit = async {
             let committed = member.commit(self.stamp(proposal)).await?;
             self.wait_for_backup(&member, committed.0).await;
@@ -125,7 +160,7 @@ impl Shared {
     }
 
     async fn read_index(&self, group: GroupId) -> Option<Response> {
-        let member = self.leader_of(group)?;
+        let member = self.leader_of(group).filter(|_| !self.route.borrow().facts.is_blocked)?;
         tokio::select! {
             biased;
             index = member.read_index() => Some(Response::Committed { index: index?, outcomes: Vec::new() }),

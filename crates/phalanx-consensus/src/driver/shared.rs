@@ -1,16 +1,18 @@
 //! The state that the driver shares with the handle, the server and the request queues.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use phalanx_base::{Entropy, NodeId};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::error::RecoverError;
+use crate::error::{HistoryError, RecoverError};
 use crate::message::{Bulletin, Response};
 use crate::network::Client;
 use crate::raft::Member;
+use crate::rules::anchor::Lineage;
 use crate::rules::group::{GroupId, RaftId};
 use crate::status::StateStatus;
 use crate::storage::Storage;
@@ -21,7 +23,10 @@ pub(crate) struct Shared {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) unix_ms: Box<dyn Fn() -> u64 + Send + Sync>,
     pub(crate) quota: u64,
-    pub(crate) time_scale: u32,
+    pub(crate) cluster: String,
+    /// The factor by which timeouts are stretched now.
+    pub(crate) time_scale: AtomicU32,
+    pub(crate) lineage: watch::Receiver<Lineage>,
     pub(crate) inbox: mpsc::Sender<Input>,
     pub(crate) route: watch::Receiver<Route>,
     pub(crate) status: watch::Receiver<StateStatus>,
@@ -34,6 +39,10 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    pub(super) fn scaled(&self, timeout: Duration) -> Duration {
+        timeout * self.time_scale.load(Ordering::Relaxed)
+    }
+
     pub(super) fn contact(&self) -> MutexGuard<'_, Option<(NodeId, Instant)>> {
         self.contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -54,6 +63,11 @@ impl Shared {
 /// A request to the driver.
 pub(crate) enum Input {
     Announced(Box<Bulletin>, oneshot::Sender<Response>),
+    /// An announcement from a node of 0.1.13.
+    AnnouncedByOutdated(Box<Bulletin>, oneshot::Sender<Response>),
+    Create(oneshot::Sender<Result<(), HistoryError>>),
+    /// Asks whether the group can become strict.
+    CheckStrict(oneshot::Sender<Result<(), HistoryError>>),
     /// The leader has found that the member with this ID has lost acknowledged entries.
     LogReverted(RaftId, oneshot::Sender<()>),
     /// Asks for the node that must replace the group, and the group's ID.
@@ -91,4 +105,10 @@ pub(crate) struct RouteFacts {
     pub(crate) storage_error: Option<String>,
     /// The rivals of this node's group.
     pub(crate) rivals: Vec<GroupId>,
+    /// The nodes whose Raft messages are refused, because their replicas have forked from this one.
+    pub(crate) forked: Vec<NodeId>,
+    /// Whether reads and writes are refused, even with a leader.
+    pub(crate) is_blocked: bool,
+    /// The log index of the latest comparison that all reachable members have announced.
+    pub(crate) compared: Option<u64>,
 }

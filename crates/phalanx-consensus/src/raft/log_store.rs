@@ -16,6 +16,8 @@ use openraft::{LogState, RaftLogReader};
 use super::types::{self, Types};
 use crate::command::LogEntry;
 use crate::network::CHUNK_BYTES;
+use crate::rules::group::Position;
+use crate::rules::history::{Boundary, Outline, current};
 use crate::storage::log::{self, LogWrite};
 use crate::storage::{Storage, StorageError};
 
@@ -37,13 +39,16 @@ struct Tail {
     /// The last entries, including all that are not synced yet.
     entries: VecDeque<LogEntry>,
     bytes: usize,
+    /// The entries that may start an epoch, including all that are not applied yet.
+    boundaries: Vec<(Position, Boundary)>,
     queue: Vec<(LogWrite, IOFlushed<Types>)>,
     is_flushing: bool,
 }
 
 impl Tail {
-    fn retain(&mut self, keep: impl Fn(&LogEntry) -> bool) {
-        self.entries.retain(keep);
+    fn retain(&mut self, keep: impl Fn(u64) -> bool) {
+        self.entries.retain(|entry| keep(entry.position.index));
+        self.boundaries.retain(|(position, _)| keep(position.index));
         self.bytes = self.entries.iter().map(LogEntry::weight).sum();
     }
 
@@ -64,14 +69,30 @@ impl Tail {
 
 impl LogStore {
     pub(super) async fn open(storage: Storage) -> Result<Self, StorageError> {
-        let state = storage.run(|storage| storage.read(log::state)).await?;
-        let tail = Arc::new(Mutex::new(Tail { state, ..Tail::default() }));
+        let start = storage.header().borrow().applied.map_or(0, |applied| applied.index);
+        let read = move |reader: &_| Ok((log::state(reader)?, log::boundaries(reader, start)?));
+        let (state, boundaries) = storage.run(move |storage| storage.read(read)).await?;
+        let tail = Arc::new(Mutex::new(Tail { state, boundaries, ..Tail::default() }));
         Ok(Self { storage, tail, appended: Arc::default() })
     }
 
     /// Returns whether the log has never had an entry.
     pub(super) fn is_blank(&self) -> bool {
         self.tail().state.last.is_none()
+    }
+
+    /// Returns the epochs of the whole log, and the index up to which it is applied.
+    pub(super) fn outline(&self) -> (Outline, Option<u64>) {
+        let tail = self.tail();
+        let header = self.storage.header().borrow().clone();
+        // Until its first snapshot, a new member has the replica of an earlier group.
+        let Some(Position { index: applied, .. }) = header.applied else { return Default::default() };
+        let mut history = header.history.clone();
+        for (position, boundary) in tail.boundaries.iter().filter(|(position, _)| position.index > applied) {
+            history.push(*position, *boundary, 0);
+        }
+        let end = tail.state.last.map_or(applied, |last| last.index.max(applied));
+        (Outline { epochs: current(&history.epochs).to_vec(), end, is_abridged: false }, Some(applied))
     }
 
     /// Returns the counter of appended bytes.
@@ -89,6 +110,8 @@ impl LogStore {
             let bytes: usize = entries.iter().map(LogEntry::weight).sum();
             self.appended.fetch_add(bytes as u64, Ordering::Relaxed);
             tail.bytes += bytes;
+            tail.boundaries
+                .extend(entries.iter().filter_map(|entry| Some((entry.position, entry.boundary()?))));
             tail.entries.extend(entries.iter().cloned());
             tail.state.last = entries.last().map(|entry| entry.position).or(tail.state.last);
         }
@@ -96,7 +119,7 @@ impl LogStore {
         if !std::mem::replace(&mut tail.is_flushing, true) {
             drop(tail);
             let log = self.clone();
-            drop(self.storage.run(move |_| {
+            drop(self.storage.run_write(move |_| {
                 while log.flush() {}
                 Ok(())
             }));
@@ -238,7 +261,7 @@ impl RaftLogStorage<Types> for LogStore {
         let start = last.map_or(0, |last| last.index + 1);
         self.write(LogWrite::Truncate(start)).await?;
         let mut tail = self.tail();
-        tail.retain(|entry| entry.position.index < start);
+        tail.retain(|index| index < start);
         if tail.state.last.is_some_and(|old| old.index >= start) {
             tail.state.last = last.max(tail.state.purged);
         }
@@ -249,7 +272,7 @@ impl RaftLogStorage<Types> for LogStore {
         let purged = types::position(purged);
         self.write(LogWrite::Purge(purged)).await?;
         let mut tail = self.tail();
-        tail.retain(|entry| entry.position.index > purged.index);
+        tail.retain(|index| index > purged.index);
         tail.state.purged = Some(purged);
         tail.state.last = tail.state.last.filter(|last| last.index > purged.index).or(Some(purged));
         Ok(())

@@ -10,7 +10,7 @@ mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use crate::command::{Ballot, Members, Outcome};
 use crate::message::{Response, Rpc};
 use crate::network::Client;
 use crate::rules::group::{GroupId, Position, RaftId};
+use crate::rules::history::{Admission, Outline};
 use crate::storage::{Storage, StorageError};
 use log_store::LogStore;
 use runtime::Scope;
@@ -35,8 +36,7 @@ use types::{Encoded, Types};
 
 type Raft = openraft::Raft<Types, StateMachine>;
 
-/// The leader's heartbeat interval in milliseconds. It is also the heartbeat's timeout, so it limits
-/// the round-trip time between voters.
+/// The leader's heartbeat interval in milliseconds.
 const HEARTBEAT_MS: u64 = 300;
 
 /// A voter starts an election after the leader's lease, which lasts as long as the upper bound, and a random time
@@ -53,6 +53,8 @@ pub(crate) struct Member {
     raft: Raft,
     scope: Scope,
     storage: Storage,
+    log: LogStore,
+    is_muted: Arc<AtomicBool>,
     /// The bytes that this member has appended to its log.
     appended: Arc<AtomicU64>,
     /// The ID of the snapshot that is being received, and the number of its next chunk.
@@ -63,6 +65,7 @@ pub(crate) struct Member {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress {
     pub(crate) is_leader: bool,
+    pub(crate) term: u64,
     /// How long ago the leader sent the last message that a majority has acknowledged.
     pub(crate) quorum_age: Option<Duration>,
     pub(crate) last: Option<Position>,
@@ -92,12 +95,25 @@ impl Member {
         let scope = Scope::new(client.spawn.clone(), entropy.clone());
         let log = LogStore::open(storage.clone()).await?;
         let (appended, has_entries) = (log.appended(), !log.is_blank());
-        let transport = Transport::new(group, client, storage.clone(), entropy);
+        let is_muted = Arc::<AtomicBool>::default();
+        let transport = Transport {
+            group,
+            client,
+            storage: storage.clone(),
+            log: log.clone(),
+            entropy,
+            is_muted: is_muted.clone(),
+        };
         let start = async {
-            let raft =
-                Raft::new(id, config(time_scale.into()), transport, log, StateMachine::new(storage.clone()))
-                    .await
-                    .ok()?;
+            let raft = Raft::new(
+                id,
+                config(time_scale.into()),
+                transport,
+                log.clone(),
+                StateMachine::new(storage.clone()),
+            )
+            .await
+            .ok()?;
             // The first metrics are placeholders, in which a voter looks like a node without a log.
             let mut metrics = raft.metrics();
             metrics.wait_until(|metrics| metrics.last_log_index.is_some() || !has_entries).await.ok()?;
@@ -108,12 +124,23 @@ impl Member {
         };
         let failed = || StorageError::Failed("Raft cannot start on the stored log".to_owned());
         let raft = scope.run(Box::pin(start)).await.flatten().ok_or_else(failed)?;
-        Ok(Self { group, id, raft, scope, storage, appended, incoming: Mutex::default() })
+        Ok(Self { group, id, raft, scope, storage, log, is_muted, appended, incoming: Mutex::default() })
     }
 
     /// Stops Raft. Calls in flight fail.
     pub(crate) fn stop(&self) {
         self.scope.stop();
+    }
+
+    /// Stops or resumes sending messages. This does not involve Raft, which may be waiting for the disk.
+    pub(crate) fn mute(&self, is_muted: bool) {
+        self.is_muted.store(is_muted, Ordering::Relaxed);
+    }
+
+    /// Decides whether Raft may see a message from a member with this log.
+    pub(crate) fn admit(&self, sender: &Outline) -> Admission {
+        let (own, applied) = self.log.outline();
+        own.admit(applied, sender)
     }
 
     pub(crate) fn progress(&self) -> Progress {
@@ -123,6 +150,7 @@ impl Member {
         let matched = metrics.replication.iter().flatten();
         Progress {
             is_leader: metrics.state.is_leader(),
+            term: metrics.current_term,
             quorum_age: metrics.last_quorum_acked.map(|at| at.into_inner().elapsed()),
             last,
             members: types::members(metrics.membership_config.membership()),
@@ -274,7 +302,7 @@ impl Member {
         }
         *incoming = (chunk.0, chunk.1 + 1);
         let receive = move |storage: &Storage| storage.write(|writer| writer.receive(is_first, &rows));
-        let header = self.storage.run(receive).await.ok()?;
+        let header = self.storage.run_write(receive).await.ok()?;
         let Some(vote) = vote else { return Some(Response::Done) };
         let snapshot = openraft::Snapshot { meta: types::meta(&header), snapshot: SnapshotData::Received };
         let installed = self.raft.install_full_snapshot(types::vote(vote), snapshot).await.ok()?;

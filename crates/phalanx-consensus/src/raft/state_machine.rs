@@ -46,7 +46,7 @@ impl StateMachine {
             }
             Ok(())
         };
-        self.storage.run(apply).await.map_err(io::Error::other)
+        self.storage.run_write(apply).await.map_err(io::Error::other)
     }
 }
 
@@ -95,7 +95,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 writer.install()
             })
         };
-        self.storage.run(install).await.map_err(io::Error::other)?;
+        self.storage.run_write(install).await.map_err(io::Error::other)?;
         self.has_snapshot.store(true, Ordering::Relaxed);
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Sends the messages of openraft to the other members.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -14,6 +15,7 @@ use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use phalanx_base::{Entropy, NodeId};
 use tokio::time::Instant;
 
+use super::log_store::LogStore;
 use super::state_machine::SnapshotData;
 use super::types::{self, Types};
 use crate::command::Ballot;
@@ -26,26 +28,28 @@ use crate::storage::snapshot::Snapshot;
 /// The interval of heartbeats that bring a learner no news. Learners start no elections, and there may be hundreds.
 const LEARNER_HEARTBEAT: Duration = Duration::from_millis(800);
 
+/// The least timeout of a heartbeat, which limits the round-trip time between voters.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1_100);
+
 /// The timeout of an append. A frozen link fails sooner than a slow disk answers.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates a [`Channel`] for each of openraft's tasks.
 #[derive(Clone)]
 pub(super) struct Transport {
-    group: GroupId,
-    client: Client,
-    storage: Storage,
-    entropy: Arc<dyn Entropy>,
+    pub(super) group: GroupId,
+    pub(super) client: Client,
+    pub(super) storage: Storage,
+    pub(super) log: LogStore,
+    pub(super) entropy: Arc<dyn Entropy>,
+    /// Whether the member sends nothing, so that the others elect a leader without it.
+    pub(super) is_muted: Arc<AtomicBool>,
 }
 
 impl Transport {
-    pub(super) fn new(group: GroupId, client: Client, storage: Storage, entropy: Arc<dyn Entropy>) -> Self {
-        Self { group, client, storage, entropy }
-    }
-
     fn channel(&self, to: RaftId, name: &str, is_heartbeat: bool) -> Channel {
         let node = NodeId::new(name).ok();
-        Channel { transport: self.clone(), to, node, is_heartbeat, acknowledged: None }
+        Channel { transport: self.clone(), to, node, is_heartbeat, acknowledged: None, may_abridge: false }
     }
 }
 
@@ -69,6 +73,8 @@ pub(super) struct Channel {
     is_heartbeat: bool,
     /// The last append that the member has accepted on this channel.
     acknowledged: Option<Acknowledged>,
+    /// Whether the member has accepted the previous append.
+    may_abridge: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -85,9 +91,19 @@ fn unreachable(error: RequestError) -> Unreachable<Types> {
 
 impl Channel {
     async fn send(&self, rpc: Rpc, limit: Duration) -> Result<Response, Unreachable<Types>> {
-        let Transport { group, client, .. } = &self.transport;
-        let node = self.node.as_ref().ok_or_else(|| unreachable(RequestError::NotSent))?;
-        let request = Request::Raft { from: client.me.clone(), group: *group, to: self.to, rpc };
+        let Transport { group, client, log, is_muted, .. } = &self.transport;
+        let node = self.node.as_ref().filter(|_| !is_muted.load(Ordering::Relaxed));
+        let node = node.ok_or_else(|| unreachable(RequestError::NotSent))?;
+        let (from, group, to, mut log) = (client.me.clone(), *group, self.to, log.outline().0);
+        let request = match log.epochs.last().copied() {
+            None => Request::Raft { from, group, to, rpc },
+            Some(last) => {
+                if self.may_abridge && self.acknowledged.is_some_and(|known| known.last >= Some(last.first)) {
+                    (log.epochs, log.is_abridged) = (vec![last], true);
+                }
+                Request::RaftWithEpochs { from, group, to, rpc, log }
+            }
+        };
         client.request(node, &request, limit).await.map_err(unreachable)
     }
 
@@ -161,8 +177,10 @@ impl RaftNetworkV2<Types> for Channel {
         let has_previous = self.is_heartbeat
             || self.acknowledged.is_some_and(|known| known.vote == vote && known.last >= previous);
         // openraft sends no heartbeat while one is in flight, so a lost one must fail before an election starts.
-        let limit = if self.is_heartbeat { option.hard_ttl() } else { APPEND_TIMEOUT };
-        match self.send(Rpc::Append { vote, previous, entries, committed }, limit).await? {
+        let limit = if self.is_heartbeat { option.hard_ttl().max(HEARTBEAT_TIMEOUT) } else { APPEND_TIMEOUT };
+        let response = self.send(Rpc::Append { vote, previous, entries, committed }, limit).await?;
+        self.may_abridge = response == Response::Done;
+        match response {
             Response::Done => {
                 self.acknowledged = Some(Acknowledged { sent_at, vote, last, committed });
                 return Ok(Ok(last.map(types::log_id)));

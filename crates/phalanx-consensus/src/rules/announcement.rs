@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::group::{Group, GroupId, Position, RaftId};
+use super::history::History;
 
 /// A control node's report about its replica. No field changes with ordinary writes.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -19,6 +20,21 @@ pub(crate) struct Announcement {
     pub(crate) is_stopping: bool,
     /// Whether a write is waiting for the first group to be formed.
     pub(crate) wants_group: bool,
+    #[serde(skip)]
+    pub(crate) extra: Extra,
+}
+
+/// The part of an announcement that nodes of 0.1.13 neither send nor receive.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Extra {
+    /// The history of the node's replica, if that belongs to the announced group.
+    pub(crate) history: History,
+    /// An index in the last epoch that the node has applied, unless it follows no log. The index is brought up to
+    /// date only if that reveals a fork.
+    pub(crate) applied: Option<u64>,
+    pub(crate) is_sole_voter: bool,
+    /// Whether the node would wait for a group after losing its disk.
+    pub(crate) is_strict_node: bool,
 }
 
 /// The condition of a node's storage.
@@ -48,6 +64,21 @@ pub(crate) enum Standing {
 }
 
 impl Announcement {
+    /// Returns the announcement of a healthy node without a group.
+    pub(crate) fn blank(zone: String, is_durable: bool, is_strict_node: bool) -> Self {
+        Self {
+            zone,
+            is_durable,
+            storage: StorageState::Healthy,
+            group: None,
+            raft_id: None,
+            standing: Standing::Leaderless { position: None, is_voter: false },
+            is_stopping: false,
+            wants_group: false,
+            extra: Extra { is_strict_node, ..Extra::default() },
+        }
+    }
+
     pub(crate) fn group_id(&self) -> Option<GroupId> {
         self.group.as_ref().map(|group| group.id)
     }

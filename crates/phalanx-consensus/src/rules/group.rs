@@ -35,10 +35,13 @@ pub(crate) struct Group {
     /// The groups from which this state descends, oldest first, each with the last revision that it is known
     /// to share with this state. The list includes the group itself in a replica that has detached from it.
     pub(crate) ancestors: Vec<(GroupId, u64)>,
-    /// The quorum groups that an operator has recovered from. Their state is discarded.
+    /// The groups that an operator has recovered from, or has decided against. Their state is discarded.
     pub(crate) replaced: Vec<GroupId>,
     /// The quorum groups that an operator has chosen to merge into this one. Their state is imported.
     pub(crate) absorbed: Vec<GroupId>,
+    /// Whether the group is strict, which implies quorum mode. The flag is stored and sent with the history.
+    #[serde(skip)]
+    pub(crate) is_strict: bool,
 }
 
 impl Group {
@@ -65,6 +68,11 @@ impl Group {
         remember(&mut self.absorbed, rival);
     }
 
+    /// Records an operator's decision to discard a rival's state.
+    pub(crate) fn discard(&mut self, rival: GroupId) {
+        remember(&mut self.replaced, rival);
+    }
+
     /// Records that a replica stops following this group's log after `revision`.
     pub(crate) fn detach(&mut self, revision: u64) {
         if self.ancestors.iter().all(|(id, _)| *id != self.id) {
@@ -84,6 +92,7 @@ impl Group {
             (true, false) => true,
             (false, true) => false,
             (false, false) if self.is_quorum && other.is_quorum => false,
+            (false, false) if self.is_strict || other.is_strict => false,
             _ => self.rank() > other.rank(),
         }
     }
@@ -93,7 +102,7 @@ impl Group {
         self.id != other.id && !self.beats(other) && !other.beats(self)
     }
 
-    fn supersedes(&self, other: &Self) -> bool {
+    pub(crate) fn supersedes(&self, other: &Self) -> bool {
         self.replaced.contains(&other.id) || self.absorbed.contains(&other.id)
     }
 

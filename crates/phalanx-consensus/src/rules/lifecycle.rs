@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use phalanx_base::NodeId;
 
 use super::announcement::{Announcement, Standing, StorageState};
+use super::fork::Fork;
 use super::group::{Group, GroupId};
+use crate::error::{HistoryError, Obstacle};
 
 /// The number of durable control nodes from which a group is in quorum mode.
 pub(crate) const QUORUM_NODES: usize = 3;
@@ -21,8 +23,12 @@ pub(crate) const QUORUM_NODES: usize = 3;
 #[derive(Debug, Clone)]
 pub(crate) struct Situation<'a> {
     pub(crate) me: &'a NodeId,
-    /// The announcements of the live control nodes, including this one.
+    /// The announcements of the live control nodes, including this one, except those in `forks`.
     pub(crate) nodes: BTreeMap<&'a NodeId, &'a Announcement>,
+    /// The live nodes whose replicas have forked from this one.
+    pub(crate) forks: Vec<(&'a NodeId, &'a Announcement, Fork)>,
+    /// The number of control nodes that the cluster is configured to have.
+    pub(crate) expected_nodes: usize,
     /// Whether `nodes` is complete: every live node has announced itself, and after a restart the other
     /// members have had time to connect.
     pub(crate) is_complete: bool,
@@ -41,6 +47,8 @@ pub(crate) enum Step {
     Found,
     /// Stop being a member.
     Detach,
+    /// Stop being a member, and move the replica to this group, which stands for its side of a fork.
+    Secede(Group),
     /// Join a group as a learner. If the node has state, it first imports it through `leader`.
     Join { group: Group, leader: Option<NodeId> },
     /// Move the damaged file aside, because a working group has the state.
@@ -72,6 +80,9 @@ impl<'a> Situation<'a> {
                 None => self.must_form().then_some(Step::Found),
             };
         };
+        if let Some(branch) = self.forks.iter().find_map(|(_, other, fork)| fork.secession(me, other)) {
+            return Some(Step::Secede(branch));
+        }
         let is_member = me.raft_id.is_some();
         match self.best_of(|group| group.beats(own)) {
             // A single-voter winner will soon have a leader. Until then, this group goes on.
@@ -108,21 +119,59 @@ impl<'a> Situation<'a> {
         let groups = self.groups();
         let rival =
             |node: &Announcement| groups.get(&node.group_id()?).filter(|group| group.is_rival_of(own));
-        self.nodes.iter().filter_map(|(name, node)| Some((*name, rival(node)?.id))).collect()
+        let forks =
+            self.forks.iter().filter(|(_, other, fork)| fork.needs_operator(self.nodes[self.me], other));
+        let unrelated = self.nodes.iter().filter_map(|(name, node)| Some((*name, rival(node)?.id)));
+        unrelated.chain(forks.map(|(name, _, fork)| (*name, fork.other))).collect()
+    }
+
+    /// Returns why this node serves no reads and writes, even if it has a leader.
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        let me = self.nodes[self.me];
+        let (history, is_strict) = (&me.extra.history, |node: &Announcement| node.extra.history.is_strict);
+        let mut all = self.nodes.values().copied().chain(self.forks.iter().map(|(_, node, _)| *node));
+        if me.extra.is_strict_node && !self.has_state {
+            Some(Obstacle::NoState)
+        } else if history.voters() < QUORUM_NODES && all.any(is_strict) && !self.rivals().is_empty() {
+            Some(Obstacle::Rivals)
+        } else {
+            // After a recovery, an in-memory node may lead until a durable one has its replica.
+            let is_volatile = history.is_strict && me.standing == Standing::Leading && !me.is_durable;
+            (history.awaits_voters || is_volatile).then_some(Obstacle::TooFewVoters)
+        }
+    }
+
+    /// Checks that an operator may create the first group on this node.
+    pub(crate) fn check_creation(&self) -> Result<(), HistoryError> {
+        let me = self.nodes[self.me];
+        match self.node_with_state() {
+            Some(node) => Err(HistoryError::HasState(node.clone())),
+            None if me.extra.is_strict_node && !me.is_durable => {
+                Err(HistoryError::NotDurable(self.me.clone()))
+            }
+            None if !self.is_complete => Err(HistoryError::Unreachable),
+            None => Ok(()),
+        }
     }
 
     /// Returns whether the cluster is known to have no group, so that its state is empty.
     pub(crate) fn has_no_group(&self) -> bool {
-        let is_blank = |node: &&Announcement| {
+        self.is_complete && self.may_form && self.node_with_state().is_none()
+    }
+
+    /// Returns a node that belongs to a group, or may have the state of one.
+    fn node_with_state(&self) -> Option<&'a NodeId> {
+        let is_blank = |node: &Announcement| {
             node.group.is_none() && matches!(node.storage, StorageState::Healthy | StorageState::Failing)
         };
-        self.is_complete && self.may_form && self.nodes.values().all(is_blank)
+        self.nodes.iter().find(|(_, node)| !is_blank(node)).map(|(name, _)| *name)
     }
 
     /// Returns the newest description of each group that a live node announces. A single-voter group counts
     /// only if a healthy node could lead it.
     fn groups(&self) -> BTreeMap<GroupId, &'a Group> {
-        let newness = |group: &Group| (group.is_quorum, group.absorbed.len());
+        let newness =
+            |group: &Group| (group.is_quorum, group.is_strict, group.absorbed.len() + group.replaced.len());
         let mut groups: BTreeMap<GroupId, &Group> = BTreeMap::new();
         for node in self.nodes.values() {
             if let Some(group) = node.group.as_ref().filter(|group| group.is_quorum || node.is_healthy()) {
@@ -165,8 +214,11 @@ impl<'a> Situation<'a> {
     /// so that a later partition finds it in quorum mode.
     fn must_form(&self) -> bool {
         let healthy = || self.nodes.iter().filter(|(_, node)| node.is_healthy());
-        let is_wanted = self.nodes.values().any(|node| node.wants_group)
-            || healthy().filter(|(_, node)| node.is_durable).count() >= QUORUM_NODES;
+        let durable = healthy().filter(|(_, node)| node.is_durable).count();
+        let is_wanted = match self.nodes[self.me].extra.is_strict_node {
+            true => durable >= QUORUM_NODES.max(self.expected_nodes) && self.nodes[self.me].is_durable,
+            false => durable >= QUORUM_NODES || self.nodes.values().any(|node| node.wants_group),
+        };
         let founder = healthy().min_by_key(|(name, node)| (node.is_stopping, !node.is_durable, **name));
         is_wanted && self.has_no_group() && founder.is_some_and(|(name, _)| *name == self.me)
     }
@@ -178,6 +230,7 @@ impl<'a> Situation<'a> {
             Standing::Leading | Standing::Following => false,
         };
         if group.is_quorum
+            || self.obstacle() == Some(Obstacle::NoState)
             || !self.is_complete
             || !self.members_of(group.id).all(|(_, node)| has_given_up(node))
         {

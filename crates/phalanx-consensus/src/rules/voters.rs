@@ -34,6 +34,8 @@ pub(crate) enum Condition {
     Stopping,
     /// Unreachable for a long time, or no longer a member by its own account.
     Gone,
+    /// Removed by an operator.
+    Removed,
 }
 
 /// A change that the leader makes to its group.
@@ -50,6 +52,7 @@ pub(crate) enum Change {
 pub(crate) struct Roll<'a> {
     pub(crate) leader: RaftId,
     pub(crate) is_quorum: bool,
+    pub(crate) is_strict: bool,
     /// Whether a change of voters was interrupted halfway.
     pub(crate) is_joint: bool,
     pub(crate) members: Vec<Candidate<'a>>,
@@ -97,7 +100,11 @@ impl Roll<'_> {
                 && (member.is_voter || member.knows_quorum)
         };
         // After a recovery, the only voter may be an in-memory node.
-        let voters = || self.members.iter().filter(|member| member.is_voter && member.is_durable);
+        let voters = || {
+            self.members.iter().filter(|member| {
+                member.is_voter && member.is_durable && member.condition != Condition::Removed
+            })
+        };
         let is_preferred = |member: &&Candidate<'_>| {
             is_ready(member)
                 || (member.is_voter && member.is_durable && member.condition == Condition::Behind)
@@ -107,13 +114,14 @@ impl Roll<'_> {
         let available = ranked.len();
         // A group does not shrink below three because a voter has failed: that would gain no fault tolerance.
         ranked.extend(voters().filter(|member| member.condition == Condition::Gone));
-        let size = largest_odd(available.max(voters().count().min(QUORUM_NODES)).min(ranked.len()))?;
+        let kept = if self.is_strict { VOTERS_MAX } else { QUORUM_NODES };
+        let size = largest_odd(available.max(voters().count().min(kept)).min(ranked.len()))?;
         ranked.truncate(size);
         if ranked.iter().filter(|member| is_ready(member)).count() > size / 2 {
             return Some(ids(ranked));
         }
         // The group would lose its quorum with a voter that is stopping, so it shrinks first.
-        voters().find(|member| member.condition == Condition::Stopping)?;
+        voters().find(|member| member.condition == Condition::Stopping && !self.is_strict)?;
         let mut ready = self.spread_over_zones(self.members.iter().filter(is_ready).collect());
         ready.truncate(largest_odd(ready.len())?);
         Some(ids(ready))

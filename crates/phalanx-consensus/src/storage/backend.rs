@@ -8,8 +8,9 @@ use redb::{Database, ReadableDatabase, StorageBackend};
 
 use super::{LOCAL, LOG, Result, STATE, StorageError};
 
-/// The version of the tables and their records.
+/// The versions of the tables and their records. A file keeps the first, which 0.1.13 reads, until it has an epoch.
 const FORMAT: u8 = 1;
+pub(super) const EPOCHS_FORMAT: u8 = 2;
 
 /// The size of redb's page cache.
 const CACHE_BYTES: usize = 32 << 20;
@@ -36,6 +37,12 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// Returns an error if the file is still in place.
     fn set_aside(&self) -> io::Result<()>;
+
+    /// Durably writes a private file with these bytes beside the database, or replaces it. Returns its location.
+    ///
+    /// # Errors
+    /// Returns an error unless the whole file is stored.
+    fn save(&self, name: &str, bytes: &mut dyn Iterator<Item = io::Result<Vec<u8>>>) -> io::Result<String>;
 }
 
 /// An open database. Dropping it does not touch the file, which a restarted node may already be using.
@@ -53,7 +60,7 @@ impl OpenDatabase {
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
         let open = Self { database: builder.create_with_backend(file)?, is_connected };
         match open.format()? {
-            Some(FORMAT) => {}
+            Some(FORMAT | EPOCHS_FORMAT) => {}
             Some(format) => {
                 let reason =
                     format!("a later version of Phalanx wrote it, in format {format}; upgrade this node");

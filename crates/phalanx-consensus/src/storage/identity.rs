@@ -10,6 +10,7 @@ use super::log::{self, PURGED, VOTE};
 use super::{INCOMING, LOCAL, LOG, Result, Writer, decode};
 use crate::command::{LogEntry, Members, Payload};
 use crate::rules::group::{Group, GroupId, Position, RaftId};
+use crate::rules::history::Boundary;
 
 const IDENTITY: &str = "identity";
 
@@ -37,6 +38,12 @@ pub(crate) struct Founding {
     pub(crate) unix_ms: u64,
     /// The quorum group that an operator has declared lost.
     pub(crate) replaces: Option<Group>,
+    /// Whether every control node supports epochs. A group also has them if its predecessor does.
+    pub(crate) has_epochs: bool,
+    /// Whether the group is strict even if its predecessor is not.
+    pub(crate) is_strict: bool,
+    /// Whether an operator has asked for the group.
+    pub(crate) is_ordered: bool,
 }
 
 pub(crate) fn read(reader: &ReadTransaction) -> Result<Option<Identity>> {
@@ -59,7 +66,7 @@ impl Writer {
         let unapplied: Vec<LogEntry> = unapplied.map(|row| decode(row?.1.value())).collect::<Result<_>>()?;
         drop(table);
         self.edit(|map| {
-            let mut group = map.header.group.clone();
+            let (mut group, history) = (map.header.group.clone(), map.header.history.clone());
             group.iter_mut().for_each(|group| group.detach(map.header.revision));
             for entry in &unapplied {
                 if let Payload::Proposal(bytes) = &entry.payload {
@@ -68,6 +75,7 @@ impl Writer {
             }
             // Only committed entries may change the group's description.
             (map.header.group, map.header.applied, map.header.members) = (group, None, Default::default());
+            map.header.history = history;
             Ok(())
         })?;
         self.transaction.delete_table(LOG)?;
@@ -80,12 +88,27 @@ impl Writer {
         self.set_local(IDENTITY, &Identity { node, raft_id: None, position, ..identity })
     }
 
+    /// Detaches the replica, as one of the group `branch`.
+    pub(crate) fn secede(&mut self, node: NodeId, branch: Group) -> Result<()> {
+        self.edit(|map| {
+            map.header.group = Some(branch.clone());
+            map.header.history.has_seceded = map.header.history.has_epochs();
+            Ok(())
+        })?;
+        self.set_local(
+            IDENTITY,
+            &Identity { node: node.clone(), group: branch, raft_id: None, position: None },
+        )?;
+        self.detach(node)
+    }
+
     /// Makes a node that is not a member the only voter of a new group, which continues from its replica.
     ///
     /// The log begins after a purged entry. A learner therefore always starts with a snapshot, which brings it the
     /// inherited state and replaces whatever it had before.
     pub(crate) fn found(&mut self, founding: Founding) -> Result<()> {
-        let Founding { node, group: id, raft_id, unix_ms, replaces } = founding;
+        let Founding { node, group: id, raft_id, unix_ms, replaces, has_epochs, is_strict, is_ordered } =
+            founding;
         let first = Position { term: 0, leader: raft_id, index: 0 };
         let names = BTreeMap::from([(raft_id, node.to_string())]);
         let group = self.edit(|map| {
@@ -93,6 +116,18 @@ impl Writer {
             let mut group =
                 previous.map_or_else(|| Group::new(id, unix_ms), |previous| previous.successor(id));
             replaces.iter().for_each(|lost| group.replace(lost));
+            let is_recovery = is_ordered && (previous.is_some() || replaces.is_some());
+            group.is_strict |= is_strict;
+            group.is_quorum |= is_strict;
+            if has_epochs || is_strict || map.header.history.has_epochs() {
+                map.start_epoch(first, Boundary::Nonce { nonce: id, voters: 1 })?;
+            }
+            let history = &mut map.header.history;
+            (history.is_strict, history.awaits_voters) = (group.is_strict, is_strict && !is_ordered);
+            (history.removed, history.compared, history.has_seceded) = Default::default();
+            if is_recovery {
+                history.decide(unix_ms);
+            }
             map.header.inherited = map.header.newest;
             map.raise_revision(0, unix_ms);
             map.void_claims()?;
@@ -101,6 +136,9 @@ impl Writer {
             map.header.members = (Some(first), Members { voters: vec![BTreeSet::from([raft_id])], names });
             Ok(group)
         })?;
+        if self.header.as_ref().is_some_and(|header| header.history.has_epochs()) {
+            self.raise_format()?;
+        }
         self.set_local(PURGED, &first)?;
         self.set_local(IDENTITY, &Identity { node, group, raft_id: Some(raft_id), position: None })
     }

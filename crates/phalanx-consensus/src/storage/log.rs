@@ -6,9 +6,11 @@ use redb::{ReadTransaction, ReadableTable};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::backend::EPOCHS_FORMAT;
 use super::{LOCAL, LOG, Result, Writer, decode};
 use crate::command::{Ballot, LogEntry, encode};
 use crate::rules::group::Position;
+use crate::rules::history::Boundary;
 
 pub(super) const VOTE: &str = "vote";
 pub(super) const PURGED: &str = "purged";
@@ -72,7 +74,22 @@ pub(crate) fn entries(
     Ok(entries)
 }
 
+/// Returns the entries from the index `start` on that may start an epoch.
+pub(crate) fn boundaries(reader: &ReadTransaction, start: u64) -> Result<Vec<(Position, Boundary)>> {
+    let mut found = Vec::new();
+    for row in reader.open_table(LOG)?.range(start..)? {
+        let entry: LogEntry = decode(row?.1.value())?;
+        found.extend(entry.boundary().map(|boundary| (entry.position, boundary)));
+    }
+    Ok(found)
+}
+
 impl Writer {
+    /// Keeps version 0.1.13 from opening the file.
+    pub(super) fn raise_format(&self) -> Result<()> {
+        self.set_local("format", &EPOCHS_FORMAT)
+    }
+
     pub(super) fn set_local(&self, name: &str, value: &impl Serialize) -> Result<()> {
         self.transaction.open_table(LOCAL)?.insert(name, encode(value).as_ref())?;
         Ok(())
@@ -88,6 +105,9 @@ impl Writer {
             LogWrite::Append(entries) => {
                 for entry in entries {
                     log.insert(entry.position.index, encode(entry).as_ref())?;
+                    if let Some(Boundary::Nonce { .. }) = entry.boundary() {
+                        self.raise_format()?;
+                    }
                 }
             }
             LogWrite::Truncate(index) => log.retain_in(*index.., |_, _| false)?,

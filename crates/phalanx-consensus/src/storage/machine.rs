@@ -9,6 +9,8 @@ use super::map::{self, CLAIMS, KEY, Map, SESSION, row_key};
 use super::mirror::REVOCATIONS;
 use super::{Result, Writer, decode};
 use crate::command::{Command, LogEntry, Outcome, Payload, Proposal, Stamp, encode};
+use crate::rules::group::Position;
+use crate::rules::history::Boundary;
 use crate::transaction::{Operation, Transaction, weight};
 
 /// The number of clients at which the half that has been idle longest is forgotten. Each run of a control node
@@ -28,10 +30,15 @@ impl Writer {
     /// Applies committed entries, and returns the outcomes of each.
     pub(crate) fn apply(&mut self, entries: &[LogEntry]) -> Result<Vec<Vec<Outcome>>> {
         let (outcomes, has_new_mode) = self.edit(|map| {
-            let is_quorum = |map: &Map<'_>| map.header.group.as_ref().map(|group| group.is_quorum);
-            let before = is_quorum(map);
+            let mode = |map: &Map<'_>| {
+                map.header
+                    .group
+                    .as_ref()
+                    .map(|group| (group.is_quorum, group.is_strict, map.header.history.has_epochs()))
+            };
+            let before = mode(map);
             let outcomes = entries.iter().map(|entry| map.apply(entry)).collect::<Result<_>>()?;
-            Ok((outcomes, is_quorum(map) != before))
+            Ok((outcomes, mode(map) != before))
         })?;
         // A node becomes a voter once it announces quorum mode, and must never take over afterwards.
         self.is_synced = has_new_mode || self.changes.affect(REVOCATIONS);
@@ -42,12 +49,31 @@ impl Writer {
 impl Map<'_> {
     fn apply(&mut self, entry: &LogEntry) -> Result<Vec<Outcome>> {
         self.header.applied = Some(entry.position);
+        if let Some(boundary) = entry.boundary() {
+            self.start_epoch(entry.position, boundary)?;
+        }
         match &entry.payload {
             Payload::Blank => {}
-            Payload::Members(members) => self.header.members = (Some(entry.position), members.clone()),
+            Payload::Members(members) => {
+                self.header.members = (Some(entry.position), members.clone());
+                self.header.history.removed.retain(|id| members.is_voter(*id));
+            }
             Payload::Proposal(bytes) => return self.apply_proposal(bytes),
         }
         Ok(Vec::new())
+    }
+
+    /// Starts an epoch if the entry calls for one, and hashes the map if that is the first.
+    pub(super) fn start_epoch(&mut self, first: Position, boundary: Boundary) -> Result<()> {
+        let had_epochs = self.header.history.has_epochs();
+        self.header.history.push(first, boundary, self.header.revision);
+        if had_epochs || !self.header.history.has_epochs() {
+            return Ok(());
+        }
+        map::scan(&self.rows, &[KEY], |key, row| {
+            self.header.toggle(&key[1..], row);
+            Ok(())
+        })
     }
 
     /// Applies a proposal unless it has been applied before. Returns no outcomes if the client has abandoned it.
@@ -73,13 +99,30 @@ impl Map<'_> {
     }
 
     fn execute(&mut self, command: Command, stamp: Stamp) -> Result<Outcome> {
+        let history = &mut self.header.history;
         match (command, &mut self.header.group) {
             (Command::Transaction(transaction), _) => return self.transact(&transaction, stamp),
             (Command::Restore(chunk), _) => return self.restore(&chunk, stamp),
             (Command::Import(import), _) => self.import(&import, stamp.unix_ms)?,
             (Command::EnterQuorumMode, Some(group)) => group.is_quorum = true,
-            (Command::Absorb(rival), Some(group)) => group.absorb(rival),
-            (Command::EnterQuorumMode | Command::Absorb(_), None) => {}
+            (Command::Absorb(rival), Some(group)) => {
+                group.absorb(rival);
+                history.decide(stamp.unix_ms);
+            }
+            (Command::Keep(rivals), Some(group)) => {
+                rivals.into_iter().for_each(|rival| group.discard(rival));
+                history.decide(stamp.unix_ms);
+            }
+            (Command::MakeStrict, Some(group)) => {
+                (group.is_quorum, group.is_strict, history.is_strict) = (true, true, true)
+            }
+            (Command::RemoveVoter(id), _) => {
+                history.removed.extend(self.header.members.1.is_voter(id).then_some(id))
+            }
+            (Command::Compare, _) => {
+                history.compared = self.header.applied.map(|at| (at.index, self.header.digest))
+            }
+            (Command::BeginEpoch { .. }, _) | (_, None) => {}
         }
         Ok(Outcome::Committed { revision: self.header.revision })
     }

@@ -4,7 +4,8 @@
 //!
 //! | byte | rest of the key | value |
 //! |---|---|---|
-//! | `h` | | the [`Header`] |
+//! | `e` | | the [`History`], once there are epochs |
+//! | `h` | | the [`Header`], followed by the hash of the map once there are epochs |
 //! | `k` | a key of the map | its [`Version`] and value |
 //! | `t` | the name of a deleted object | its [`Version`] |
 //! | `s` | a client ID | the client's last proposal |
@@ -23,6 +24,7 @@ use super::restore::Staging;
 use super::{Result, STATE, StorageError, Writer, decode};
 use crate::command::{Members, Version, encode};
 use crate::rules::group::{Group, Position};
+use crate::rules::history::History;
 use crate::transaction::{StateEntry, weight};
 
 /// The prefix of claims and locks. They are valid only in the group that granted them, so takeovers, recoveries,
@@ -37,6 +39,7 @@ pub const MQTT: &str = "mqtt/";
 /// original key follow.
 pub const CONFLICTS: &str = "conflict/";
 
+const HISTORY: &[u8] = b"e";
 pub(super) const HEADER: &[u8] = b"h";
 pub(crate) const KEY: u8 = b'k';
 pub(super) const TOMBSTONE: u8 = b't';
@@ -77,6 +80,11 @@ pub(crate) struct Header {
     pub(super) tombstones: u64,
     pub(super) sessions: u64,
     pub(super) staging: Option<Staging>,
+    #[serde(skip)]
+    pub(crate) history: History,
+    /// The exclusive or of the hashes of all keys with their rows, once there are epochs.
+    #[serde(skip)]
+    pub(super) digest: u64,
 }
 
 /// The keys that a write to the replica has changed.
@@ -121,7 +129,22 @@ pub(crate) fn text(key: &[u8]) -> Result<&str> {
 }
 
 pub(crate) fn header(rows: &impl Rows) -> Result<Header> {
-    rows.get(HEADER)?.map_or_else(|| Ok(Header::default()), |header| decode(header.value()))
+    let Some(row) = rows.get(HEADER)? else { return Ok(Header::default()) };
+    let Some(history) = rows.get(HISTORY)? else { return decode(row.value()) };
+    let ((mut header, digest), history): ((Header, u64), History) =
+        (decode(row.value())?, decode(history.value())?);
+    header.group.iter_mut().for_each(|group| group.is_strict = history.is_strict);
+    Ok(Header { history, digest, ..header })
+}
+
+impl Header {
+    /// Adds a key's row to the hash of the map, or removes it.
+    pub(super) fn toggle(&mut self, key: &[u8], row: &[u8]) {
+        if self.history.has_epochs() {
+            let hash = blake3::Hasher::new().update(key).update(row).finalize();
+            self.digest ^= u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]));
+        }
+    }
 }
 
 /// Returns the version and the value of a key.
@@ -188,11 +211,18 @@ impl Writer {
     pub(super) fn edit<T>(&mut self, edit: impl FnOnce(&mut Map<'_>) -> Result<T>) -> Result<T> {
         let rows = self.transaction.open_table(STATE)?;
         let mut map = Map { header: header(&rows)?, rows, changes: &mut self.changes };
+        let before = map.header.history.clone();
         let value = edit(&mut map)?;
         if map.header.tombstones >= TOMBSTONES_MAX {
             map.header.tombstones = map.drop_older_half(TOMBSTONE)?;
         }
-        map.rows.insert(HEADER, encode(&map.header).as_ref())?;
+        let Map { rows, header, .. } = &mut map;
+        if header.history != before {
+            rows.insert(HISTORY, encode(&header.history).as_ref())?;
+        }
+        let row =
+            if header.history.has_epochs() { encode(&(&header, header.digest)) } else { encode(header) };
+        rows.insert(HEADER, row.as_ref())?;
         self.header = Some(map.header);
         Ok(value)
     }
@@ -212,6 +242,8 @@ impl Map<'_> {
     pub(super) fn put(&mut self, key: &str, version: Version, value: &[u8]) -> Result<()> {
         let row = encode(&(version, Bytes::copy_from_slice(value)));
         let previous = self.rows.insert(row_key(KEY, key).as_slice(), row.as_ref())?;
+        self.header.toggle(key.as_bytes(), &row);
+        previous.iter().for_each(|row| self.header.toggle(key.as_bytes(), row.value()));
         let previous = previous.map(|row| stored_weight(key, row.value())).transpose()?;
         self.header.bytes = self.header.bytes + weight(key, value) as u64 - previous.unwrap_or(0);
         self.header.newest =
@@ -229,6 +261,7 @@ impl Map<'_> {
     /// Removes a key without leaving a tombstone. Returns whether it existed.
     pub(super) fn remove(&mut self, key: &str) -> Result<bool> {
         let Some(row) = self.rows.remove(row_key(KEY, key).as_slice())? else { return Ok(false) };
+        self.header.toggle(key.as_bytes(), row.value());
         self.header.bytes -= stored_weight(key, row.value())?;
         self.header.conflicts -= u64::from(is_conflict(key));
         self.changes.add(key);

@@ -15,7 +15,16 @@ use super::{Result, STATE, decode};
 use crate::command::{Import, Merge, Row, Version, encode};
 use crate::network::CHUNK_BYTES;
 use crate::rules::group::Group;
+use crate::rules::handover::Handover;
+use crate::rules::history::History;
 use crate::transaction::weight;
+
+/// The prefix, before a node's name, of the conflict that reports that the node has discarded writes. The value is the
+/// location of its snapshot, or empty if it has no disk.
+pub const DISCARDED: &str = "discarded/";
+
+/// The prefix, before a node's name, of the conflict that reports that the node's forked replica was merged.
+pub const FORKED: &str = "forked/";
 
 /// The objects that a detached replica has yet to send to the winning group.
 pub(crate) struct Export {
@@ -25,19 +34,23 @@ pub(crate) struct Export {
     object: VecDeque<Row>,
     merge: Merge,
     is_first: bool,
+    pub(crate) handover: Handover,
+    /// The time of the last write.
+    pub(crate) timestamp: u64,
 }
 
 impl Export {
     /// Finds the objects that `winner` may lack. Returns `None` if there is nothing to merge.
-    pub(crate) fn new(reader: &ReadTransaction, winner: &Group) -> Result<Option<Self>> {
+    pub(crate) fn new(reader: &ReadTransaction, winner: &Group, history: &History) -> Result<Option<Self>> {
         let rows = reader.open_table(STATE)?;
         let header = map::header(&rows)?;
-        let Some(group) = header.group.filter(|group| group.imports_into(winner)) else { return Ok(None) };
-        let shared_revision = group.shared_revision(winner);
-        // Even if no object has changed, the winner must continue above the fencing tokens that were issued here.
-        if header.revision <= shared_revision {
-            return Ok(None);
-        }
+        let Some(group) = &header.group else { return Ok(None) };
+        let handover = Handover::plan((group, &header.history), header.revision, (winner, history));
+        let (shared_revision, is_fork) = match handover {
+            Handover::Nothing => return Ok(None),
+            Handover::Discard => (u64::MAX, false),
+            Handover::Import { shared_revision, is_fork } => (shared_revision, is_fork),
+        };
         let mut roots = BTreeSet::new();
         for kind in [KEY, TOMBSTONE] {
             scan(&rows, &[kind], |key, row| {
@@ -52,10 +65,27 @@ impl Export {
         let merge = Merge {
             shared_revision,
             revision: header.revision,
-            is_parent: winner.parent() == Some(group.id),
+            is_parent: winner.parent() == Some(group.id) && !is_fork,
             has_claims: !claims.is_empty(),
         };
-        Ok(Some(Self { rows, roots, object: VecDeque::new(), merge, is_first: true }))
+        Ok(Some(Self {
+            rows,
+            roots,
+            object: VecDeque::new(),
+            merge,
+            is_first: true,
+            handover,
+            timestamp: header.newest.timestamp,
+        }))
+    }
+
+    /// Adds a conflict that reports an event to the operator. A repeated import writes the same key.
+    pub(crate) fn add_notice(&mut self, name: &str, value: String) {
+        let (key, version) = (
+            format!("{CONFLICTS}{}/{name}", self.timestamp),
+            Version { revision: 0, timestamp: self.timestamp },
+        );
+        self.object.push_back(Row { key, version, value: Some(value.into()) });
     }
 
     /// Returns the next chunk. The last one has the parameters of the merge. Blocks.
@@ -101,6 +131,10 @@ impl Object {
 
     fn root(&self) -> Option<&Row> {
         self.0.first().filter(|row| root_of(&row.key) == row.key)
+    }
+
+    fn value(&self, key: &str) -> Option<&Bytes> {
+        self.0[self.0.binary_search_by(|row| row.key.as_str().cmp(key)).ok()?].value.as_ref()
     }
 
     fn recency(&self) -> (Option<u64>, Option<u64>) {
@@ -151,18 +185,27 @@ impl Map<'_> {
     fn merge_object(&mut self, theirs: Object, merge: Merge) -> Result<bool> {
         let ours = Object::read(&self.rows, root_of(&theirs.0[0].key))?;
         let is_replaced = theirs.recency() > ours.recency();
-        let (winner, loser) = if is_replaced { (theirs, ours) } else { (ours, theirs) };
+        let (winner, mut loser) = if is_replaced { (theirs, ours) } else { (ours, theirs) };
         if is_replaced {
             loser.0.iter().try_for_each(|row| self.remove(&row.key).map(drop))?;
             self.write_object("", &winner)?;
         }
+        // All replicas must agree, and those of 0.1.13 consider only the value of the root.
+        let counts = |row: &&Row| {
+            self.header.history.has_epochs() || (row.value.is_some() && root_of(&row.key) == row.key)
+        };
         // A version from before the fork was overwritten knowingly, so it is no conflict.
-        let kept = winner.root().and_then(|root| root.value.as_ref());
-        if let Some(Row { version, value: Some(value), .. }) = loser.root()
-            && !self.precedes_fork(*version, merge)
-            && Some(value) != kept
-            && !loser.0[0].key.starts_with(CONFLICTS)
-        {
+        let is_lost = |row: &&Row| {
+            !self.precedes_fork(row.version, merge) && row.value.as_ref() != winner.value(&row.key)
+        };
+        let lost = loser.0.iter().filter(counts).filter(is_lost).max_by_key(|row| row.version.timestamp);
+        if let Some(&Row { ref key, version, .. }) = lost.filter(|row| !row.key.starts_with(CONFLICTS)) {
+            // Conflicts are listed by their roots, so a deleted or missing root gets an empty value.
+            let root = Row { key: root_of(key).to_owned(), version, value: Some(Bytes::new()) };
+            loser.0.retain(|row| row.value.is_some());
+            if loser.root().is_none() {
+                loser.0.insert(0, root);
+            }
             self.write_object(&format!("{CONFLICTS}{}/", version.timestamp), &loser)?;
         }
         Ok(is_replaced)

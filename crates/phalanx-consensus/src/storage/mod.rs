@@ -99,6 +99,9 @@ struct Shared {
     /// Held from the start of a write until its changes are published, and while the database is opened.
     writing: Mutex<()>,
     epoch: AtomicU64,
+    /// The numbers of unfinished calls of `run_write`, and of finished writes.
+    pending: AtomicU64,
+    completed: AtomicU64,
     header: watch::Sender<Arc<Header>>,
     changes: broadcast::Sender<Arc<Changes>>,
     /// The first error since the database was opened.
@@ -125,6 +128,8 @@ impl Storage {
             files: Mutex::new(Some(Files { disk, database: None })),
             writing: Mutex::default(),
             epoch: AtomicU64::new(0),
+            pending: AtomicU64::new(0),
+            completed: AtomicU64::new(0),
             header: watch::Sender::default(),
             changes: broadcast::Sender::new(CHANGES_MAX),
             failure: watch::Sender::default(),
@@ -165,6 +170,30 @@ impl Storage {
         async move { result.await.unwrap_or(Err(StorageError::Closed)) }
     }
 
+    /// Like [`run`](Self::run), for writes that show whether the disk [makes progress](Self::progress).
+    pub(crate) fn run_write<T, F>(&self, work: F) -> impl Future<Output = Result<T>> + Send + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Self) -> Result<T> + Send + 'static,
+    {
+        self.shared.pending.fetch_add(1, Ordering::Relaxed);
+        self.run(|storage| {
+            let result = work(storage);
+            storage.shared.pending.fetch_sub(1, Ordering::Relaxed);
+            result
+        })
+    }
+
+    /// Returns the number of finished writes, if another one is pending.
+    pub(crate) fn progress(&self) -> Option<u64> {
+        (self.shared.pending.load(Ordering::Relaxed) > 0)
+            .then(|| self.shared.completed.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn disk(&self) -> Result<Arc<dyn Disk>> {
+        self.files().map(|files| files.disk)
+    }
+
     /// Reads from the database. Returns the default value if the node has no database yet. Blocks.
     pub(crate) fn read<T: Default>(&self, work: impl FnOnce(&ReadTransaction) -> Result<T>) -> Result<T> {
         match self.files()?.database {
@@ -198,6 +227,7 @@ impl Storage {
             transaction.set_durability(Durability::None)?;
         }
         transaction.commit()?;
+        self.shared.completed.fetch_add(1, Ordering::Relaxed);
         if let Some(header) = header {
             self.publish(header, changes)?;
         }

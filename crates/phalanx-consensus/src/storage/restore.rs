@@ -136,6 +136,7 @@ impl Map<'_> {
 
     fn replace(&mut self, revision: u64, rules: &RestoreRules, unix_ms: u64) -> Result<()> {
         self.raise_revision(revision, unix_ms);
+        self.header.history.decide(unix_ms);
         // This includes all claims, because they are never staged.
         self.each_row(KEY, |map, key, _| {
             if rules.spares(key) || map.has_row(RESTORED, key)? { Ok(()) } else { map.delete(key, unix_ms) }

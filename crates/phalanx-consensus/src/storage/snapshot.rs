@@ -56,6 +56,9 @@ impl Writer {
         self.transaction.delete_table(STATE)?;
         self.transaction.rename_table(INCOMING, STATE)?;
         self.header = Some(map::header(&self.transaction.open_table(STATE)?)?);
+        if self.header.as_ref().is_some_and(|header| header.history.has_epochs()) {
+            self.raise_format()?;
+        }
         self.changes = Changes::Everything;
         Ok(())
     }

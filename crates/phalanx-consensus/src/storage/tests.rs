@@ -36,7 +36,16 @@ impl Replica {
             (Storage::new(disk.clone(), Arc::new(Process::default()), None), NodeId::new("a").unwrap());
         storage.reopen(false).unwrap();
         storage.write(|writer| writer.detach(node.clone())).unwrap();
-        let founding = Founding { node, group: id, raft_id: id, unix_ms: id, replaces: None };
+        let founding = Founding {
+            has_epochs: false,
+            is_strict: false,
+            is_ordered: false,
+            node,
+            group: id,
+            raft_id: id,
+            unix_ms: id,
+            replaces: None,
+        };
         storage.write(|writer| writer.found(founding)).unwrap();
         Self { storage, disk, index: 0, quota: u64::MAX }
     }
@@ -65,7 +74,9 @@ impl Replica {
     fn import(&mut self, loser: &Self) {
         let winner = self.storage.header().borrow().group.clone().unwrap();
         loser.storage.write(|writer| writer.detach(NodeId::new("a").unwrap())).unwrap();
-        if let Some(mut export) = loser.storage.read(|reader| Export::new(reader, &winner)).unwrap() {
+        if let Some(mut export) =
+            loser.storage.read(|reader| Export::new(reader, &winner, &Default::default())).unwrap()
+        {
             self.execute(0, Command::Import(export.next_chunk("a".to_owned()).unwrap()));
         }
     }

@@ -33,6 +33,12 @@ pub(super) struct World {
     cuts: BTreeMap<(char, char), Instant>,
     /// The percentage of requests and of responses that are lost.
     pub(super) loss: u64,
+    /// The additional time that each message takes.
+    pub(super) delay: Duration,
+    /// The setting of the nodes that start from now on.
+    pub(super) is_strict: bool,
+    /// Whether a control node of an unknown version keeps epochs from beginning.
+    pub(super) has_absent: bool,
     pub(super) quota: u64,
     pub(super) clock_offsets_ms: BTreeMap<char, i64>,
     pub(super) requests: BTreeMap<char, u64>,
@@ -69,8 +75,12 @@ impl World {
             let is_live =
                 |other| self.running.keys().any(|via| is_linked(*me, *via) && is_linked(*via, other));
             let live = self.running.iter().filter(|(other, _)| *other != me && is_live(**other));
-            let nodes =
-                ControlNodes { live: live.map(|(_, other)| other.boot.clone()).collect(), may_form: true };
+            let nodes = ControlNodes {
+                live: live.map(|(_, other)| other.boot.clone()).collect(),
+                may_form: true,
+                had_state: false,
+                has_absent: self.has_absent,
+            };
             running.nodes.send_if_modified(|old| std::mem::replace(old, nodes) != *old);
         }
     }
@@ -85,6 +95,9 @@ impl Cluster {
             running: BTreeMap::new(),
             cuts: BTreeMap::new(),
             loss: 0,
+            delay: Duration::ZERO,
+            is_strict: false,
+            has_absent: false,
             quota: DEFAULT_QUOTA,
             clock_offsets_ms: BTreeMap::new(),
             requests: BTreeMap::new(),
@@ -106,6 +119,36 @@ impl Cluster {
         cluster.put(nodes.chars().next().unwrap(), "first", "1").await.unwrap();
         cluster.settle().await;
         cluster
+    }
+
+    /// Creates a strict group on the first node, writes `first = 1`, and adds the other nodes.
+    pub(super) async fn strict(nodes: &str) -> Self {
+        let (cluster, first) = (Self::new(1), nodes.chars().next().unwrap());
+        cluster.world().is_strict = true;
+        cluster.start(&nodes[..1]);
+        cluster.consensus(first).create().await.unwrap();
+        cluster.put(first, "first", "1").await.unwrap();
+        cluster.start(&nodes[1..]);
+        cluster.settle().await;
+        cluster
+    }
+
+    /// Copies a node's disk, as a power cut would leave it.
+    pub(super) fn back_up(&self, node: char) -> File {
+        let mut file = self.file(node).lock().unwrap().clone();
+        file.cut_power();
+        file
+    }
+
+    /// Restarts a node with another disk.
+    pub(super) fn restore(&self, node: char, file: &File) {
+        self.kill(&node.to_string());
+        self.file(node).lock().unwrap().clone_from(file);
+        self.start(&node.to_string());
+    }
+
+    pub(super) fn hang_disk(&self, node: char, is_hung: bool) {
+        self.world().running[&node].process.1.send_replace(is_hung);
     }
 
     pub(super) fn world(&self) -> MutexGuard<'_, World> {
@@ -135,6 +178,9 @@ impl Cluster {
             let (boot, nodes) = (Boot { node: id(node), generation }, watch::Sender::default());
             let consensus = Consensus::start(Settings {
                 mirror: None,
+                cluster: "test".to_owned(),
+                is_strict: world.is_strict,
+                expected_nodes: 0,
                 boot: boot.clone(),
                 zone: String::new(),
                 quota: world.quota,
@@ -267,11 +313,11 @@ impl Links {
     /// Takes as long as a message does, and fails if it is lost.
     async fn transmit(cluster: &Cluster, link: (char, char), message: &[u8]) -> Result<(), RequestError> {
         assert!(message.len() <= MESSAGE_BYTES_MAX);
-        let (random, loss) = {
+        let (random, loss, delay) = {
             let world = cluster.world();
-            (world.entropy.bits64(), world.loss)
+            (world.entropy.bits64(), world.loss, world.delay)
         };
-        sleep(Duration::from_millis(1 + random % 4)).await;
+        sleep(delay + Duration::from_millis(1 + random % 4)).await;
         if cluster.world().cuts.contains_key(&link) {
             sleep(LINK_TIMEOUT).await;
             return Err(RequestError::Lost);

@@ -42,7 +42,7 @@ async fn two_lost_disks_of_three_need_a_recovery_from_the_third() {
     cluster.kill("abc");
     "ab".chars().for_each(|node| cluster.wipe(node));
     cluster.start("abc");
-    let Err(StateError::NoQuorum { unreachable }) = cluster.put('c', "x", "y").await else { panic!() };
+    let Err(StateError::NoQuorum { unreachable, .. }) = cluster.put('c', "x", "y").await else { panic!() };
     assert_eq!(letters(&unreachable), "ab");
     assert!(matches!(cluster.state('a').get("k").await, Err(StateError::NoQuorum { .. })));
 

@@ -95,6 +95,7 @@ fn responses_are_stable() {
 #[test]
 fn announcements_are_stable() {
     let group = Group {
+        is_strict: false,
         id: 2,
         formed_ms: 3,
         successions: 4,
@@ -104,6 +105,7 @@ fn announcements_are_stable() {
         absorbed: vec![8],
     };
     let announcement = Announcement {
+        extra: Default::default(),
         zone: "z".into(),
         is_durable: true,
         storage: StorageState::Healthy,

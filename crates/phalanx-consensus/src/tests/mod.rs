@@ -6,5 +6,7 @@ mod cluster;
 mod disks;
 mod encodings;
 mod faults;
+mod history;
 mod modes;
+mod strict;
 pub(crate) mod world;

@@ -115,7 +115,7 @@ async fn minority_refuses_within_five_seconds_and_names_the_voters() {
         let node = if is_leader { cluster.leader() } else { first(&cluster.others(cluster.leader())) };
         let (majority, began) = (cluster.others(node), Instant::now());
         cluster.cut(&node.to_string(), &majority);
-        let Err(StateError::NoQuorum { unreachable }) = cluster.state(node).get("first").await else {
+        let Err(StateError::NoQuorum { unreachable, .. }) = cluster.state(node).get("first").await else {
             panic!()
         };
         assert!(Instant::now() - began < Duration::from_secs(5));

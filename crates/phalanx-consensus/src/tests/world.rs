@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use phalanx_base::{Entropy, Spawn, Work};
 use redb::StorageBackend;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::internal::Disk;
@@ -24,6 +25,9 @@ pub(crate) struct File {
     pub(crate) is_full: bool,
     pub(crate) syncs: u64,
     pub(crate) was_set_aside: bool,
+    /// The snapshot files beside the database, and whether there is no space for one.
+    pub(crate) saved: Vec<Vec<u8>>,
+    pub(crate) cannot_save: bool,
 }
 
 impl File {
@@ -49,6 +53,16 @@ impl Disk for TestDisk {
 
     fn open(&self) -> io::Result<Box<dyn StorageBackend>> {
         Ok(Box::new(OpenFile(self.file.clone())))
+    }
+
+    fn save(&self, name: &str, bytes: &mut dyn Iterator<Item = io::Result<Vec<u8>>>) -> io::Result<String> {
+        let bytes = bytes.collect::<io::Result<Vec<_>>>()?.concat();
+        let mut file = self.file.lock().unwrap();
+        if file.cannot_save {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        file.saved.push(bytes);
+        Ok(name.to_owned())
     }
 
     fn set_aside(&self) -> io::Result<()> {
@@ -106,9 +120,9 @@ impl StorageBackend for OpenFile {
     }
 }
 
-/// Runs a process's work on the test's thread, until the process is killed.
+/// Runs a process's work on the test's thread, until the process is killed. While the flag is set, its disk hangs.
 #[derive(Default)]
-pub(crate) struct Process(pub(crate) CancellationToken);
+pub(crate) struct Process(pub(crate) CancellationToken, pub(crate) watch::Sender<bool>);
 
 impl Spawn for Process {
     fn spawn(&self, work: Work) {
@@ -127,7 +141,11 @@ impl Spawn for Process {
     }
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
-        self.spawn(Box::pin(async move { work() }));
+        let mut is_hung = self.1.subscribe();
+        self.spawn(Box::pin(async move {
+            let _ = is_hung.wait_for(|is_hung| !is_hung).await;
+            work();
+        }));
     }
 }
 

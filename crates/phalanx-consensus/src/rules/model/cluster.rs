@@ -269,6 +269,7 @@ impl Cluster {
             },
         };
         Announcement {
+            extra: Default::default(),
             zone: String::new(),
             is_durable: has(self.durable, index),
             storage: StorageState::Healthy,
@@ -297,6 +298,8 @@ impl Cluster {
         let nodes =
             self.each(Bits::MAX).filter_map(|from| Some((&NAMES[from], self.received(me, from, current)?)));
         Situation {
+            forks: Vec::new(),
+            expected_nodes: 0,
             me: &NAMES[me],
             nodes: nodes.collect(),
             is_complete: true,
@@ -332,7 +335,13 @@ impl Cluster {
             }
         });
         let members = live.chain(gone.map(|node| candidate(node, Condition::Gone))).collect();
-        Roll { leader: leader as RaftId, is_quorum: group.is_quorum, is_joint: false, members }
+        Roll {
+            is_strict: false,
+            leader: leader as RaftId,
+            is_quorum: group.is_quorum,
+            is_joint: false,
+            members,
+        }
     }
 }
 

@@ -12,6 +12,7 @@ const WITH_STATE: Standing =
 
 fn blank(storage: StorageState) -> Announcement {
     Announcement {
+        extra: Default::default(),
         zone: String::new(),
         is_durable: true,
         storage,
@@ -31,6 +32,8 @@ fn member(group: &Group, standing: Standing) -> Announcement {
 fn next_step(nodes: &[Announcement], is_complete: bool) -> Option<Step> {
     let names = ["a", "b", "c"].map(|name| NodeId::new(name).unwrap());
     let situation = Situation {
+        forks: Vec::new(),
+        expected_nodes: 0,
         me: &names[0],
         nodes: names.iter().zip(nodes).collect(),
         is_complete,

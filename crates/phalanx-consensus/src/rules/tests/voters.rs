@@ -26,7 +26,7 @@ fn learner(id: RaftId) -> Candidate<'static> {
 /// Returns a group of ready members, of which the first ones vote and member 0 leads.
 fn roll(members: RaftId, voters: RaftId) -> Roll<'static> {
     let members = (0..members).map(|id| Candidate { is_voter: id < voters, ..learner(id) }).collect();
-    Roll { leader: 0, is_quorum: voters > 1, is_joint: false, members }
+    Roll { is_strict: false, leader: 0, is_quorum: voters > 1, is_joint: false, members }
 }
 
 fn voters(roll: &Roll<'_>) -> Vec<RaftId> {
@@ -91,7 +91,7 @@ fn any_roll() -> impl Strategy<Value = Roll<'static>> {
                 condition,
             }
         });
-        Roll { leader: 0, is_quorum, is_joint, members: members.collect() }
+        Roll { is_strict: false, leader: 0, is_quorum, is_joint, members: members.collect() }
     })
 }
 

@@ -1,0 +1,221 @@
+//! Restored disks, hung disks and slow links, in clusters that are not strict.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::cluster::{Cluster, letters, voters};
+use super::world::File;
+use crate::command::{Command, LogEntry, Payload, Proposal, Stamp, encode};
+use crate::internal::{CONFLICTS, SnapshotDecoder};
+use crate::rules::group::Position;
+use crate::{StateError, Transaction};
+
+/// Returns the keys of a node's conflicts, without their prefixes and timestamps.
+pub(super) async fn conflicts(cluster: &Cluster, node: char) -> Vec<String> {
+    cluster.consensus(node).catch_up().await.unwrap();
+    let entries = cluster.consensus(node).local_entries(CONFLICTS.to_owned()).await.unwrap();
+    let mut keys: Vec<_> =
+        entries.iter().map(|entry| entry.key.splitn(3, '/').last().unwrap().to_owned()).collect();
+    keys.sort();
+    keys
+}
+
+/// Grows the cluster of `a` to three nodes and writes `new`. Then `a` returns to its first disk, and writes `stale`
+/// while it is cut off. Its restarts give it the highest term.
+pub(super) async fn revert_first_node(cluster: &Cluster) {
+    let backup = cluster.back_up('a');
+    cluster.world().has_absent = false;
+    cluster.start("bc");
+    cluster.settle().await;
+    cluster.put('b', "new", "1").await.unwrap();
+    cluster.cut("a", "bcde");
+    sleep(Duration::from_secs(6)).await;
+    cluster.restore('a', &backup);
+    for _ in 0..4 {
+        cluster.restore('a', &cluster.back_up('a'));
+        cluster.put('a', "stale", "1").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reverted_first_node_merges_into_the_others() {
+    for has_absent in [false, true] {
+        let cluster = Cluster::new(1);
+        cluster.world().has_absent = has_absent;
+        cluster.start("a");
+        cluster.put('a', "first", "1").await.unwrap();
+        assert_eq!(cluster.status('a').has_epochs, !has_absent);
+        revert_first_node(&cluster).await;
+        cluster.heal();
+        cluster.settle().await;
+        for node in ['a', 'b', 'c'] {
+            assert_eq!(cluster.contents(node).await, "first=1 new=1 stale=1");
+        }
+        assert_eq!(conflicts(&cluster, 'b').await, ["forked/a"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_voter_of_a_pair_does_not_roll_back_its_learner() {
+    for is_cut in [false, true] {
+        let cluster = Cluster::formed("ab").await;
+        let backup = cluster.back_up('a');
+        for key in ["both", "new"] {
+            cluster.put('b', key, "1").await.unwrap();
+        }
+        if is_cut {
+            cluster.cut("a", "b");
+            sleep(Duration::from_secs(6)).await;
+        }
+        cluster.restore('a', &backup);
+        while cluster.put('a', "both", "2").await.is_err() {}
+        cluster.heal();
+        cluster.settle().await;
+        assert_eq!(cluster.contents('a').await, "both=2 first=1 new=1");
+        assert!(!is_cut || conflicts(&cluster, 'a').await.contains(&"app/both".to_owned()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_copy_with_three_voters_is_a_rival() {
+    let cluster = Cluster::formed("a").await;
+    revert_first_node(&cluster).await;
+    cluster.heal();
+    cluster.cut("ade", "bc");
+    cluster.kill("a");
+    sleep(Duration::from_secs(6)).await;
+    cluster.start("ade");
+    cluster.settle_among("ade").await;
+    cluster.heal();
+    cluster.until("the fork is reported", || letters(&cluster.status('b').rivals) == "ade").await;
+    assert_eq!(
+        [cluster.contents('b').await, cluster.contents('d').await],
+        ["first=1 new=1", "first=1 stale=1"]
+    );
+    assert_eq!(cluster.consensus('b').absorb_rivals().await, Ok(1));
+    cluster.settle().await;
+    assert_eq!(cluster.contents('d').await, "first=1 new=1 stale=1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_a_recovery_drops_are_saved_first() {
+    let cluster = Cluster::formed("abc").await;
+    cluster.kill("c");
+    cluster.put('a', "late", "1").await.unwrap();
+    cluster.kill("ab");
+    cluster.start("c");
+    sleep(Duration::from_secs(10)).await;
+    cluster.consensus('c').recover().await.unwrap();
+    cluster.file('a').lock().unwrap().cannot_save = true;
+    cluster.start("a");
+    cluster.until("the node waits", || cluster.status('a').storage_error.is_some()).await;
+    assert!(cluster.consensus('a').local_entry("app/late".to_owned()).await.unwrap().is_some());
+    cluster.file('a').lock().unwrap().cannot_save = false;
+    cluster.settle().await;
+    assert_eq!(
+        (cluster.contents('a').await, conflicts(&cluster, 'c').await),
+        ("first=1".into(), vec!["discarded/a".into()])
+    );
+    let (File { saved, .. }, mut decoder) = (cluster.back_up('a'), SnapshotDecoder::default());
+    assert!(
+        decoder.push(&saved[0]).unwrap().iter().any(|(key, _)| key == "app/late") && decoder.finish().is_ok()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn merge_reports_a_lost_child_key_and_a_lost_deletion() {
+    let cluster = Cluster::formed("ab").await;
+    let commit = async |node, transaction| cluster.consensus(node).commit(transaction).await.unwrap();
+    commit('a', Transaction::new().put("queue", "").put("timer", "")).await;
+    cluster.cut("a", "b");
+    sleep(Duration::from_secs(15)).await;
+    commit('a', Transaction::new().put("queue\0item", "").delete("timer")).await;
+    sleep(Duration::from_secs(1)).await;
+    commit('b', Transaction::new().put("queue\0result", "").put("timer", "tick")).await;
+    cluster.heal();
+    cluster.settle().await;
+    assert_eq!(conflicts(&cluster, 'a').await, ["queue", "queue\0item", "timer"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_disk_of_a_leader_or_a_learner_does_not_stop_writes() {
+    for (nodes, hung, other) in [("abc", 'a', 'b'), ("ab", 'b', 'a')] {
+        let cluster = Cluster::formed(nodes).await;
+        assert_eq!(cluster.leader(), 'a');
+        cluster.hang_disk(hung, true);
+        let _ = cluster.put(other, "key", "1").await;
+        cluster.put(other, "key", "2").await.unwrap();
+        assert_eq!(letters(&cluster.status(other).failing), hung.to_string());
+        assert!(matches!(cluster.put(hung, "key", "3").await, Err(StateError::Storage(_))));
+        cluster.hang_disk(hung, false);
+        cluster.settle().await;
+        assert_eq!(cluster.contents(hung).await, "first=1 key=2");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_links_keep_and_elect_a_leader() {
+    for round_trip_ms in [350, 600, 1_000] {
+        let cluster = Cluster::formed("abc").await;
+        cluster.world().delay = Duration::from_millis(round_trip_ms / 2);
+        for _ in 0..2 {
+            sleep(Duration::from_secs(40)).await;
+            let follower = cluster.others(cluster.leader()).chars().next().unwrap();
+            for number in 0..10 {
+                let written = cluster.put(follower, "key", &number.to_string()).await;
+                assert!(
+                    written.is_ok(),
+                    "{round_trip_ms} ms, write {number}: {:?}",
+                    cluster.status(follower)
+                );
+                assert_eq!(
+                    cluster.contents(follower).await,
+                    format!("first=1 key={number}"),
+                    "{round_trip_ms}"
+                );
+            }
+            cluster.kill(&cluster.leader().to_string());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_with_other_contents_is_a_fork() {
+    for is_periodic in [false, true] {
+        let cluster = Cluster::formed("abc").await;
+        cluster.consensus('b').compare_replicas().await.unwrap();
+        assert_eq!(cluster.status('b').forked, []);
+        let mut storage = cluster.consensus('c').shared.storage.clone();
+        let position = storage.header().borrow().applied.unwrap();
+        storage.fence();
+        let put = Command::Transaction(Transaction::new().put("app/first", "2"));
+        storage
+            .write(|writer| writer.apply(&[entry(position, put)]))
+            .and_then(|_| storage.write(|_| Ok(())))
+            .unwrap();
+        cluster.restore('c', &cluster.back_up('c'));
+        sleep(Duration::from_secs(if is_periodic { 610 } else { 5 })).await;
+        if !is_periodic {
+            cluster.consensus('b').compare_replicas().await.unwrap();
+        }
+        assert_eq!(letters(&cluster.status('b').rivals), "c");
+        assert_eq!(cluster.consensus('b').keep().await, Ok(1));
+        cluster.settle().await;
+        assert_eq!([cluster.contents('c').await, voters(&cluster.status('c'))], ["first=1", "abc"]);
+    }
+}
+
+fn entry(position: Position, command: Command) -> LogEntry {
+    let proposal = Proposal { client: u64::MAX, sequence: 1, commands: vec![command] };
+    LogEntry {
+        position,
+        payload: Payload::Proposal(encode(&(Stamp { unix_ms: u64::MAX / 4_000, quota: u64::MAX }, proposal))),
+    }
+}
+
+#[test]
+fn largest_entry_that_begins_an_epoch_is_recognized() {
+    let command = Command::BeginEpoch { nonce: u64::MAX, voters: 5 };
+    assert!(entry(Position { term: 1, leader: 1, index: 1 }, command).boundary().is_some());
+}
