@@ -57,8 +57,8 @@ async fn check_verdicts(batch: &Batch) {
     let stopped = batch.item("(trap 'sleep 0.2; echo saved; exit' TERM; sleep 60 & wait) & wait");
     let (late, stuck, daemon, elsewhere, recent, killed, stopped) = tokio::join!(
         batch.run("(sleep 2; printf late > $2) &"),
-        batch.run("sleep 90 &"),
-        batch.run("touch $2; sleep 90 >&- 2>&- &"),
+        batch.run("sleep 90 | cat &"),
+        batch.run("touch $2; sleep 90 &"),
         batch.run("touch model"),
         batch.run("busybox find in -mtime -1"),
         batch.attempt(ItemRun { needs, ..batch.item("dd if=/dev/zero bs=200M count=1 | cat") }),

@@ -194,7 +194,7 @@ pub struct ScheduleRun {
     pub ticks: u64,
     /// The outcome.
     pub outcome: RunOutcome,
-    /// Why the ticks started no run, or what failed.
+    /// Why the ticks started no run, what failed, or how many items have warnings.
     pub reason: Option<String>,
     /// The name of the run's batch, if one was created.
     pub batch: Option<String>,

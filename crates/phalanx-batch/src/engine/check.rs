@@ -53,6 +53,10 @@ pub(super) async fn check(
         }
     } else if matching.is_empty() {
         format!("no worker with the class {name} matches the selector {}", spec.selector)
+    } else if fitting.is_empty()
+        && matching.iter().any(|node| !can_decode(&node.classes, spec) && total(node).fits(&spec.needs) > 0)
+    {
+        "the matching workers are too old for an option of this batch; upgrade them".to_owned()
     } else if let (Some(node), true) = (current.first(), fitting.is_empty()) {
         format!(
             "no worker has the resources that an item needs ({}); {} has {}",
@@ -60,8 +64,6 @@ pub(super) async fn check(
             node.node,
             total(node)
         )
-    } else if current.is_empty() && spec.fields.has_critical() {
-        "the matching workers are too old for an option of this batch; upgrade them".to_owned()
     } else if current.is_empty() {
         "the matching workers are too old to run batches; upgrade them".to_owned()
     } else {
@@ -81,12 +83,19 @@ pub(super) async fn check(
     }
 }
 
-/// Returns a warning if one of the `workers` would name the batch's files differently than the others.
+/// Returns a warning if some of the `workers` would run a command without checking its result.
 fn caveats(spec: &Spec, workers: &[&NodeSummary]) -> Vec<String> {
-    let names_files = spec.input_root().and_then(|_| spec.command()).is_some_and(|it| it.writes_files());
-    let old = workers.iter().find(|worker| names_files && !reads_fields(&worker.classes));
-    let problem = "is too old to name {out} after a file that is not copied, and uses the item's number";
-    old.iter().map(|worker| format!("worker {} {problem}; upgrade it", worker.node)).collect()
+    let is_command = matches!(&*spec.class.name, "process" | "docker");
+    let mut old = workers.iter().filter(|worker| is_command && !reads_fields(&worker.classes));
+    let Some(first) = old.next() else { return Vec::new() };
+    let names =
+        if spec.input_root().is_some() { ", or to name {out} after a file that is not copied" } else { "" };
+    vec![format!(
+        "workers that are too old to notice truncated or missing results{names}: {}, such as {}; upgrade them, or \
+         avoid them with --strict",
+        old.count() + 1,
+        first.node
+    )]
 }
 
 /// Succeeds if a worker accepts the batch. Otherwise returns the first refusal, and whether any worker was

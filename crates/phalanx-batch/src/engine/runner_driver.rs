@@ -10,7 +10,9 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use phalanx_base::{Boot, NodeId, NodeStatus, Spawn, fields};
 use phalanx_jobs::internal::Ledger;
-use phalanx_jobs::items::{BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, STOP_GRACE, StopSignal};
+use phalanx_jobs::items::{
+    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, STOP_GRACE, StopSignal, WarningKind,
+};
 use phalanx_jobs::wire::{ClassId, PAYLOAD_BYTES_MAX};
 use phalanx_jobs::{JobHandler, JobHandlers, Nothing, RequestContext, WorkerView};
 use phalanx_node::internal::{Alarm, Node, NodeContext, Service, StopPhase};
@@ -284,7 +286,14 @@ impl Driver {
 
 fn fail_on_warning(end: ItemEnd) -> ItemEnd {
     let Some(warning) = end.warning().filter(|_| end.failure.is_none()) else { return end };
-    ItemEnd { output: end.output, log: end.log, ..failure(Cause::Aborted, warning.describe("the item")) }
+    // An extra line also casts doubt on other items, so that warning stays.
+    let fields = if warning.kind == WarningKind::ExtraLine { end.fields } else { Default::default() };
+    ItemEnd {
+        output: end.output,
+        log: end.log,
+        fields,
+        ..failure(Cause::Aborted, warning.describe("the item"))
+    }
 }
 
 /// Makes the result of an earlier step the item's value, for a pooled process or a Rust class, which get no files.

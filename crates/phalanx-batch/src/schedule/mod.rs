@@ -126,6 +126,10 @@ impl ScheduleService {
             let failed: u64 = entries().map(|entry| entry.failed()).sum();
             format!("{failed} of {} items failed", entries().map(|entry| entry.header.items).sum::<u64>())
         });
+        let warned: u64 =
+            entries().flat_map(|entry| entry.progress.totals.warnings()).map(|it| it.count).sum();
+        let has_warnings = outcome == RunOutcome::Succeeded && warned > 0;
+        let reason = reason.or_else(|| has_warnings.then(|| format!("items with warnings: {warned}")));
         Observed::Exists { outcome, reason, changed_ms: group.changed_ms() }
     }
 

@@ -101,12 +101,13 @@ fn doubtful_input_warns_unless_the_command_is_explicit() {
     };
     for (doubtful, explicit) in [
         ("--range 1..0", "--range 1..0..-1"),
+        ("--range 1..1 -- cp {ouput}", "--range 1..1 -- cp {{out}}"),
         ("--csv rows.csv", "--csv rows.csv --no-header --columns rate,depth"),
         ("--name n --every @daily", "--name n --every @daily --tz UTC"),
         ("--name n --every @weekly", "--name n --every @hourly"),
     ] {
         assert_eq!(run(doubtful).exits_with(0).err.matches("warning").count(), 1, "{doubtful}");
-        run(&format!("{doubtful} --strict")).exits_with(2);
-        run(&format!("{explicit} --strict")).exits_with(0);
+        run(&format!("--strict {doubtful}")).exits_with(2);
+        run(&format!("--strict {explicit}")).exits_with(0);
     }
 }

@@ -61,6 +61,10 @@ impl Capture {
         self.stdout.len() + self.stderr.len()
     }
 
+    pub(crate) fn has_output(&self) -> bool {
+        self.stdout.len() > 0
+    }
+
     pub(crate) async fn write(&mut self, stream: Stream, bytes: &[u8]) -> Result<(), ItemFailure> {
         let remaining = self.bytes_max.saturating_sub(self.len());
         let (spool, name, limit) = match stream {
@@ -90,16 +94,18 @@ impl Capture {
         self.warning.get_or_insert_with(|| ItemWarning::new(kind, detail));
     }
 
-    /// Returns whether the attempt has a file as its result, given those below `out/`.
-    pub(crate) fn has_file(&self, files: &[NamedFile]) -> bool {
-        !files.is_empty() || (self.stdout_file.is_some() && self.stdout.len() > 0)
-    }
-
-    /// Warns if an attempt without a file has left one in another place, or was expected to write one.
-    pub(crate) fn explain_missing_file(&mut self, template: &Template, leftover: Option<&str>) {
-        if let Some(path) = leftover {
+    /// Warns if an attempt whose `files` are all empty has left one in another place, or was expected to write one.
+    pub(crate) fn explain_empty_result(
+        &mut self,
+        template: &Template,
+        files: &[NamedFile],
+        leftover: Option<&str>,
+    ) {
+        // Beside a collected standard output, a file in the working directory is probably temporary.
+        let has_stdout_file = self.stdout_file.is_some() && self.has_output();
+        if let Some(path) = leftover.filter(|path| !has_stdout_file || path.starts_with("in/")) {
             self.warn(WarningKind::DiscardedFile, path);
-        } else if self.stdout_file.is_none() && template.command.writes_files() {
+        } else if files.is_empty() && self.stdout_file.is_none() && template.command.writes_files() {
             self.warn(WarningKind::NoFile, "");
         }
     }

@@ -97,6 +97,24 @@ async fn message_before_a_slow_result_is_not_taken_as_the_result() {
 }
 
 #[tokio::test]
+async fn process_that_cannot_be_seen_to_wait_is_tested_once() {
+    for (line, kind) in [("echo $$", None), ("echo $$; sleep 0.3; echo", Some(WarningKind::ExtraLine))] {
+        let (batch, _directory) = start(pool(Pool::Lines, &format!("cat | {EVALUATE}")), |policy| policy);
+        assert_eq!(batch.run(line).await.warning().map(|warning| warning.kind), kind);
+        assert!(kind.is_some() || batch.output(line).await == batch.output(line).await);
+    }
+}
+
+#[tokio::test]
+async fn files_of_a_pooled_process_are_not_lost_silently() {
+    let (batch, directory) =
+        start(pool(Pool::Lines, &format!("{EVALUATE}; : > ../../flushed")), |policy| policy);
+    assert_eq!(batch.run(": > result; echo").await.warning().unwrap().kind, WarningKind::DiscardedFile);
+    batch.launcher.release(ID);
+    until("the process sees the end of its input", || directory.path().join("root/flushed").exists()).await;
+}
+
+#[tokio::test]
 async fn frames_carry_any_bytes_and_a_status() {
     // Logs each request of 22 bytes, and responds to item 7 with a success and then a failure.
     let script = r"for status in 0 1 0; do

@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 
 use phalanx_base::Resources;
-use phalanx_jobs::items::WarningKind::{DiscardedFile, KilledProcess, NoFile};
+use phalanx_jobs::items::WarningKind::{Cleanup, DiscardedFile, KilledProcess, NoFile};
 use phalanx_jobs::items::{Cause, Command, ItemRun, Pool};
 
 use crate::batch::{ID, command, failure, scripts, warning, word};
@@ -16,8 +16,8 @@ async fn background_writers_finish_or_fail_the_item() {
     let (late, file, stream, daemon) = tokio::join!(
         batch.run("(sleep 2; printf late > $2; printf printed) &"),
         batch.run("setsid sleep 90 > $2 2>&- &"),
-        batch.run("sleep 90 &"),
-        batch.run("touch $2; sleep 90 >&- 2>&- &"),
+        batch.run("sleep 90 | cat &"),
+        batch.run("touch $2; sleep 90 &"),
     );
     assert_eq!(
         (batch.files(&late).await, batch.text(&late.output).await),
@@ -25,7 +25,7 @@ async fn background_writers_finish_or_fail_the_item() {
     );
     assert_eq!([warning(&late), warning(&daemon)], [None, Some(KilledProcess)]);
     for end in [file, stream] {
-        assert!(failure(&end).1.contains("`sleep` still had") && end.files.is_empty(), "{end:?}");
+        assert!(failure(&end).1.contains("` still had") && end.files.is_empty(), "{end:?}");
     }
 }
 
@@ -37,7 +37,9 @@ async fn item_without_a_file_names_what_it_left_behind() {
         ("gzip $0", Some(DiscardedFile)),
         ("printf T 1<> $0", Some(DiscardedFile)),
         ("echo done; touch model", Some(DiscardedFile)),
-        ("touch scratch out/result", None),
+        ("gzip $0 > out/result", Some(DiscardedFile)),
+        ("touch scratch; echo > out/result", None),
+        ("find .. -type f -delete; echo > out/result", Some(Cleanup)),
     ] {
         batch.launcher.release(ID);
         batch.command = command(&["sh", "-c", script, "{in}"]);

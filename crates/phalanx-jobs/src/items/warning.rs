@@ -20,10 +20,12 @@ pub enum WarningKind {
     KilledProcess,
     /// The kernel killed a process for lack of memory, and no cgroup shows whose it was.
     MemoryKill,
-    /// A pooled process wrote an extra line. The item fails, and earlier results may belong to other items.
+    /// A pooled process wrote an extra line. Its results may be messages, or belong to other items.
     ExtraLine,
     /// A pooled process kept working after the line that was taken as its result.
     BusyProcess,
+    /// Another program deleted files among the worker's item directories.
+    Cleanup,
     /// A kind that a later version has added.
     #[serde(other)]
     Unknown,
@@ -71,11 +73,15 @@ impl ItemWarning {
             ),
             WarningKind::ExtraLine => (
                 "got an extra line from a pooled process",
-                "the results of other items may be wrong, so correct the program and submit a new batch",
+                "any of its results may be wrong, so correct the program and submit a new batch",
             ),
             WarningKind::BusyProcess => (
                 "got a line from a pooled process that then kept working",
                 "check that the line is the result, or use --pool frames",
+            ),
+            WarningKind::Cleanup => (
+                "ran while another program deleted files in the worker's directory",
+                "check those results, and exclude that directory from cleanup jobs",
             ),
             WarningKind::Unknown => ("had a warning of a later version", "upgrade Phalanx to read it"),
         };

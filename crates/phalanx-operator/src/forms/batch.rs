@@ -320,6 +320,16 @@ pub fn parse_range(text: &str) -> Result<Items, ApiError> {
     })
 }
 
+/// Returns the warning for an argument that starts with a misspelled `{in}`, `{out}` or `{outdir}`.
+#[must_use]
+pub fn spelling_warning(word: &[u8], values: Values<'_>) -> Option<String> {
+    let name = str::from_utf8(word).ok()?.strip_prefix('{')?.split_once('}')?.0;
+    likely_meant(name, ["in", "input", "infile", "out", "output", "outfile", "outdir"])?;
+    (!name.contains('{') && placeholder(word, values).is_none()).then(|| {
+        format!("{{{name}}} is not a placeholder, and stays as it is: use {{in}}, {{out}} or {{outdir}}")
+    })
+}
+
 /// Returns the warning for a range that counts down without a negative step, as `1..$count` does if the count is 0.
 #[must_use]
 pub fn range_warning(text: &str) -> Option<String> {

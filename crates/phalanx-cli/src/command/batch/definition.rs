@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use phalanx_batch::internal::{InputRoot, Items, Spec, StepPlan, plan_pipeline};
 use phalanx_jobs::items::{BatchId, Item, Piece};
 use phalanx_operator::api::batches::{BATCH_FILE_BYTES_MAX, BatchFile, BatchForm, FormError, pages};
-use phalanx_operator::forms::batch::Values;
+use phalanx_operator::forms::batch::{Values, spelling_warning};
 
 use super::source::{LIST, Source, SourceArguments, check_separators, unreadable};
 use super::submit::{Part, hash_uploads};
@@ -137,6 +137,9 @@ impl Definition {
         if source.root.is_some() && !command.pieces().any(|piece| *piece == Piece::In) {
             let text = "the command does not use {in}, the file's path on the worker";
             warnings.input(text).map_err(|error| FormError::new("command", error))?;
+        }
+        if let Some(text) = words.iter().find_map(|word| spelling_warning(word, values)) {
+            warnings.input(&text).map_err(|error| FormError::new("command", error))?;
         }
         let texts = words.iter().copied().chain(form.env.values().chain(&form.stdout).map(String::as_bytes));
         if !form.columns.is_empty() || !names_column(texts, &source.columns) {

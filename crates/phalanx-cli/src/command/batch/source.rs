@@ -467,6 +467,8 @@ mod tests {
     async fn fields_keep_their_line_endings_and_stray_quotes() {
         for (text, rows) in [
             ("a,b\r\n\"1\r\n2\r3\n\",4\r\n", &[r"1\r\n2\r3\n|4"][..]),
+            ("a\tb,c,d\n1\t2,3,4", &["1|2,3,4"]),
+            ("1,5;2,5\n3,5;4,5", &["3,5|4,5"]),
             ("a,b\n\"Al\" Y,5\"\n", &["\"Al\" Y|5\""]),
             ("a\tb\n1\t\"x\n2\ty\n3\t7\" z\n4\t\"", &["1|\"x", "2|y", "3|7\" z", "4|\""]),
         ] {
@@ -485,6 +487,7 @@ mod tests {
         for text in ["a,b\n1,2", "sample,fastq_1\nsample1,a.fq", "model.depth,km/h\n1.5,3", ",nan\n,1"] {
             assert!(!open(text).unwrap().is_header_doubtful, "{text:?}");
         }
+        assert!(open("a,b\n1,\"x\n2,7\"\n").is_err() && open("a,b\n1,\"x\ny, z\"\n").is_ok());
         assert!(open("a\tb\n1\t\"x\n2\t7\"\n").err().unwrap().contains("quotes join 2 lines"));
     }
 

@@ -73,18 +73,19 @@ fn resembles_data(name: &str, value: &str) -> bool {
         || ['/', '@'].iter().any(|mark| name.contains(*mark) && value.contains(*mark))
 }
 
-/// Returns the candidate that is most frequent outside quotes. A tie goes to the one that is rarer in text.
-fn detect_delimiter(header: &[u8]) -> u8 {
-    let parts = || header.split(|byte| *byte == b'"');
+/// Returns a tab if the line has one outside quotes, and otherwise the more frequent of comma and semicolon.
+fn detect_delimiter(line: &[u8]) -> u8 {
+    let parts = || line.split(|byte| *byte == b'"');
     // An odd number of quotes encloses nothing.
-    let unquoted = || parts().step_by(1 + parts().count() % 2).flatten();
-    let counts = [b',', b';', b'\t']
-        .map(|candidate| (unquoted().filter(|byte| **byte == candidate).count(), candidate));
-    counts
-        .into_iter()
-        .filter(|(count, _)| *count > 0)
-        .max_by_key(|(count, _)| *count)
-        .map_or(b',', |(_, best)| best)
+    let text = parts().step_by(1 + parts().count() % 2).collect::<Vec<_>>().join(&b'"');
+    let count = |candidate| text.iter().filter(|byte| **byte == candidate).count();
+    let decimals = text.windows(3).filter(|it| matches!(it, [b'0'..=b'9', b',', b'0'..=b'9'])).count();
+    match (count(b','), count(b';')) {
+        (0, 0) if text.contains(&b'\t') => b'\t',
+        _ if text.trim_ascii().contains(&b'\t') => b'\t',
+        (commas, semicolons @ 1..) if semicolons >= commas || decimals == commas => b';',
+        _ => b',',
+    }
 }
 
 impl Table {
@@ -107,8 +108,13 @@ impl Table {
                 fields.push(Bytes::from(field));
                 (line, at) = (end.0, end.1 + 1);
             }
-            let is_row = |line: Line| line.text.split(|byte| *byte == b'\t').count() == fields.len();
-            let may_be_rows = self.pending.drain(..=line).all(is_row) && line > 0 && self.delimiter == b'\t';
+            // The commas of a text that has several lines are followed by spaces.
+            let is_row = |line: Line| {
+                let parts = || line.text.split(|byte| *byte == self.delimiter);
+                parts().count() == fields.len()
+                    && (self.delimiter == b'\t' || !parts().any(|it| it.starts_with(b" ")))
+            };
+            let may_be_rows = self.pending.drain(..=line).all(is_row) && line > 0 && fields.len() > 1;
             if let Some(warnings) = self.warnings.take_if(|_| may_be_rows) {
                 let count = line + 1;
                 warnings.input(&format!(

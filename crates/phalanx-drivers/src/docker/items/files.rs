@@ -191,7 +191,9 @@ pub(super) async fn leftover(
     let staged: BTreeSet<&[u8]> = uploads.chain(invocation.input.as_deref()).collect();
     while let Some(entry) = reader.next().await? {
         let path = entry.path.get(DIRECTORY.len()..).unwrap_or_default();
-        let is_staged = path.starts_with(b"inputs/") || (entry.modified == modified && staged.contains(path));
+        let is_staged = path.starts_with(b"inputs/")
+            || path.starts_with(b"out/")
+            || (entry.modified == modified && staged.contains(path));
         if entry.kind == tar::FILE && !is_staged && !is_incidental(path) {
             return Ok(Some(String::from_utf8_lossy(path).into_owned()));
         }

@@ -162,9 +162,9 @@ impl ContainerLauncher {
             let mut files =
                 files::collect(api, container, &*item.store, &self.spools, ITEM_BYTES_MAX).await?;
             wrapper::take_report(&mut files, &mut capture)?;
-            if !capture.has_file(&files) {
+            if files.iter().all(|file| file.content.size() == 0) {
                 let leftover = files::leftover(api, container, (template, &invocation), modified).await?;
-                capture.explain_missing_file(template, leftover.as_deref());
+                capture.explain_empty_result(template, &files, leftover.as_deref());
             }
             Ok(files)
         };

@@ -9,6 +9,7 @@ while :; do
     for process in /proc/[0-9]*; do
         [ "$process" = "/proc/$$" ] && continue
         others=yes
+        read -r name 2>/dev/null <"$process/comm" && [ "$name" = sleep ] && continue
         for file in "$process"/fd/*; do
             [ "$file" -ef "/proc/$$/fd/1" ] && open=output
             [ "$file" -ef "/proc/$$/fd/2" ] && open=${open:-log}

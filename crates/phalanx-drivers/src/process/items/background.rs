@@ -89,6 +89,15 @@ impl Background {
     }
 }
 
+/// Waits a short time for all processes to exit, while another thread reaps them.
+pub(super) fn wait_for_exit() {
+    let mut waited = Duration::ZERO;
+    while waited < DETACHED_WAIT && !descendants("self").is_empty() {
+        std::thread::sleep(INTERVAL_MIN * 5);
+        waited += INTERVAL_MIN * 5;
+    }
+}
+
 /// Reaps the children that have exited, and returns whether any is left.
 pub(super) fn has_children() -> bool {
     loop {
@@ -105,13 +114,16 @@ fn overdue(out: &Path, waited: Duration) -> Option<Straggler> {
     let open_file = |pid: u64| {
         let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
         let targets = files.filter_map(|file| fs::read_link(file.path()).ok());
+        let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim_end().to_owned();
         let kinds = targets.filter_map(|target| match Some(&target) {
-            same if same == stdout.as_ref() || target.starts_with(out) => Some(OpenFile::Output),
+            _ if target.starts_with(out) => Some(OpenFile::Output),
+            // A script that kills its watchdog, `(sleep 60; kill $$) &`, leaves this program, which prints nothing.
+            _ if name == "sleep" => None,
+            same if same == stdout.as_ref() => Some(OpenFile::Output),
             same => (same == stderr.as_ref()).then_some(OpenFile::Log),
         });
-        (kinds.max(), pid)
+        (kinds.max(), name)
     };
-    let (open, pid) = descendants("self").into_iter().map(open_file).max().unwrap_or_default();
-    let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim_end().to_owned();
+    let (open, name) = descendants("self").into_iter().map(open_file).max().unwrap_or_default();
     (open.is_none() || waited >= WRITER_WAIT).then_some(Straggler { name, open })
 }

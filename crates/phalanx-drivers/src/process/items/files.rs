@@ -12,7 +12,9 @@ use phalanx_jobs::items::{ChunkStore, ItemFailure, ItemRun, NamedFile};
 
 use super::directory::{Directory, Owner, as_path, backdate};
 use super::site::Site;
-use crate::items::{FileQuota, Invocation, Spool, Template, blocking, disk_failure, not_a_file, read_inputs};
+use crate::items::{
+    FileQuota, Invocation, Spool, Template, blocking, disk_failure, is_incidental, not_a_file, read_inputs,
+};
 
 pub(super) async fn create(
     site: &Site,
@@ -107,6 +109,26 @@ pub(super) async fn stage_step_inputs(
         }
     }
     Ok(())
+}
+
+/// Returns a file that a pooled process has created in its directory.
+pub(super) async fn leftover(site: &Site, template: &Template) -> Option<String> {
+    let (directory, uploads) = (site.directory.clone(), template.command.uploads.clone());
+    let search = move || {
+        let mut found = None;
+        directory.walk(&mut |_, path, metadata| {
+            let bytes = path.as_os_str().as_bytes();
+            if metadata.is_file()
+                && !is_incidental(bytes)
+                && uploads.iter().all(|upload| upload.path != bytes)
+            {
+                found = Some(path.to_string_lossy().into_owned());
+            }
+            Ok(found.is_none() && !is_incidental(bytes))
+        })?;
+        Ok(found)
+    };
+    blocking(search).await.ok()?
 }
 
 /// Stores the files below `out/`. A link or another special file fails the item.

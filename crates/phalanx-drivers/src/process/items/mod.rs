@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ use phalanx_jobs::items::{
 };
 use tokio::time::{Instant, sleep};
 
+use self::activity::Activity;
 use self::background::{OpenFile, Straggler};
 use self::directory::as_path;
 use self::pool::{Exchange, stray_output};
@@ -64,6 +66,8 @@ impl std::fmt::Debug for ProcessLauncher {
 struct Batch {
     template: Template,
     idle: Mutex<Vec<IdleSlot>>,
+    /// Whether a pooled process that cannot be seen to wait for input has been tested by ending its input.
+    is_tested: AtomicBool,
 }
 
 struct IdleSlot {
@@ -90,6 +94,24 @@ impl Batch {
         if !slot.is_spent {
             lock(&self.idle).push(IdleSlot { slot, since: Instant::now(), devices: run.devices.clone() });
         }
+    }
+
+    /// Checks a pooled process after its first result.
+    async fn inspect(
+        &self,
+        slot: &mut Slot,
+        capture: &mut Capture,
+        run: &ItemRun,
+    ) -> Result<(), ItemFailure> {
+        let leftover = files::leftover(&slot.site, &self.template).await;
+        if slot.idle_activity.is_some_and(|it| it != Activity::Reading)
+            && !self.is_tested.load(Ordering::Relaxed)
+        {
+            slot.confirm_by_exit(capture, run).await?;
+            self.is_tested.store(true, Ordering::Relaxed);
+        }
+        capture.explain_empty_result(&self.template, &[], leftover.as_deref());
+        Ok(())
     }
 
     async fn end_idle_slots(batch: Weak<Self>) {
@@ -125,7 +147,11 @@ impl ProcessLauncher {
         if let Some(batch) = batches.get(&run.batch) {
             return Ok(batch.clone());
         }
-        let batch = Arc::new(Batch { template: self.decode(&run.template)?, idle: Mutex::default() });
+        let batch = Arc::new(Batch {
+            template: self.decode(&run.template)?,
+            idle: Mutex::default(),
+            is_tested: false.into(),
+        });
         tokio::spawn(Batch::end_idle_slots(Arc::downgrade(&batch)));
         batches.insert(run.batch, batch.clone());
         Ok(batch)
@@ -246,8 +272,8 @@ impl ProcessLauncher {
             slot.send(&Request::Reset).await;
             files = slot.site.check_present().and(collected)?;
         }
-        if !capture.has_file(&files) {
-            capture.explain_missing_file(template, remains.leftover.as_deref());
+        if files.iter().all(|file| file.content.size() == 0) {
+            capture.explain_empty_result(template, &files, remains.leftover.as_deref());
         }
         Ok(files)
     }
@@ -267,13 +293,16 @@ impl ProcessLauncher {
                 }
             };
             let mut capture = Capture::new(slot.site.spools.clone(), None, self.policy.item_bytes_max);
-            let outcome = if is_reused && slot.has_output() {
+            let mut outcome = if is_reused && slot.has_output() {
                 Err(stray_output())
             } else if is_reused && !slot.is_intact() {
                 continue;
             } else {
                 slot.watch(Attempt { capture: &mut capture, exchange: Some(&mut exchange), run }).await
             };
+            if !is_reused && matches!(outcome, Ok(Outcome::Responded)) {
+                outcome = Box::pin(batch.inspect(&mut slot, &mut capture, run)).await.and(outcome);
+            }
             // Only a violation of the protocol aborts an exchange. The number in a frame protects other items.
             if let (Pool::Lines, Err(ItemFailure { cause: Cause::Aborted, .. })) = (pool, &outcome) {
                 capture.warning = None;

@@ -110,6 +110,7 @@ impl Site {
             supervisor: None,
             secrets: Default::default(),
         };
+        site.base.create(site.canary().file_name().unwrap_or_default().as_ref(), false, None)?;
         for name in ["in", "out"] {
             site.directory.descend(name.as_ref(), Some(policy.user))?;
         }
@@ -138,6 +139,16 @@ impl Site {
         }
     }
 
+    /// Returns whether another program has deleted entries that an item has no reason to touch.
+    pub(super) fn was_cleaned(&self) -> bool {
+        [self.canary(), self.path.join("in")].iter().any(|path| path.symlink_metadata().is_err())
+    }
+
+    /// Returns the path of an empty file beside the directory, which is older than the item's files.
+    fn canary(&self) -> PathBuf {
+        self.path.with_extension("canary")
+    }
+
     /// Returns the path of the named pipe that is the standard input of a pooled process.
     pub(super) fn fifo(&self) -> PathBuf {
         self.path.with_extension("stdin")
@@ -147,13 +158,13 @@ impl Site {
 impl Drop for Site {
     fn drop(&mut self) {
         let (supervisor, groups) = (self.supervisor.take(), std::mem::take(&mut self.groups));
-        let (base, path, fifo) = (self.base.clone(), self.path.clone(), self.fifo());
+        let (base, path, fifo, canary) = (self.base.clone(), self.path.clone(), self.fifo(), self.canary());
         // This needs its own thread, because the runtime may be shutting down. The next start removes what
         // remains.
         let _ = std::thread::Builder::new().name("phalanx-cleanup".into()).spawn(move || {
             reap(supervisor, &path);
             groups.clear();
-            if let Err(error) = base.remove(&fifo).and(base.remove(&path)) {
+            if let Err(error) = base.remove(&fifo).and(base.remove(&canary)).and(base.remove(&path)) {
                 tracing::warn!(directory = %path.display(), %error, "cannot remove an item's directory");
             }
         });

@@ -47,6 +47,9 @@ const SHORT: Duration = Duration::from_millis(5);
 /// How long a pooled process may work after a line before that line is accepted with a warning.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a new pooled process may take to read its input again, before it counts as one that never blocks there.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The socket to a supervisor.
 struct Control {
     socket: UnixStream,
@@ -79,8 +82,8 @@ pub(super) struct Slot {
     kills: MemoryKills,
     /// When the directory and the kills were last checked.
     checked_at: Instant,
-    /// The state in which a pooled process was found after its last confirmed line.
-    idle_activity: Option<Activity>,
+    /// The state in which a pooled process was found after its last line. Only one that reads can be checked.
+    pub(super) idle_activity: Option<Activity>,
     /// Whether the slot must not get another item.
     pub(super) is_spent: bool,
     pub(super) site: Site,
@@ -193,7 +196,7 @@ impl Slot {
             return true;
         }
         self.checked_at = Instant::now();
-        !self.kills.has_risen() && self.site.check_present().is_ok()
+        !self.kills.has_risen() && self.site.check_present().is_ok() && !self.site.was_cleaned()
     }
 
     /// Collects an item's output until it ends. After a failure, none of its processes is left.
@@ -235,6 +238,10 @@ impl Slot {
             self.is_spent = true;
             capture.warn(WarningKind::MemoryKill, "");
         }
+        if self.site.was_cleaned() {
+            self.is_spent = true;
+            capture.warn(WarningKind::Cleanup, "");
+        }
         self.site.check_present()
     }
 
@@ -275,24 +282,42 @@ impl Slot {
             return Ok(());
         };
         let (started, fifo) = (Instant::now(), self.site.fifo());
-        // A process that has once stayed busy does not delay its further items.
-        while self.idle_activity != Some(Activity::Running) {
+        while matches!(self.idle_activity, None | Some(Activity::Reading)) {
             let found = activity(supervisor, &fifo);
             self.complete(attempt).await?;
             let waited = Instant::now() - started;
-            let may_poll = self.idle_activity != Some(Activity::Reading);
-            if matches!(
-                (found, may_poll),
-                (None | Some(Activity::Reading), _) | (Some(Activity::Polling), true)
-            ) {
+            let is_opaque = self.idle_activity.is_none()
+                && (found == Some(Activity::Polling) || waited >= FIRST_READ_TIMEOUT);
+            if is_opaque || matches!(found, None | Some(Activity::Reading)) {
                 self.idle_activity = found;
                 break;
             } else if waited >= CONFIRM_TIMEOUT {
-                self.idle_activity = Some(Activity::Running);
+                self.idle_activity = found;
                 attempt.capture.warn(WarningKind::BusyProcess, "");
             } else {
                 sleep(waited / 8).await;
             }
+        }
+        Ok(())
+    }
+
+    /// Tests a process that cannot be seen to wait: ends its input, and checks that it exits without another line.
+    pub(super) async fn confirm_by_exit(
+        &mut self,
+        capture: &mut Capture,
+        run: &ItemRun,
+    ) -> Result<(), ItemFailure> {
+        (self.stdin, self.is_spent) = (None, true);
+        let mut rest = Capture::new(self.site.spools.clone(), None, self.bytes_max);
+        let mut attempt = Attempt { capture: &mut rest, exchange: None, run };
+        let has_exited = self.pump(&mut attempt, Instant::now() + CONFIRM_TIMEOUT).await?.is_some();
+        self.drain(Stream::Stdout, &mut attempt).await?;
+        // An idle event loop may print a summary at the end of its input, or keep running.
+        match (rest.has_output(), self.idle_activity == Some(Activity::Polling)) {
+            (true, false) => return Err(stray_output()),
+            (false, is_polling) if is_polling || has_exited => {}
+            (true, true) => capture.warn(WarningKind::ExtraLine, ""),
+            (false, _) => capture.warn(WarningKind::BusyProcess, ""),
         }
         Ok(())
     }
@@ -379,6 +404,18 @@ impl Slot {
             _ => return Ok(()),
         };
         Err(ItemFailure::new(Cause::OutputLimit, &format!("the item's files use {used} bytes, {advice}")))
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        // A pooled process may still have to flush its own files.
+        if self.stdin.take().is_some()
+            && !self.is_spent
+            && let Ok(request) = encode(&Request::Finish)
+        {
+            let _ = self.control.socket.try_write(&request);
+        }
     }
 }
 

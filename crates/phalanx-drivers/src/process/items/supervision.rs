@@ -24,7 +24,7 @@ use rustix::io::dup;
 use rustix::process::{Pid, getpid, set_child_subreaper};
 use serde::{Deserialize, Serialize};
 
-use super::background::{Background, Straggler, has_children};
+use super::background::{Background, Straggler, has_children, wait_for_exit};
 use super::directory::{Directory, Owner, as_path};
 use crate::items::is_incidental;
 use crate::process::class::Exit;
@@ -60,6 +60,8 @@ pub(super) enum Request {
     Start(Spawn),
     /// Send SIGTERM to the program and its descendants.
     Terminate,
+    /// Give a pooled process, whose input has ended, a moment to exit by itself.
+    Finish,
     /// Remove what the last item has left. The response is [`Report::Ready`] or [`Report::Failed`].
     Reset,
 }
@@ -92,7 +94,7 @@ pub(super) enum Report {
 pub(super) struct Remains {
     /// Whether `out/` has something to collect.
     pub(super) has_files: bool,
-    /// A new or changed file outside `out/`, if there is nothing to collect.
+    /// A new or changed file outside `out/`.
     pub(super) leftover: Option<String>,
     pub(super) straggler: Option<Straggler>,
 }
@@ -174,7 +176,11 @@ impl Workspace {
             } else if metadata.is_file() && !is_ignored && before.map(content) != Some(content(&now)) {
                 remains.leftover.get_or_insert_with(|| path.to_string_lossy().into_owned());
             }
-            Ok(!remains.has_files && (path.starts_with("out") || !is_ignored && remains.leftover.is_none()))
+            Ok(if path.starts_with("out") {
+                !remains.has_files
+            } else {
+                !is_ignored && remains.leftover.is_none()
+            })
         });
         // If the unreadable entry is below `out/`, collecting reports the error.
         remains.has_files |= walked.is_err();
@@ -217,6 +223,7 @@ pub(in crate::process) fn run() -> i32 {
                     }
                 }
                 Request::Terminate => current.iter().for_each(|tree| background.terminate(tree)),
+                Request::Finish => wait_for_exit(),
                 Request::Reset => _ = jobs.send(None),
             }
         }
