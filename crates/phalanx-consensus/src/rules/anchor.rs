@@ -52,9 +52,12 @@ impl Lineage {
         }
         let shared = own.epochs.iter().rposition(|epoch| epoch.voters > 1);
         let epoch = shared.map_or((0, own.origin), |at| (own.forgotten + at as u64, own.epochs[at].id));
-        let decided_ms = own.decided_ms.max(remembered.map_or(0, |anchor| anchor.decided_ms));
+        // A new epoch may belong to the side that an operator has decided against. The holder then forgets that
+        // decision, so that it accepts the chosen side again.
+        let unchanged = remembered.filter(|anchor| anchor.epoch == epoch);
+        let decided_ms = own.decided_ms.max(unchanged.map_or(0, |anchor| anchor.decided_ms));
         // A replica that lags may not know yet that its group is strict.
-        let is_anchored = own.is_strict || remembered.is_some_and(|anchor| anchor.decided_ms == decided_ms);
+        let is_anchored = own.is_strict || remembered.is_some_and(|anchor| anchor.decided_ms >= decided_ms);
         Verdict::Follow(is_anchored.then_some(Anchor { origin: own.origin, epoch, decided_ms }))
     }
 }

@@ -99,10 +99,12 @@ impl Roll<'_> {
                 && member.is_durable
                 && (member.is_voter || member.knows_quorum)
         };
-        // After a recovery, the only voter may be an in-memory node.
+        // After a recovery, the only voter may be an in-memory node. A voter of a strict group still counts if its
+        // node has returned without a disk.
         let voters = || {
             self.members.iter().filter(|member| {
-                member.is_voter && member.is_durable && member.condition != Condition::Removed
+                let counts = member.is_durable || (self.is_strict && member.condition == Condition::Gone);
+                member.is_voter && counts && member.condition != Condition::Removed
             })
         };
         let is_preferred = |member: &&Candidate<'_>| {

@@ -11,12 +11,12 @@ use crate::rules::lifecycle::Situation;
 use crate::rules::voters::{Candidate, Condition, Roll};
 
 const NODES_MAX: usize = 5;
-const WRITES_MAX: usize = 4;
+pub(super) const WRITES_MAX: usize = 4;
 
 /// The distance between the first revisions of two groups. No group in the model uses as many.
-const REVISION_JUMP: u64 = 100;
+pub(super) const REVISION_JUMP: u64 = 100;
 
-static NAMES: LazyLock<[NodeId; NODES_MAX]> =
+pub(super) static NAMES: LazyLock<[NodeId; NODES_MAX]> =
     LazyLock::new(|| ["a", "b", "c", "d", "e"].map(|name| NodeId::new(name).unwrap()));
 
 /// A set of nodes or of writes, with one bit for each.

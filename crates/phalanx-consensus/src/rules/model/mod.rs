@@ -2,13 +2,15 @@
 //!
 //! The real rules make every decision. Raft is abstract: elections, imports and changes of voters are atomic,
 //! whereas writes and merge commands reach one member at a time. Every write has its own key, so imports
-//! never conflict. Storage errors, graceful stops and asymmetric partitions are not modelled.
+//! never conflict. Storage errors and asymmetric partitions are not modelled. Groups have no epochs, as during an
+//! upgrade; [`logs`] adds those.
 //!
 //! Faults have a budget, so every path ends in a *quiescent* state, in which all nodes are up and connected
 //! and none has a step to take. Liveness is checked as an invariant of these states, and as a limit on the
 //! number of steps that lead to them.
 
 mod cluster;
+mod logs;
 mod properties;
 mod scenarios;
 

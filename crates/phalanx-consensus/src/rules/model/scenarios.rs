@@ -1,10 +1,13 @@
 //! The configurations that are checked. In a set of nodes, the lowest bit is the first node.
 
-use stateright::{Checker, HasDiscoveries, Model};
+use std::fmt::Debug;
+use std::hash::Hash;
+
+use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 use super::Fault::{Crash, Delay, EarlyCommand, Partition, Wipe};
 use super::cluster::Cluster;
-use super::{Fault, Scenario, properties};
+use super::{Fault, Scenario};
 
 const ALL_FAULTS: &[Fault] = &[Crash, Wipe, Partition, Delay, EarlyCommand];
 
@@ -13,7 +16,19 @@ const STATES_MAX: usize = 3_000_000;
 
 /// Explores all runs with at most `writes` writes and `faults` faults.
 fn check(start: Cluster, writes: u8, faults: u8, kinds: &'static [Fault], reaches: &'static [&'static str]) {
-    let scenario = Scenario { start, writes, faults, kinds, reaches };
+    search(Scenario { start, writes, faults, kinds, reaches });
+}
+
+/// Visits every state of a model, and asserts its properties.
+pub(super) fn search<M>(scenario: M)
+where
+    M: Model<State: Debug + Clone + PartialEq + Hash + Send + Sync, Action: Debug + Clone + PartialEq>
+        + Send
+        + Sync
+        + 'static,
+{
+    let mut invariants = scenario.properties();
+    invariants.retain(|property| property.expectation == Expectation::Always);
     let checker = scenario
         .checker()
         .target_state_count(STATES_MAX)
@@ -23,9 +38,7 @@ fn check(start: Cluster, writes: u8, faults: u8, kinds: &'static [Fault], reache
     println!("{} states", checker.unique_state_count());
     // A violation ends the search early, so it is reported before the witnesses that are then missing.
     let discoveries = checker.discoveries();
-    for invariant in
-        properties::invariants().iter().filter(|invariant| discoveries.contains_key(invariant.name))
-    {
+    for invariant in invariants.iter().filter(|invariant| discoveries.contains_key(invariant.name)) {
         checker.assert_no_discovery(invariant.name);
     }
     assert!(checker.state_count() < STATES_MAX, "the search is incomplete");
