@@ -11,6 +11,8 @@ pub mod properties;
 mod report;
 mod sampler;
 mod sim;
+#[cfg(test)]
+mod tests;
 mod topic_entry;
 mod trace;
 mod world;

@@ -45,6 +45,7 @@ pub struct Sim {
     /// The linearizability checker, if the workload of the cluster state is enabled.
     pub(crate) state_checker: Option<Checker>,
     pub(crate) until_broken: bool,
+    pub(crate) quiet_time: Duration,
     pub(crate) has_static_peers: bool,
     pub(crate) starts: MakeStart,
     pub(crate) make_control: MakeControl,
@@ -74,6 +75,7 @@ pub fn cluster() -> Sim {
         has_batches: false,
         state_checker: None,
         until_broken: false,
+        quiet_time: QUIET_TIME,
         has_static_peers: true,
         starts: Arc::new(|_, _| Duration::ZERO),
         make_control: Arc::new(|builder, _| builder),
@@ -398,7 +400,7 @@ impl Sim {
         tokio::spawn(watch_owners(world.clone()));
         tokio::spawn(check_attempts(cluster.clone(), started));
         self.spawn_workloads(&cluster);
-        let played = run_scenario(&cluster, &episodes, scenario(cluster.clone()));
+        let played = run_scenario(&cluster, &episodes, self.quiet_time, scenario(cluster.clone()));
         let failed = tokio::select! {
             biased;
             () = wait_for_violation(&cluster), if self.until_broken => None,
@@ -502,6 +504,7 @@ impl Sim {
 async fn run_scenario(
     cluster: &Cluster,
     episodes: &[(usize, Episode)],
+    quiet_time: Duration,
     scenario: impl Future<Output = ()>,
 ) -> Option<String> {
     let world = cluster.world.clone();
@@ -511,7 +514,7 @@ async fn run_scenario(
     // The injection task neither panics nor is aborted, so joining it cannot fail.
     let _ = injected.await;
     cluster.wait_for_faults().await;
-    let quiet_until = cluster.elapsed() + QUIET_TIME;
+    let quiet_until = cluster.elapsed() + quiet_time;
     if let Err(panic) = outcome {
         return Some(panic_message(&*panic));
     }

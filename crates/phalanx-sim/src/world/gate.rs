@@ -36,6 +36,8 @@ struct State {
     /// killed, paused, resumed or slowed down.
     tasks: BTreeMap<u64, Waker>,
     next_task: u64,
+    /// The blocking work that waits for the disk, or `None` unless the disk hangs.
+    stalled: Option<Vec<Box<dyn FnOnce() + Send>>>,
 }
 
 /// Controls when the async tasks of one simulated process may run.
@@ -53,6 +55,7 @@ impl Gate {
             disruptions: 0,
             tasks: BTreeMap::new(),
             next_task: 0,
+            stalled: None,
         };
         Arc::new(Self { state: Mutex::new(state), died: Notify::new(), on_panic })
     }
@@ -65,6 +68,29 @@ impl Gate {
     pub(crate) fn kill(&self) {
         self.change(|state| state.run_state = RunState::Dead);
         self.died.notify_waiters();
+        self.hang_disk(false);
+    }
+
+    /// Holds back all blocking work of the process, or runs that work in its original order.
+    pub(crate) fn hang_disk(&self, hangs: bool) {
+        if hangs {
+            self.lock().stalled.get_or_insert_default();
+        } else {
+            let stalled = self.lock().stalled.take();
+            stalled.into_iter().flatten().for_each(|work| self.run_blocking(work));
+        }
+    }
+
+    fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        if self.is_dead() {
+            return;
+        }
+        if let Some(stalled) = &mut self.lock().stalled {
+            return stalled.push(work);
+        }
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
+            (self.on_panic)(panic_message(&*panic));
+        }
     }
 
     /// Waits until the process is killed.
@@ -208,11 +234,6 @@ impl Spawn for GatedSpawn {
     }
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
-        if self.0.is_dead() {
-            return;
-        }
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
-            (self.0.on_panic)(panic_message(&*panic));
-        }
+        self.0.run_blocking(work);
     }
 }

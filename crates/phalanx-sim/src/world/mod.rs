@@ -1,7 +1,7 @@
 //! The simulated environment of the nodes: machines, processes, the network and clocks.
 
 pub(crate) mod clock;
-mod disk;
+pub(crate) mod disk;
 mod dns;
 mod gate;
 mod index_disk;
@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use phalanx::{
-    Address, Config, Control, ControlBuilder, DataServer, Environment, Secret, StaticPeers, Worker,
-    WorkerBuilder,
+    Address, Config, Control, ControlBuilder, DataServer, Environment, MemoryStore, Secret, StaticPeers,
+    Worker, WorkerBuilder,
 };
 use phalanx_base::{Boot, Role, Work};
 use phalanx_transport::TlsProvider;
@@ -270,7 +270,10 @@ impl World {
             entropy: Arc::new(SeededEntropy::new(random)),
             tls: self.tls.clone(),
             resolver: machine.resolver.clone(),
-            store: machine.disk.clone(),
+            store: match machine.disk.lock().is_unused {
+                true => Arc::new(MemoryStore::default()),
+                false => machine.disk.clone(),
+            },
             spawn: Arc::new(GatedSpawn(gate.clone())),
             // Use two cores to exercise the interaction between proxy shards.
             cores: NonZeroUsize::MIN.saturating_add(1),
