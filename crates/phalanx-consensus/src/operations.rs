@@ -127,6 +127,7 @@ impl Consensus {
         match self.request(leader, Request::Propose { group, proposal }, REQUEST_TIMEOUT).await {
             Some(Response::Committed { index, .. }) => {
                 self.reach(Some((group, index))).await;
+                self.shared.wake.notify_one();
                 Ok(())
             }
             Some(Response::Refused) => Err(self.local_status().no_quorum()),

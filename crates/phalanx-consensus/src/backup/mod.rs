@@ -231,6 +231,8 @@ impl Consensus {
         let Upload { decoder, chunk, .. } = *self.upload(cursor)?;
         let info = decoder.finish()?;
         let revision = self.commit_chunk(Restore { finish: Some((info.revision, rules)), ..chunk }).await?;
+        // A login that has refused this history accepts it once the driver has published the restore.
+        self.shared.wake.notify_one();
         Ok((info, revision))
     }
 

@@ -132,6 +132,7 @@ pub(crate) fn start(settings: Settings) -> (Arc<Shared>, [mpsc::Sender<Waiting>;
         status: status.subscribe(),
         wake: Default::default(),
         wants_group: Default::default(),
+        handover_epoch: Default::default(),
         contact: Default::default(),
     });
     let driver = Driver {
@@ -292,6 +293,11 @@ impl Driver {
                 }
                 let _ = reply.send(());
             }
+            Input::RepeatHandover(id, _reply) if self.own.announcement.raft_id == Some(id) => {
+                self.replica.detach().await;
+                self.observe();
+            }
+            Input::RepeatHandover(..) => {}
             Input::PlanRecovery(reply) => {
                 self.observe();
                 drop(reply.send(self.plan_recovery().map(|(source, group)| (source, group.id))));
@@ -388,6 +394,7 @@ impl Driver {
     fn start_import(&self, group: Group, leader: NodeId) -> Import {
         let announced = self.peers.get(leader.as_str()).and_then(|peer| peer.announcement());
         let history = announced.map(|node| node.extra.history.clone()).unwrap_or_default();
+        self.shared.handover_epoch.store(history.epochs.last().map_or(0, |it| it.id), Ordering::Relaxed);
         let export = replica::export(self.shared.clone(), group.clone(), history);
         let (shared, id, to) = (self.shared.clone(), group.id, leader.clone());
         let work = Box::pin(async move {

@@ -2,6 +2,7 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
@@ -72,6 +73,13 @@ impl Shared {
                 return self.ask(|reply| Input::LogReverted(to, reply)).await.and(None);
             }
             Admission::Rejoin | Admission::Refuse => return None,
+        }
+        // A later leader may have been restored from before the handover, and then lacks this replica's writes.
+        let header = self.storage.header().borrow().clone();
+        let replaces_detached =
+            matches!(rpc, Rpc::Snapshot { .. }) && header.group.is_some() && header.applied.is_none();
+        if replaces_detached && !log.is_in_term_of(self.handover_epoch.load(Ordering::Relaxed)) {
+            return self.ask(|reply| Input::RepeatHandover(to, reply)).await.and(None);
         }
         if rpc == Rpc::LogReverted {
             return self.ask(|reply| Input::LogReverted(to, reply)).await.map(|()| Response::Done);

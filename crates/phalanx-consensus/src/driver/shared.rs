@@ -1,6 +1,6 @@
 //! The state that the driver shares with the handle, the server and the request queues.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -34,6 +34,8 @@ pub(crate) struct Shared {
     pub(crate) wake: Notify,
     /// Whether a write has been waiting for the first group.
     pub(crate) wants_group: AtomicBool,
+    /// The ID of the epoch of the leader to which this node last handed over its replica.
+    pub(super) handover_epoch: AtomicU64,
     /// The node that last replicated to this one, and when.
     pub(super) contact: Mutex<Option<(NodeId, Instant)>>,
 }
@@ -70,6 +72,8 @@ pub(crate) enum Input {
     CheckStrict(oneshot::Sender<Result<(), HistoryError>>),
     /// The leader has found that the member with this ID has lost acknowledged entries.
     LogReverted(RaftId, oneshot::Sender<()>),
+    /// The member with this ID must hand over its replica again, because the leader has changed.
+    RepeatHandover(RaftId, oneshot::Sender<()>),
     /// Asks for the node that must replace the group, and the group's ID.
     PlanRecovery(oneshot::Sender<Result<(NodeId, GroupId), RecoverError>>),
     /// Replaces the group with one that continues from this node's replica, if that is still the plan.

@@ -158,6 +158,12 @@ impl History {
 }
 
 impl Outline {
+    /// Returns whether the leader of the epoch with this ID has written the rest of the log, in the same term.
+    pub(crate) fn is_in_term_of(&self, id: u64) -> bool {
+        let mut term = self.epochs.iter().rev().take_while(|epoch| epoch.is_unique);
+        self.epochs.is_empty() || term.any(|epoch| epoch.id == id)
+    }
+
     /// Decides on a message from a member whose log is `sender`. This log is committed up to `applied`.
     pub(crate) fn admit(&self, applied: Option<u64>, sender: &Self) -> Admission {
         let (own, theirs) = (&self.epochs[..], &sender.epochs[..]);

@@ -99,6 +99,24 @@ async fn restored_copy_with_three_voters_is_a_rival() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn import_is_repeated_if_the_leader_is_restored_before_its_snapshot() {
+    let cluster = Cluster::formed("a").await;
+    cluster.cut("a", "b");
+    sleep(Duration::from_secs(6)).await;
+    cluster.start("b");
+    cluster.put('b', "own", "1").await.unwrap();
+    let (backup, group) = (cluster.back_up('a'), cluster.consensus('a').group());
+    cluster.world().delay = Duration::from_millis(100);
+    cluster.heal();
+    cluster
+        .until("the node joins", || cluster.consensus('b').shared.route.borrow().facts.group == group)
+        .await;
+    cluster.restore('a', &backup);
+    cluster.settle().await;
+    assert_eq!(cluster.contents('a').await, "first=1 own=1");
+}
+
+#[tokio::test(start_paused = true)]
 async fn writes_that_a_recovery_drops_are_saved_first() {
     let cluster = Cluster::formed("abc").await;
     cluster.kill("c");

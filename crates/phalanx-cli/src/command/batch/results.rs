@@ -89,7 +89,9 @@ pub(super) async fn summarize(
         lines.push(line);
         lines.extend(failures(connection, step).await.iter().map(|line| format!("    {line}")));
     }
-    if !connection.is_local {
+    // A batch that has lost items in a merge fails without anything to retry.
+    let is_spent = status.state == BatchState::Failed && !status.is_open && batch.succeeded == batch.items;
+    if !connection.is_local && !is_spent {
         lines.extend(
             (batch.failed > 0).then(|| format!("see their output with `phalanx batch logs {name} --failed`")),
         );

@@ -77,7 +77,8 @@ pub(super) fn failure(group: &FailureView, label: impl Fn(u64) -> String) -> Str
     items.extend((others > 0).then(|| format!("{others} more")));
     let noun = if group.count == 1 { "item" } else { "items" };
     let message = if group.message.is_empty() { String::new() } else { format!(": {}", group.message) };
-    escape::line(&format!("{} for {noun} {}{message}", group.cause, items.join(", "))).into_owned()
+    let items = if items.is_empty() { String::new() } else { format!(" for {noun} {}", items.join(", ")) };
+    escape::line(&format!("{}{items}{message}", group.cause)).into_owned()
 }
 
 pub(super) fn table(batches: &[BatchView]) -> Table {
