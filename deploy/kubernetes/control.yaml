@@ -81,6 +81,10 @@ spec:
                   fieldPath: metadata.name
             - name: PHALANX_SECRET_FILE
               value: /etc/phalanx-secret/secret
+            # A Pod with an empty volume waits for the cluster state. Three empty Pods create a strict cluster together.
+            # Pods of an older version would refuse this key in the ConfigMap.
+            - name: PHALANX_STRICT_STATE
+              value: "true"
             # The process driver is disabled by default. If you enable it, this setting prevents programs from gaining
             # privileges. It is not in the ConfigMap because Pods of an older version also read that during a rolling
             # upgrade.

@@ -98,7 +98,16 @@ groups:
           severity: critical
         annotations:
           summary: "Cluster {{ $labels.job }}: the control nodes are split into groups with separate cluster states."
-          remedy: "Run `phalanx state` to see the groups. If they belong together, run `phalanx state merge`."
+          remedy: "Run `phalanx state` to see the groups. If they belong together, run `phalanx state keep` or `phalanx state merge` on a node that has the right state."
+
+      - alert: PhalanxStateBlocked
+        expr: phalanx_state_blocked{reason!="rivals"} > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} does not serve the cluster state ({{ $labels.reason }})."
+          remedy: "Start the other control nodes, or repair the network. Run `phalanx state` on that node for details."
 
       - alert: PhalanxStateConflicts
         expr: max by (job) (phalanx_state_conflicts) > 0

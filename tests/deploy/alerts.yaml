@@ -91,6 +91,7 @@ tests:
       - { series: 'phalanx_state_voter_unreachable{job="p",instance="c1",peer="c2"}', values: 0x10 1x20 }
       - { series: 'phalanx_state_storage_failing{job="p",instance="c1"}', values: 0x10 1x20 }
       - { series: 'phalanx_state_rivals{job="p",instance="c1"}', values: 0x10 3x20 }
+      - { series: 'phalanx_state_blocked{job="p",instance="c1",reason="no-state"}', values: 0x10 1x20 }
       - { series: 'phalanx_state_conflicts{job="p",instance="c1"}', values: 0x10 2x20 }
       - { series: 'phalanx_state_bytes{job="p",instance="c1"}', values: 90x10 91x20 }
       - { series: 'phalanx_state_quota_bytes{job="p",instance="c1"}', values: 100x30 }
@@ -99,6 +100,7 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 17m
         exp_samples:
+          - { labels: '{alertname="PhalanxStateBlocked"}', value: 1 }
           - { labels: '{alertname="PhalanxStateConflicts"}', value: 1 }
           - { labels: '{alertname="PhalanxStateNearlyFull"}', value: 1 }
           - { labels: '{alertname="PhalanxStateNoLeader"}', value: 1 }

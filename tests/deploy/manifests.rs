@@ -119,6 +119,10 @@ fn stateful_set_supports_formation_and_rolling_updates() {
     let config = manifest("ConfigMap", "phalanx");
     let control: toml::Table = config["data"]["control.toml"].as_str().unwrap().parse().unwrap();
     assert_eq!(control["expected-controls"].as_integer(), set["spec"]["replicas"].as_i64());
+    // Older Pods read the ConfigMap too, and refuse unknown keys.
+    let variables = set["spec"]["template"]["spec"]["containers"][0]["env"].as_array().unwrap();
+    assert!(variables.iter().any(|it| it["name"] == "PHALANX_STRICT_STATE" && it["value"] == "true"));
+    assert!(!control.contains_key("strict-state"));
     assert_eq!(manifest("PodDisruptionBudget", "phalanx-control")["spec"]["maxUnavailable"], 1);
 }
 

@@ -126,6 +126,7 @@ async fn tutorial_works_as_typed() {
         }
     }
     assert_eq!(lab.nodes.len(), 3);
+    assert_eq!(lab.run("server-3", "grep ^strict-state .config/phalanx/control.toml").await.0, Some(0));
     let count = |name| fs::read_dir(lab.home("laptop").join(name)).unwrap().count();
     assert_eq!(count("packed"), count("originals"));
     let worker = fs::read_to_string(format!("/proc/{}/cmdline", lab.nodes[1].id())).unwrap();

@@ -31,6 +31,7 @@ pub mod internal {
     pub use crate::artifact::{JobTables, retain_artifacts};
     pub use crate::artifact_model::{ArtifactRequest, HASHES_MAX};
     pub use crate::backend::*;
+    pub use crate::catalog::ItemLoss;
     pub use crate::model::*;
     pub use crate::options::{InputRoot, Strict, ThreadLimit, WarningGroup};
     pub use crate::pipeline::{STEPS_MAX, StepError, StepPlan, plan_pipeline};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::NodeStatus;
+use phalanx_consensus::internal::Obstacle;
 use phalanx_jobs::WorkerView;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -63,7 +64,7 @@ pub enum ReadyError {
         /// The worker's current status.
         status: NodeStatus,
     },
-    /// The expected number of control nodes did not join in time.
+    /// The expected number of control nodes did not join in time, or the node still waits for the cluster state.
     #[error("{reason}")]
     #[non_exhaustive]
     NotFormed {
@@ -182,6 +183,13 @@ impl Node {
         if !formation.is_formed() {
             return Err(ReadyError::NotFormed { reason: formation.to_string() });
         }
+        let mut state = control.state.status_changes();
+        let has_state =
+            async { state.wait_for(|now| now.obstacle != Some(Obstacle::NoState)).await.map(drop) };
+        let waited = control.records.timeout(FORM_DEADLINE, has_state).await;
+        waited
+            .ok_or_else(|| ReadyError::NotFormed { reason: Obstacle::NoState.to_string() })?
+            .map_err(stopped)?;
         let has_owners = |ownership: &Ownership| {
             ownership.is_leaving() || ownership.acting_owner(&self.boot.node).is_some()
         };
@@ -208,7 +216,8 @@ mod tests {
         let (sender, view) = watch::channel(view);
         let notices = NoticeRegistry::default();
         let me = Boot { node: NodeId::new("w").unwrap(), generation: Generation::from_u64(1) };
-        let links = SharedLinks::new(LinkTable::new(me, Arc::new(SystemWallClock)));
+        let links =
+            SharedLinks::new(LinkTable::new(me, Arc::new(SystemWallClock)), phalanx_base::Role::Control);
         let readiness = Readiness { view, notices: notices.read(), links, has_strategy };
         (sender, notices, readiness)
     }

@@ -1,5 +1,5 @@
 //! Makes requests for durable records linearizable. Without a quorum, a change is refused, and a read is served
-//! from the local copy.
+//! from the local copy, unless that is missing or may belong to the wrong history.
 
 use phalanx::StateError;
 
@@ -41,10 +41,16 @@ impl Operated {
     /// Brings the local copy of the records up to date for a request. Returns whether a read may be stale.
     ///
     /// # Errors
-    /// Refuses a write if this node cannot catch up with a quorum.
+    /// Refuses a write if this node cannot catch up with a quorum, and a read if the node is blocked.
     pub(crate) async fn sync_records(&self, access: RecordAccess) -> Result<bool, Failure> {
         match (self, access) {
-            (Self::Control(control), RecordAccess::Read) => Ok(!control.records().refresh().await),
+            (Self::Control(control), RecordAccess::Read) => {
+                let is_stale = !control.records().refresh().await;
+                match control.consensus().local_status().obstacle {
+                    Some(obstacle) => Err(Failure::new(FailureKind::Refused, obstacle.to_string())),
+                    None => Ok(is_stale),
+                }
+            }
             (Self::Control(control), RecordAccess::Write) => match control.records().catch_up().await {
                 Ok(()) => Ok(false),
                 Err(error) => {
@@ -65,9 +71,11 @@ pub(crate) fn is_outcome_unknown(message: &str) -> bool {
 /// Returns whether an error message includes a [`StateError::NoQuorum`].
 #[cfg(feature = "json")]
 pub(crate) fn lacks_quorum(message: &str) -> bool {
-    ["the cluster state has no quorum", "the cluster state has no leader"]
-        .iter()
-        .any(|text| message.contains(text))
+    use phalanx_consensus::internal::Obstacle::{NoState, Rivals, TooFewVoters};
+    [NoState, Rivals, TooFewVoters].iter().any(|obstacle| message.contains(&obstacle.to_string()))
+        || ["the cluster state has no quorum", "the cluster state has no leader"]
+            .iter()
+            .any(|text| message.contains(text))
 }
 
 impl Reply {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use phalanx::{ClusterEvents, ClusterView, Control, DiscoveryView, Liveness, NodeStatus, Notice, Worker};
 use phalanx_base::RosterState;
+use phalanx_consensus::internal::Obstacle;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -61,6 +62,7 @@ enum Source {
         sync_state: watch::Receiver<phalanx::SyncState>,
         cluster: watch::Receiver<Arc<ClusterView>>,
         discovery: watch::Receiver<Arc<DiscoveryView>>,
+        state: watch::Receiver<phalanx::StateStatus>,
     },
     Worker(ClusterEvents),
 }
@@ -75,6 +77,7 @@ impl Operated {
                 sync_state: control.sync_state(),
                 cluster: control.cluster(),
                 discovery: control.discovery(),
+                state: control.consensus().status_changes(),
             },
             Self::Worker { worker, .. } => Source::Worker(worker.subscribe()),
         };
@@ -105,13 +108,14 @@ impl Source {
     /// Waits until the readiness may have changed. Returns `None` once the node has stopped.
     async fn changed(&mut self) -> Option<()> {
         match self {
-            Self::Control { formation, sync_state, cluster, discovery } => tokio::select! {
+            Self::Control { formation, sync_state, cluster, discovery, state } => tokio::select! {
                 biased;
                 // The formation channel closes once the cluster has formed, so only the cluster channel
                 // signals that the node has stopped.
                 Ok(()) = formation.changed() => Some(()),
                 Ok(()) = sync_state.changed() => Some(()),
                 Ok(()) = discovery.changed() => Some(()),
+                Ok(()) = state.changed() => Some(()),
                 changed = cluster.changed() => changed.ok(),
             },
             Self::Worker(events) => tokio::select! {
@@ -139,6 +143,9 @@ fn control_readiness(control: &Control) -> Readiness {
     if own.is_some_and(|own| matches!(own.state, RosterState::Draining | RosterState::Gone)) {
         let explanation = "leaving: handing over its workers to other control nodes".to_owned();
         return Readiness { ready: false, explanation, gave_up };
+    }
+    if let Some(obstacle @ Obstacle::NoState) = control.consensus().local_status().obstacle {
+        return Readiness { ready: false, explanation: format!("waiting: {obstacle}"), gave_up };
     }
     let sync_state = *control.sync_state().borrow();
     if !sync_state.is_whole {

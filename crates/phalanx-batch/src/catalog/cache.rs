@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use phalanx_consensus::StateError;
-use phalanx_consensus::internal::{Consensus, KeyChanges, View};
+use phalanx_consensus::internal::{CONFLICTS, Consensus, KeyChanges, View};
 use phalanx_jobs::items::BatchId;
 use phalanx_node::internal::{ControlContext, RecordsStatus};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::Entry;
-use super::layout::{BATCHES, Stored, batch_of};
+use super::layout::{BATCHES, LOST, Stored, batch_of, child_key};
+use super::{Entry, ItemLoss};
 use crate::error::BatchError;
 
 /// The capacity of the queue of callers that wait for an update.
@@ -106,7 +106,8 @@ impl Follower {
         // The value is whether the root has changed.
         let mut changed = BTreeMap::<BatchId, bool>::new();
         self.needs_all |= !self.changes.drain(|key| {
-            if let Some((id, is_root)) = batch_of(key) {
+            let conflict = key.strip_prefix(CONFLICTS).and_then(|key| key.split_once('/'));
+            if let Some((id, is_root)) = batch_of(conflict.map_or(key, |(_, key)| key)) {
                 *changed.entry(id).or_default() |= is_root;
             }
         });
@@ -196,5 +197,20 @@ fn load(
         // The keys of a batch continue its root with a zero byte, so this skips them.
         start = format!("{}\x01", found.key.split('\0').next().unwrap_or_default());
     }
-    wanted.into_iter().map(|(id, known)| Ok((id, Stored::read(view, id, known.as_deref())?))).collect()
+    let (mut loaded, mut losses) = (Loaded::new(), None);
+    for (id, known) in wanted {
+        let mut batch = Stored::read(view, id, known.as_deref())?;
+        if let Some(Ok(Stored { entry, .. })) = &mut batch
+            && entry.state().is_finished()
+        {
+            let losses = match &mut losses {
+                Some(losses) => losses,
+                unread => unread.insert(ItemLoss::find(view)?),
+            };
+            entry.has_lost_items =
+                losses.values().any(|loss| loss.id == id) || view.entry(&child_key(id, LOST))?.is_some();
+        }
+        loaded.insert(id, batch);
+    }
+    Ok(loaded)
 }

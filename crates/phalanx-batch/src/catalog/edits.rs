@@ -9,7 +9,7 @@ use super::layout::{
     ADDED, ITEMS, ItemPage, KEY_BYTES, PROGRESS, Recorded, Root, SETTINGS, Settings, Stored, child_key,
     claim_key, encode, name_key, numbered_key, root_key,
 };
-use super::{Catalog, Entry, Group, Phase};
+use super::{Catalog, Entry, Group, LOST_ITEMS, Phase};
 use crate::backend::{Change, Start};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Items, Spec};
@@ -437,6 +437,9 @@ fn changed(entry: &Entry, old: Settings, change: Change) -> Result<Settings, Bat
         (Change::Resume, _) => Settings { phase: Phase::Active, ..old },
         (Change::Cancel, _) if state.is_finished() => old,
         (Change::Cancel, _) => Settings { phase: Phase::Cancelled, ..old },
+        (Change::Retry(_), _) if entry.has_lost_items && entry.failed() == 0 && !is_stopped => {
+            return refuse(&format!("cannot succeed: {LOST_ITEMS}"));
+        }
         (Change::Retry(round), _) if round != old.round || (entry.failed() == 0 && !is_stopped) => old,
         (Change::Retry(_), phase) => {
             let phase = if state.is_finished() { Phase::Active } else { phase };
@@ -465,8 +468,15 @@ mod tests {
         let progress =
             Progress { totals: Totals { succeeded, failed, ..Totals::default() }, ..Progress::default() };
         let gate = Gate::default();
-        let entry =
-            Entry { header: Arc::new(header), progress, claim: None, gate, cursor: 0, template: None };
+        let entry = Entry {
+            header: Arc::new(header),
+            progress,
+            claim: None,
+            gate,
+            cursor: 0,
+            template: None,
+            has_lost_items: false,
+        };
         (entry, Settings { phase, is_open, items, round, changed_ms: 0, bytes: 0, gate, inputs: None })
     }
 

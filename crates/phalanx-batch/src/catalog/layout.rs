@@ -10,6 +10,7 @@
 //! | `batch/ID\0r NUMBER` | a [`ResultPage`] |
 //! | `batch/ID\0f` | the items that a step was [`Fed`] from its `each` step |
 //! | `batch/ID\0c` | the scheduler's checkpoint, and the first page that it does not cover |
+//! | `batch/ID\0l` | present if a merge has dropped items, and its conflict was dismissed |
 //! | `claim/batch/ID` | the name of the scheduler's node. The revision is its epoch |
 //! | `batch-name/NAME` | the ID of the batch or pipeline that last took the name |
 //!
@@ -43,6 +44,7 @@ pub(super) const ADDED: char = 'a';
 pub(super) const RESULTS: char = 'r';
 pub(super) const CHECKPOINT: char = 'c';
 pub(super) const FED: char = 'f';
+pub(super) const LOST: char = 'l';
 
 /// The most bytes that a key and the envelope of its page count for toward the quota.
 pub(super) const KEY_BYTES: u64 = 96;
@@ -279,6 +281,7 @@ impl Stored {
             gate: settings.gate,
             cursor: fed.cursor,
             template: root.template,
+            has_lost_items: false,
         };
         Ok(Self {
             entry,

@@ -11,6 +11,7 @@ mod feed;
 mod group;
 mod layout;
 mod leases;
+mod losses;
 mod pages;
 mod templates;
 #[cfg(test)]
@@ -38,6 +39,8 @@ use cache::Cache;
 pub(crate) use group::Group;
 pub(crate) use layout::Stored;
 use layout::{CHECKPOINT, PROGRESS, child_key, claim_key, decode, encode};
+pub use losses::ItemLoss;
+pub(crate) use losses::LOST_ITEMS;
 
 /// The part of a batch that operators write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +111,8 @@ pub(crate) struct Entry {
     cursor: u64,
     /// The batch or pipeline whose items and chunks this run of a schedule shares.
     pub(crate) template: Option<BatchId>,
+    /// Whether a merge has dropped accepted items. Set only once the batch has finished.
+    pub(crate) has_lost_items: bool,
 }
 
 impl Entry {
@@ -119,7 +124,7 @@ impl Entry {
         let is_halted = halt.is_some() && (is_waiting || self.unfinished() == 0);
         match header.phase {
             Phase::Submitting | Phase::Template | Phase::Released => BatchState::Submitting,
-            _ if is_complete && failed == 0 => BatchState::Succeeded,
+            _ if is_complete && failed == 0 && !self.has_lost_items => BatchState::Succeeded,
             _ if is_complete || header.spec.max_failures.is_some_and(|max| failed >= max) => {
                 BatchState::Failed
             }
@@ -227,6 +232,12 @@ impl Catalog {
         self.0.cache.contents.borrow().is_known
     }
 
+    /// Returns whether a live node has another history, which may have batches that this one lacks.
+    pub(crate) fn is_disputed(&self) -> bool {
+        let status = self.0.state.local_status();
+        !status.forked.is_empty() || !status.rivals.is_empty()
+    }
+
     /// Waits until [`entries`](Self::entries) has everything that was committed before this call.
     pub(crate) async fn catch_up(&self) -> Result<(), BatchError> {
         self.0.state.catch_up().await?;
@@ -239,9 +250,12 @@ impl Catalog {
     }
 
     /// Like [`catch_up`](Self::catch_up), but does not wait for a quorum that is known to be gone. Returns false if the
-    /// entries may be stale.
+    /// entries may be stale. Fails on a blocked node, where even a success may yet be discarded.
     pub(crate) async fn refresh(&self) -> Result<bool, BatchError> {
         let is_fresh = self.0.records.refresh().await;
+        if let Some(obstacle) = self.0.state.local_status().obstacle {
+            return Err(BatchError::unavailable(obstacle));
+        }
         self.0.cache.update().await?;
         Ok(is_fresh)
     }

@@ -312,3 +312,32 @@ async fn unknown_optional_fields_are_kept_and_critical_ones_refused() {
     assert!(!catalog.is_known());
     assert!(catalog.get(ID).unwrap_err().to_string().contains("upgrade this node"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_that_lost_items_in_a_merge_fails_even_after_the_conflict_is_dismissed() {
+    let (_node, catalog) = start().await;
+    let state = &catalog.0.state;
+    catalog.add(ID, 1, &range(5), true).await.unwrap();
+    catalog.change(ID, Change::Close).await.unwrap();
+    catalog.record(ID, catalog.claim(ID).await.unwrap().epoch, &commit(0, 0..15, 0)).await.unwrap();
+    let state_after = async |transaction| {
+        state.commit(transaction).await.unwrap();
+        catalog.update().await.unwrap();
+        catalog.get(ID).unwrap().entry.state()
+    };
+    let keys = state.local_entries(layout::root_key(ID)).await.unwrap().into_iter();
+    let same_items =
+        keys.fold(Transaction::new(), |all, it| all.put(format!("conflict/7/{}", it.key), it.value));
+    assert_eq!(state_after(same_items).await, BatchState::Succeeded);
+    let added = format!("conflict/7/{}{:032x}", child_key(ID, layout::ADDED), 2);
+    assert_eq!(
+        state_after(Transaction::new().put(added, encode(&(15u64, [0u8; 32])))).await,
+        BatchState::Failed
+    );
+    let (_, loss) = ItemLoss::all(state).await.unwrap().pop_first().unwrap();
+    assert_eq!(
+        state_after(loss.persist(Transaction::new().delete_prefix("conflict/"))).await,
+        BatchState::Failed
+    );
+    assert_eq!(catalog.change(ID, Change::Retry(0)).await.unwrap_err().kind(), BatchErrorKind::Conflict);
+}

@@ -109,7 +109,7 @@ impl<C: JobClass> Batch<C> {
             let (index, result) = result?;
             results.insert(index, result);
         }
-        let Status { items, state, .. } = *self.batches.final_status(self.id).await?;
+        let Status { items, state, totals, .. } = *self.batches.final_status(self.id).await?;
         let (name, count) = (&self.name, results.len() as u64);
         let failed = results.values().filter(|result| result.is_err()).count();
         let outputs = results.into_iter().map(|(index, result)| {
@@ -118,9 +118,10 @@ impl<C: JobClass> Batch<C> {
         });
         let problem = match outputs.collect() {
             Ok(outputs) if count == items && state == BatchState::Succeeded => return Ok(outputs),
-            Ok(_) if state != BatchState::Cancelled => {
-                "an earlier step has not passed on all results".to_owned()
-            }
+            Ok(_) if state != BatchState::Cancelled => match totals.failures.last() {
+                Some(failure) => failure.message.clone(),
+                None => "an earlier step has not passed on all results".to_owned(),
+            },
             Ok(_) => format!("cancelled after {count} of {items} items"),
             Err(problem) => problem,
         };

@@ -456,6 +456,7 @@ impl maintenance::Context for NodeState {
         Box::pin(async {
             self.catalog.catch_up().await.is_ok()
                 && self.catalog.is_known()
+                && !self.catalog.is_disputed()
                 && self.records.catch_up().await.is_ok()
                 && storage_ids(&self.records).iter().all(Option::is_some)
         })

@@ -90,6 +90,9 @@ impl Node {
                 if !settings.advertise.is_empty() {
                     builder = builder.advertise(settings.advertise.clone());
                 }
+                if settings.strict_state {
+                    builder = builder.strict_state();
+                }
                 if settings.refuses_shared_key {
                     builder = builder.refuse_shared_worker_key();
                 }

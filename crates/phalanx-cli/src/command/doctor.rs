@@ -23,6 +23,11 @@ impl Arguments {
         let facts = gather(self.target.local().connect().await?).await?;
         let findings = FindingView::all(&facts);
         self.format.print(&findings, |findings| print(&text(findings, &facts)))?;
+        let is_dev =
+            facts.status.as_ref().is_some_and(|status| status.cluster == crate::dev_sockets::CLUSTER);
+        if facts.should_be_strict() && !is_dev {
+            errln!("note: {}", super::state::STRICT_ADVICE);
+        }
         match findings.iter().filter(|finding| !finding.past).count() {
             0 => Ok(()),
             1 => Err(Failure::new(Exit::Failed, "found 1 problem")),

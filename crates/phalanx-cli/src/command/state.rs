@@ -2,14 +2,19 @@
 
 use clap::{Args, Subcommand};
 use phalanx_operator::api::state::{
-    ClearStateConflicts, ClusterStateView, GetState, ListStateConflicts, MergeState, RecoverState,
-    StateConflicts,
+    ClearStateConflicts, ClusterStateView, CreateState, GetState, KeepState, ListStateConflicts,
+    MakeStateStrict, MergeState, RecoverState, StateConflicts,
 };
 
 use crate::exit::Failure;
 use crate::output::{FormatArguments, Table, escape, plural, print, print_table, terminal_width};
 use crate::size::Size;
 use crate::target::Target;
+
+/// The recommendation for a durable cluster that is not strict.
+pub(super) const STRICT_ADVICE: &str = "this cluster is not strict, so a control node that starts alone, or with an old or empty \
+     disk, can undo acknowledged writes. To prevent that, run `phalanx state strict` once all control nodes are \
+     upgraded and running.";
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -28,6 +33,40 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Make the cluster strict, so that no control node decides alone that it is the cluster
+    #[command(after_help = "\
+This cannot be undone. A stopped voter then keeps its vote until `phalanx remove`, the second node of a pair does \
+not take over after a crash, and you resolve forks yourself. All control nodes must be upgraded and running. Also \
+set `strict-state = true` on each of them.
+Example: phalanx state strict")]
+    Strict {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        format: FormatArguments,
+    },
+    /// Create an empty cluster state on a control node that waits for one
+    #[command(after_help = "\
+Refused if a reachable node has state. If an unreachable one has, this starts a second history. To start from a \
+backup, run `phalanx snapshot restore` instead.
+Example: phalanx state create")]
+    Create {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        format: FormatArguments,
+    },
+    /// Keep the history of the connected node, and discard those of all rival groups
+    #[command(after_help = "\
+The other nodes save their replicas as snapshots, which `phalanx state conflicts` lists, and rejoin. Workers and \
+logins then accept this history, even if there is no rival.
+Example: phalanx state keep")]
+    Keep {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        format: FormatArguments,
+    },
     /// Merge all rival groups into the group of the connected node
     #[command(after_help = "\
 For each key, the later write wins. `phalanx state conflicts` lists the values that lost.
@@ -38,7 +77,7 @@ Example: phalanx state merge")]
         #[command(flatten)]
         format: FormatArguments,
     },
-    /// List or delete the values that lost a merge
+    /// List or delete the values that lost a merge, and the reports of discarded writes
     #[command(after_help = "\
 Only the JSON output includes the values.
 Example: phalanx state conflicts -o json")]
@@ -62,6 +101,20 @@ impl Arguments {
             None => {
                 let state = self.target.invoke(GetState {}).await?;
                 self.format.print(&state, |state| print(&text(state, terminal_width())))
+            }
+            Some(Command::Strict { target, format }) => {
+                format.print(&target.invoke(MakeStateStrict {}).await?, |_| print("the cluster is strict\n"))
+            }
+            Some(Command::Create { target, format }) => format
+                .print(&target.invoke(CreateState {}).await?, |_| print("created an empty cluster state\n")),
+            Some(Command::Keep { target, format }) => {
+                format.print(&target.invoke(KeepState {}).await?, |kept| match kept.groups {
+                    0 => print("kept this node's history; no rival group is connected\n"),
+                    _ => print(&format!(
+                        "kept this node's history; these nodes save theirs and rejoin: {}\n",
+                        kept.nodes.join(", ")
+                    )),
+                })
             }
             Some(Command::Merge { target, format }) => {
                 format.print(&target.invoke(MergeState {}).await?, |merged| {
@@ -120,10 +173,10 @@ impl Recover {
 
 /// Summarizes the cluster state in one line, for `phalanx status`.
 pub(super) fn summary(state: &ClusterStateView) -> String {
-    let mut parts = vec![state.mode.clone()];
+    let mut parts = vec![mode(state)];
     match &state.leader {
         Some(leader) => parts.push(format!("leader {leader}")),
-        None if is_formed(state) => parts.push("no leader".to_owned()),
+        None if state.is_formed() => parts.push("no leader".to_owned()),
         None => {}
     }
     let voters = state.members.iter().filter(|member| member.voter).count();
@@ -134,7 +187,10 @@ pub(super) fn summary(state: &ClusterStateView) -> String {
             plural(voters, "voter")
         ));
     }
+    parts.extend(state.tolerated_failures.map(|count| format!("tolerates {}", plural(count, "failure"))));
     let problems = [
+        (state.blocked.is_some(), "blocked"),
+        (!state.forked.is_empty(), "forked"),
         (state.storage_error.is_some() || !state.failing.is_empty(), "failing storage"),
         (!state.rivals.is_empty(), "rival groups"),
         (state.conflicts > 0, "merge conflicts"),
@@ -143,8 +199,8 @@ pub(super) fn summary(state: &ClusterStateView) -> String {
     parts.join(", ")
 }
 
-fn is_formed(state: &ClusterStateView) -> bool {
-    state.mode != "unformed"
+fn mode(state: &ClusterStateView) -> String {
+    format!("{}{}", state.mode, if state.strict == Some(true) { " (strict)" } else { "" })
 }
 
 fn unreachable_voters(state: &ClusterStateView) -> Vec<&str> {
@@ -155,16 +211,25 @@ fn unreachable_voters(state: &ClusterStateView) -> Vec<&str> {
 fn text(state: &ClusterStateView, width: Option<usize>) -> String {
     let leader = match (&state.leader, &unreachable_voters(state)[..]) {
         (Some(leader), _) => leader.clone(),
-        (None, _) if !is_formed(state) => "none: this node belongs to no group yet".to_owned(),
+        (None, _) if !state.is_formed() => "none: this node belongs to no group yet".to_owned(),
         (None, []) => "none: changes are refused until one is elected".to_owned(),
         (None, voters) => format!("none: changes are refused; unreachable voters: {}", voters.join(", ")),
     };
     let mut lines = vec![
-        format!("mode       {}", state.mode),
+        format!("mode       {}", mode(state)),
         format!("leader     {leader}"),
         format!("revision   {}", state.revision),
         format!("size       {} of {}", Size(state.bytes), Size(state.quota_bytes)),
     ];
+    lines.extend(state.blocked.iter().map(|reason| format!("blocked    {reason}")));
+    if !state.forked.is_empty() {
+        lines.push(format!("forked     {}", state.forked.join(", ")));
+    }
+    if state.strict.is_some() && state.leader.is_some() && !state.detects_forks {
+        lines.push(
+            "forks      not detected until every control node is upgraded and running, or removed".to_owned(),
+        );
+    }
     if let Some(error) = &state.storage_error {
         lines.push(format!("storage    this node cannot use its replica: {error}"));
     }
@@ -175,7 +240,10 @@ fn text(state: &ClusterStateView, width: Option<usize>) -> String {
         ));
     }
     if !state.rivals.is_empty() {
-        lines.push(format!("rivals     {}: see `phalanx state merge --help`", state.rivals.join(", ")));
+        lines.push(format!(
+            "rivals     {}: choose a history with `phalanx state keep` or `phalanx state merge`",
+            state.rivals.join(", ")
+        ));
     }
     if state.conflicts > 0 {
         lines.push(format!("conflicts  {}: review them with `phalanx state conflicts`", state.conflicts));
@@ -196,10 +264,17 @@ fn text(state: &ClusterStateView, width: Option<usize>) -> String {
 }
 
 fn conflict_table(page: &StateConflicts) -> Table {
-    let mut table = Table::new(&["KEY", "WRITTEN", "SIZE"]).key_columns(&["KEY"]);
+    let mut table = Table::new(&["KEY", "WRITTEN", "SIZE", "EXPLANATION"])
+        .key_columns(&["KEY"])
+        .reason_columns(&["EXPLANATION"]);
     for conflict in &page.conflicts {
         let written = conflict.written.clone().unwrap_or_default();
-        table.row([conflict.key.clone(), written, Size(conflict.value_bytes).to_string()]);
+        table.row([
+            conflict.key.clone(),
+            written,
+            Size(conflict.value_bytes).to_string(),
+            conflict.explanation.clone().unwrap_or_default(),
+        ]);
     }
     table
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx_operator::api::cluster::{ControlView, DiscoveryView, GetStatus, StatusView};
+use phalanx_operator::api::state::CheckState;
 use phalanx_operator::forms::TimeSpan;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::exit::{Exit, Failure};
 use crate::output::{FormatArguments, Table, escape, plural, print, terminal_width};
@@ -20,6 +21,9 @@ pub(crate) struct Arguments {
     /// Exit with 1 unless the node is ready
     #[arg(long)]
     ready: bool,
+    /// Exit with 1 unless the cluster can commit a write; with --wait, wait for that too
+    #[arg(long)]
+    writable: bool,
     /// Wait up to this time for the node to become ready, such as 30s; implies --ready
     #[arg(long, value_name = "DURATION")]
     wait: Option<TimeSpan>,
@@ -31,6 +35,7 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
+        let started = Instant::now();
         let status = match self.wait {
             None => self.target.local().invoke(GetStatus {}).await?,
             Some(limit) => self.wait_for(limit).await?,
@@ -41,6 +46,17 @@ impl Arguments {
                 Exit::Failed,
                 format!("not ready: {}", status.explanation.trim_start_matches("ready: ")),
             ));
+        }
+        if self.writable { self.check_writable(started).await } else { Ok(()) }
+    }
+
+    /// Tests a write. Repeats a failed test until the time limit of `--wait`, which began at `started`.
+    async fn check_writable(&self, started: Instant) -> Result<(), Failure> {
+        while let Err(failure) = self.target.invoke(CheckState { compare: false }).await {
+            if self.wait.is_none_or(|limit| started.elapsed() >= limit.0) {
+                return Err(failure);
+            }
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -94,6 +94,12 @@ pub(crate) const KEYS: &[Key] = &[
     ),
     one("data-dir", "PATH", None, "Directory for persistent state; without it, nothing survives a restart"),
     one(
+        "strict-state",
+        "BOOL",
+        Some("false"),
+        "Make a control node without cluster state wait for it, and make a new cluster strict",
+    ),
+    one(
         "expected-controls",
         "NUMBER",
         Some("1"),

@@ -49,6 +49,7 @@ pub(crate) struct Settings {
     /// Whether only workers with their own certificate are admitted.
     pub(crate) refuses_shared_key: bool,
     pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) strict_state: bool,
     pub(crate) expected_controls: usize,
     pub(crate) form_deadline: Duration,
     pub(crate) autoclean: Duration,
@@ -191,6 +192,7 @@ impl Settings {
             worker_credential_file: reader.one("worker-credential-file"),
             invitation_file: reader.one("invitation-file"),
             refuses_shared_key: reader.one_or("worker-key", SharedKey { is_refused: false }).is_refused,
+            strict_state: reader.one_or("strict-state", false),
             expected_controls: reader.one_or("expected-controls", 1),
             form_deadline: reader.duration("form-deadline"),
             autoclean: reader.one_or("autoclean", Autoclean::default()).0,

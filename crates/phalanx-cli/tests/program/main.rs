@@ -88,6 +88,7 @@ mod secrets;
 mod service_tutorial;
 mod standalone;
 mod state;
+mod state_procedures;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod stored;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

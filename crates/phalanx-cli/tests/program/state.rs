@@ -11,20 +11,20 @@ use crate::agents::{Agent, TestEnv, eventually};
 use crate::workers::{Cluster, start_worker};
 
 /// Waits until the agent's view of the cluster state satisfies `condition`, and returns it.
-fn wait_for_state(agent: &Agent, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+pub(crate) fn wait_for_state(agent: &Agent, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
     eventually(what, || {
         let state = agent.cli(&["state", "-o", "json"]).json();
         if condition(&state) { Ok(state) } else { Err(state.to_string()) }
     })
 }
 
-fn voters(state: &Value, is_reachable: bool) -> usize {
+pub(crate) fn voters(state: &Value, is_reachable: bool) -> usize {
     let members = state["members"].as_array().unwrap().iter();
     members.filter(|member| member["voter"] == true && member["reachable"] == is_reachable).count()
 }
 
 /// Waits until the findings about the cluster state are `expected`, as a list of `[finding, about]`.
-fn wait_for_findings(agent: &Agent, expected: &Value) {
+pub(crate) fn wait_for_findings(agent: &Agent, expected: &Value) {
     eventually(&format!("doctor reports {expected}"), || {
         let output = agent.cli(&["doctor", "-o", "json"]);
         let all: Vec<Value> = serde_json::from_str(&output.out).map_err(|_| output.err)?;
@@ -188,14 +188,14 @@ fn rival_groups_merge_on_command() {
     eventually("the rival's job is imported", || (job_counts(&ours) == json!({"web": 1})).then_some(()));
 }
 
-fn apply(env: &TestEnv, agent: &Agent, job: &str, count: u32) {
+pub(crate) fn apply(env: &TestEnv, agent: &Agent, job: &str, count: u32) {
     let file =
         format!("name = '{job}'\ncount = {count}\n[process]\nprogram = 'sleep'\narguments = ['600']\n");
     fs::write(env.path("job.toml"), file).unwrap();
     agent.cli(&["job", "apply", "job.toml"]).exits_with(0);
 }
 
-fn job_counts(agent: &Agent) -> Value {
+pub(crate) fn job_counts(agent: &Agent) -> Value {
     let jobs = agent.cli(&["job", "ls", "-o", "json"]).json();
     let jobs = jobs.as_array().unwrap().iter();
     jobs.map(|job| (job["name"].as_str().unwrap().to_owned(), job["desired"].clone())).collect()

@@ -22,6 +22,7 @@ use crate::error::StartError;
 use crate::link::advertised::AdvertisedAddresses;
 use crate::link::gossip::Gossip;
 use crate::link::news::EventSink;
+use crate::peering::judge::Judge;
 use crate::peering::node::{ControlSide, LostWorker, Running, ShutdownSignals};
 use crate::peering::operator::Operators;
 use crate::peering::operator_requests::OperatorClass;
@@ -66,6 +67,8 @@ pub struct ControlOptions {
     pub refuses_shared_key: bool,
     /// The limit on the size of the cluster state, in bytes.
     pub state_quota: u64,
+    /// Whether the node waits for a cluster state while it has none, and creates only a strict one.
+    pub strict_state: bool,
 }
 
 impl Default for ControlOptions {
@@ -79,6 +82,7 @@ impl Default for ControlOptions {
             form_deadline: FORM_DEADLINE,
             refuses_shared_key: false,
             state_quota: DEFAULT_QUOTA,
+            strict_state: false,
         }
     }
 }
@@ -104,17 +108,22 @@ impl ControlContext {
     ///
     /// # Errors
     /// Returns [`StartError`] if the store cannot be read or the membership configuration is invalid.
-    pub fn new(node: NodeContext, options: ControlOptions, events: EventSink) -> Result<Self, StartError> {
+    pub fn new(
+        node: NodeContext,
+        mut options: ControlOptions,
+        events: EventSink,
+    ) -> Result<Self, StartError> {
         let advertised = AdvertisedAddresses::new(node.endpoint.local_addr(), options.addresses.clone());
         let (gossip, addresses) = (Gossip::new(), advertised.subscribe().borrow().clone());
         let membership = start_membership(&node, &options, addresses, gossip.clone())?;
         let served_before = cluster::served_before(node.environment.store.as_ref());
-        let ControlOptions { handlers, expected_controls, form_deadline, refuses_shared_key, .. } = options;
+        let ControlOptions { expected_controls, form_deadline, refuses_shared_key, .. } = options;
         let forming = FormationTracker::new(Instant::now(), expected_controls, form_deadline, served_before);
         let (formation_sender, formation) = watch::channel(forming.formation());
         let initial = Ownership::empty(&membership.view().borrow());
         let locations = Arc::<Locations>::default();
-        let service = start_service(&node, handlers, &initial, locations.clone());
+        let service =
+            start_service(&node, std::mem::take(&mut options.handlers), &initial, locations.clone());
         let (owners_sender, ownership) = watch::channel(initial);
         let (metadata, pending) = PendingMetadata::new(node.environment.entropy.bits64());
         let (operators, listener, operator_handler) = Operators::new();
@@ -124,9 +133,10 @@ impl ControlContext {
             formation: formation.clone(),
             sync_state: metadata.sync_state(),
             expects_peers: !node.strategies.is_empty(),
+            had_state: state::had_state(node.environment.store.as_ref())?,
         };
-        let (records, zone) = (PendingRecords::new(&node)?, options.zone);
-        let state = state::start(&node, zone, options.state_quota, gossip.clone(), records.mirror(), found);
+        let records = PendingRecords::new(&node)?;
+        let state = state::start(&node, &options, gossip.clone(), records.mirror(), found);
         let handle =
             records.handle(&node, state.clone(), metadata.clone(), membership.view(), gossip.clone());
         let (clock, sync_state) = (node.environment.wall_clock.clone(), metadata.sync_state());
@@ -153,6 +163,7 @@ impl ControlContext {
             lost_workers: lost_sender,
             operators,
             listener,
+            judge: Judge::default(),
             forgotten: broadcast::Sender::new(FORGOTTEN_MAX),
             worker_streams: Vec::new(),
             signals: ShutdownSignals::default(),
@@ -249,6 +260,7 @@ impl ControlContext {
         let node = &running.0;
         // Certificates are checked against the replica, so it opens before any link.
         node.control().state.opened().await;
+        node.start_judge();
         node.spawn.spawn(Box::pin(node.clone().follow_secrets()));
         background::publish_locations(node);
         node.spawn.spawn(Box::pin(metadata.run()));

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use phalanx_base::{NodeId, NodeStatus, Role};
+use phalanx_consensus::internal::Obstacle;
 use phalanx_consensus::{StateMode, StateStatus};
 use phalanx_jobs::ControlCounts;
 use phalanx_membership::Liveness;
@@ -94,4 +95,13 @@ pub(super) fn collect_state(families: &mut Families, status: &StateStatus, me: &
     families.count(names::STATE_CONFLICTS, &[], status.conflicts);
     families.count(names::STATE_STORAGE_FAILING, &[], status.storage_error.is_some().into());
     families.count(names::STATE_RIVALS, &[], status.rivals.len() as u64);
+    families.count(names::STATE_STRICT, &[], status.is_strict.into());
+    for (label, obstacle) in [
+        ("no-state", Obstacle::NoState),
+        ("rivals", Obstacle::Rivals),
+        ("too-few-voters", Obstacle::TooFewVoters),
+    ] {
+        families.count(names::STATE_BLOCKED, &[label], (status.obstacle == Some(obstacle)).into());
+    }
+    families.number(names::STATE_ROUND_TRIP, &[], status.round_trip.unwrap_or_default().as_secs_f64());
 }

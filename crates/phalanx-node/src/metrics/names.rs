@@ -101,6 +101,11 @@ crate::metric_definitions! {
         "1 while this node cannot use its replica of the cluster state."
     STATE_RIVALS "phalanx_state_rivals" Gauge Control []
         "Live control nodes that belong to a rival group, with a cluster state of its own."
+    STATE_STRICT "phalanx_state_strict" Gauge Control [] "1 if this node belongs to a strict cluster."
+    STATE_BLOCKED "phalanx_state_blocked" Gauge Control ["reason"]
+        "1 while this node serves no reads and writes for this reason (no-state, rivals or too-few-voters)."
+    STATE_ROUND_TRIP "phalanx_state_slow_round_trip_seconds" Gauge Control []
+        "The round-trip time to a majority of the voters when it was last measured, or 0 if that was below 0.4 seconds."
 
     // Operators.
     OPERATORS "phalanx_operators" Gauge All [] "Connected operators."

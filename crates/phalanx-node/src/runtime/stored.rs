@@ -13,5 +13,9 @@ pub(crate) const SERVED: &str = "served";
 pub(crate) const METADATA: &str = "metadata";
 /// The number of the format of the services' records. Absent while they are in the value [`METADATA`].
 pub(crate) const RECORDS: &str = "records";
+/// Present once the node has had a replica of the cluster state, which is in another file.
+pub(crate) const HAD_STATE: &str = "had-state";
+/// The anchor of a worker or a login, and the addresses of the control nodes.
+pub(crate) const BOOKMARK: &str = "bookmark";
 /// A worker's certificate and private key.
 pub(crate) const LOGIN: &str = "login";

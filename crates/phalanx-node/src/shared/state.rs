@@ -9,20 +9,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::{Boot, Lane, NodeId, Role, Spawn};
-use phalanx_consensus::internal::{Consensus, ControlNodes, Mirror, Network, RequestError, Settings};
+use phalanx_consensus::internal::{
+    Consensus, ControlNodes, Mirror, Network, Obstacle, RequestError, Settings,
+};
 use phalanx_consensus::{StateMode, StateStatus};
 use phalanx_jobs::Stream;
 use phalanx_jobs::wire::Frame;
-use phalanx_membership::{ClusterView, MemberView};
+use phalanx_membership::driver::RemoveFailed;
+use phalanx_membership::{ClusterView, MemberView, RemoveError};
 use phalanx_transport::Link;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::formation::Formation;
 use super::sync_state::SyncState;
+use crate::control::ControlOptions;
 use crate::link::carrier::{STATE_FRAME, stream};
 use crate::link::gossip::Gossip;
-use crate::runtime::store::StateDisk;
+use crate::peering::node::ControlSide;
+use crate::runtime::store::{StateDisk, Store, StoreError};
+use crate::runtime::stored;
 use crate::setup::NodeContext;
 
 /// The first wire version whose control nodes have cluster state.
@@ -39,6 +45,9 @@ const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
 /// than a request waits.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a removal waits for the leader to change the voters.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The watches from which a node learns which control nodes are alive, and whether it has found them all.
 pub(crate) struct Discovered {
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
@@ -46,22 +55,32 @@ pub(crate) struct Discovered {
     pub(crate) sync_state: watch::Receiver<SyncState>,
     /// Whether the node has a way to discover other control nodes.
     pub(crate) expects_peers: bool,
+    /// Whether the node had a replica before this start. If that is gone, the cluster is not a new one.
+    pub(crate) had_state: bool,
+}
+
+/// Returns whether the node has ever had a replica. Version 0.1.13 stored only that it had records.
+pub(crate) fn had_state(store: &dyn Store) -> Result<bool, StoreError> {
+    Ok(store.read(stored::HAD_STATE)?.is_some() || store.read(stored::RECORDS)?.is_some())
 }
 
 /// Starts the node's replica of the cluster state.
 pub(crate) fn start(
     node: &NodeContext,
-    zone: String,
-    quota: u64,
+    options: &ControlOptions,
     gossip: Gossip,
     mirror: Arc<dyn Mirror>,
     found: Discovered,
 ) -> Consensus {
-    let (nodes, wall_clock) = (watch::Sender::default(), node.environment.wall_clock.clone());
+    let nodes = watch::Sender::new(ControlNodes { has_absent: true, ..ControlNodes::default() });
+    let wall_clock = node.environment.wall_clock.clone();
     let settings = Settings {
         boot: node.boot.clone(),
-        zone,
-        quota,
+        cluster: node.cluster.clone(),
+        is_strict: options.strict_state,
+        expected_nodes: options.expected_controls,
+        zone: options.zone.clone(),
+        quota: options.state_quota,
         time_scale: if node.config.membership.probe_rtt > NEARBY_ROUND_TRIP { 2 } else { 1 },
         disk: Arc::new(StateDisk(node.environment.store.clone())),
         mirror: Some(mirror),
@@ -71,13 +90,39 @@ pub(crate) fn start(
         entropy: node.environment.entropy.clone(),
         unix_ms: Box::new(move || wall_clock.unix_ms()),
     };
+    let unmarked = (!found.had_state).then(|| node.store_writer.clone());
     node.spawn.spawn(Box::pin(found.follow(nodes)));
     let consensus = Consensus::start(settings);
-    let (leader, rivals) = (consensus.status_changes(), consensus.status_changes());
+    let status = consensus.status_changes();
     node.spawn.spawn(Box::pin(async move {
-        tokio::join!(log_leader_loss(leader), log_rivals(rivals));
+        // The mark follows the first synced write, so a crash during the file's creation leaves a new node.
+        let mark = async {
+            wait_for(&mut status.clone(), |now| !now.members.is_empty()).await?;
+            unmarked.map(|store_writer| store_writer.put(stored::HAD_STATE, &b"1"[..]))
+        };
+        tokio::join!(
+            mark,
+            log_waiting(status.clone()),
+            log_leader_loss(status.clone()),
+            log_rivals(status.clone())
+        );
     }));
     consensus
+}
+
+/// Logs the start and the end of each lasting period in which the node waits for a replica, until the node stops.
+async fn log_waiting(mut status: watch::Receiver<StateStatus>) -> Option<()> {
+    loop {
+        wait_for(&mut status, |now| now.obstacle == Some(Obstacle::NoState)).await?;
+        let received = wait_for(&mut status, |now| now.obstacle != Some(Obstacle::NoState));
+        if let Ok(received) = timeout(LEADERLESS_WARNING_DELAY, received).await {
+            received?;
+            continue;
+        }
+        tracing::warn!("{}", Obstacle::NoState);
+        wait_for(&mut status, |now| now.obstacle != Some(Obstacle::NoState)).await?;
+        tracing::info!("this control node now has the cluster state");
+    }
 }
 
 /// Logs the start and the end of each lasting period without a leader, until the node stops.
@@ -106,7 +151,7 @@ async fn log_rivals(mut status: watch::Receiver<StateStatus>) -> Option<()> {
         tracing::warn!(
             rivals,
             "other control nodes have a separate cluster state; if they belong to this cluster, run `phalanx \
-             state merge`"
+             state keep` or `phalanx state merge` on a node that has the right one"
         );
         wait_for(&mut status, |now| now.rivals.is_empty()).await?;
         tracing::info!("no live control node has a separate cluster state any more");
@@ -125,6 +170,32 @@ fn name_list(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
 }
 
+impl ControlSide {
+    /// Removes another control node from the voters of a strict cluster, and then from the roster. In that order, a
+    /// running node still helps to commit its own removal.
+    ///
+    /// # Errors
+    /// Returns [`RemoveFailed`] if the node is still in the roster.
+    pub async fn remove(&self, node: &NodeId) -> Result<(), RemoveFailed> {
+        let votes =
+            |now: &StateStatus| now.is_strict && now.members.iter().any(|it| it.is_voter && it.node == *node);
+        let (view, mut status) = (self.membership.view().borrow().clone(), self.state.status_changes());
+        let is_voter = votes(&status.borrow());
+        if is_voter && view.local.node != *node {
+            if !view.majority || self.state.remove_voter(node).await.is_err() {
+                return Err(RemoveError::Minority.into());
+            }
+            let changed = async { drop(status.wait_for(|now| !votes(now)).await) };
+            self.records.timeout(REMOVAL_TIMEOUT, changed).await;
+        }
+        match self.membership.remove(node.clone()).await {
+            // The roster forgets a node that has been down for long, but the voters do not.
+            Err(RemoveFailed::Refused(RemoveError::Unknown { .. })) if is_voter => Ok(()),
+            result => result,
+        }
+    }
+}
+
 impl Discovered {
     async fn follow(mut self, nodes: watch::Sender<ControlNodes>) {
         let (alone_at, mut is_searching) = (Instant::now() + SEARCH_TIMEOUT, self.expects_peers);
@@ -138,8 +209,9 @@ impl Discovered {
             is_searching &= live.is_empty();
             let is_formed = self.formation.borrow_and_update().is_formed();
             let has_synced = self.sync_state.borrow_and_update().has_synced;
-            let current =
-                ControlNodes { live, may_form: is_formed && has_synced && view.majority && !is_searching };
+            let may_form = is_formed && has_synced && view.majority && !is_searching && !self.had_state;
+            let has_absent = view.members.iter().any(|member| !member.liveness.is_alive());
+            let current = ControlNodes { live, may_form, has_absent, had_state: self.had_state };
             nodes.send_if_modified(|old| std::mem::replace(old, current) != *old);
             tokio::select! {
                 biased;

@@ -47,6 +47,8 @@ pub use crate::permissions::Requirement;
 /// The operations that only serve other operations and commands, and have no HTTP route.
 const UNROUTED: &[Entry] = &[
     Entry::of::<RefreshRecords>(),
+    Entry::of::<state::GetStateMetrics>(),
+    Entry::of::<state::ListStateLosses>(),
     Entry::of::<jobs::WriteJob>(),
     Entry::of::<vault::CheckJobSecrets>(),
     Entry::of::<mqtt::WriteMqttAccounts>(),

@@ -37,6 +37,7 @@ pub struct Facts {
     pub(crate) unchecked: Option<&'static str>,
     /// Whether the queried node still gossips its records, and has not switched to Raft.
     pub(crate) is_on_gossip: bool,
+    pub(crate) state: super::state::StateFacts,
 }
 
 /// Returns the value of a counter or gauge, and 0 for any other metric type.
@@ -66,6 +67,13 @@ impl JobFacts {
 }
 
 impl Facts {
+    /// Returns whether the cluster keeps its state on disk, and is not strict.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn should_be_strict(&self) -> bool {
+        self.state.should_be_strict
+    }
+
     /// Returns the control node status of the queried node, or `None` if it is a worker.
     pub(super) fn control(&self) -> Option<&ControlStatus> {
         match &self.status.as_ref()?.part {

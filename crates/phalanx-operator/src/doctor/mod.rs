@@ -12,7 +12,7 @@ mod work;
 
 pub use facts::{Facts, JobFacts};
 #[cfg(feature = "json")]
-pub(crate) use state::may_be_electing;
+pub(crate) use state::{StateLosses, may_be_electing};
 
 /// A problem that [`examine`] found in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,10 +61,15 @@ const RULES: &[Rule] = &[
     nodes::store_errors,
     nodes::audit_errors,
     state::storage,
+    state::waiting,
+    state::slow_links,
     state::leader,
+    state::writes,
     state::voters,
     state::gossip_backend,
     state::rivals,
+    state::histories,
+    state::losses,
     state::conflicts,
     state::quota,
     work::missing_workers,

@@ -8,13 +8,56 @@ use super::{Facts, Finding, name_list};
 /// The share of the quota above which the cluster state counts as nearly full.
 const FULL_RATIO: f64 = 0.9;
 
+/// The longest round-trip time, in seconds, that the heartbeats allow.
+const ROUND_TRIP_MAX: f64 = 1.0;
+
+/// The results of the checks that the queried node runs on request.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StateFacts {
+    /// The reason why a test write failed although the node has a leader.
+    pub(crate) write_error: Option<String>,
+    pub(crate) forked: Vec<String>,
+    /// The control nodes that the group refuses because of their versions.
+    pub(crate) refused: Vec<String>,
+    /// The control nodes of a strict cluster that lack the setting.
+    pub(crate) lenient: Vec<String>,
+    pub(crate) should_be_strict: bool,
+    pub(crate) losses: StateLosses,
+}
+
+impl StateFacts {
+    /// Returns whether a node takes part in the queried node's group, so that its view of the voters counts.
+    fn includes(&self, node: &str) -> bool {
+        !self.refused.iter().chain(&self.forked).any(|excluded| excluded == node)
+    }
+}
+
+/// The events that the conflicts record.
+#[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "json", derive(schemars::JsonSchema))]
+pub(crate) struct StateLosses {
+    /// The nodes that have discarded writes, once for each conflict.
+    pub(crate) discarded: Vec<String>,
+    /// The nodes whose forked replicas were merged, once for each conflict.
+    pub(crate) merged: Vec<String>,
+    /// The batches that have lost items.
+    pub(crate) batches: Vec<String>,
+}
+
+/// Returns a finding whose description ends with `names`, unless there are none.
+fn listing(code: &str, names: &[String], description: &str, remedy: &str) -> Option<Finding> {
+    let names = Vec::from_iter(BTreeSet::from_iter(names.iter().cloned()));
+    let description = format!("{description}: {}.", name_list(&names));
+    (!names.is_empty()).then(|| Finding::new(code, names, description, remedy))
+}
+
 /// Returns the nodes that belong to a group, but have no leader. Omits those whose storage is failing, which
 /// have a finding of their own.
 fn leaderless_nodes(facts: &Facts) -> Vec<String> {
     let unformed = facts.nodes_where("phalanx_state_mode", &["unformed"], |sum| sum > 0.0);
     let failing = failing_nodes(facts);
     let mut nodes = facts.nodes_where("phalanx_state_has_leader", &[], |sum| sum == 0.0);
-    nodes.retain(|node| !unformed.contains(node) && !failing.contains(node));
+    nodes.retain(|node| !unformed.contains(node) && !failing.contains(node) && facts.state.includes(node));
     nodes
 }
 
@@ -24,7 +67,11 @@ fn failing_nodes(facts: &Facts) -> Vec<String> {
 
 /// Returns the voters that any control node cannot reach.
 fn unreachable_voters(facts: &Facts) -> Vec<String> {
-    let families = facts.metrics.values().flatten();
+    let families = facts
+        .metrics
+        .iter()
+        .filter(|(node, _)| facts.state.includes(node.as_str()))
+        .flat_map(|(_, families)| families);
     let families = families.filter(|family| family.name == "phalanx_state_voter_unreachable");
     let series = families.flat_map(|family| &family.series).filter(|series| number(&series.value) > 0.0);
     let voters: BTreeSet<&String> = series.filter_map(|series| series.labels.first()).collect();
@@ -37,7 +84,9 @@ pub(crate) fn may_be_electing(facts: &Facts) -> bool {
     let failing = failing_nodes(facts);
     let is_running =
         |voter: &String| !failing.contains(voter) && facts.metrics.keys().any(|node| node.as_str() == voter);
-    !leaderless_nodes(facts).is_empty() || unreachable_voters(facts).iter().any(is_running)
+    let is_growing =
+        !facts.nodes_where("phalanx_state_blocked", &["too-few-voters"], |sum| sum > 0.0).is_empty();
+    is_growing || !leaderless_nodes(facts).is_empty() || unreachable_voters(facts).iter().any(is_running)
 }
 
 /// Reports control nodes that cannot use their replicas.
@@ -50,8 +99,7 @@ pub(super) fn storage(facts: &Facts) -> Vec<Finding> {
         "These control nodes cannot use their replicas of the cluster state: {}.",
         name_list(&failing)
     );
-    let remedy =
-        "Run `phalanx state` on each of them to see the error. Free space on its disk, or repair it.";
+    let remedy = "Run `phalanx state` on each of them to see the error. Its disk may be full, damaged or hung: free space, or repair it.";
     vec![Finding::new("state-storage-failing", failing, description, remedy)]
 }
 
@@ -70,6 +118,106 @@ pub(super) fn leader(facts: &Facts) -> Vec<Finding> {
     vec![Finding::new("state-no-leader", nodes, description, remedy)]
 }
 
+/// Reports control nodes that wait for a replica, or for further voters.
+pub(super) fn waiting(facts: &Facts) -> Vec<Finding> {
+    let blocked = |reason| facts.nodes_where("phalanx_state_blocked", &[reason], |sum| sum > 0.0);
+    let empty = listing(
+        "state-missing",
+        &blocked("no-state"),
+        "These control nodes have no cluster state, and wait for it",
+        "Start the control nodes that have the state, or repair the network. If all copies are lost, run `phalanx \
+         snapshot restore`, or `phalanx state create` for an empty cluster.",
+    );
+    let few = listing(
+        "state-too-few-voters",
+        &blocked("too-few-voters"),
+        "These control nodes refuse changes until more nodes with data directories have become voters",
+        "Start the other control nodes with their data directories.",
+    );
+    empty.into_iter().chain(few).collect()
+}
+
+/// Reports voters that are too far apart to keep a leader.
+pub(super) fn slow_links(facts: &Facts) -> Vec<Finding> {
+    let (leaderless, mut nodes, mut longest) = (leaderless_nodes(facts), Vec::new(), 0.0);
+    for (node, measured) in facts.sums("phalanx_state_slow_round_trip_seconds", &[]) {
+        // Only a node without a leader keeps measuring, but no voter is closer than the nearest control node.
+        let links = facts.metrics[node].iter().filter(|it| it.name == "phalanx_peer_round_trip_seconds");
+        let nearest = links.flat_map(|it| &it.series).map(|it| number(&it.value)).reduce(f64::min);
+        let measured = if leaderless.contains(&node.to_string()) { measured } else { 0.0 };
+        let time = measured.max(nearest.unwrap_or(0.0));
+        if time > ROUND_TRIP_MAX {
+            nodes.push(node.to_string());
+            longest = time.max(longest);
+        }
+    }
+    Vec::from_iter(listing(
+        "state-slow-links",
+        &nodes,
+        &format!("The round trip to the voters takes up to {longest:.1} s from these control nodes"),
+        "The cluster state allows one second. Reduce the network delay, or run the control nodes closer together.",
+    ))
+}
+
+/// Reports a cluster that has a leader, but cannot commit.
+pub(super) fn writes(facts: &Facts) -> Vec<Finding> {
+    let Some(error) = &facts.state.write_error else { return Vec::new() };
+    let remedy =
+        "Check the disks of the voters that `phalanx state` shows, and the network delay between them.";
+    vec![Finding::new("state-not-writable", Vec::new(), format!("A test write has failed: {error}."), remedy)]
+}
+
+/// Reports control nodes that have another history, or could start one.
+pub(super) fn histories(facts: &Facts) -> Vec<Finding> {
+    let forked = listing(
+        "state-forked",
+        &facts.state.forked,
+        "The replicas of these control nodes have forked from that of the connected node",
+        "Run `phalanx state keep` on a node that has the right history, or `phalanx state merge` to import the \
+         others' keys too. If that node has no leader, run `phalanx recover` there first.",
+    );
+    let refused = listing(
+        "state-node-outdated",
+        &facts.state.refused,
+        "These control nodes have version 0.1.13 or earlier, and cannot replicate the cluster state any more",
+        "Upgrade them, or remove them with `phalanx remove`.",
+    );
+    let lenient = listing(
+        "state-node-not-strict",
+        &facts.state.lenient,
+        "The cluster is strict, but these control nodes could start an empty cluster after losing their disks",
+        "Set `strict-state = true` in their configuration files, and restart them one at a time.",
+    );
+    [forked, refused, lenient].into_iter().flatten().collect()
+}
+
+/// Reports discarded writes, merged forks and lost items, until their conflicts are dismissed.
+pub(super) fn losses(facts: &Facts) -> Vec<Finding> {
+    let dismiss =
+        |remedy| format!("{remedy} Then dismiss this finding with `phalanx state conflicts --clear`.");
+    let discarded = listing(
+        "state-writes-discarded",
+        &facts.state.losses.discarded,
+        "These control nodes have discarded writes that the chosen history lacks",
+        &dismiss(
+            "`phalanx state conflicts` names the snapshots that they saved. Repeat the changes that you need.",
+        ),
+    );
+    let merged = listing(
+        "state-fork-merged",
+        &facts.state.losses.merged,
+        "The replicas of these control nodes had forked, for example after a restore of their disks, and were merged",
+        &dismiss("Check that no deleted job, schedule or credential has returned."),
+    );
+    let batches = listing(
+        "batch-items-lost",
+        &facts.state.losses.batches,
+        "These batches have lost accepted items in a merge of the cluster state, and will not succeed",
+        &dismiss("Submit the missing items in a new batch."),
+    );
+    [discarded, merged, batches].into_iter().flatten().collect()
+}
+
 /// Reports voters that are unreachable.
 pub(super) fn voters(facts: &Facts) -> Vec<Finding> {
     let voters = unreachable_voters(facts);
@@ -81,7 +229,7 @@ pub(super) fn voters(facts: &Facts) -> Vec<Finding> {
         name_list(&voters)
     );
     let remedy = "Restart them with their data directories, or repair the network. While there is a leader, a \
-         new control node with a data directory can replace a lost voter.";
+         new control node with a data directory can replace a lost voter, or `phalanx remove` can drop it.";
     vec![Finding::new("state-voter-unreachable", voters, description, remedy)]
 }
 
@@ -108,19 +256,21 @@ pub(super) fn rivals(facts: &Facts) -> Vec<Finding> {
         "These control nodes are split into rival groups, each with a cluster state of its own: {}.",
         name_list(&nodes)
     );
-    let remedy = "Run `phalanx state` to see the groups. If they belong together, run `phalanx state merge` on \
-         one node. Otherwise give each cluster its own name and secret.";
+    let remedy = "Run `phalanx state` to see the groups. If they belong together, run `phalanx state keep` on \
+         a node that has the right state, or `phalanx state merge` to import the others' keys too. Otherwise give each cluster its own name and secret.";
     vec![Finding::new("state-rivals", nodes, description, remedy)]
 }
 
 /// Reports values that lost a merge.
 pub(super) fn conflicts(facts: &Facts) -> Vec<Finding> {
     let count = facts.sums("phalanx_state_conflicts", &[]).into_values().fold(0.0, f64::max);
-    if count == 0.0 {
+    let count = count - (facts.state.losses.discarded.len() + facts.state.losses.merged.len()) as f64;
+    if count <= 0.0 {
         return Vec::new();
     }
-    let description =
-        format!("A merge of the cluster state has overwritten values. Kept for review: {count}.");
+    let description = format!(
+        "A merge of the cluster state has overwritten values or undone deletions. Kept for review: {count}."
+    );
     let remedy = "Review them with `phalanx state conflicts`, write again any that are still \
          needed, and delete them with `phalanx state conflicts --clear`.";
     vec![Finding::new("state-conflicts", Vec::new(), description, remedy)]

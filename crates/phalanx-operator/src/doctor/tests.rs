@@ -210,6 +210,30 @@ fn cluster_state_problems_are_reported() {
 }
 
 #[test]
+fn problems_of_the_history_are_reported() {
+    let add = |facts: &mut Facts, metric| facts.metrics.get_mut(&id("c2")).unwrap().push(metric);
+    for (reason, code) in [("no-state", "state-missing"), ("too-few-voters", "state-too-few-voters")] {
+        let block =
+            |facts: &mut Facts| add(facts, gauge("phalanx_state_blocked", &[("reason", reason)], 1.0));
+        assert_eq!(fault(block), expected(code, &["c2"]));
+    }
+    let refused = |facts: &mut Facts| {
+        facts.state.refused.push("c2".into());
+        set_metric(facts, "c2", "phalanx_state_has_leader", 0.0);
+        set_metric(facts, "c2", "phalanx_state_voter_unreachable", 1.0);
+    };
+    let far = |facts: &mut Facts| {
+        add(facts, gauge("phalanx_state_slow_round_trip_seconds", &[], 1.5));
+        add(facts, gauge("phalanx_peer_round_trip_seconds", &[("peer", "c1")], 1.5));
+    };
+    assert_eq!(fault(far), expected("state-slow-links", &["c2"]));
+    assert_eq!(fault(|it| it.state.write_error = Some("late".into())), expected("state-not-writable", &[]));
+    assert_eq!(fault(refused), expected("state-node-outdated", &["c2"]));
+    assert_eq!(fault(|it| it.state.losses.merged.push("c2".into())), expected("state-fork-merged", &["c2"]));
+    assert_eq!(fault(|it| it.state.losses.batches.push("b".into())), expected("batch-items-lost", &["b"]));
+}
+
+#[test]
 fn missing_link_between_running_control_nodes_is_reported() {
     let link = |facts: &mut Facts, node: &str, peer: &str| {
         let round_trip = gauge("phalanx_peer_round_trip_seconds", &[("peer", peer)], 0.001);

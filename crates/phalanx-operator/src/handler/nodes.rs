@@ -154,6 +154,10 @@ pub(super) async fn set_labels(control: &Control, node: &NodeId, labels: Option<
 pub(super) async fn remove(control: &Control, node: NodeId) -> Reply {
     match control.remove(&node).await {
         Ok(()) => Reply::Done,
+        Err(error @ RemoveFailed::Refused(RemoveError::Minority)) => Reply::failed(
+            FailureKind::Refused,
+            format!("{error}, or run `phalanx recover` if most voters are lost for good"),
+        ),
         Err(error) => Reply::failed(kind_of(&error), error.to_string()),
     }
 }

@@ -60,6 +60,9 @@ function describeState(state) {
   const voter = ({ node, reachable }) => (reachable ? ["good", `voter ${node}`] : ["bad", `voter ${node} is unreachable`]);
   return [
     ["rest", `${mode} mode`],
+    state.strict && ["rest", "strict"],
+    state.blocked && ["bad", state.blocked],
+    state.forked?.length > 0 && ["bad", `forked from ${state.forked.join(", ")}`],
     leader ? ["good", `leader ${leader}`] : mode !== "unformed" && ["bad", "no leader"],
     ...members.filter((member) => member.voter).map(voter),
     error && ["bad", `storage error: ${error}`],

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::response::Response;
 use phalanx::NodeId;
 use phalanx_operator::api::{RefreshRecords, Snapshot, Spec, Text};
-use phalanx_operator::forms::ApiError;
+use phalanx_operator::forms::{ApiError, Code};
 use phalanx_operator::{Liveness, Member};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -68,8 +68,9 @@ impl Endpoint for GetOverview {
             with_notices(request.cx.clone(), |cx| async move { cx.invoke(RefreshRecords {}).await });
         let mut client = request.cx.client().await?;
         let ((refreshed, notices), jobs) = futures_util::future::join(refresh, client.jobs()).await;
-        refreshed?;
-        let jobs = jobs?;
+        // A blocked node refuses to list jobs, but the page must still show the reason.
+        let is_blocked = refreshed.as_ref().is_err_and(|error| error.code == Code::NoQuorum);
+        let jobs = if is_blocked { Vec::new() } else { refreshed.and(jobs.map_err(ApiError::from))? };
         let control = |member: &Member| ControlSummary {
             node: member.node.node.to_string(),
             liveness: member.liveness.as_str(),
@@ -85,7 +86,7 @@ impl Endpoint for GetOverview {
             node: snapshot.status.node.node.to_string(),
             version: snapshot.status.version.clone(),
             majority: snapshot.control().map(|control| control.majority),
-            stale: notices.is_stale,
+            stale: is_blocked || notices.is_stale,
             silent: snapshot.nodes.silent.iter().map(ToString::to_string).collect(),
             nodes: count(snapshot.records().values().filter_map(|records| records.state())),
             tasks: snapshot.nodes.nodes.iter().map(|node| u64::from(node.tasks)).sum(),

@@ -87,6 +87,17 @@ impl ControlBuilder {
         self
     }
 
+    /// Makes this node wait for the [cluster state](Control::state) while it has no replica, and makes a cluster
+    /// that it creates *strict*: no node takes over, shrinks or merges the state by itself. Set this on every control
+    /// node. An existing cluster becomes strict only with `phalanx state strict`.
+    ///
+    /// A waiting node is not ready, and admits no workers. A new cluster starts once three nodes with durable stores
+    /// are connected, or [the expected number](Self::expected_controls) if that is higher.
+    pub fn strict_state(mut self) -> Self {
+        self.options.strict_state = true;
+        self
+    }
+
     /// Sets how many control nodes, including this one, must join a new cluster before this node takes its
     /// share of the workers. Defaults to 1. This never stops a running cluster or keeps a node from joining
     /// one. See [`Control::formation`].

@@ -143,12 +143,14 @@ impl Control {
 
     /// Removes another control node from the cluster, such as one that has failed permanently, so that it no
     /// longer counts toward the majority. If it is still running, it stops, and it may rejoin after a
-    /// restart. A node that has left gracefully does not need to be removed.
+    /// restart. A node that has left gracefully does not need to be removed, unless it is a voter of a
+    /// [strict](crate::ControlBuilder::strict_state) cluster. Removing such a voter needs a quorum.
     ///
     /// # Errors
-    /// Returns [`RemoveFailed`] if the node was not removed. Nothing has changed in that case.
+    /// Returns [`RemoveFailed`] if the node was not removed. Nothing has changed in that case, except that a voter
+    /// may lose its vote if the leader failed during the call.
     pub async fn remove(&self, control: impl Borrow<NodeId>) -> Result<(), RemoveFailed> {
-        self.node.control().membership.remove(control.borrow().clone()).await
+        self.node.control().remove(&control.borrow().clone()).await
     }
 
     /// Returns a watch on this node's view of the cluster's control nodes.
@@ -570,6 +572,13 @@ impl Control {
     #[must_use]
     pub fn consensus(&self) -> &Consensus {
         &self.node.control().state
+    }
+
+    /// Returns whether the node's store survives a restart.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_durable(&self) -> bool {
+        self.node.environment.store.is_durable()
     }
 
     /// Returns the durable tables of the built-in services.

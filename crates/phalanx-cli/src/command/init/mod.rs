@@ -3,6 +3,7 @@
 //! Only an invitation is ever replaced, by a newer one, and the configuration is validated before a join token
 //! is used. The command can therefore be repeated after any failure.
 
+mod creation;
 mod enrolment;
 mod file;
 mod readiness;
@@ -31,6 +32,7 @@ use crate::credential::{self, SecretText};
 use crate::exit::Failure;
 use crate::installation::Installation;
 use crate::output::print;
+use creation::Creation;
 use file::{PRIVATE, PUBLIC, StagedFile, cannot_write, create_directory, create_once, remove_leftovers};
 use readiness::wait_until_ready;
 use template::Template;
@@ -49,13 +51,16 @@ const CLIENT_VARIABLES: [&str; 4] =
 #[command(after_help = "\
 Writes to /etc/phalanx and /var/lib/phalanx for root, and to ~/.config/phalanx and ~/.local/state/phalanx for \
 other users. Existing files are kept, so repeat the command to start the node again.
-First machine:      sudo phalanx init --systemd --allow-programs gzip
+First machine:      sudo phalanx init --strict-state --systemd --allow-programs gzip
 Each worker:        the line that the first machine prints
 More control nodes: sudo phalanx init --systemd --peer HOST --secret-file SECRET")]
 pub(crate) struct Arguments {
     /// Become a worker with this join token or worker's invitation. To keep it out of `ps`, give a file, or - for standard input
-    #[arg(long, value_name = "TOKEN", conflicts_with_all = ["cluster", "listen", "advertise", "peer", "secret_file"])]
+    #[arg(long, value_name = "TOKEN", conflicts_with_all = ["cluster", "listen", "advertise", "peer", "secret_file", "strict_state"])]
     join: Option<String>,
+    /// Create a strict cluster, in which no control node decides alone that it is the cluster (recommended). --peer copies the setting
+    #[arg(long)]
+    strict_state: bool,
     /// Install, enable and start a systemd service, instead of running the node in the foreground
     #[arg(long)]
     systemd: bool,
@@ -82,7 +87,7 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self) -> Result<(), Failure> {
         let token = self.join.as_deref().map(enrolment::read_token).transpose()?;
         let paths =
             Installation::for_current_user(if token.is_some() { Role::Worker } else { Role::Control })?;
@@ -94,22 +99,23 @@ impl Arguments {
         }
         // A token opens the cluster to new workers, so only the run that creates the cluster issues one.
         let is_new_cluster = token.is_none() && self.peer.is_empty() && !paths.config.exists();
+        let creation = Creation::new(&paths, self.secret_file.is_some());
         remove_leftovers(&paths.config);
         let settings = match &token {
             Some(token) => self.set_up_worker(&paths, token).await?,
-            None => self.set_up_control(&paths).await?,
+            None => self.set_up_control(&paths, &creation).await?,
         };
         let allowance = allowance_of(&settings);
         self.report(&paths, &settings, &allowance);
-        let offer = is_new_cluster.then_some(&allowance);
+        let offer = (is_new_cluster || creation.is_pending()).then_some(&allowance);
         if self.systemd {
             service::install(&paths, settings.drivers.process.is_some())?;
-            let announced = self.announce(paths.role, &paths.socket, offer).await;
+            let announced = self.announce(paths.role, &paths.socket, &creation, offer).await;
             return announced.map_err(|failure| failure.with_hint(&service::log_hint(paths.role)));
         }
         if Client::connect_socket(&settings.socket).await.is_ok() {
             errln!("The node is already running.");
-            return self.announce(paths.role, &settings.socket, offer).await;
+            return self.announce(paths.role, &settings.socket, &creation, offer).await;
         }
         let config = shell_word(&paths.config.to_string_lossy());
         errln!("Running in the foreground. To start the node again later: phalanx agent --config {config}");
@@ -119,7 +125,7 @@ impl Arguments {
             return Err(agent.args(["agent", "--config"]).arg(&paths.config).exec().into());
         }
         let announce = async {
-            if let Err(failure) = self.announce(paths.role, &settings.socket, offer).await {
+            if let Err(failure) = self.announce(paths.role, &settings.socket, &creation, offer).await {
                 errln!("phalanx: {failure}; run `phalanx invite workers` when the node is ready");
             }
             std::future::pending().await
@@ -133,7 +139,11 @@ impl Arguments {
         }
     }
 
-    async fn set_up_control(&self, paths: &Installation) -> Result<Settings, Failure> {
+    async fn set_up_control(
+        &mut self,
+        paths: &Installation,
+        creation: &Creation,
+    ) -> Result<Settings, Failure> {
         let worker = Installation::for_current_user(Role::Worker)?.config;
         if worker.exists() && !paths.config.exists() && self.node.is_none() {
             return Err(Failure::usage(format!(
@@ -144,7 +154,7 @@ impl Arguments {
         }
         let secrets = self.secrets(paths)?;
         let cluster = self.cluster.as_deref().unwrap_or(CLUSTER_DEFAULT);
-        let (settings, staged) = self.configure(paths, cluster, &self.name()?)?;
+        let (mut settings, mut staged) = self.configure(paths, cluster, &self.name()?)?;
         if let (Some(_), Some(listen)) = (&staged, settings.listen) {
             // Once the file is written, --listen can no longer correct the address.
             TcpListener::bind(listen).and_then(|_| UdpSocket::bind(listen)).map_err(|error| {
@@ -155,7 +165,15 @@ impl Arguments {
             let connected = Client::connect_by(&settings.cluster, secrets.clone(), &self.peer).await;
             let hint =
                 format!("check --peer, the secret, and that the cluster is named {}", settings.cluster);
-            connected.map_err(|error| Failure::from(error).with_hint(&hint))?;
+            let peer = connected.map_err(|error| Failure::from(error).with_hint(&hint))?;
+            if creation::check_peer(peer).await? && !self.strict_state {
+                self.strict_state = true;
+                drop(staged);
+                (settings, staged) = self.configure(paths, cluster, &self.name()?)?;
+            }
+        }
+        if staged.is_some() || !self.peer.is_empty() {
+            creation.set_pending(self.strict_state && self.peer.is_empty())?;
         }
         create_once(&paths.credential, Zeroizing::new(secrets.expose() + "\n").as_bytes(), PRIVATE)?;
         staged.map(StagedFile::commit).transpose()?;
@@ -229,7 +247,7 @@ impl Arguments {
                 }
                 stage(token)?.replace()?;
             }
-            Some(_) => {}
+            Some(kept) => enrolment::rejoin(kept, token, &paths.credential, &settings.socket).await?,
         }
         // The invitation holds the key now. The file exists only if a join token was used.
         let _ = std::fs::remove_file(key_file);
@@ -262,6 +280,7 @@ impl Arguments {
             listen: self.listen,
             advertise: &self.advertise,
             peers: &self.peer,
+            is_strict: self.strict_state,
             allowance: &self.allowance,
             runs_as_root: paths.is_system && !self.systemd,
         }
@@ -308,6 +327,7 @@ impl Arguments {
             ("--node", "node", self.node.is_none() || self.node == settings.node),
             ("--listen", "listen", self.listen.is_none() || self.listen == settings.listen),
             ("--advertise", "advertise", has_all(&self.advertise, &settings.advertise)),
+            ("--strict-state", "strict-state", !self.strict_state || settings.strict_state),
             ("--peer", "discover", has_all(&self.peer, &peers)),
             (
                 "--allow-programs",
@@ -363,14 +383,22 @@ impl Arguments {
         }
     }
 
-    /// Waits until the node is ready. With an `offer`, then prints a line that adds workers that allow it.
-    async fn announce(&self, role: Role, socket: &Path, offer: Option<&Allowance>) -> Result<(), Failure> {
+    /// Completes a pending creation, and waits until the node is ready. With an `offer`, then prints a line that adds
+    /// workers that allow it.
+    async fn announce(
+        &self,
+        role: Role,
+        socket: &Path,
+        creation: &Creation,
+        offer: Option<&Allowance>,
+    ) -> Result<(), Failure> {
+        let has_joined = creation.is_pending() && !creation.finish(socket).await?;
         let cx = wait_until_ready(socket).await?;
         if role == Role::Worker {
             errln!("The worker has joined the cluster.");
             return Ok(());
         }
-        let Some(allowance) = offer else {
+        let Some(allowance) = offer.filter(|_| !has_joined) else {
             return print("The control node is ready. To add workers: phalanx invite workers\n");
         };
         let token =

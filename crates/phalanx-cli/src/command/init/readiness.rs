@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::exit::{Exit, Failure};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time that a normal start takes, during which the wait is not explained.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);

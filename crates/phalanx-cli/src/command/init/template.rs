@@ -16,6 +16,7 @@ pub(super) struct Template<'a> {
     pub(super) listen: Option<SocketAddr>,
     pub(super) advertise: &'a [Address],
     pub(super) peers: &'a [Address],
+    pub(super) is_strict: bool,
     pub(super) allowance: &'a Allowance,
     /// Whether the agent runs as root, which its programs must not.
     pub(super) runs_as_root: bool,
@@ -61,11 +62,19 @@ impl Template<'_> {
                 list(peers)
             ),
         };
+        let strict = match self.is_strict {
+            true => {
+                "# Without cluster state on its disk, the node waits for it instead of starting an empty cluster.\n\
+                     strict-state = true\n\n"
+            }
+            false => "",
+        };
         format!(
             "# Anyone who can read the secret controls the cluster. Back it up, and give it only to control nodes.\n\
              secret-file = {credential}\n\n\
              # Only workers with their own key may join, from a join token or an invitation.\n\
              worker-key = \"refuse\"\n\n\
+             {strict}\
              # Open this port in the firewall, for UDP and TCP.\n\
              listen = \"{listen}\"\n\
              # The address at which other machines reach this one. By default, the node detects it.\n\

@@ -53,13 +53,7 @@ impl Disk for StateDisk {
         let file = self.file()?;
         if file.is_unused()? {
             file.clear()?;
-            // A new file survives a power cut only once its directory has been synced.
-            #[cfg(unix)]
-            if let Some(directory) = self.0.state_path().as_deref().and_then(Path::parent) {
-                std::fs::File::open(directory)
-                    .and_then(|directory| directory.sync_all())
-                    .map_err(at(directory))?;
-            }
+            self.0.state_path().as_deref().map_or(Ok(()), sync_directory)?;
         }
         Ok(Box::new(file))
     }
@@ -70,6 +64,37 @@ impl Disk for StateDisk {
             None => self.file().and_then(|file| file.clear().and_then(|()| file.sync_data())),
         }
     }
+
+    fn save(&self, name: &str, bytes: &mut dyn Iterator<Item = io::Result<Vec<u8>>>) -> io::Result<String> {
+        let Some(state) = self.0.state_path() else {
+            fill(&Blocks::open(self.0.clone(), name.to_owned())?, bytes)?;
+            return Ok(format!("the store's values {name}-0, {name}-1 and so on"));
+        };
+        let (partial, path) = (state.with_added_extension("partial"), state.with_added_extension(name));
+        let saved = permissions::open(&partial)
+            .and_then(|file| fill(&FileBackend::new(file).map_err(io::Error::other)?, bytes))
+            .and_then(|()| std::fs::rename(&partial, &path));
+        // A partial file would keep a full disk full.
+        saved.inspect_err(|_| drop(std::fs::remove_file(&partial))).map_err(at(&path))?;
+        sync_directory(&path)?;
+        Ok(path.display().to_string())
+    }
+}
+
+/// Replaces the contents of a file. Syncs each chunk, because [`Blocks`] holds unsynced writes in memory.
+fn fill(file: &dyn StorageBackend, chunks: &mut dyn Iterator<Item = io::Result<Vec<u8>>>) -> io::Result<()> {
+    file.set_len(0)?;
+    for chunk in chunks {
+        file.write(file.len()?, &chunk?)?;
+        file.sync_data()?;
+    }
+    Ok(())
+}
+
+/// Syncs the directory of a new file, which otherwise may not survive a power cut.
+fn sync_directory(file: &Path) -> io::Result<()> {
+    let Some(directory) = file.parent().filter(|_| cfg!(unix)) else { return Ok(()) };
+    std::fs::File::open(directory).and_then(|directory| directory.sync_all()).map_err(at(directory))
 }
 
 /// A file made of a store's values. Writes reach the store at the next sync, one block at a time.

@@ -143,7 +143,7 @@ async fn warn_of_missing_state(records: Records) {
     {
         tracing::warn!(
             "this node's file of the cluster state is missing or empty; it copies the state from another control node \
-             if there is one, and otherwise starts without jobs, labels and credentials; see `phalanx snapshot restore`"
+             if there is one, and otherwise waits for `phalanx snapshot restore` or `phalanx state create`"
         );
     }
 }

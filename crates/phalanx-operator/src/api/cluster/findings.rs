@@ -15,6 +15,7 @@ use super::orphans::orphaned_tasks;
 use crate::api::batches::{ListBatches, stalled_batches};
 use crate::api::jobs::{JobSummary, ListJobs};
 use crate::api::schedules::{ListSchedules, ListSchedulesWithLostFiles};
+use crate::api::state::{CheckState, ClusterStateView, GetStateMetrics, ListStateLosses};
 use crate::api::vault::ListSecrets;
 use crate::api::{ApiOperation, Context, Spec};
 use crate::doctor::may_be_electing;
@@ -88,17 +89,25 @@ pub async fn gather(mut client: Client) -> Result<Facts, ApiError> {
         let nodes = client.nodes().await?.nodes;
         collect_metrics(&mut facts, &client.calls().await?, &controls, &nodes).await;
         let cx = Context::new(client.another().await?, Arc::default());
+        // A call to the connected node passes through its owner, and so fails if the links are too slow.
+        if facts.silent.contains(&status.node.node) {
+            let own = query(&cx, GetStateMetrics {}).await.and_then(|it| serde_json::from_value(it).ok());
+            facts.metrics.extend(own.map(|own| (status.node.node.clone(), own)));
+        }
         // A diagnosis must not wait for a quorum.
         let jobs = cx.invoke(ListJobs { stale: true, ..ListJobs::default() }).await?;
         facts.jobs = jobs.into_iter().filter_map(job_facts).collect();
         let view = cx.invoke(GetStatus {}).await?;
         facts.is_on_gossip = view.gossip_backend;
-        // Other findings cover a cluster state without a leader.
-        if view.cluster_state.as_ref().is_some_and(|state| state.leader.is_some()) {
-            facts.unchecked = check_batches(&cx, &mut facts).await.err();
+        if let Some(state) = view.cluster_state.clone()
+            && check_state(&cx, state, &mut facts).await
+        {
+            facts.unchecked = check_batches(&cx, &mut facts).await.err().or(facts.unchecked);
         }
+        let has_all_jobs =
+            |it: ClusterStateView| it.rivals.is_empty() && it.forked.is_empty() && it.blocked.is_none();
         // With gossiped records or a rival group, another control node may have jobs that this one lacks.
-        if !view.gossip_backend && view.cluster_state.is_some_and(|state| state.rivals.is_empty()) {
+        if !view.gossip_backend && view.cluster_state.is_some_and(has_all_jobs) {
             facts.orphaned_tasks = orphaned_tasks(&cx, &facts, &nodes).await?;
         }
         // An older node closes the connection on this request.
@@ -108,6 +117,33 @@ pub async fn gather(mut client: Client) -> Result<Facts, ApiError> {
     facts.status = Some(status);
     facts.notices = client.notices().await?;
     Ok(facts)
+}
+
+/// Tests a write, compares the replicas, and adds the results to `facts`. Returns whether the state is usable.
+async fn check_state(cx: &Context, mut state: ClusterStateView, facts: &mut Facts) -> bool {
+    // Other findings cover a node that is blocked or has no leader.
+    let is_serving = state.leader.is_some() && state.blocked.is_none();
+    // A node of version 0.1.13 has none of these checks.
+    let Some(is_strict) = state.strict else { return is_serving };
+    if is_serving {
+        match cx.invoke(CheckState { compare: true }).await {
+            Ok(compared) => state = compared,
+            Err(error) => facts.state.write_error = Some(error.message),
+        }
+    }
+    if state.conflicts > 0 {
+        match query(cx, ListStateLosses {}).await {
+            Some(losses) => facts.state.losses = losses,
+            None => facts.unchecked = Some("the conflicts of the cluster state"),
+        }
+    }
+    facts.state.should_be_strict = is_serving && state.durable && !is_strict;
+    state.lenient.retain(|node| is_strict && !state.outdated.contains(node));
+    (facts.state.forked, facts.state.lenient) = (state.forked, state.lenient);
+    if state.detects_forks {
+        facts.state.refused = state.outdated;
+    }
+    is_serving && facts.state.write_error.is_none()
 }
 
 /// Adds the problems of batches, the vault and schedules to `facts`. The error is the subject that could not be checked.

@@ -1,5 +1,6 @@
 //! Operations on the cluster state that the control nodes replicate with Raft.
 
+mod history;
 pub mod snapshots;
 
 use phalanx::OperatorRole::Admin;
@@ -7,16 +8,23 @@ use phalanx::{
     Control, JobSpec, Labels, NodeId, StateEntry, StateError, StateMode, StateStatus, Transaction,
 };
 use phalanx_base::fields;
+use phalanx_batch::internal::ItemLoss;
 use phalanx_consensus::RecoverError;
-use phalanx_consensus::internal::CONFLICTS;
+use phalanx_consensus::internal::{CONFLICTS, DISCARDED, FORKED};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::history::{CheckState, CreateState, KeepState, MakeStateStrict};
 use super::{ApiOperation, Context, Entry, Method, Spec};
+use crate::doctor::StateLosses;
 use crate::forms::{ApiError, Code, file_of, hex, time};
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<GetState>(),
+    Entry::of::<CheckState>(),
+    Entry::of::<CreateState>(),
+    Entry::of::<MakeStateStrict>(),
+    Entry::of::<KeepState>(),
     Entry::of::<RecoverState>(),
     Entry::of::<MergeState>(),
     Entry::of::<ListStateConflicts>(),
@@ -58,8 +66,29 @@ pub struct ClusterStateView {
     pub storage_error: Option<String>,
     /// The live control nodes that cannot use their replicas.
     pub failing: Vec<String>,
-    /// The live control nodes that belong to another quorum group, with a state of its own.
+    /// The live control nodes that have another state, which only an operator can merge or discard.
     pub rivals: Vec<String>,
+    /// Whether the cluster is strict. A node of version 0.1.13 reports neither this key nor the following ones.
+    pub strict: Option<bool>,
+    /// Whether the node's replica survives a restart.
+    #[serde(default)]
+    pub durable: bool,
+    /// Whether forks are detected, which begins once all control nodes are upgraded or removed.
+    #[serde(default)]
+    pub detects_forks: bool,
+    /// The number of further control nodes that can fail without stopping writes. Null while there are no writes.
+    pub tolerated_failures: Option<usize>,
+    /// The reason why the node serves no reads and writes, even if it has a leader.
+    pub blocked: Option<String>,
+    /// The live control nodes whose replicas have forked from this node's.
+    #[serde(default)]
+    pub forked: Vec<String>,
+    /// The live control nodes of version 0.1.13 or earlier.
+    #[serde(default)]
+    pub outdated: Vec<String>,
+    /// The live control nodes that lack the setting `strict-state`.
+    #[serde(default)]
+    pub lenient: Vec<String>,
 }
 
 /// A control node that has a replica of the cluster state.
@@ -77,10 +106,16 @@ impl ClusterStateView {
     /// Returns a node's view without contacting the leader, and therefore without the lag of the members.
     #[must_use]
     pub fn local(control: &Control) -> Self {
-        Self::new(control.consensus().local_status())
+        Self::new(control, control.consensus().local_status())
     }
 
-    fn new(status: StateStatus) -> Self {
+    /// Returns whether the node belongs to a group.
+    #[must_use]
+    pub fn is_formed(&self) -> bool {
+        self.mode != "unformed"
+    }
+
+    fn new(control: &Control, status: StateStatus) -> Self {
         let mode = match status.mode {
             StateMode::Unformed => "unformed",
             StateMode::SingleVoter => "single-voter",
@@ -101,11 +136,28 @@ impl ClusterStateView {
             bytes: status.bytes,
             quota_bytes: status.quota,
             conflicts: status.conflicts,
+            tolerated_failures: tolerated_failures(&status),
             storage_error: status.storage_error,
             failing: names(&status.failing),
             rivals: names(&status.rivals),
+            strict: Some(status.is_strict),
+            durable: control.is_durable(),
+            detects_forks: status.has_epochs,
+            blocked: status.obstacle.map(|obstacle| obstacle.to_string()),
+            forked: names(&status.forked),
+            outdated: names(&status.outdated),
+            lenient: names(&status.lenient),
         }
     }
+}
+
+fn tolerated_failures(status: &StateStatus) -> Option<usize> {
+    status.leader.as_ref().filter(|_| status.obstacle.is_none())?;
+    // In single-voter mode, any learner can take over.
+    let is_quorum = status.mode == StateMode::Quorum;
+    let counted = status.members.iter().filter(|member| member.is_voter || !is_quorum);
+    let needed = if is_quorum { counted.clone().count() / 2 + 1 } else { 1 };
+    counted.filter(|member| member.is_reachable).count().checked_sub(needed)
 }
 
 impl ApiOperation for GetState {
@@ -113,7 +165,25 @@ impl ApiOperation for GetState {
     type Response = ClusterStateView;
 
     async fn run(self, cx: &Context) -> Result<ClusterStateView, ApiError> {
-        Ok(ClusterStateView::new(cx.control()?.consensus().status().await))
+        Ok(ClusterStateView::new(cx.control()?, cx.control()?.consensus().status().await))
+    }
+}
+
+/// Get the serving node's metrics of the cluster state and of its links. Unlike a call, this needs no other node.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct GetStateMetrics {}
+
+impl ApiOperation for GetStateMetrics {
+    const SPEC: Spec = Spec::get("get_state_metrics", "state/metrics");
+    type Response = serde_json::Value;
+
+    async fn run(self, cx: &Context) -> Result<serde_json::Value, ApiError> {
+        let mut families = cx.control()?.metrics().read().await;
+        families.retain(|it| {
+            it.name.starts_with("phalanx_state_") || it.name == "phalanx_peer_round_trip_seconds"
+        });
+        serde_json::to_value(families).map_err(ApiError::failed)
     }
 }
 
@@ -134,8 +204,12 @@ impl ApiOperation for RecoverState {
     type Response = RecoveredState;
 
     async fn run(self, cx: &Context) -> Result<RecoveredState, ApiError> {
+        let is_forked = !cx.control()?.consensus().local_status().forked.is_empty();
         match cx.control()?.recover().await {
             Ok((source, removed)) => {
+                if is_forked {
+                    cx.warn(format!("to resolve the fork, now run `phalanx state keep` or `phalanx state merge` on {source}"));
+                }
                 if !removed.is_empty() {
                     cx.warn(format!(
                         "removed the dead control nodes from the cluster: {}",
@@ -159,7 +233,7 @@ pub struct MergeState {}
 pub struct MergedState {
     /// The number of rival groups.
     pub groups: usize,
-    /// The live control nodes of those groups. They join, and import their keys, shortly afterwards.
+    /// The live control nodes of those groups. They join shortly afterwards.
     pub nodes: Vec<String>,
 }
 
@@ -170,6 +244,7 @@ impl ApiOperation for MergeState {
     async fn run(self, cx: &Context) -> Result<MergedState, ApiError> {
         let consensus = cx.control()?.consensus();
         let nodes = names(&consensus.local_status().rivals);
+        history::check_leader(cx).await?;
         match consensus.absorb_rivals().await? {
             0 => Err(ApiError::failed(
                 "there is nothing to merge: this node sees no rival group; if the other control nodes are not \
@@ -207,12 +282,13 @@ pub struct StateConflictView {
     pub value_bytes: u64,
     pub value: Option<String>,
     pub value_hex: Option<String>,
+    /// A description of what was lost.
+    pub explanation: Option<String>,
 }
 
 impl StateConflictView {
-    fn new(entry: &StateEntry) -> Self {
-        let name = entry.key.strip_prefix(CONFLICTS).unwrap_or(&entry.key);
-        let (unix_ms, key) = name.split_once('/').unwrap_or(("", name));
+    fn new(entry: &StateEntry, loss: Option<&ItemLoss>) -> Self {
+        let (unix_ms, key) = split_conflict(entry);
         let (value, value_hex) = match decode_record(key, &entry.value) {
             Some((text, is_complete)) => {
                 (Some(text), (!is_complete).then(|| snapshots::to_hex(&entry.value)))
@@ -225,7 +301,52 @@ impl StateConflictView {
             value_bytes: entry.value.len() as u64,
             value,
             value_hex,
+            explanation: Some(explain(key, &entry.value, loss)),
         }
+    }
+}
+
+/// Returns the time and the original key of a conflict.
+fn split_conflict(entry: &StateEntry) -> (&str, &str) {
+    let name = entry.key.strip_prefix(CONFLICTS).unwrap_or(&entry.key);
+    name.split_once('/').unwrap_or(("", name))
+}
+
+fn explain(key: &str, value: &[u8], loss: Option<&ItemLoss>) -> String {
+    match (key.strip_prefix(DISCARDED), key.strip_prefix(FORKED), loss) {
+        (Some(node), ..) if value.is_empty() => {
+            format!("{node} discarded writes, and had no disk to save them")
+        }
+        (Some(node), ..) => {
+            format!("{node} discarded writes, and saved them in {}", String::from_utf8_lossy(value))
+        }
+        (_, Some(node), _) => format!("the replica of {node} had forked, and was merged"),
+        (.., Some(loss)) => format!("batch {} lost accepted items, and will not succeed", loss.name),
+        _ if value.is_empty() => "a later write replaced a deletion or an empty value".to_owned(),
+        _ => "a later change replaced this value, or records that belong to it".to_owned(),
+    }
+}
+
+/// Name the nodes and batches that the conflicts report. Unlike their values, these are not secret.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ListStateLosses {}
+
+impl ApiOperation for ListStateLosses {
+    const SPEC: Spec = Spec::get("list_state_losses", "state/losses");
+    type Response = StateLosses;
+
+    async fn run(self, cx: &Context) -> Result<StateLosses, ApiError> {
+        let consensus = cx.control()?.consensus();
+        let entries = consensus.local_entries(CONFLICTS.to_owned()).await?;
+        let nodes = |notice| {
+            entries
+                .iter()
+                .filter_map(|it| Some(split_conflict(it).1.strip_prefix(notice)?.to_owned()))
+                .collect()
+        };
+        let batches = ItemLoss::all(consensus).await?.into_values().map(|loss| loss.name).collect();
+        Ok(StateLosses { discarded: nodes(DISCARDED), merged: nodes(FORKED), batches })
     }
 }
 
@@ -258,6 +379,7 @@ impl ApiOperation for ListStateConflicts {
 
     async fn run(self, cx: &Context) -> Result<StateConflicts, ApiError> {
         let mut entries = cx.control()?.consensus().local_entries(CONFLICTS.to_owned()).await?;
+        let losses = ItemLoss::all(cx.control()?.consensus()).await?;
         // A zero byte begins the name of an object's child record, such as an instance of a job.
         entries.retain(|entry| !entry.key.contains('\0'));
         let entries = entries.get(self.skip.unwrap_or(0)..).unwrap_or_default();
@@ -266,7 +388,7 @@ impl ApiOperation for ListStateConflicts {
             bytes += entry.value.len();
             bytes <= CONFLICT_BYTES_MAX
         });
-        let conflicts: Vec<_> = page.map(StateConflictView::new).collect();
+        let conflicts: Vec<_> = page.map(|it| StateConflictView::new(it, losses.get(&it.key))).collect();
         Ok(StateConflicts { remaining: entries.len() - conflicts.len(), conflicts })
     }
 }
@@ -292,7 +414,9 @@ impl ApiOperation for ClearStateConflicts {
         let cleared = consensus.local_status().conflicts;
         // Even a write that changes nothing would form a group in a cluster that has none.
         if cleared > 0 {
-            consensus.commit(Transaction::new().delete_prefix(CONFLICTS)).await?;
+            let (losses, clear) =
+                (ItemLoss::all(consensus).await?, Transaction::new().delete_prefix(CONFLICTS));
+            consensus.commit_large(losses.values().fold(clear, |all, loss| loss.persist(all))).await?;
         }
         Ok(ClearedStateConflicts { cleared })
     }
@@ -312,5 +436,7 @@ fn names(nodes: &[NodeId]) -> Vec<String> {
     nodes.iter().map(ToString::to_string).collect()
 }
 
+#[cfg(test)]
+mod follower_tests;
 #[cfg(test)]
 mod tests;

@@ -30,6 +30,9 @@ async fn only_an_admin_repairs_the_state_or_reads_conflicts() {
         let errors = [
             cx.invoke(RecoverState {}).await.unwrap_err(),
             cx.invoke(MergeState {}).await.unwrap_err(),
+            cx.invoke(KeepState {}).await.unwrap_err(),
+            cx.invoke(CreateState {}).await.unwrap_err(),
+            cx.invoke(MakeStateStrict {}).await.unwrap_err(),
             cx.invoke(ListStateConflicts { skip: None }).await.unwrap_err(),
             cx.invoke(ClearStateConflicts {}).await.unwrap_err(),
             cx.invoke(SaveSnapshot { stale: true }).await.unwrap_err(),
@@ -48,6 +51,8 @@ async fn conflicts_are_reported_listed_in_bounded_pages_and_cleared() {
     let control = start(WireRange::SUPPORTED.max).await;
     let (cx, consensus) = (context(&control, Admin), control.consensus());
     assert_eq!(cx.invoke(ClearStateConflicts {}).await.unwrap().cleared, 0);
+    cx.invoke(CheckState { compare: true }).await.unwrap();
+    cx.invoke(ListFindings {}).await.unwrap();
     assert_eq!(cx.invoke(GetState {}).await.unwrap().mode, "unformed");
 
     let small = Transaction::new().put("app/a/b", "won").put(format!("{CONFLICTS}1000/app/a/b"), "lost");

@@ -1,0 +1,72 @@
+//! Finds the batches that have lost accepted items in a merge of the cluster state.
+//!
+//! A merge keeps one version of a batch, and stores the other as a conflict. Every addition of items has a key of its
+//! own, so items are lost if the conflict has such a key that the batch lacks.
+
+use std::collections::BTreeMap;
+
+use phalanx_consensus::internal::{CONFLICTS, Consensus, View};
+use phalanx_consensus::{StateError, Transaction};
+use phalanx_jobs::items::BatchId;
+
+use super::layout::{ADDED, LOST, Root, batch_of, child_key, decode, encode, root_key};
+
+/// The explanation in a batch's status, and in errors.
+pub(crate) const LOST_ITEMS: &str =
+    "accepted items were lost in a merge of the cluster state; submit them in a new batch";
+
+/// A batch that lacks items of one of its conflicts.
+#[derive(Debug)]
+pub struct ItemLoss {
+    pub(super) id: BatchId,
+    /// The batch's name.
+    pub name: String,
+    root_revision: u64,
+}
+
+impl ItemLoss {
+    /// Returns the losses in the local replica, by the keys of their conflicts.
+    ///
+    /// # Errors
+    /// Returns [`StateError`] if the replica cannot be read.
+    pub async fn all(state: &Consensus) -> Result<BTreeMap<String, Self>, StateError> {
+        Ok(state.local_view(Self::find).await?.unwrap_or_default())
+    }
+
+    /// Marks the batch, so that it still fails after `transaction` has deleted its conflict.
+    pub fn persist(&self, transaction: Transaction) -> Transaction {
+        transaction
+            .if_revision(root_key(self.id), self.root_revision)
+            .put(child_key(self.id, LOST), encode(&()))
+    }
+
+    pub(super) fn find(view: &View) -> Result<BTreeMap<String, Self>, StateError> {
+        let (mut losses, mut start) = (BTreeMap::new(), String::new());
+        while let Some(conflict) = view.seek(CONFLICTS, &start)? {
+            start = format!("{}\x01", conflict.key);
+            let original = conflict.key[CONFLICTS.len()..].split_once('/');
+            if let Some((id, true)) = original.and_then(|(_, key)| batch_of(key))
+                && let Some(root) = view.entry(&root_key(id))?
+                && lacks_items(view, id, &conflict.key)?
+            {
+                let name = decode::<Root>(&root.value).map_or_else(|_| id.to_string(), |root| root.spec.name);
+                losses.insert(conflict.key, Self { id, name, root_revision: root.revision });
+            }
+        }
+        Ok(losses)
+    }
+}
+
+fn lacks_items(view: &View, id: BatchId, conflict: &str) -> Result<bool, StateError> {
+    // The same items may have got other indexes on each side.
+    let hash = |value: &[u8]| decode::<(u64, [u8; 32])>(value).ok().map(|(_, hash)| hash);
+    let (prefix, mut start) = (format!("{conflict}\0{ADDED}"), String::new());
+    while let Some(added) = view.seek(&prefix, &start)? {
+        let kept = view.entry(&(child_key(id, ADDED) + &added.key[prefix.len()..]))?;
+        if kept.is_none_or(|kept| hash(&kept.value) != hash(&added.value)) {
+            return Ok(true);
+        }
+        start = added.key + "\0";
+    }
+    Ok(false)
+}
