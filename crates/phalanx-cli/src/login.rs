@@ -5,8 +5,12 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use phalanx::{Address, Credential, DialError, Login, OperatorError, SystemWallClock, WallClock};
+use phalanx::{
+    Address, CertificateKind, Credential, DialError, Login, MemoryStore, OperatorError, StartError, Store,
+    StoreError, SystemWallClock, WallClock,
+};
 use phalanx_base::saved_text;
 use phalanx_operator::{Client, ConnectError};
 use zeroize::Zeroizing;
@@ -50,6 +54,7 @@ impl Logins {
             return Err(Failure::new(Exit::NotFound, format!("you are not logged in{to}")));
         };
         let path = self.0.join(&cluster);
+        BookmarkFile::remove_for(&path);
         fs::remove_file(&path)
             .map_err(|error| Failure::failed(format!("cannot delete {}: {error}", path.display())))?;
         Ok(cluster)
@@ -179,7 +184,16 @@ fn is_unknown_key(error: &ConnectError) -> bool {
 
 /// Connects with a login or an invitation. If `addresses` is empty, uses those in the login.
 pub(crate) async fn connect(login: &Login, addresses: &[Address]) -> Result<Client, Failure> {
-    Client::connect_as(login, addresses).await.map_err(|error| {
+    let store: Arc<dyn Store> = match login.passport().kind {
+        CertificateKind::Passport => Arc::new(BookmarkFile::new(&Logins::for_current_user()?.0, login)),
+        _ => Arc::new(MemoryStore::default()),
+    };
+    Client::connect_following(login, addresses, store).await.map_err(|error| {
+        if let ConnectError::Network(OperatorError::Start(StartError::Store(error))) = &error {
+            return Failure::failed(format!(
+                "cannot read the login's file in the directory phalanx/bookmarks: {}; delete it, or log in again", error.0
+            ));
+        }
         if !is_unknown_key(&error) {
             return error.into();
         }
@@ -190,6 +204,44 @@ pub(crate) async fn connect(login: &Login, addresses: &[Address]) -> Result<Clie
         );
         Failure::new(Exit::Denied, message)
     })
+}
+
+/// A store for a single value: the anchor of a login, and the addresses that it has learned. The file is named for
+/// the login's public key, so a new login starts without one.
+struct BookmarkFile(PathBuf);
+
+impl BookmarkFile {
+    fn new(logins: &Path, login: &Login) -> Self {
+        let key: String = login.passport().key[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        Self(logins.with_file_name("bookmarks").join(key))
+    }
+
+    /// Deletes the bookmark of the login in the file `path`. One that is left behind does no harm.
+    fn remove_for(path: &Path) {
+        if let (Some(logins), Ok(Ok(login))) = (path.parent(), read_text(path).map(|text| text.parse())) {
+            let _ = fs::remove_file(Self::new(logins, &login).0);
+        }
+    }
+}
+
+impl Store for BookmarkFile {
+    fn read(&self, _: &str) -> Result<Option<Vec<u8>>, StoreError> {
+        match fs::read(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some).map_err(|error| StoreError(error.into())),
+        }
+    }
+
+    fn write(&self, _: &str, value: &[u8]) -> Result<(), StoreError> {
+        let temporary = self.0.with_extension(std::process::id().to_string());
+        let write = || {
+            DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(self.0.with_file_name(""))?;
+            let mut file = create(&temporary)?;
+            file.write_all(value).and_then(|()| file.sync_all())?;
+            fs::rename(&temporary, &self.0)
+        };
+        write().inspect_err(|_| drop(fs::remove_file(&temporary))).map_err(|error| StoreError(error.into()))
+    }
 }
 
 /// A temporary file that atomically replaces the previous login once the new one is written.
@@ -203,6 +255,7 @@ impl PendingLogin {
     pub(crate) fn save(mut self, login: &Login) -> Result<PathBuf, Failure> {
         let text = Zeroizing::new(login.expose() + "\n");
         let written = self.file.write_all(text.as_bytes()).and_then(|()| self.file.sync_all());
+        BookmarkFile::remove_for(&self.path);
         let saved = written.and_then(|()| fs::rename(&self.temporary, &self.path));
         let failed = |error| {
             Failure::failed(format!(

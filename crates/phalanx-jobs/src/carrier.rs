@@ -60,6 +60,11 @@ pub trait Carrier: Send + Sync + 'static {
     fn acknowledged(&self) -> Option<u64> {
         None
     }
+    /// Returns whether the peer, a control node, may claim this node's worker and call the workers that it hosts.
+    #[doc(hidden)]
+    fn is_trusted(&self) -> bool {
+        true
+    }
     /// Opens a stream on the given lane (traffic class) of the link.
     fn open(&self, lane: Lane) -> BoxFuture<'static, Result<Stream, CarrierLost>>;
     /// Hints that either end will soon open a stream on [`Lane::Bulk`].

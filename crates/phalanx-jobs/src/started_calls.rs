@@ -20,9 +20,15 @@ pub const ENDED_CALLS_MAX: usize = 8_192;
 /// The maximum total size in bytes of the call outcomes that a worker keeps in case a caller retries.
 pub const ENDED_BYTES_MAX: usize = 16 << 20;
 
-/// The maximum number of callers that a worker tracks. Each control node counts once, because its entry is
-/// replaced when it restarts.
+/// The maximum number of callers that a worker tracks. Each control node counts once, however often it
+/// restarts.
 pub const CALLERS_MAX: usize = 1_024;
+
+/// The number of generations that a worker remembers per caller. No call is in flight for that many restarts.
+const GENERATIONS_MAX: usize = 256;
+
+/// The link of an adopted call, for whose outcome no link waits.
+const NO_LINK: LinkNumber = LinkNumber(u64::MAX);
 
 /// The state of a call in a [`BegunTable`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,7 +61,9 @@ struct Caller {
 #[derive(Debug, Default)]
 pub struct BegunTable {
     calls: CallMap<State>,
-    callers: BTreeMap<NodeId, Caller>,
+    /// Each caller's generations, in the order of their first calls. A node that has lost its disk may return with
+    /// a lower one.
+    callers: BTreeMap<NodeId, Vec<Caller>>,
     ended: VecDeque<(CallId, usize)>,
     ended_bytes: usize,
     running: usize,
@@ -71,13 +79,10 @@ impl BegunTable {
             None => {}
         }
         match self.callers.get(&id.caller.node) {
-            Some(caller) if id.caller.generation < caller.generation => Begun::Forgotten,
-            Some(caller)
-                if id.caller.generation == caller.generation && caller.floor >= Some(id.sequence) =>
-            {
-                Begun::Forgotten
-            }
-            Some(_) => Begun::No,
+            Some(known) => match known.iter().rfind(|caller| caller.generation == id.caller.generation) {
+                Some(caller) if caller.floor >= Some(id.sequence) => Begun::Forgotten,
+                _ => Begun::No,
+            },
             None if self.callers.len() >= CALLERS_MAX => Begun::TooManyCallers,
             None => Begun::No,
         }
@@ -100,12 +105,16 @@ impl BegunTable {
     /// Records that a call has started and that its outcome goes to `reply_to`. Call this only after
     /// [`BegunTable::lookup`] returned [`Begun::No`].
     pub fn begin(&mut self, id: CallId, reply_to: LinkNumber) {
-        let caller = self
-            .callers
-            .entry(id.caller.node.clone())
-            .or_insert(Caller { generation: id.caller.generation, floor: None });
-        if id.caller.generation > caller.generation {
-            *caller = Caller { generation: id.caller.generation, floor: None };
+        let (known, generation) =
+            (self.callers.entry(id.caller.node.clone()).or_default(), id.caller.generation);
+        if !known.iter().rev().any(|caller| caller.generation == generation) {
+            // The caller has restarted, so delayed calls of its earlier processes must not run. An adopted call is
+            // old itself, and does not show which process is the current one.
+            let earlier =
+                known.iter_mut().filter(|caller| caller.generation < generation && reply_to != NO_LINK);
+            earlier.for_each(|caller| caller.floor = Some(u64::MAX));
+            known.push(Caller { generation, floor: None });
+            known.drain(..known.len().saturating_sub(GENERATIONS_MAX));
         }
         self.calls.insert(id, State::Running { reply_to });
         self.running += 1;
@@ -113,8 +122,7 @@ impl BegunTable {
 
     /// Records the outcome of a call made before the worker restarted, so that a retry gets that outcome.
     pub fn adopt(&mut self, id: &CallId, outcome: Outcome) {
-        // No link waits for the outcome, and no real link has the number `u64::MAX`.
-        self.begin(id.clone(), LinkNumber(u64::MAX));
+        self.begin(id.clone(), NO_LINK);
         self.end(id, outcome);
     }
 
@@ -154,8 +162,8 @@ impl BegunTable {
         let Some((id, bytes)) = self.ended.pop_front() else { return };
         self.ended_bytes -= bytes;
         self.calls.remove(&id);
-        if let Some(caller) = self.callers.get_mut(&id.caller.node)
-            && caller.generation == id.caller.generation
+        if let Some(known) = self.callers.get_mut(&id.caller.node)
+            && let Some(caller) = known.iter_mut().rfind(|caller| caller.generation == id.caller.generation)
         {
             caller.floor = caller.floor.max(Some(id.sequence));
         }
@@ -173,6 +181,19 @@ mod tests {
     fn id(caller: &str, generation: u64, sequence: u64) -> CallId {
         let node = NodeId::new(caller).unwrap();
         CallId { caller: Boot { node, generation: Generation::from_u64(generation) }, sequence }
+    }
+
+    #[test]
+    fn caller_that_returns_with_a_lower_generation_runs_each_call_once() {
+        let mut table = BegunTable::default();
+        table.begin(id("a", 9, 1), LinkNumber(1));
+        assert_eq!(table.lookup(&id("a", 5, 1)), Begun::No);
+        table.begin(id("a", 5, 1), LinkNumber(1));
+        table.end(&id("a", 5, 1), Outcome::Done(Bytes::new()));
+        table.forget_oldest();
+        table.adopt(&id("a", 8, 1), Outcome::Done(Bytes::new()));
+        let states = [(9, 1), (5, 1), (5, 2)].map(|(generation, at)| table.lookup(&id("a", generation, at)));
+        assert_eq!(states, [Begun::Running, Begun::Forgotten, Begun::No]);
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub use shared::sync_state::SyncState;
 pub mod internal {
     pub use crate::control::{ControlContext, ControlOptions};
     pub use crate::link::advertised::reachable_ip;
-    pub use crate::link::carrier::stream;
+    pub use crate::link::carrier::{Trust, stream};
     pub use crate::link::links::{SharedLinks, is_implausible};
     pub use crate::link::news::EventSink;
     pub use crate::metrics::{Definition, ExportedBy, Families};

@@ -26,6 +26,7 @@ use crate::link::metrics_handler::{MetricsClass, MetricsHandler};
 use crate::link::name_conflicts::NameConflicts;
 use crate::link::news::{EventSink, News};
 use crate::peering::discovery::DiscoveryView;
+use crate::peering::follower::Follower;
 use crate::peering::node::{ControlSide, Node, Running};
 use crate::runtime::environment::Environment;
 use crate::runtime::notice::NoticeRegistry;
@@ -72,6 +73,7 @@ pub struct NodeContext {
     pub boot: Boot,
     pub(crate) endpoint: Endpoint,
     pub(crate) links: SharedLinks,
+    pub(crate) follower: Follower,
     pub(crate) name_conflicts: NameConflicts,
     /// The spawner whose tasks end with the node.
     pub spawn: Arc<NodeSpawn>,
@@ -171,11 +173,12 @@ impl Setup {
         let spawn = Arc::new(NodeSpawn::new(environment.spawn.clone()));
         let notices = NoticeRegistry::default();
         let store_writer = StoreWriter::new(&environment, spawn.clone(), notices.clone());
+        let follower = Follower::of_node(role, &environment, &store_writer, self.login.as_ref())?;
         let begin = |login| WorkerCertificate::load(login, &self.credential, &store_writer, &environment);
         let certificate = self.login.map(begin).transpose()?;
         let (boot, previous) = boot(self.id, &environment, &store_writer).await?;
         let wall_clock = environment.wall_clock.clone();
-        let links = SharedLinks::new(LinkTable::new(boot.clone(), wall_clock.clone()));
+        let links = SharedLinks::new(LinkTable::new(boot.clone(), wall_clock.clone()), role);
         let name_conflicts =
             NameConflicts::new(boot.node.clone(), notices.clone(), wall_clock, spawn.clone());
         let seal = self.credential.seal(&self.cluster).map_err(BindError::from)?;
@@ -196,6 +199,7 @@ impl Setup {
             boot,
             endpoint,
             links,
+            follower,
             name_conflicts,
             spawn,
             notices,
@@ -268,6 +272,7 @@ impl Bind {
             let Self { wire, config, local, previous, credential, listen } = self;
             let (seams, admit) = (environment.seams(), Arc::new(links));
             let bound = Endpoint::bind_speaking(wire, config, local, credential, listen, &seams, admit);
+            bound.iter().for_each(Endpoint::announce_anchors);
             if let (Ok(endpoint), Some(previous)) = (&bound, previous) {
                 endpoint.follow(previous);
             }
@@ -328,6 +333,7 @@ impl NodeContext {
             environment: self.environment,
             control,
             links: self.links,
+            follower: self.follower,
             name_conflicts: self.name_conflicts,
             discovery,
             news,

@@ -17,6 +17,9 @@ impl NodeContext {
     pub fn run_worker(self, events: EventSink) -> Arc<Running> {
         let (environment, store) = (&self.environment, self.store_writer.clone());
         let dial = WorkerDial::new(environment, store.clone());
+        if self.follower.has_rejoined {
+            dial.forget_owner();
+        }
         let (connected, is_connected) = watch::channel(false);
         let (discovery, found) =
             Discovery::new(self.strategies.clone(), self.discover_context(), is_connected);
@@ -28,7 +31,7 @@ impl NodeContext {
         node.spawn.spawn(Box::pin(node.0.clone().accept_links()));
         node.start_meter();
         node.spawn.spawn(Box::pin(discovery.run()));
-        node.spawn.spawn(Box::pin(peers.feed(node.worker.clone())));
+        node.spawn.spawn(Box::pin(peers.feed(node.worker.clone(), node.follower.clone())));
         node
     }
 }

@@ -167,7 +167,10 @@ impl BatchService {
     ) -> Result<Response, BatchError> {
         let entry = self.audit.begin(self.caller.audit_event(action, object, false));
         let entry = entry.map_err(|text| BatchError::new(BatchErrorKind::Storage, text))?;
-        let result = self.forward(request, &Requirement::Role(OperatorRole::Run)).await;
+        let result = match self.caller.check_history(action) {
+            Ok(()) => self.forward(request, &Requirement::Role(OperatorRole::Run)).await,
+            Err(failure) => Err(BatchError::new(BatchErrorKind::Denied, failure)),
+        };
         match result.as_ref().map_err(BatchError::kind) {
             Err(BatchErrorKind::Unavailable) => {}
             Err(BatchErrorKind::Denied) => entry.deny(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use phalanx::{Certificate, CertificateKind, JobSpec, NodeId, OperatorRole, Permissions};
+use phalanx::{Certificate, CertificateKind, JobSpec, NodeId, OperatorRole, Permissions, Trust};
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::{Ended, GatewayGuard, GatewayUse, TaskUse};
 
@@ -18,6 +18,10 @@ use crate::{Failure, FailureKind, Operated, Reply, Request, Visitor};
 /// The audit name of every operator who authenticated with the cluster's secret.
 const SECRET: &str = "secret";
 
+/// The changes that a login may make in another history: those that choose a history, and saving a snapshot.
+const HISTORY_ACTIONS: [&str; 5] =
+    ["recover_state", "restore_snapshot", "keep_state", "merge_state", "save_snapshot"];
+
 /// The authenticated operator behind a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
@@ -27,6 +31,7 @@ pub(crate) struct Caller {
     token: Option<Box<phalanx::OperatorToken>>,
     /// The operator's permissions, or `None` if they are unrestricted.
     permissions: Option<Permissions>,
+    trust: Trust,
     /// Whether the node itself makes the requests, while it runs an operation for the operator.
     pub(crate) is_internal: bool,
     /// Whether that operation has an audit entry, which then covers all of its requests.
@@ -41,6 +46,7 @@ impl Caller {
             certificate: None,
             token: None,
             permissions,
+            trust: Trust::default(),
             is_internal: false,
             is_recorded: false,
         }
@@ -59,7 +65,7 @@ impl Caller {
                     certificate.as_ref().map_or(SECRET, |certificate| certificate.name.as_str()).to_owned();
                 let from = stream.remote().map_or_else(String::new, |remote| remote.to_string());
                 let permissions = certificate.as_ref().and_then(|certificate| certificate.rights.clone());
-                Self { certificate, ..Self::new(who, from, permissions) }
+                Self { certificate, trust: stream.trust(), ..Self::new(who, from, permissions) }
             }
         }
     }
@@ -124,6 +130,17 @@ impl Caller {
             Some(permissions) if !permissions.may_read_all_logs() => self.check_class(class),
             _ => Ok(()),
         }
+    }
+
+    /// Refuses a change if the caller's login has followed another history of the cluster state than this node's.
+    pub(crate) fn check_history(&self, action: &str) -> Result<(), Failure> {
+        if self.trust.holds() || self.is_recorded || HISTORY_ACTIONS.contains(&action) {
+            return Ok(());
+        }
+        let message = "nothing was changed: this control node has another history of the cluster state than your \
+             login has seen; connect to another node, or, if this history is the right one, run `phalanx state \
+             keep` or log in again";
+        Err(Failure::new(FailureKind::Refused, message))
     }
 
     fn denied(&self, required: OperatorRole, class: Option<&str>) -> Failure {
@@ -257,7 +274,7 @@ impl GatewayGuard for CallGuard {
         }
         let (action, object) = forwarded_action.flatten().unwrap_or_else(|| describe_call(worker, call));
         let event = self.caller.audit_event(action, object, true);
-        if let Err(failure) = authorized {
+        if let Err(failure) = authorized.and_then(|()| self.caller.check_history(action)) {
             self.audit.record_denied(&event);
             return Err(failure.message);
         }

@@ -26,6 +26,7 @@ impl From<&Notice> for NodeNotice {
             Notice::SecretChanges { since_unix_ms, .. } => ("secret-changes", *since_unix_ms),
             Notice::SecretsUnread { since_unix_ms, .. } => ("secrets-unread", *since_unix_ms),
             Notice::Provisioning { since_unix_ms, .. } => ("provisioning", *since_unix_ms),
+            Notice::WorkersRefuse { since_unix_ms, .. } => ("workers-refuse", *since_unix_ms),
             // This arm is never reached: `Notice` is non-exhaustive, but the library is always at the same
             // version as this crate.
             _ => ("other", 0),

@@ -130,15 +130,16 @@ impl Service {
         change: Option<(&'static str, String)>,
         name: impl FnOnce() -> String,
     ) -> Result<Admission, Failure> {
+        let followed = change.as_ref().map_or(Ok(()), |(action, _)| caller.check_history(action));
         // An operation refreshes the records once for all of its reads, or deliberately not at all.
         let is_inner_read = caller.is_internal && access == RecordAccess::Read;
         // This precedes `authorize`, which looks up a job's class.
         let synced = match caller.check(required) {
-            Ok(()) if !is_inner_read => self.node.sync_records(access).await,
+            Ok(()) if !is_inner_read && followed.is_ok() => self.node.sync_records(access).await,
             _ => Ok(false),
         };
         let event = change.map(|(action, object)| caller.audit_event(action, object, false));
-        if let Err(failure) = caller.authorize(&self.node, required).await {
+        if let Err(failure) = caller.authorize(&self.node, required).await.and(followed) {
             self.audit.record_denied(&event.unwrap_or_else(|| caller.audit_event("ask", name(), false)));
             return Err(failure);
         }

@@ -68,6 +68,8 @@ impl Login {
         let mut client = connect(&invitation, &[]).await?;
         let login = client.enrol(&invitation).await?;
         let path = prepared.save(&login)?;
+        // A connection stores the cluster's history and addresses. If this one fails, the next command does that.
+        drop(connect(&login, &[]).await);
         let certificate = login.passport();
         let until = time(certificate.until_unix_ms);
         let (may, classes) = role_and_classes(certificate.rights.as_ref());

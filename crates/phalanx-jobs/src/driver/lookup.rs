@@ -66,7 +66,7 @@ impl ControlService {
             }
             responses.push((response, control));
         }
-        self.locate_anywhere(worker, &owners.controls(), responses).await
+        self.locate_anywhere(worker, &[owners.controls(), owners.foreign()].concat(), responses).await
     }
 
     /// Finds the worker's host by querying all control nodes that are not in `queried`. The last entry of

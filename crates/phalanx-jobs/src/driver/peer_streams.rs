@@ -60,6 +60,7 @@ pub async fn accept(
     {
         // A relayed stream that fails is dropped. The peer is not at fault, so its link stays open.
         match header {
+            _ if !carrier.is_trusted() => {}
             RelayHeader::To(target) => relay_to(target, carrier, lane, stream, control, spawn).await,
             RelayHeader::From { boot, wire } => {
                 accept_relayed((boot, wire), carrier, lane, stream, control, spawn).await;
@@ -90,7 +91,9 @@ pub async fn accept(
             Lane::Bulk,
             Some(control),
         ) => {
-            accept_transfer(opening, stream, control, spawn);
+            if carrier.is_trusted() {
+                accept_transfer(opening, stream, control, spawn);
+            }
         }
         (Ok(Opening::News), Lane::Event, _) => return Accepted::News(NewsStream(stream)),
         (Ok(Opening::Metadata), Lane::Event, Some(_)) => return Accepted::Metadata(MetadataStream(stream)),

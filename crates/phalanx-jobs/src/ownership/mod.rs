@@ -63,6 +63,12 @@ pub trait Owners: Send + Sync + 'static {
     /// Returns every control node that may host a worker, including this one. These are all that have neither
     /// left nor been evicted, whether or not they appear alive.
     fn controls(&self) -> Vec<NodeId>;
+    /// Returns the live control nodes that [`controls`](Self::controls) omits because they have another history of
+    /// the cluster state. Their workers are not listed, but can be located to read their metrics.
+    #[doc(hidden)]
+    fn foreign(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
     /// Returns the version of the roster that this view is based on.
     fn roster(&self) -> RosterVersion;
     /// Returns whether this node is allowed to hand over workers. It is not allowed to while it sees at most

@@ -104,6 +104,12 @@ impl WorkerCore {
         Ok(())
     }
 
+    /// Refuses the claim of a control node that may not own the worker now. That node repeats its claim later.
+    pub(crate) fn refuse_claim(&mut self, link: LinkNumber) {
+        self.refused_claims.remove(&link);
+        self.send(link, Nack { present: self.identity.boot.node.clone(), fence: Fence::default() });
+    }
+
     fn handle_attach(&mut self, now: Instant, link: LinkNumber, attach: Attach) {
         let Some(session) = self.sessions.get(&link) else { return };
         let control = session.peer().clone();

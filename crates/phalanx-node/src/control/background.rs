@@ -67,9 +67,9 @@ pub(super) struct OwnershipTasks {
 
 impl OwnershipTasks {
     pub(super) fn start(self, node: &Node) {
-        let ControlSide { membership, service, formation, gossip, .. } = node.control();
+        let ControlSide { membership, service, formation, gossip, judge, .. } = node.control();
         node.spawn.spawn(Box::pin(cluster::follow_owners(
-            membership.view(),
+            (membership.view(), judge.foreign.subscribe()),
             service.clone(),
             node.spawn.clone(),
             self.owners_sender,

@@ -9,14 +9,23 @@ use phalanx_consensus::internal::MESSAGE_BYTES_MAX;
 use phalanx_jobs::wire::{FRAME_RULES, Frame};
 use phalanx_jobs::{Carrier, CarrierLost, FrameSink, FrameSource, LinkNumber, Stream};
 use phalanx_transport::{CloseReason, FrameCaps, FrameReceiver, FrameSender, Link};
+use tokio::sync::watch;
 
 /// The kind of the frames that carry requests about the cluster state, and their responses. It is not a kind of the
 /// job protocol.
 pub(crate) const STATE_FRAME: u8 = 120;
 
+/// The kind of the frames that carry a follower's anchor, and a control node's reports.
+pub(crate) const ANCHOR_FRAME: u8 = 121;
+
+/// The size limit of such a frame, enough for sixteen addresses with the longest host names.
+const ANCHOR_BYTES_MAX: u32 = 8 << 10;
+
 /// The size limit of each frame kind in the job protocol, in the transport's format.
 static CAPS: LazyLock<FrameCaps> = LazyLock::new(|| {
-    FRAME_RULES.iter().fold(FrameCaps::new().with(STATE_FRAME, MESSAGE_BYTES_MAX as u32), |caps, rule| {
+    let own =
+        FrameCaps::new().with(STATE_FRAME, MESSAGE_BYTES_MAX as u32).with(ANCHOR_FRAME, ANCHOR_BYTES_MAX);
+    FRAME_RULES.iter().fold(own, |caps, rule| {
         let bytes_max = u32::try_from(rule.bytes_max).expect("frame size limits are far below 4 GiB");
         caps.with(rule.kind as u8, bytes_max)
     })
@@ -25,14 +34,39 @@ static CAPS: LazyLock<FrameCaps> = LazyLock::new(|| {
 /// The close code for a link that the job layer closes. The detail text gives the reason.
 const CLOSED_BY_JOBS: u16 = 1;
 
+/// Whether the follower on a link accepts the control node's history. By default, it always does.
+#[derive(Debug, Clone, Default)]
+pub struct Trust(Option<watch::Receiver<Option<bool>>>);
+
+impl Trust {
+    /// Returns a value that has no verdict yet, and the sender of its verdicts.
+    pub(crate) fn pending() -> (watch::Sender<Option<bool>>, Self) {
+        let (sender, receiver) = watch::channel(None);
+        (sender, Self(Some(receiver)))
+    }
+
+    /// Waits for the first verdict. Returns `false` if the link ends without one.
+    pub(crate) async fn decided(&self) -> bool {
+        let Some(mut verdicts) = self.0.clone() else { return true };
+        verdicts.wait_for(Option::is_some).await.is_ok()
+    }
+
+    /// Returns whether the latest verdict lets the follower use the control node.
+    #[must_use]
+    pub fn holds(&self) -> bool {
+        self.0.as_ref().is_none_or(|verdicts| *verdicts.borrow() == Some(true))
+    }
+}
+
 struct LinkCarrier {
+    trust: Trust,
     id: LinkNumber,
     link: Link,
 }
 
 /// Wraps a link for use by the job layer.
-pub(crate) fn carrier(link: Link) -> Arc<dyn Carrier> {
-    Arc::new(LinkCarrier { id: link_id(&link), link })
+pub(crate) fn carrier(link: Link, trust: Trust) -> Arc<dyn Carrier> {
+    Arc::new(LinkCarrier { id: link_id(&link), link, trust })
 }
 
 /// Returns the number by which the job layer identifies a link.
@@ -69,6 +103,10 @@ impl Carrier for LinkCarrier {
 
     fn acknowledged(&self) -> Option<u64> {
         self.link.acknowledged()
+    }
+
+    fn is_trusted(&self) -> bool {
+        self.trust.holds()
     }
 
     fn open(&self, lane: Lane) -> BoxFuture<'static, Result<Stream, CarrierLost>> {

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::{Boot, NodeId, Role};
+use phalanx_consensus::internal::Obstacle;
 use phalanx_jobs::{CallOptions, Spawn as _};
 use phalanx_transport::{CloseReason, Link, LinkLost};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::follower::OTHER_HISTORY;
 use super::node::Node;
 use crate::link::links::{Admission, CONFLICT_PROBE_TIMEOUT, retire};
 use crate::shared::certificates::{CERTIFICATE_INVALID, LinkRegistration};
@@ -25,9 +27,44 @@ const NAME_CONFLICT: u16 = 3;
 const ADMITTED_AFTER: Duration = Duration::from_secs(6);
 
 impl Node {
+    /// Adopts a worker's link once the control node has accepted its anchor.
+    ///
+    /// # Errors
+    /// Returns the reason why the link has ended, if the worker should try another control node first.
+    pub(crate) async fn follow(self: Arc<Self>, link: Link) -> Result<(), LinkLost> {
+        if let Some((reports, _)) = self.follower.subscribe(&link).await {
+            self.spawn.spawn(Box::pin(reports.follow()));
+        }
+        let Some(lost) = link.close_reason() else {
+            self.adopt(link);
+            return Ok(());
+        };
+        self.links.counts().note_lost(&lost);
+        self.note_refusal(&link, &lost);
+        match lost {
+            LinkLost::ClosedByPeer(
+                CloseReason::Duplicate | CloseReason::Application { code: NAME_CONFLICT, .. },
+            ) => Ok(()),
+            // All control nodes of one history agree about a certificate.
+            LinkLost::ClosedByPeer(CloseReason::Application { code: CERTIFICATE_INVALID, .. })
+                if !self.follower.is_anchored() =>
+            {
+                Ok(())
+            }
+            lost => Err(lost),
+        }
+    }
+
     /// Starts serving a new link. The link is closed instead if a preferred link to the same peer already
     /// exists, or if another node already uses the peer's name.
     pub(crate) fn adopt(self: Arc<Self>, link: Link) {
+        if let Some(control) = &self.control
+            && (link.peer().role == Role::Worker || link.passport().is_some())
+            && control.state.status_changes().borrow().obstacle == Some(Obstacle::NoState)
+        {
+            let detail = "this control node has no cluster state yet; run `phalanx doctor` there".to_owned();
+            return link.close(CloseReason::Application { code: OTHER_HISTORY, detail });
+        }
         // A node that has never caught up may not know that the peer's certificate is revoked.
         if link.passport().is_some() && self.control.as_ref().is_some_and(|it| !it.registry.is_known()) {
             return self.spawn.clone().spawn(Box::pin(async move {
@@ -249,6 +286,10 @@ mod tests {
         setup.discover(StaticPeers::new([address]));
         let worker = worker(setup).await;
         timeout(TIMEOUT, wait_for(&worker, NodeStatus::Ready)).await.expect("the worker finds an owner");
+        let responds = async |control: &Node| {
+            control.control().service.worker(worker.boot.node.clone()).info().await.is_ok()
+        };
+        until("the worker answers a call", async || responds(&control).await).await;
         let earlier = control.boot.generation;
         control.shutdown().await;
         timeout(TIMEOUT, wait_for(&worker, NodeStatus::Connecting))
@@ -260,6 +301,8 @@ mod tests {
             "the restarted node has a correct clock and no stored generation"
         );
         timeout(TIMEOUT, wait_for(&worker, NodeStatus::Ready)).await.expect("the worker reconnects");
+        until("the worker answers the new process", async || responds(&control).await).await;
+        assert_eq!(phalanx_transport::Admit::admit(&worker.links, &control.boot, Role::Control), Ok(()));
         worker.shutdown().await;
         control.shutdown().await;
     }

@@ -17,6 +17,7 @@ use tokio::time::{sleep, sleep_until};
 use super::connectivity::{ConnectivityReporter, Dials};
 use super::dial_target::DialTarget;
 use super::discovery::{DiscoveryResults, DiscoveryView};
+use super::follower::Follower;
 use super::mesh::dial;
 use super::node::Node;
 use crate::error::ConnectError;
@@ -128,6 +129,11 @@ impl WorkerDial {
         let stored_owner = Mutex::new(environment.store.read(stored::OWNER).ok().flatten());
         let (node, resolver, dials) = (Arc::default(), environment.resolver.clone(), Dials::default());
         Arc::new(Self { node, resolver, storing, stored_owner, dials })
+    }
+
+    /// Makes the worker start its search without its last owner.
+    pub(crate) fn forget_owner(&self) {
+        self.stored_owner().take();
     }
 
     fn stored_owner(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
@@ -253,9 +259,9 @@ impl WorkerPeers {
     }
 
     /// Passes discovered addresses to `worker` until it stops, and persists them.
-    pub(crate) async fn feed(mut self, worker: WorkerService) {
+    pub(crate) async fn feed(mut self, worker: WorkerService, follower: Follower) {
         let mut view = worker.view();
-        let mut stored = self.stored();
+        let mut stored = if follower.has_rejoined { AddressList::default() } else { self.stored() };
         worker.discovered(stored.iter().cloned().collect()).await;
         loop {
             self.publish_view();
@@ -285,7 +291,12 @@ impl WorkerPeers {
                         self.report_connectivity(connected);
                     }
                 }
-                () = sleep(REPORT_INTERVAL), if !*self.connected.borrow() => self.report_connectivity(false),
+                () = sleep(REPORT_INTERVAL), if !*self.connected.borrow() => {
+                    self.report_connectivity(false);
+                    // The configured addresses get a head start, because advertised ones may be out of reach.
+                    let learned = follower.bookmark.borrow().controls.iter().cloned().collect();
+                    worker.discovered(learned).await;
+                }
             }
         }
     }

@@ -6,6 +6,8 @@ pub(crate) mod connectivity;
 pub(crate) mod dial;
 pub(crate) mod dial_target;
 pub(crate) mod discovery;
+pub(crate) mod follower;
+pub(crate) mod judge;
 pub(crate) mod mesh;
 pub(crate) mod node;
 pub(crate) mod operator;

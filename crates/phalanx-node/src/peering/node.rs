@@ -20,10 +20,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::discovery::DiscoveryView;
+use super::follower::Follower;
+use super::judge::Judge;
 use super::operator::{OperatorListener, Operators};
 use super::operator_counts::OperatorCounts;
 use super::secrets::SECRET_RETIRED;
-use crate::link::carrier::{STATE_FRAME, carrier, link_id, stream, unread};
+use crate::link::carrier::{ANCHOR_FRAME, STATE_FRAME, Trust, carrier, link_id, stream, unread};
 use crate::link::gossip::Gossip;
 use crate::link::links::SharedLinks;
 use crate::link::name_conflicts::NameConflicts;
@@ -85,6 +87,7 @@ pub struct ControlSide {
     /// The local copy of the certificate records.
     pub registry: Arc<CertificateRegistry>,
     pub(crate) gossip: Gossip,
+    pub(crate) judge: Judge,
     /// The queue of workers whose links were cut, for the task that redials them.
     pub(crate) lost_workers: mpsc::Sender<LostWorker>,
     pub(crate) operators: Operators,
@@ -147,6 +150,7 @@ pub struct Node {
     pub control: Option<ControlSide>,
     /// The links to other nodes.
     pub links: SharedLinks,
+    pub(crate) follower: Follower,
     pub(crate) name_conflicts: NameConflicts,
     /// The state of the discovery of control nodes.
     pub discovery: watch::Receiver<Arc<DiscoveryView>>,
@@ -175,17 +179,23 @@ impl Node {
     /// Accepts incoming links until the endpoint is closed.
     pub(crate) async fn accept_links(self: Arc<Self>) {
         while let Some(link) = self.endpoint.accept().await {
-            self.clone().adopt(link);
+            let node = self.clone();
+            match self.control {
+                Some(_) => node.adopt(link),
+                None => self.spawn.spawn(Box::pin(async move { drop(node.follow(link).await) })),
+            }
         }
     }
 
-    pub(crate) fn serve_operator(&self, link: Link) {
+    pub(crate) fn serve_operator(self: &Arc<Self>, link: Link) {
         match &self.control {
             Some(control) => match control.registry.admit(&link) {
                 Ok(registration) => {
-                    let serving = control.operators.clone().serve(link);
+                    let (node, operators) = (self.clone(), control.operators.clone());
                     self.spawn.spawn(Box::pin(async move {
-                        serving.await;
+                        if let Some(trust) = node.judge_follower(&link).await {
+                            operators.serve(link, trust).await;
+                        }
                         drop(registration);
                     }));
                 }
@@ -201,13 +211,14 @@ impl Node {
     pub(crate) async fn run_link(self: Arc<Self>, link: Link) {
         let peer = link.peer().clone();
         tracing::debug!(peer = %peer.boot, role = %peer.role, "a link is up");
-        let carrier = carrier(link.clone());
+        let Some(trust) = self.trust(&link).await else { return self.links.lock().remove(&link) };
+        let carrier = carrier(link.clone(), trust.clone());
         if !self.links.notify_if_current(&link, self.notify_link_up(&link, &carrier)).await {
             tracing::debug!(peer = %peer.boot, "a newer link replaced this one before it was in use");
             return link.close(CloseReason::Duplicate);
         }
         self.confirm_admission(&link);
-        let lost = self.serve(&link, &carrier).await;
+        let lost = self.serve(&link, &carrier, &trust).await;
         tracing::debug!(peer = %peer.boot, %lost, "a link is lost");
         self.links.counts().note_lost(&lost);
         self.note_refusal(&link, &lost);
@@ -242,6 +253,16 @@ impl Node {
         }
     }
 
+    /// Starts comparing histories with the peer. Returns `None` if the link has ended instead.
+    async fn trust(self: &Arc<Self>, link: &Link) -> Option<Trust> {
+        match (&self.control, link.peer().role) {
+            // A worker has had the verdict before it adopted the link.
+            (None, _) => Some(Trust::default()),
+            (Some(_), Role::Control) => Some(self.trust_in_control(link)),
+            (Some(_), _) => self.judge_follower(link).await,
+        }
+    }
+
     /// Remembers the incarnation (one run of the process) of a hosted worker whose link was lost, so that its
     /// earlier incarnations are refused from now on.
     async fn remember_hosted(&self, link: &Link) {
@@ -271,7 +292,7 @@ impl Node {
     }
 
     /// Dispatches the incoming streams and datagrams of a link until it is lost.
-    async fn serve(self: &Arc<Self>, link: &Link, carrier: &Arc<dyn Carrier>) -> LinkLost {
+    async fn serve(self: &Arc<Self>, link: &Link, carrier: &Arc<dyn Carrier>, trust: &Trust) -> LinkLost {
         loop {
             tokio::select! {
                 biased;
@@ -279,8 +300,8 @@ impl Node {
                     Ok((lane, sender, receiver)) => {
                         let (node, link, carrier) = (self.clone(), link.clone(), carrier.clone());
                         let stream = stream(sender, receiver);
-                        let to_close = link.clone();
-                        let work = async move { node.dispatch_stream(&link, &carrier, lane, stream).await };
+                        let (to_close, trust) = (link.clone(), trust.clone());
+                        let work = async move { node.dispatch_stream(&link, &carrier, &trust, lane, stream).await };
                         self.spawn.spawn_for_peer(Box::pin(work), move || end_after_panic(&to_close));
                     }
                     Err(lost) => return lost,
@@ -297,7 +318,14 @@ impl Node {
         }
     }
 
-    async fn dispatch_stream(&self, link: &Link, carrier: &Arc<dyn Carrier>, lane: Lane, mut stream: Stream) {
+    async fn dispatch_stream(
+        &self,
+        link: &Link,
+        carrier: &Arc<dyn Carrier>,
+        trust: &Trust,
+        lane: Lane,
+        mut stream: Stream,
+    ) {
         let control = self.control.as_ref();
         if let Some(control) = control.filter(|_| link.peer().role == Role::Worker && lane == Lane::Event) {
             return serve_worker_stream(link, control, stream).await;
@@ -308,7 +336,14 @@ impl Node {
             if first.kind == STATE_FRAME {
                 return state::serve(&control.state, &first.body, stream).await;
             }
+            if first.kind == ANCHOR_FRAME {
+                Box::pin(self.send_reports(link, unread(first, stream), watch::Sender::default())).await;
+                return;
+            }
             stream = unread(first, stream);
+        }
+        if !trust.decided().await {
+            return;
         }
         let service = control.map(|control| &control.service);
         match (accept(carrier, lane, stream, &self.worker, service, self.spawn.as_ref()).await, control) {
@@ -333,13 +368,15 @@ impl Node {
             let (boot, wire) = (self.boot.clone(), self.endpoint.wire_range().max);
             let end = Peer { boot, role: Role::Control, remote: None, dialled: true, wire };
             let (control_end, worker_end) = Link::pair(end.clone(), end);
-            let (control_carrier, worker_carrier) =
-                (carrier(control_end.clone()), carrier(worker_end.clone()));
+            let (control_carrier, worker_carrier) = (
+                carrier(control_end.clone(), Trust::default()),
+                carrier(worker_end.clone(), Trust::default()),
+            );
             self.worker.link_up(worker_carrier.clone()).await;
             if let Some(control) = &self.control {
                 control.service.link_up(control_carrier).await;
             }
-            let lost = self.serve(&worker_end, &worker_carrier).await;
+            let lost = self.serve(&worker_end, &worker_carrier, &Trust::default()).await;
             if self.spawn.is_stopping() {
                 return;
             }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::{Address, Boot, Generation, Host, Lane, NodeId, Role};
+use phalanx_consensus::internal::Verdict;
 use phalanx_jobs::wire::Frame;
 use phalanx_jobs::{CarrierLost, FrameSink, Stream};
 use phalanx_transport::{
@@ -20,11 +21,13 @@ use phalanx_transport::{
 use tokio::sync::{Mutex, SetOnce, mpsc};
 
 use super::dial::resolve_targets;
+use super::follower::Follower;
 use super::operator_requests::{OperatorQuestion, OperatorRequestHandler, REQUESTS_WAITING_MAX};
 use super::secrets::SECRET_RETIRED;
 use crate::error::{ConnectError, StartError};
-use crate::link::carrier;
+use crate::link::carrier::{self, Trust};
 use crate::runtime::environment::Environment;
+use crate::runtime::store::Store;
 use crate::shared::certificates::CERTIFICATE_INVALID;
 
 /// The capacity of the queue of operator streams that wait to be accepted.
@@ -46,6 +49,7 @@ pub struct OperatorStream {
     link: Link,
     sender: FrameSender,
     receiver: FrameReceiver,
+    trust: Trust,
 }
 
 impl OperatorStream {
@@ -63,6 +67,13 @@ impl OperatorStream {
     #[must_use]
     pub fn passport(&self) -> Option<&Arc<Certificate>> {
         self.link.passport()
+    }
+
+    /// Returns whether the operator's login accepts this node's history, and so may make changes here.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn trust(&self) -> Trust {
+        self.trust.clone()
     }
 
     /// Returns the peer's network address.
@@ -90,7 +101,7 @@ impl OperatorStream {
     /// their kinds. Both ends must first agree on this by a message. The returned stream keeps the link open.
     #[must_use]
     pub fn into_frames(self) -> Stream {
-        let Self { link, sender, receiver } = self;
+        let Self { link, sender, receiver, .. } = self;
         let Stream { sink, source } = carrier::stream(sender, receiver);
         Stream { sink: Box::new(SinkWithLink { sink, _link: link }), source }
     }
@@ -192,7 +203,7 @@ impl Operators {
     }
 
     /// Queues an operator's streams for the listener until its link is lost.
-    pub(crate) async fn serve(self, link: Link) {
+    pub(crate) async fn serve(self, link: Link, trust: Trust) {
         let refuse = |why: &str| {
             tracing::warn!(peer = %link.peer().boot, why, "refused an operator");
             link.close(CloseReason::Application { code: OPERATOR_REFUSED, detail: why.to_owned() });
@@ -209,10 +220,11 @@ impl Operators {
             if matches!(lane, Lane::Control | Lane::Event) {
                 return refuse("operators may open only request and bulk streams");
             }
+            let stream = OperatorStream { link: link.clone(), sender, receiver, trust: trust.clone() };
             // While the queue is full, the link's stream limit holds the operator back.
             let queued = tokio::select! {
                 biased;
-                queued = self.streams.send(OperatorStream { link: link.clone(), sender, receiver }) => queued,
+                queued = self.streams.send(stream) => queued,
                 _ = link.closed() => return,
             };
             if queued.is_err() {
@@ -229,6 +241,8 @@ pub struct Operator {
     _endpoint: Arc<Endpoint>,
     link: Link,
     lane: Lane,
+    /// Whether the control node has another history than the login, or none.
+    is_last_resort: bool,
 }
 
 impl Operator {
@@ -255,7 +269,7 @@ impl Operator {
         credential: impl Into<Credential>,
         addresses: &[Address],
     ) -> Result<Self, OperatorError> {
-        Self::connect_with(cluster, None, &credential.into(), addresses).await
+        Self::connect_with(cluster, None, &credential.into(), addresses, None).await
     }
 
     /// Connects with the certificate in `login` to the first control node in `addresses` that responds. If
@@ -270,7 +284,60 @@ impl Operator {
     pub async fn connect_as(login: &Login, addresses: &[Address]) -> Result<Self, OperatorError> {
         let addresses = if addresses.is_empty() { login.addresses() } else { addresses };
         let name = login.passport().name.clone();
-        Self::connect_with(login.cluster(), Some(name), &login.into(), addresses).await
+        Self::connect_with(login.cluster(), Some(name), &login.into(), addresses, None).await
+    }
+
+    /// Like [`connect_as`](Self::connect_as), but keeps the login's anchor and the addresses of the control nodes
+    /// in `store`, and prefers a node that has that anchor. If `addresses` is empty, the stored ones follow those
+    /// in the login.
+    ///
+    /// # Errors
+    /// Returns an [`OperatorError`] if no address can be reached, or `store` cannot be read.
+    #[doc(hidden)]
+    pub async fn connect_following(
+        login: &Login,
+        addresses: &[Address],
+        store: Arc<dyn Store>,
+    ) -> Result<Self, OperatorError> {
+        let follower = Follower::of_login(store).map_err(StartError::from)?;
+        let connect = async |addresses: &[Address]| {
+            let name = Some(login.passport().name.clone());
+            Self::connect_with(login.cluster(), name, &login.into(), addresses, Some(&follower)).await
+        };
+        if !addresses.is_empty() {
+            return connect(addresses).await;
+        }
+        let (own, known) = (login.addresses(), follower.bookmark.borrow().controls.clone());
+        let is_new = |it: &&Address| own.iter().all(|own| (own.host(), own.port()) != (it.host(), it.port()));
+        let learned: Vec<_> = known.iter().filter(is_new).cloned().collect();
+        let first = connect(own).await;
+        if first.as_ref().is_ok_and(|operator| !operator.is_last_resort) {
+            return first;
+        }
+        match connect(&learned).await {
+            Ok(second) if !second.is_last_resort || first.is_err() => Ok(second),
+            _ => first,
+        }
+    }
+
+    /// Waits for the control node's verdict on a login's anchor, and keeps the anchor current from then on.
+    async fn over(
+        endpoint: Endpoint,
+        link: Link,
+        follower: Option<&Follower>,
+        environment: &Environment,
+    ) -> Self {
+        let mut operator =
+            Self { _endpoint: Arc::new(endpoint), link, lane: Lane::Request, is_last_resort: false };
+        let Some(follower) = follower else { return operator };
+        operator.is_last_resort = match follower.subscribe(&operator.link).await {
+            Some((reports, verdict)) => {
+                environment.spawn.spawn(Box::pin(reports.follow()));
+                verdict == Verdict::Refuse
+            }
+            None => operator.link.is_closed() && operator.refusal().is_none(),
+        };
+        operator
     }
 
     async fn connect_with(
@@ -278,6 +345,7 @@ impl Operator {
         name: Option<NodeId>,
         credential: &Credential,
         addresses: &[Address],
+        follower: Option<&Follower>,
     ) -> Result<Self, OperatorError> {
         let environment = Environment::real().map_err(StartError::Runtime)?;
         // Without a certificate, use a random name, so that each connection has its own identity.
@@ -285,7 +353,7 @@ impl Operator {
         let generation = Generation::next(environment.wall_clock.unix_ms(), None, 0);
         let boot = Boot { node, generation };
         let local = LocalNode { cluster: cluster.to_owned(), boot, role: Role::Operator };
-        let mut last = OperatorError::NoAddress;
+        let (mut last, mut last_resort) = (OperatorError::NoAddress, None);
         for address in addresses {
             let found = resolve_targets(address, environment.resolver.as_ref()).await;
             if found.is_empty() {
@@ -306,16 +374,20 @@ impl Operator {
                     Arc::new(AdmitAll),
                 )
                 .map_err(StartError::Bind)?;
+                follower.inspect(|_| endpoint.announce_anchors());
                 if let Host::Name(name) = address.host() {
                     endpoint.host_names().note(socket.ip(), name);
                 }
                 match target.dial(&endpoint, &SetOnce::new()).await {
-                    Ok(link) => return Ok(Self { _endpoint: Arc::new(endpoint), link, lane: Lane::Request }),
+                    Ok(link) => match Self::over(endpoint, link, follower, &environment).await {
+                        operator if operator.is_last_resort => last_resort = last_resort.or(Some(operator)),
+                        operator => return Ok(operator),
+                    },
                     Err(error) => last = ConnectError::Dial { socket, error }.into(),
                 }
             }
         }
-        Err(last)
+        last_resort.ok_or(last)
     }
 
     /// Returns the name and generation of the connected control node.
@@ -354,7 +426,7 @@ impl Operator {
     /// Returns [`StreamError`] if the link is lost.
     pub async fn open(&self) -> Result<OperatorStream, StreamError> {
         let (sender, receiver) = self.link.open(self.lane).await.map_err(StreamError::Link)?;
-        Ok(OperatorStream { link: self.link.clone(), sender, receiver })
+        Ok(OperatorStream { link: self.link.clone(), sender, receiver, trust: Trust::default() })
     }
 }
 

@@ -3,7 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use phalanx_base::NodeId;
 use tokio::sync::watch;
+
+/// The maximum number of nodes that a notice names.
+const NAMES_MAX: usize = 32;
 
 /// A condition of a node that needs an operator's attention, shown for as long as it lasts. See
 /// `Control::notices`.
@@ -82,6 +86,15 @@ pub enum Notice {
         /// The affected machines and the errors, with the output of the failed programs.
         reason: String,
     },
+    /// Workers take no orders from this control node, because they have followed another history of a strict
+    /// cluster's state. They keep their tasks, and try other control nodes.
+    #[non_exhaustive]
+    WorkersRefuse {
+        /// When the first of them refused, in milliseconds since the Unix epoch by the node's clock.
+        since_unix_ms: u64,
+        /// The names of up to 1,024 such workers, sorted.
+        workers: Vec<NodeId>,
+    },
 }
 
 impl Notice {
@@ -106,6 +119,16 @@ impl fmt::Display for Notice {
             | Self::Provisioning { reason, .. }
             | Self::SecretsUnread { reason, .. } => f.write_str(reason),
             Self::NotLetIn { reason, .. } => write!(f, "control nodes refuse this worker: {reason}"),
+            Self::WorkersRefuse { workers, .. } => {
+                let names: Vec<_> = workers.iter().take(NAMES_MAX).map(NodeId::as_str).collect();
+                write!(
+                    f,
+                    "these workers follow another history of the cluster state, and take no orders from this \
+                     node until `phalanx state keep` chooses its history: {}{}",
+                    names.join(", "),
+                    if workers.len() > NAMES_MAX { " and others" } else { "" }
+                )
+            }
             Self::SecretChanges { .. } => f.write_str(
                 "this node accepts 2 secrets: once all nodes have the new one, remove the old one with \
                  `phalanx secret retire`",

@@ -1,10 +1,11 @@
 //! State derived from membership: worker ownership, the stored roster, and when this node starts to own
 //! workers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use phalanx_base::{Boot, NodeId, RosterState};
+use phalanx_base::{Boot, Generation, NodeId, RosterState};
 use phalanx_jobs::{ControlService, Owners, Spawn};
 use phalanx_membership::driver::MembershipHandle;
 use phalanx_membership::{ClusterView, RosterSnapshot};
@@ -82,7 +83,10 @@ impl Ownership {
 /// No node owns workers until the cluster has formed and the expected control nodes are active or have timed
 /// out. Otherwise the first node would take all workers and then hand most of them over.
 pub(crate) async fn follow_owners(
-    mut view: watch::Receiver<Arc<ClusterView>>,
+    (mut view, mut foreign): (
+        watch::Receiver<Arc<ClusterView>>,
+        watch::Receiver<BTreeMap<NodeId, Generation>>,
+    ),
     service: ControlService,
     spawn: Arc<dyn Spawn>,
     owners: watch::Sender<Ownership>,
@@ -118,7 +122,13 @@ pub(crate) async fn follow_owners(
                 Err(_) => return,
             }
         }
-        let ownership = Ownership(Arc::new(PlacedOwners::new(placement.clone(), &seen)));
+        let mut placed = PlacedOwners::new(placement.clone(), &seen);
+        for (node, generation) in foreign.borrow_and_update().iter() {
+            if seen.member(node).is_some_and(|member| member.boot.generation <= *generation) {
+                placed.exclude(node);
+            }
+        }
+        let ownership = Ownership(Arc::new(placed));
         service.set_owners(ownership.owners()).await;
         owners.send_replace(ownership);
         tokio::select! {
@@ -126,6 +136,7 @@ pub(crate) async fn follow_owners(
             changed = view.changed() => if changed.is_err() {
                 return;
             },
+            Ok(()) = foreign.changed() => {}
             // Formation does not change once the cluster has formed.
             Ok(()) = formation.changed(), if !formed => {}
             () = sleep(next_check), if formed && !may_own => {}

@@ -16,6 +16,7 @@ pub(crate) struct PlacedOwners {
     alive: Vec<NodeId>,
     /// The control nodes that own partitions and are alive.
     active: Vec<NodeId>,
+    foreign: Vec<NodeId>,
     majority: bool,
     leaving: bool,
     addresses: BTreeMap<NodeId, AddressList>,
@@ -32,6 +33,7 @@ impl PlacedOwners {
             placement,
             alive: alive().map(|entry| entry.node.clone()).collect(),
             active: alive().filter(is_active).map(|entry| entry.node.clone()).collect(),
+            foreign: Vec::new(),
             majority: view.majority,
             leaving: entries.iter().any(|entry| {
                 entry.node == me && matches!(entry.state, RosterState::Draining | RosterState::Gone)
@@ -44,6 +46,13 @@ impl PlacedOwners {
                 .collect(),
             roster: view.roster.version(),
         }
+    }
+
+    /// Passes over a control node that has another history of the cluster state, as if it had left.
+    pub(crate) fn exclude(&mut self, node: &NodeId) {
+        self.foreign.extend(self.alive.extract_if(.., |other| other == node));
+        self.active.retain(|other| other != node);
+        self.addresses.remove(node);
     }
 
     pub(crate) fn placement(&self) -> &Placement {
@@ -89,6 +98,10 @@ impl Owners for PlacedOwners {
 
     fn controls(&self) -> Vec<NodeId> {
         self.addresses.keys().cloned().collect()
+    }
+
+    fn foreign(&self) -> Vec<NodeId> {
+        self.foreign.clone()
     }
 
     fn roster(&self) -> RosterVersion {

@@ -1,8 +1,11 @@
 //! Client requests for invitations, certificates and the audit log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use phalanx::{Address, CertificateKey, Login, NodeId, Permissions, SignedCertificate, SystemEntropy};
+use phalanx::{
+    Address, CertificateKey, Login, MemoryStore, NodeId, Permissions, SignedCertificate, Store, SystemEntropy,
+};
 
 use super::dial::Identity;
 use crate::audit::{AuditPage, AuditQuery};
@@ -17,8 +20,20 @@ impl Client {
     /// # Errors
     /// Returns a [`ConnectError`] if no node is reachable or accepts the login.
     pub async fn connect_as(login: &Login, addresses: &[Address]) -> Result<Self, ConnectError> {
-        let addresses = if addresses.is_empty() { login.addresses() } else { addresses };
-        Self::dial(Identity::Login(Box::new(login.clone())), addresses).await
+        Self::connect_following(login, addresses, Arc::new(MemoryStore::default())).await
+    }
+
+    /// Like [`connect_as`](Self::connect_as), but keeps the login's anchor and learned addresses in `store`.
+    ///
+    /// # Errors
+    /// Returns a [`ConnectError`] if no node is reachable or accepts the login.
+    #[doc(hidden)]
+    pub async fn connect_following(
+        login: &Login,
+        addresses: &[Address],
+        store: Arc<dyn Store>,
+    ) -> Result<Self, ConnectError> {
+        Self::dial(Identity::Login(Box::new(login.clone()), store), addresses).await
     }
 
     /// Creates an invitation that its holder can exchange once for an operator certificate with this name and

@@ -1,6 +1,8 @@
 //! The settings with which a client reaches a control node over the network.
 
-use phalanx::{Address, Credential, Login, Operator};
+use std::sync::Arc;
+
+use phalanx::{Address, Credential, Login, Operator, Store};
 
 use super::error::ConnectError;
 
@@ -13,7 +15,8 @@ pub(crate) struct Dial {
 pub(super) enum Identity {
     /// The cluster's name, and a credential of its control nodes.
     Secret(String, Box<Credential>),
-    Login(Box<Login>),
+    /// A login, and the store for its anchor and for the addresses that it learns.
+    Login(Box<Login>, Arc<dyn Store>),
 }
 
 impl Dial {
@@ -23,7 +26,9 @@ impl Dial {
             Identity::Secret(cluster, credential) => {
                 Operator::connect_by(cluster, Credential::clone(credential), addresses).await?
             }
-            Identity::Login(login) => Operator::connect_as(login, addresses).await?,
+            Identity::Login(login, store) => {
+                Box::pin(Operator::connect_following(login, addresses, store.clone())).await?
+            }
         })
     }
 }

@@ -93,7 +93,11 @@ impl Client {
     }
 
     async fn dial(identity: Identity, addresses: &[Address]) -> Result<Self, ConnectError> {
-        let dial = Arc::new(Dial { identity, addresses: addresses.to_vec() });
+        let kept = match &identity {
+            Identity::Login(login, _) if addresses.is_empty() => login.addresses(),
+            _ => addresses,
+        };
+        let dial = Arc::new(Dial { addresses: kept.to_vec(), identity });
         Self::connect(Target::Network(dial.connect(addresses).await?, dial)).await
     }
 

@@ -42,6 +42,8 @@ pub(crate) struct Authenticator {
     pub(crate) local: LocalNode,
     /// The generation that this node had before its last restart, once it is known.
     pub(crate) previous: OnceLock<Generation>,
+    /// Set if this node compares histories of the cluster state.
+    pub(crate) knows_anchors: OnceLock<()>,
     /// The wire versions that this node advertises.
     pub(crate) wire: WireRange,
     pub(crate) credential: Credential,
@@ -136,7 +138,12 @@ impl Authenticator {
             return Introduction::default();
         }
         let (previous, seen_at) = (self.previous.get().copied(), Some(canonical(remote)));
-        Introduction { previous, seen_at, knows_passports: true }
+        Introduction {
+            previous,
+            seen_at,
+            knows_passports: true,
+            knows_anchors: self.knows_anchors.get().is_some(),
+        }
     }
 
     /// Creates the link for a successful handshake, or closes the connection after a failed one.

@@ -106,6 +106,7 @@ impl Endpoint {
         let authenticator = Authenticator {
             local,
             previous: OnceLock::new(),
+            knows_anchors: OnceLock::new(),
             wire,
             credential,
             links: LinkRegistry::default(),
@@ -127,6 +128,12 @@ impl Endpoint {
     pub fn follow(&self, previous: Generation) {
         // The result is ignored, because `set` fails only if the value is already set.
         let _ = self.0.authenticator.previous.set(previous);
+    }
+
+    /// Announces in all later handshakes that this node compares histories of the cluster state.
+    #[doc(hidden)]
+    pub fn announce_anchors(&self) {
+        self.0.authenticator.knows_anchors.get_or_init(|| ());
     }
 
     /// Binds an endpoint without checking that the credential permits the role, as a malicious node would.

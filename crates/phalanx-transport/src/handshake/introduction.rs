@@ -16,6 +16,7 @@ use crate::trust::SignedCertificate;
 const CERTIFICATE: u8 = 1;
 const PREVIOUS: u8 = 2;
 const SEEN_AT: u8 = 3;
+const ANCHORS: u8 = 4;
 
 /// Additional information that a peer sends in its hello. The handshake authenticates who sent it, but each
 /// value is self-reported.
@@ -32,6 +33,9 @@ pub struct Introduction {
     pub seen_at: Option<SocketAddr>,
     /// Whether the peer supports certificates, as all nodes do since version 0.1.6.
     pub knows_passports: bool,
+    /// Whether the peer compares histories of the cluster state, as nodes and logins do since version 0.1.14.
+    #[doc(hidden)]
+    pub knows_anchors: bool,
 }
 
 impl Introduction {
@@ -45,6 +49,9 @@ impl Introduction {
     pub(super) fn write(&self, certificate: Option<&SignedCertificate>, hello: &mut Vec<u8>) {
         if self.knows_passports {
             write_entry(hello, CERTIFICATE, certificate.map_or(&[], SignedCertificate::as_bytes));
+        }
+        if self.knows_anchors {
+            write_entry(hello, ANCHORS, &[]);
         }
         if let Some(previous) = self.previous {
             write_entry(hello, PREVIOUS, &previous.as_u64().to_le_bytes());
@@ -68,6 +75,7 @@ impl Introduction {
                     read.knows_passports = true;
                     certificate = Some(content).filter(|content| !content.is_empty());
                 }
+                ANCHORS => read.knows_anchors = true,
                 PREVIOUS => read.previous = read.previous.or_else(|| parse_previous(content)),
                 SEEN_AT => read.seen_at = read.seen_at.or_else(|| parse_seen_at(content)),
                 _ => {}
@@ -136,6 +144,8 @@ mod tests {
         let mapped = Introduction { seen_at: seen_at("[::ffff:10.0.0.9]:4433"), ..empty };
         assert_eq!(read(&written(&mapped)).seen_at, both.seen_at);
         assert!(written(&empty).is_empty());
+        let with_anchors = Introduction { knows_anchors: true, ..empty };
+        assert_eq!((written(&with_anchors), read(&[4, 0, 0])), (vec![4, 0, 0], with_anchors));
         let with_support = Introduction { knows_passports: true, ..both };
         assert_eq!(written(&with_support), [&[1, 0, 0][..], &written(&both)].concat());
     }
@@ -144,7 +154,7 @@ mod tests {
     fn certificate_is_extracted_unverified() {
         let certificate = SignedCertificate::from_bytes(&[9; 300]).unwrap();
         let previous = Some(Generation::from_u64(7));
-        let introduction = Introduction { previous, knows_passports: true, seen_at: None };
+        let introduction = Introduction { previous, knows_passports: true, ..Introduction::default() };
         let mut bytes = Vec::new();
         introduction.write(Some(&certificate), &mut bytes);
         assert_eq!(bytes[..4], [1, 44, 1, 9]);

@@ -22,6 +22,9 @@ const ADDRESSES_MAX: usize = 16;
 /// The maximum size of a serialized login before it is encoded as text.
 const BYTES_MAX: usize = 8 << 10;
 
+/// The start of a line with the issue time of a later join token. It is a comment, so that 0.1.13 ignores it.
+const JOINED: &str = "# joined ";
+
 /// A certificate and its private key, with which an operator or worker authenticates to one cluster.
 ///
 /// The text form of a login must be kept secret. An invitation is secret too, but can be used only once and
@@ -34,6 +37,8 @@ pub struct Login {
     certificate: Certificate,
     key: CertificateKey,
     addresses: Vec<Address>,
+    /// The time in the text's [`JOINED`] comment, or 0.
+    joined_unix_ms: u64,
 }
 
 /// The serialized fields of a login's text form.
@@ -86,7 +91,15 @@ impl Login {
             return Err(CertificateError::OtherKey);
         }
         addresses.truncate(ADDRESSES_MAX);
-        Ok(Self { cluster: cluster.to_owned(), control_public, signed, certificate, key, addresses })
+        Ok(Self {
+            cluster: cluster.to_owned(),
+            control_public,
+            signed,
+            certificate,
+            key,
+            addresses,
+            joined_unix_ms: 0,
+        })
     }
 
     /// Returns a copy of this login with a different certificate and key, after redeeming an invitation or
@@ -186,6 +199,20 @@ impl Login {
         )
     }
 
+    /// Returns the issue time of this invitation, or of a later join token with which its worker has joined again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn joined_unix_ms(&self) -> u64 {
+        self.joined_unix_ms.max(self.certificate.issued_unix_ms)
+    }
+
+    /// Returns the lines of a file that holds this invitation, with a new [`joined_unix_ms`](Self::joined_unix_ms).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expose_joined(&self, unix_ms: u64) -> String {
+        format!("{}\n{JOINED}{unix_ms}\n", *Zeroizing::new(self.expose()))
+    }
+
     fn prefix(&self) -> &'static str {
         match self.certificate.kind {
             CertificateKind::Passport => Self::PREFIX,
@@ -211,6 +238,7 @@ impl FromStr for Login {
     type Err = LoginError;
     /// Parses a login, ignoring `#` comment lines, and the line breaks and quotes that mail clients and editors add.
     fn from_str(text: &str) -> Result<Self, LoginError> {
+        let joined = text.lines().find_map(|line| line.strip_prefix(JOINED)?.parse().ok());
         let characters = text::content_lines(text).flat_map(|(_, line)| line.chars());
         let text = Zeroizing::new(characters.filter(|c| !text::is_padding(*c)).collect::<String>());
         let has_prefix =
@@ -226,6 +254,7 @@ impl FromStr for Login {
         let signed = SignedCertificate::from_bytes(&certificate).ok_or(LoginError::Form)?;
         let key = CertificateKey(Zeroizing::new(seed));
         let login = Self::new(&cluster, control_public, signed, key, addresses)?;
+        let login = Self { joined_unix_ms: joined.unwrap_or(0), ..login };
         if login.prefix() == prefix { Ok(login) } else { Err(LoginError::Form) }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use phalanx::{
     CertificateKey, CertificateKind, DialError, Entropy, Login, NodeId, OperatorError, Role, SystemEntropy,
 };
-use phalanx_operator::{Client, ConnectError};
+use phalanx_operator::{Client, ConnectError, Part};
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
@@ -85,6 +85,31 @@ pub(super) async fn redeem(token: &Login, name: &NodeId, key_file: &Path) -> Res
         }
         attempt += 1;
     }
+}
+
+/// Applies a join line to a worker that has the invitation `kept` in `file`. A newer token replaces the addresses,
+/// and makes the worker forget the history that it has followed. Any other token only adds addresses.
+pub(super) async fn rejoin(kept: Login, token: &Login, file: &Path, socket: &Path) -> Result<(), Failure> {
+    let added: Vec<_> = token.addresses().iter().filter(|it| !kept.addresses().contains(it)).collect();
+    let mut is_newer = token.joined_unix_ms() > kept.joined_unix_ms();
+    if (is_newer || !added.is_empty())
+        && let Ok(mut client) = Client::connect_socket(socket).await
+    {
+        if !matches!(client.status().await?.part, Part::Worker(worker) if worker.owner.is_some()) {
+            return Err(Failure::usage(
+                "the worker reads a new join line only when it starts: stop it, and try again",
+            ));
+        }
+        errln!("The worker is connected, and stays with its control nodes. To move it, stop it first.");
+        is_newer = false;
+    }
+    let (addresses, joined) = match is_newer {
+        true => (token.addresses().to_vec(), token.joined_unix_ms()),
+        false if added.is_empty() => return Ok(()),
+        false => (added.into_iter().chain(kept.addresses()).cloned().collect(), kept.joined_unix_ms()),
+    };
+    let text = Zeroizing::new(kept.reached_at(addresses).expose_joined(joined));
+    StagedFile::new(file, text.as_bytes(), PRIVATE)?.replace()
 }
 
 /// Reports a refused token as a denial. The node refuses it by closing the connection, which otherwise means that

@@ -27,13 +27,15 @@ use super::shards::LocalShards;
 use super::streams::{StreamEvent, Streams};
 use super::{BURST_MAX, now, shard};
 use crate::carrier::Carrier;
+use crate::class::JobClass;
+use crate::compat::MetricsQuestions;
 use crate::control::ProxyCall;
 use crate::extensions::Extensions;
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::session::LinkNumber;
 use crate::wire::{
     Forward, Frame, Kind, ListReply, ListRequest, Locate, Located, Message, Opening, TRACES_SINCE,
-    TracedFrame,
+    TracedFrame, Verb,
 };
 
 /// How long past a forwarded call's deadline this node keeps waiting for the worker's owner to report the
@@ -349,6 +351,13 @@ impl Peers {
         trace: Option<TraceParent>,
     ) {
         let Forward { worker, id, generation, remaining_ms, verb } = forward;
+        // `doctor` reads the metrics of all nodes, whichever history they have.
+        let is_diagnosis =
+            || matches!(&verb, Verb::Request { class, .. } if class.name == MetricsQuestions::NAME);
+        if self.inbound.carrier(link).is_some_and(|carrier| !carrier.is_trusted()) && !is_diagnosis() {
+            let (link, frame) = outcome_response(link, id, Outcome::NotExecuted(Reason::NotHosted));
+            return self.send_response(link, frame);
+        }
         let permit = self.outcome_sender.clone().try_reserve_owned().ok();
         let Some(permit) = permit.filter(|_| self.responses.len() < PEER_CALLS_MAX) else {
             let outcome = Outcome::NotExecuted(Reason::Busy(Cap::CallsInFlight));

@@ -78,6 +78,10 @@ impl Carrier for RelayedLink {
         self.wire
     }
 
+    fn is_trusted(&self) -> bool {
+        self.via.is_trusted()
+    }
+
     fn open(&self, lane: Lane) -> BoxFuture<'static, Result<Stream, CarrierLost>> {
         let (via, target) = (self.via.clone(), self.peer.node.clone());
         Box::pin(async move { open(via.as_ref(), &target, lane).await.map(|(stream, ..)| stream) })

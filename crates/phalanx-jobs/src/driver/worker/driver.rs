@@ -37,7 +37,7 @@ use crate::session::LinkNumber;
 use crate::spans::Tracer;
 use crate::task_queries::TaskQuestion;
 use crate::tasks::{TaskEndpoint, TaskStart};
-use crate::wire::CallId;
+use crate::wire::{CallId, Kind};
 use crate::worker::{WorkerCore, WorkerEvent};
 
 /// The worker's I/O driver. It runs on one async task and has exclusive access to the core.
@@ -200,6 +200,11 @@ impl Driver {
         match event {
             StreamEvent::Frame(link, lane, frame) => {
                 self.read_at = now();
+                if frame.kind == Kind::Attach as u8
+                    && self.streams.carrier(link).is_some_and(|it| !it.is_trusted())
+                {
+                    return self.core.refuse_claim(link);
+                }
                 if let Err(violation) = self.core.handle_frame(self.read_at, link, lane, &frame) {
                     tracing::warn!(worker = %self.boot.node, %violation, "closing a link whose peer breaks the protocol");
                     self.close_link(link, "the control node broke the protocol");

@@ -53,12 +53,14 @@ struct Shared {
     /// Locks that are held while listeners are notified of a link. The hash of the peer's name selects one.
     notify_locks: [AsyncMutex<()>; NOTIFY_LOCKS],
     counts: LinkCounts,
+    /// This node's role.
+    role: Role,
 }
 
 impl SharedLinks {
-    pub(crate) fn new(table: LinkTable) -> Self {
+    pub(crate) fn new(table: LinkTable, role: Role) -> Self {
         let notify_locks = std::array::from_fn(|_| AsyncMutex::default());
-        Self(Arc::new(Shared { table: Mutex::new(table), notify_locks, counts: LinkCounts::default() }))
+        Self(Arc::new(Shared { table: Mutex::new(table), notify_locks, counts: LinkCounts::default(), role }))
     }
 
     /// Locks the table.
@@ -110,6 +112,8 @@ impl Admit for SharedLinks {
             return Err(Refusal::NameTaken);
         }
         match table.generation(&peer.node, role) {
+            // A control node that has lost its disk may return with an earlier clock. A refusal would stop it.
+            _ if self.0.role == Role::Worker => Ok(()),
             Some(known) if known > peer.generation => Err(Refusal::Stale { known }),
             _ => Ok(()),
         }

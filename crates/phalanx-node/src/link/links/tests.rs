@@ -78,7 +78,7 @@ fn predecessor_gets_a_short_probe_and_any_other_holder_a_long_one() {
 
 #[tokio::test(start_paused = true)]
 async fn refused_boot_stays_blocked_while_the_holder_may_reconnect() {
-    let links = SharedLinks::new(table("a"));
+    let links = SharedLinks::new(table("a"), Role::Control);
     let (holder, _end) = link_of(boot("w", 5), Role::Worker, false);
     assert!(matches!(links.lock().insert(holder.clone()), Ok(None)));
     let (clone, _end) = link_of(boot("w", 9), Role::Worker, false);
@@ -105,7 +105,7 @@ async fn refused_boot_stays_blocked_while_the_holder_may_reconnect() {
 /// before. Its link must be reported as stale.
 #[tokio::test]
 async fn earlier_boot_of_a_control_node_is_stale() {
-    let links = SharedLinks::new(table("a"));
+    let links = SharedLinks::new(table("a"), Role::Control);
     let [later, earlier, worker] = [(9, Role::Control), (5, Role::Control), (5, Role::Worker)]
         .map(|(generation, role)| link_of(boot("b", generation), role, false));
     assert!(matches!(links.lock().insert(later.0.clone()), Ok(None)));
@@ -116,7 +116,7 @@ async fn earlier_boot_of_a_control_node_is_stale() {
 
 #[tokio::test]
 async fn holder_keeps_its_name_although_its_clone_refused_it() {
-    let links = SharedLinks::new(table("a"));
+    let links = SharedLinks::new(table("a"), Role::Control);
     let (present, _end) = link("b", false);
     assert!(matches!(links.lock().insert(present.clone()), Ok(None)));
     links.lock().block(Instant::now(), &present.peer().boot);
@@ -131,7 +131,7 @@ async fn holder_keeps_its_name_although_its_clone_refused_it() {
 
 #[test]
 fn implausible_generation_is_ignored() {
-    let links = SharedLinks::new(table("a"));
+    let links = SharedLinks::new(table("a"), Role::Control);
     let day = |days: u64| boot("w", (NOW_MS + days * AHEAD_MAX_MS) << 16);
     links.lock().remember(&day(1), Role::Worker);
     assert_eq!(links.admit(&boot("w", 9), Role::Worker), Err(Refusal::Stale { known: day(1).generation }));
@@ -172,7 +172,7 @@ fn link_of(boot_of_peer: Boot, role: Role, dialled: bool) -> (Link, Link) {
 
 #[tokio::test]
 async fn worker_cannot_displace_a_control_node_with_the_same_name() {
-    let links = SharedLinks::new(table("a"));
+    let links = SharedLinks::new(table("a"), Role::Control);
     let (control, _control_end) = link("b", false);
     assert!(matches!(links.lock().insert(control.clone()), Ok(None)));
     let greatest = boot("b", u64::MAX);
@@ -198,7 +198,7 @@ async fn worker_cannot_displace_a_control_node_with_the_same_name() {
 
 #[tokio::test]
 async fn surviving_link_is_announced_last() {
-    let links = SharedLinks::new(table("a"));
+    let links = SharedLinks::new(table("a"), Role::Control);
     let ((first, _first_end), (second, _second_end)) = (link("b", false), link("b", true));
     assert!(matches!(links.lock().insert(first.clone()), Ok(None)));
     let notified = Mutex::new(Vec::new());

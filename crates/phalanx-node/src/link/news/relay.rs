@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use phalanx_base::{Boot, Generation, NodeId, Role};
+use phalanx_base::{Boot, Role};
 use phalanx_jobs::LinkNumber;
 use phalanx_jobs::wire::{News, Published};
 
@@ -70,30 +70,21 @@ impl Relay {
     }
 }
 
-/// The news broadcasts received so far, for detecting duplicates. For each originating node, this holds its
-/// latest generation and the sequence numbers received from it.
+/// The news broadcasts received so far, for detecting duplicates. This holds the sequence numbers of each
+/// originating process, because a node that has lost its disk may return with a lower generation.
 #[derive(Default)]
-struct Seen(BTreeMap<NodeId, (Generation, BTreeSet<u64>)>);
+struct Seen(BTreeMap<Boot, BTreeSet<u64>>);
 
 impl Seen {
     /// Records the sequence number of a broadcast from `origin`, and returns whether the broadcast is new. A
-    /// broadcast is never new if it comes from an earlier incarnation of that node, or is older than all
-    /// remembered ones.
+    /// broadcast is never new if it is older than all remembered ones.
     fn is_new(&mut self, origin: &Boot, number: u64) -> bool {
-        if !self.0.contains_key(&origin.node) && self.0.len() >= ORIGINS_MAX {
+        if !self.0.contains_key(origin) && self.0.len() >= ORIGINS_MAX {
             // Evict an arbitrary origin instead of tracking which was least recently active. At worst this
             // lets a duplicate through, which does little harm.
             self.0.pop_first();
         }
-        let (generation, numbers) =
-            self.0.entry(origin.node.clone()).or_insert_with(|| (origin.generation, BTreeSet::new()));
-        if origin.generation < *generation {
-            return false;
-        }
-        if origin.generation > *generation {
-            *generation = origin.generation;
-            numbers.clear();
-        }
+        let numbers = self.0.entry(origin.clone()).or_default();
         let is_old = numbers.len() >= SEEN_MAX && numbers.first().is_some_and(|first| number < *first);
         let is_new = !is_old && numbers.insert(number);
         if numbers.len() > SEEN_MAX {
@@ -105,11 +96,13 @@ impl Seen {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_base::{Generation, NodeId};
+
     use super::*;
     use bytes::Bytes;
 
     #[test]
-    fn duplicates_and_news_from_earlier_boots_are_not_new() {
+    fn duplicates_are_detected_for_each_boot() {
         let boot = |generation| Boot {
             node: NodeId::new("a").unwrap(),
             generation: Generation::from_u64(generation),
@@ -118,7 +111,7 @@ mod tests {
         assert!(seen.is_new(&boot(1), 2) && seen.is_new(&boot(1), 1), "news may arrive out of order");
         assert!(!seen.is_new(&boot(1), 2));
         assert!(seen.is_new(&boot(2), 1));
-        assert!(!seen.is_new(&boot(1), 3));
+        assert!(!seen.is_new(&boot(1), 1) && seen.is_new(&boot(0), 1));
         for number in 10..10 + 2 * SEEN_MAX as u64 {
             assert!(seen.is_new(&boot(2), number));
         }

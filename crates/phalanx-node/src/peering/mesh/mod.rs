@@ -266,11 +266,17 @@ pub(crate) async fn dial(node: Arc<Node>, dial_target: DialTarget, answered: &Se
     if let Err(DialError::Stale { known }) = &dialled {
         node.end_as_stale(*known);
     }
-    let result = dialled.and_then(|link| {
-        let (peer, me) = (link.peer().boot.node.clone(), node.boot.node.clone());
+    let link = match dialled {
+        Ok(link) => link,
+        Err(error) => return (dial_target, Err(error)),
+    };
+    let (peer, me) = (link.peer().boot.node.clone(), node.boot.node.clone());
+    if node.control.is_some() {
         node.adopt(link);
-        // The peer has this node's name. Treat that as a failure, so that it is retried with backoff.
-        if peer == me { Err(DialError::Refused(CloseReason::Duplicate)) } else { Ok(peer) }
-    });
+    } else if let Err(lost) = node.follow(link).await {
+        return (dial_target, Err(DialError::Lost(lost)));
+    }
+    // The peer has this node's name. Treat that as a failure, so that it is retried with backoff.
+    let result = if peer == me { Err(DialError::Refused(CloseReason::Duplicate)) } else { Ok(peer) };
     (dial_target, result)
 }

@@ -99,6 +99,7 @@ fn authenticator(
     Authenticator {
         local,
         previous: OnceLock::new(),
+        knows_anchors: OnceLock::new(),
         wire: WireRange::SUPPORTED,
         credential: credential.into(),
         links: LinkRegistry::default(),
