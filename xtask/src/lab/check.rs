@@ -1,18 +1,27 @@
-//! `cargo xtask lab check`: tests a temporary lab through the commands that its users type.
+//! `cargo xtask lab check` and `queue`: scripts that test a temporary lab through the commands that its users type.
 
 use std::path::Path;
 
 use super::cluster::Lab;
 use super::layout::PROGRAMS;
 
-/// The checks. The script's arguments are the xtask executable and the lab's directory.
-const SCRIPT: &str = include_str!("check.sh");
-
+/// Tests the lab itself.
 pub(super) fn run(program: &Path) -> Result<(), String> {
+    run_script(program, include_str!("check.sh"), "10m", &[])
+}
+
+/// Tests that random faults of the control nodes lose no item of a queue. Without a `seed`, runs twenty.
+pub(super) fn queue(program: &Path, seed: Option<u32>) -> Result<(), String> {
+    let seeds: Vec<_> = seed.map_or(1..=20, |seed| seed..=seed).map(|seed| seed.to_string()).collect();
+    run_script(program, include_str!("queue.sh"), "40m", &seeds)
+}
+
+/// Runs a script whose first arguments are the xtask executable and the lab's directory.
+fn run_script(program: &Path, script: &str, timeout: &str, arguments: &[String]) -> Result<(), String> {
     let lab = Lab::new(&format!("check-{}", std::process::id()));
     let _cleanup = lab.up(program, PROGRAMS, &[])?;
-    let bash = ["setpriv", "--pdeathsig", "TERM", "timeout", "10m", "bash", "-c", SCRIPT, "check.sh"];
-    match lab.xtask()?.wrapped(&bash).command(&[]).arg(&lab.directory).status() {
+    let bash = ["setpriv", "--pdeathsig", "TERM", "timeout", timeout, "bash", "-c", script, "lab"];
+    match lab.xtask()?.wrapped(&bash).command(&[]).arg(&lab.directory).args(arguments).status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("the lab check has failed ({status})")),
         Err(error) => Err(format!("cannot run the lab check: {error}")),

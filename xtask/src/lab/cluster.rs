@@ -17,6 +17,10 @@ const FIRST_USER: u32 = 61_000;
 /// The file in a lab's directory that has the ID of the process that created the lab.
 const CREATOR: &str = "creator";
 
+/// The flag of `phalanx init` that a lab adds by default, and the lab's flag that prevents this.
+const STRICT: &str = "--strict-state";
+const NOT_STRICT: &str = "--no-strict-state";
+
 /// Keeps other processes from creating or removing a lab until the returned file is dropped.
 fn lock() -> Result<File, String> {
     let path = "/run/phalanx-lab.lock";
@@ -118,8 +122,12 @@ impl Lab {
     }
 
     fn init_controls(&self, flags: &[&str]) -> Result<(), String> {
-        let (first, init) = (self.machine(HOSTS[0].0)?, [&["phalanx", "init"], flags].concat());
-        first.start(&init)?;
+        let (first, mut init) = (self.machine(HOSTS[0].0)?, [&["phalanx", "init"], flags].concat());
+        init.retain(|flag| ![STRICT, NOT_STRICT].contains(flag));
+        // The other nodes copy the setting. Versions before 0.1.14 do not have it.
+        let is_strict = flags.contains(&STRICT)
+            || (!flags.contains(&NOT_STRICT) && first.run("phalanx init --help")?.out.contains(STRICT));
+        first.start(&[&init, is_strict.then_some(STRICT).as_slice()].concat())?;
         first.run("phalanx status --wait 60s")?;
         let secret = first.directory.join("disk/home").join(".config/phalanx/secret");
         let peer = ["--peer", &first.host.ip.to_string(), "--secret-file", "secret"];

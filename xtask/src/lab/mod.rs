@@ -21,7 +21,7 @@ const NAME_BYTES_MAX: usize = 32;
 
 const USAGE: &str = "cargo xtask lab COMMAND [--name LAB]
 
-  up [--program PATH] [--allow-programs LIST] [FLAG]…
+  up [--program PATH] [--allow-programs LIST] [--no-strict-state] [FLAG]…
                               start the lab; each FLAG goes to `phalanx init` on the control nodes
   status                      list the hosts
   down                        remove the lab with all its processes and files
@@ -37,6 +37,8 @@ const USAGE: &str = "cargo xtask lab COMMAND [--name LAB]
   snapshot HOST… [--label L]  copy the disks
   restore HOST… [--label L]   kill the hosts, put the copies back, and start the nodes that were running
   check [--program PATH]      test all of this on a temporary lab
+  queue [--program PATH] [--seed N]
+                              on a temporary lab, test that 20 random sequences of faults lose no item of a queue
 
 --name or LAB_NAME selects one of several labs. All commands need root. See tests/README.md.
 ";
@@ -81,6 +83,16 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         }
         (["check"], []) => check::run(&program(None)?)?,
         (["check", "--program", path], []) => check::run(&program(Some(path))?)?,
+        (["queue", options @ ..], []) => {
+            let mut options = options.to_vec();
+            let path = take_option(&mut options, "--program")?;
+            let seed = take_option(&mut options, "--seed")?.map(str::parse).transpose();
+            let seed = seed.map_err(|_| "--seed needs a whole number")?;
+            if let Some(unknown) = options.first() {
+                return Err(format!("unknown argument {unknown:?}; see `cargo xtask lab help`"));
+            }
+            check::queue(&program(path)?, seed)?;
+        }
         (["down"], []) if !lab.directory.exists() => {
             lab.down(None).map(|()| println!("the lab {} is not up", lab.name))?
         }

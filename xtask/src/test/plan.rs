@@ -124,6 +124,7 @@ pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     let registers = nemesis(workspace, tools, "--seed 2 --seconds 120 --workload registers");
     steps.push(step(Foreground, "nemesis registers", registers));
     steps.push(step(Foreground, "nemesis batch long", nemesis(workspace, tools, "--workload batch")));
+    steps.push(step(Foreground, "lab queue", with_program(workspace, tools.lab_skip_reason, "lab queue")));
     let models = MODELS.map(|name| format!("package({name})")).join(" or ");
     let [.., latest] = RELEASED;
     steps.extend([
@@ -385,6 +386,7 @@ pub(super) mod tests {
                 "nemesis",
                 "nemesis",
                 "nemesis",
+                "lab",
                 "ignored",
                 "ignored",
                 "compat",
