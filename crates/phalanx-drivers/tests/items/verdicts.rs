@@ -39,6 +39,7 @@ async fn item_without_a_file_names_what_it_left_behind() {
         ("echo done; touch model", Some(DiscardedFile)),
         ("gzip $0 > out/result", Some(DiscardedFile)),
         ("touch scratch; echo > out/result", None),
+        ("rm -r out; mkdir out; echo > out/result", Some(Cleanup)),
         ("find .. -type f -delete; echo > out/result", Some(Cleanup)),
     ] {
         batch.launcher.release(ID);

@@ -24,7 +24,7 @@ pub enum WarningKind {
     ExtraLine,
     /// A pooled process kept working after the line that was taken as its result.
     BusyProcess,
-    /// Another program deleted files among the worker's item directories.
+    /// The item's `out/`, or a file beside its directory, was deleted.
     Cleanup,
     /// A kind that a later version has added.
     #[serde(other)]
@@ -80,8 +80,8 @@ impl ItemWarning {
                 "check that the line is the result, or use --pool frames",
             ),
             WarningKind::Cleanup => (
-                "ran while another program deleted files in the worker's directory",
-                "check those results, and exclude that directory from cleanup jobs",
+                "ran while {outdir} or other files of the worker were deleted",
+                "check those results, and keep cleanup jobs and the command from deleting them",
             ),
             WarningKind::Unknown => ("had a warning of a later version", "upgrade Phalanx to read it"),
         };

@@ -83,6 +83,8 @@ pub(super) struct Site {
     pub(super) base: Arc<Directory>,
     /// A path of `base` for spool files.
     pub(super) spools: Arc<Path>,
+    /// The canary and `out/`.
+    sentinels: Vec<fs::File>,
     pub(super) groups: Cgroups,
     pub(super) supervisor: Option<Child>,
     /// The secrets of every item that runs here, and their files.
@@ -101,7 +103,8 @@ impl Site {
             Limits { processes: limits.processes.map(|limit| limit.saturating_add(THREADS)), ..limits };
         let groups = policy.parent.as_ref().map(|parent| Cgroups::create(parent, &name, &limits));
         let (spools, groups) = (base.entry("").into(), groups.unwrap_or_default());
-        let site = Self {
+        let mut site = Self {
+            sentinels: Vec::new(),
             path: path.join(name),
             directory,
             base: Arc::new(base),
@@ -110,10 +113,11 @@ impl Site {
             supervisor: None,
             secrets: Default::default(),
         };
-        site.base.create(site.canary().file_name().unwrap_or_default().as_ref(), false, None)?;
-        for name in ["in", "out"] {
-            site.directory.descend(name.as_ref(), Some(policy.user))?;
-        }
+        site.directory.descend("in".as_ref(), Some(policy.user))?;
+        site.sentinels = vec![
+            site.base.create(site.canary().file_name().unwrap_or_default().as_ref(), false, None)?,
+            site.directory.descend("out".as_ref(), Some(policy.user))?.0,
+        ];
         Ok(site)
     }
 
@@ -139,9 +143,9 @@ impl Site {
         }
     }
 
-    /// Returns whether another program has deleted entries that an item has no reason to touch.
+    /// Returns whether `out/` or the canary was deleted, even if it was created again.
     pub(super) fn was_cleaned(&self) -> bool {
-        [self.canary(), self.path.join("in")].iter().any(|path| path.symlink_metadata().is_err())
+        self.sentinels.iter().any(|file| !file.metadata().is_ok_and(|metadata| metadata.nlink() > 0))
     }
 
     /// Returns the path of an empty file beside the directory, which is older than the item's files.
