@@ -184,8 +184,8 @@ fn is_unknown_key(error: &ConnectError) -> bool {
 
 /// Connects with a login or an invitation. If `addresses` is empty, uses those in the login.
 pub(crate) async fn connect(login: &Login, addresses: &[Address]) -> Result<Client, Failure> {
-    let store: Arc<dyn Store> = match login.passport().kind {
-        CertificateKind::Passport => Arc::new(BookmarkFile::new(&Logins::for_current_user()?.0, login)),
+    let store: Arc<dyn Store> = match (login.passport().kind, Logins::for_current_user()) {
+        (CertificateKind::Passport, Ok(logins)) => Arc::new(BookmarkFile::new(&logins.0, login)),
         _ => Arc::new(MemoryStore::default()),
     };
     Client::connect_following(login, addresses, store).await.map_err(|error| {

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use phalanx::{Certificate, CertificateKind, JobSpec, NodeId, OperatorRole, Permissions, Trust};
+use phalanx::{Certificate, CertificateKind, JobSpec, NodeId, OperatorRole, Permissions};
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::{Ended, GatewayGuard, GatewayUse, TaskUse};
+use phalanx_node::internal::Trust;
 
 use crate::audit::{AuditEvent, AuditLog};
 use crate::channel::Channel;

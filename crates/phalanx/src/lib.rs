@@ -97,8 +97,6 @@ pub use phalanx_jobs::{
 pub use phalanx_membership::driver::RemoveFailed;
 #[doc(inline)]
 pub use phalanx_membership::{ClusterView, Liveness, MemberEvent, MemberView};
-#[doc(hidden)]
-pub use phalanx_node::internal::Trust;
 #[doc(inline)]
 pub use phalanx_node::{
     CertificateChangeError, CertificateStatus, Certificates, Config, ConnectError, CredentialState,

@@ -44,13 +44,7 @@ pub(super) async fn check(
         .collect();
     let (name, mut has_unreachable) = (&spec.class.name, !listed.silent.is_empty());
     let problem = if with_class.is_empty() {
-        match listed.nodes.iter().flat_map(|node| &node.classes).find(|class| class.name == *name) {
-            Some(other) => format!(
-                "the workers have version {} of the class {name}, not {}",
-                other.version, spec.class.version
-            ),
-            None => format!("no worker has the class {name}; register it on a worker, or enable its driver"),
-        }
+        missing_class(spec, &listed.nodes)
     } else if matching.is_empty() {
         format!("no worker with the class {name} matches the selector {}", spec.selector)
     } else if fitting.is_empty()
@@ -80,6 +74,18 @@ pub(super) async fn check(
         Ok(vec![format!("{problem}. The cluster has no worker now, so the batch waits for a suitable one")])
     } else {
         Err(BatchError::new(BatchErrorKind::Unschedulable, problem))
+    }
+}
+
+/// Explains why none of the `nodes` has the class of a batch.
+fn missing_class(spec: &Spec, nodes: &[NodeSummary]) -> String {
+    let name = &spec.class.name;
+    match nodes.iter().flat_map(|node| &node.classes).find(|class| class.name == *name) {
+        Some(other) => format!(
+            "the workers have version {} of the class {name}, not {}",
+            other.version, spec.class.version
+        ),
+        None => format!("no worker has the class {name}; register it on a worker, or enable its driver"),
     }
 }
 

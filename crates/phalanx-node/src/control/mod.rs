@@ -4,6 +4,7 @@
 mod background;
 mod peer_discovery;
 
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ use crate::shared::locations::{self, Locations};
 use crate::shared::metadata::PendingMetadata;
 use crate::shared::owned::Owned;
 use crate::shared::records::{PendingRecords, RecordObserver, RecordTable};
-use crate::shared::state::{self, Discovered};
+use crate::shared::state::{self, Discovered, StateOptions};
 use crate::shared::tables::{Mirror, TableSpec};
 use background::OwnershipTasks;
 use peer_discovery::PeerDiscovery;
@@ -87,6 +88,17 @@ impl Default for ControlOptions {
     }
 }
 
+impl ControlOptions {
+    fn state(&self) -> StateOptions {
+        StateOptions {
+            is_strict: self.strict_state,
+            expected_nodes: self.expected_controls,
+            zone: self.zone.clone(),
+            quota: self.state_quota,
+        }
+    }
+}
+
 /// A control node on which services can start. Its handles already work, but requests to the metadata wait
 /// until the node [runs](Self::run).
 pub struct ControlContext {
@@ -122,8 +134,7 @@ impl ControlContext {
         let (formation_sender, formation) = watch::channel(forming.formation());
         let initial = Ownership::empty(&membership.view().borrow());
         let locations = Arc::<Locations>::default();
-        let service =
-            start_service(&node, std::mem::take(&mut options.handlers), &initial, locations.clone());
+        let service = start_service(&node, take(&mut options.handlers), &initial, locations.clone());
         let (owners_sender, ownership) = watch::channel(initial);
         let (metadata, pending) = PendingMetadata::new(node.environment.entropy.bits64());
         let (operators, listener, operator_handler) = Operators::new();
@@ -136,25 +147,19 @@ impl ControlContext {
             had_state: state::had_state(node.environment.store.as_ref())?,
         };
         let records = PendingRecords::new(&node)?;
-        let state = state::start(&node, &options, gossip.clone(), records.mirror(), found);
+        let state = state::start(&node, options.state(), gossip.clone(), records.mirror(), found);
         let handle =
             records.handle(&node, state.clone(), metadata.clone(), membership.view(), gossip.clone());
         let (clock, sync_state) = (node.environment.wall_clock.clone(), metadata.sync_state());
         let registry = CertificateRegistry::new(clock, sync_state, handle.status(), refuses_shared_key);
-        let NodeContext { cluster, endpoint, .. } = &node;
+        let certificates = Certificates::new(&node, metadata.clone(), handle.clone(), registry.clone());
         let control = ControlSide {
             state,
             service,
             membership,
             ownership,
             formation,
-            certificates: Certificates::new(
-                cluster,
-                endpoint,
-                metadata.clone(),
-                handle.clone(),
-                registry.clone(),
-            ),
+            certificates,
             records: handle,
             metadata,
             locations,

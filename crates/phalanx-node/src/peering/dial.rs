@@ -1,12 +1,11 @@
-//! Resolves addresses to dial targets and dials them. Also implements a worker's search for control nodes.
+//! Dials addresses. Also implements a worker's search for control nodes.
 
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use phalanx_base::{Address, AddressList, Host, NodeId};
+use phalanx_base::{Address, AddressList, NodeId};
 use phalanx_discovery::Resolver;
 use phalanx_jobs::wire::Standby;
 use phalanx_jobs::{Dial, Dialled, Target, WorkerService};
@@ -15,7 +14,7 @@ use tokio::sync::{SetOnce, watch};
 use tokio::time::{sleep, sleep_until};
 
 use super::connectivity::{ConnectivityReporter, Dials};
-use super::dial_target::DialTarget;
+use super::dial_target::{DialTarget, resolve_targets};
 use super::discovery::{DiscoveryResults, DiscoveryView};
 use super::follower::Follower;
 use super::mesh::dial;
@@ -28,32 +27,6 @@ use crate::runtime::stored;
 
 /// How often a worker without an owner updates its report of why it has none.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The maximum number of sockets that are dialled for one address.
-const SOCKETS_PER_ADDRESS_MAX: usize = 8;
-
-/// Returns the dial target of an address if its host is an IP address.
-pub(crate) fn ip_target(address: &Address) -> Option<DialTarget> {
-    address.socket_addr().map(|socket| DialTarget { socket, transport: address.transport() })
-}
-
-/// Resolves an address to its dial targets. Returns none if the name does not resolve.
-pub(crate) async fn resolve_targets(address: &Address, resolver: &dyn Resolver) -> Vec<DialTarget> {
-    let dial_target = |ip| {
-        let socket = SocketAddr::new(ip, address.port());
-        DialTarget { socket, transport: address.transport() }
-    };
-    match address.host() {
-        Host::Ip(ip) => vec![dial_target(*ip)],
-        Host::Name(name) => match resolver.resolve(name).await {
-            Ok(discovered) => discovered.into_iter().take(SOCKETS_PER_ADDRESS_MAX).map(dial_target).collect(),
-            Err(error) => {
-                tracing::warn!(%address, %error, "cannot resolve an address");
-                Vec::new()
-            }
-        },
-    }
-}
 
 /// Logs a failed dial, as a warning if the peer refused for an unexpected reason and `is_new` is set, and
 /// otherwise at debug level. `is_new` means that this failure has not been reported before.

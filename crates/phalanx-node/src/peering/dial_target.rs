@@ -3,9 +3,13 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use phalanx_base::{Address, TransportKind};
+use phalanx_base::{Address, Host, TransportKind};
+use phalanx_discovery::Resolver;
 use phalanx_transport::{DialError, Endpoint, Link};
 use tokio::sync::SetOnce;
+
+/// The maximum number of sockets that are dialled for one address.
+const SOCKETS_PER_ADDRESS_MAX: usize = 8;
 
 /// A socket address to dial, and the transport to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,6 +17,29 @@ pub(crate) struct DialTarget {
     pub(crate) socket: SocketAddr,
     /// The only transport to try, or `None` for whichever works.
     pub(crate) transport: Option<TransportKind>,
+}
+
+/// Returns the dial target of an address if its host is an IP address.
+pub(crate) fn ip_target(address: &Address) -> Option<DialTarget> {
+    address.socket_addr().map(|socket| DialTarget { socket, transport: address.transport() })
+}
+
+/// Resolves an address to its dial targets. Returns none if the name does not resolve.
+pub(crate) async fn resolve_targets(address: &Address, resolver: &dyn Resolver) -> Vec<DialTarget> {
+    let dial_target = |ip| {
+        let socket = SocketAddr::new(ip, address.port());
+        DialTarget { socket, transport: address.transport() }
+    };
+    match address.host() {
+        Host::Ip(ip) => vec![dial_target(*ip)],
+        Host::Name(name) => match resolver.resolve(name).await {
+            Ok(discovered) => discovered.into_iter().take(SOCKETS_PER_ADDRESS_MAX).map(dial_target).collect(),
+            Err(error) => {
+                tracing::warn!(%address, %error, "cannot resolve an address");
+                Vec::new()
+            }
+        },
+    }
 }
 
 impl DialTarget {

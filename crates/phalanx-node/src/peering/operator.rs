@@ -20,7 +20,7 @@ use phalanx_transport::{
 };
 use tokio::sync::{Mutex, SetOnce, mpsc};
 
-use super::dial::resolve_targets;
+use super::dial_target::resolve_targets;
 use super::follower::Follower;
 use super::operator_requests::{OperatorQuestion, OperatorRequestHandler, REQUESTS_WAITING_MAX};
 use super::secrets::SECRET_RETIRED;

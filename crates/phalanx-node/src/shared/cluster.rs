@@ -123,11 +123,7 @@ pub(crate) async fn follow_owners(
             }
         }
         let mut placed = PlacedOwners::new(placement.clone(), &seen);
-        for (node, generation) in foreign.borrow_and_update().iter() {
-            if seen.member(node).is_some_and(|member| member.boot.generation <= *generation) {
-                placed.exclude(node);
-            }
-        }
+        placed.exclude(&foreign.borrow_and_update(), &seen);
         let ownership = Ownership(Arc::new(placed));
         service.set_owners(ownership.owners()).await;
         owners.send_replace(ownership);

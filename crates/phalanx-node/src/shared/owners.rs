@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use phalanx_base::{AddressList, NodeId, RosterEntry, RosterState, RosterVersion};
+use phalanx_base::{AddressList, Generation, NodeId, RosterEntry, RosterState, RosterVersion};
 use phalanx_jobs::wire::Standby;
 use phalanx_jobs::{Acting, Owners};
 use phalanx_membership::ClusterView;
@@ -48,11 +48,15 @@ impl PlacedOwners {
         }
     }
 
-    /// Passes over a control node that has another history of the cluster state, as if it had left.
-    pub(crate) fn exclude(&mut self, node: &NodeId) {
-        self.foreign.extend(self.alive.extract_if(.., |other| other == node));
-        self.active.retain(|other| other != node);
-        self.addresses.remove(node);
+    /// Passes over the control nodes that have another history of the cluster state, unless they have restarted.
+    pub(crate) fn exclude(&mut self, foreign: &BTreeMap<NodeId, Generation>, view: &ClusterView) {
+        for (node, generation) in foreign {
+            if view.member(node).is_some_and(|member| member.boot.generation <= *generation) {
+                self.foreign.extend(self.alive.extract_if(.., |other| other == node));
+                self.active.retain(|other| other != node);
+                self.addresses.remove(node);
+            }
+        }
     }
 
     pub(crate) fn placement(&self) -> &Placement {

@@ -23,7 +23,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::formation::Formation;
 use super::sync_state::SyncState;
-use crate::control::ControlOptions;
 use crate::link::carrier::{STATE_FRAME, stream};
 use crate::link::gossip::Gossip;
 use crate::peering::node::ControlSide;
@@ -48,6 +47,14 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a removal waits for the leader to change the voters.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The part of a replica's [`Settings`] that the application chooses.
+pub(crate) struct StateOptions {
+    pub(crate) is_strict: bool,
+    pub(crate) expected_nodes: usize,
+    pub(crate) zone: String,
+    pub(crate) quota: u64,
+}
+
 /// The watches from which a node learns which control nodes are alive, and whether it has found them all.
 pub(crate) struct Discovered {
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
@@ -67,7 +74,7 @@ pub(crate) fn had_state(store: &dyn Store) -> Result<bool, StoreError> {
 /// Starts the node's replica of the cluster state.
 pub(crate) fn start(
     node: &NodeContext,
-    options: &ControlOptions,
+    options: StateOptions,
     gossip: Gossip,
     mirror: Arc<dyn Mirror>,
     found: Discovered,
@@ -77,10 +84,10 @@ pub(crate) fn start(
     let settings = Settings {
         boot: node.boot.clone(),
         cluster: node.cluster.clone(),
-        is_strict: options.strict_state,
-        expected_nodes: options.expected_controls,
-        zone: options.zone.clone(),
-        quota: options.state_quota,
+        is_strict: options.is_strict,
+        expected_nodes: options.expected_nodes,
+        zone: options.zone,
+        quota: options.quota,
         time_scale: if node.config.membership.probe_rtt > NEARBY_ROUND_TRIP { 2 } else { 1 },
         disk: Arc::new(StateDisk(node.environment.store.clone())),
         mirror: Some(mirror),

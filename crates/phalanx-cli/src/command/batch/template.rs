@@ -32,13 +32,7 @@ pub(crate) async fn apply_schedule(
     let schedule = definition.form.schedule().and_then(|schedule| schedule.ok_or(missing));
     let schedule = schedule.map_err(|error| definition.locate(&error))?;
     let (name, timetable) = (schedule.name.clone(), schedule.check().map_err(ApiError::from)?);
-    if let Some(zone) = local_zone().filter(|_| definition.form.tz.is_none())
-        && Timetable::new(&schedule.every, &zone).is_ok_and(|local| !has_same_ticks(&local, &timetable))
-    {
-        let text =
-            format!("the schedule uses UTC, but this machine uses {zone}: add --tz {zone} or --tz UTC");
-        Warnings { strict: definition.form.strict }.input(&text).map_err(Failure::usage)?;
-    }
+    check_zone(definition, &schedule.every, &timetable)?;
     let id = BatchId(SystemEntropy::new().bits64());
     let template = format!("template-{id}");
     let out = definition.form.local.out.as_ref().map(|out| definition.directory.join(out));
@@ -85,6 +79,18 @@ pub(crate) async fn apply_schedule(
         }
         _ => print(&format!("schedule {name} is {}; see `phalanx schedule describe {name}`\n", view.state)),
     })
+}
+
+/// Warns if a schedule has no time zone, and would run at other times in that of this machine.
+fn check_zone(definition: &Definition, every: &str, timetable: &Timetable) -> Result<(), Failure> {
+    if let Some(zone) = local_zone().filter(|_| definition.form.tz.is_none())
+        && Timetable::new(every, &zone).is_ok_and(|local| !has_same_ticks(&local, timetable))
+    {
+        let text =
+            format!("the schedule uses UTC, but this machine uses {zone}: add --tz {zone} or --tz UTC");
+        Warnings { strict: definition.form.strict }.input(&text).map_err(Failure::usage)?;
+    }
+    Ok(())
 }
 
 /// Returns the name of this machine's time zone.

@@ -166,11 +166,8 @@ pub(super) async fn until_settled(
             }
             if let Some(record) = failed_instance(&details).filter(|_| !is_reverting) {
                 let cause = record.end().map(|end| end.reason.clone()).unwrap_or_default();
-                let message = format!(
-                    "{} failed and will not restart: {cause}",
-                    crate::output::attempt_name(record.tag())
-                );
-                return Err(Failure::failed(message));
+                let attempt = crate::output::attempt_name(record.tag());
+                return Err(Failure::failed(format!("{attempt} failed and will not restart: {cause}")));
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -28,8 +28,8 @@ use tokio::sync::{SetOnce, mpsc, watch};
 use tokio::time::Instant;
 
 use super::connectivity::{ConnectivityReporter, Reasons};
-use super::dial::{ip_target, log_failure, resolve_targets};
-use super::dial_target::DialTarget;
+use super::dial::log_failure;
+use super::dial_target::{DialTarget, ip_target, resolve_targets};
 use super::discovery::{DiscoveryResults, DiscoveryView};
 use super::node::{LostWorker, Node};
 use sockets::{DIALS_MAX, Sockets};

@@ -29,11 +29,12 @@ use std::time::Duration;
 
 use phalanx_base::NodeId;
 use phalanx_transport::{
-    Certificate, CertificateError, CertificateKind, Credential, Endpoint, Permissions, SignedCertificate,
+    Certificate, CertificateError, CertificateKind, Credential, Permissions, SignedCertificate,
 };
 
 use super::metadata::{MetadataHandle, SetError};
 use super::records::{RecordError, RecordTable, Records, Write};
+use crate::setup::NodeContext;
 pub(crate) use issuer::Issuer;
 use record::{CertificateStatus, InvalidReason, Record};
 pub use registry::CertificateRegistry;
@@ -134,14 +135,13 @@ impl Certificates {
     pub const INVITATION_LIFE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
     pub(crate) fn new(
-        cluster: &str,
-        endpoint: &Endpoint,
+        node: &NodeContext,
         metadata: MetadataHandle,
         records: Records,
         registry: Arc<CertificateRegistry>,
     ) -> Self {
-        let credential = endpoint.credential().clone();
-        Self { cluster: cluster.to_owned(), credential, metadata, records, registry }
+        let credential = node.endpoint.credential().clone();
+        Self { cluster: node.cluster.clone(), credential, metadata, records, registry }
     }
 
     /// Signs a single-use invitation that the operator `name` can exchange for a certificate with the given

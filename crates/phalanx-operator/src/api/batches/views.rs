@@ -177,8 +177,7 @@ impl BatchView {
         if !is_known {
             waiting.push("No scheduler has reported yet, so the running items are unknown.".to_owned());
         }
-        let words =
-            |command: Command| command.words.iter().map(|word| show_word(word, &spec.columns)).collect();
+        let words = |it: Command| it.words.iter().map(|word| show_word(word, &spec.columns)).collect();
         Self {
             name: spec.name.clone(),
             id: status.id.to_string(),
