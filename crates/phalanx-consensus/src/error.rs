@@ -99,7 +99,9 @@ pub enum Obstacle {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HistoryError {
     /// This node has state, or cannot read its file.
-    #[error("the control node {0} already has cluster state; see `phalanx state`")]
+    #[error(
+        "the control node {0} already has cluster state, or has joined a group that has; see `phalanx state`"
+    )]
     HasState(NodeId),
     /// This node would be a voter without a disk.
     #[error("the voters of a strict cluster need data directories, and {0} has none")]

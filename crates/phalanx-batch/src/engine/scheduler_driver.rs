@@ -213,10 +213,9 @@ impl Driver {
             }
             let is_open = entry.is_scheduled();
             if let Some((epoch, header)) = self.core.epoch(id).zip(self.core.header(id)) {
+                // The entry has had this node's claim, so a lower one means that a restore or recovery ended it.
                 let claim = entry.claim.as_ref().map_or(0, |(epoch, _)| *epoch);
-                if claim < epoch {
-                    continue;
-                } else if claim == epoch && is_open && header.round == entry.header.round {
+                if claim == epoch && is_open && header.round == entry.header.round {
                     self.core.handle_header(now, id, &entry.header);
                     continue;
                 } else if claim > epoch {

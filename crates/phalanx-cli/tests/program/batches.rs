@@ -187,6 +187,18 @@ fn queue_accepts_only_items_that_match_its_columns_and_keys() {
     assert_eq!(batch(&env, "logs q --follow", &[]).exits_with(0).out, "1 2\n");
 }
 
+#[test]
+fn idle_queue_resumes_after_a_restore_has_ended_its_claim() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let (_run, _lines) = attach(&env, "q");
+    for command in ["save", "restore"] {
+        cluster.control.cli(&["snapshot", command, "a.snap"]).exits_with(0);
+    }
+    batch(&env, "add q second --close", &[]).exits_with(0);
+    assert_eq!(batch(&env, "logs q --follow", &[]).exits_with(0).out, "first\nsecond\n");
+}
+
 /// Starts a foreground run of a queue, and waits for the output of its first item.
 fn attach(env: &TestEnv, name: &str) -> (Running, impl Iterator<Item = String> + use<>) {
     let options = format!("run --open --name {name}");

@@ -137,7 +137,10 @@ impl Map<'_> {
         if self.header.bytes + transaction.weight() as u64 > quota && self.exceeds(transaction, quota)? {
             return Ok(Outcome::QuotaExceeded { quota });
         }
-        self.header.revision += 1;
+        // A claim must outrank those that a restored disk has forgotten. Replicas of 0.1.13 lack this rule.
+        let is_claim = |it: &Operation| matches!(it, Operation::Put(key, _) if key.starts_with(CLAIMS));
+        let follows_clock = self.header.history.has_epochs() && transaction.operations.iter().any(is_claim);
+        self.raise_revision(0, if follows_clock { unix_ms } else { 0 });
         for operation in &transaction.operations {
             match operation {
                 Operation::Put(key, value) => self.put(key, self.next_version(key, unix_ms)?, value)?,

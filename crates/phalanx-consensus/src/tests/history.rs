@@ -57,6 +57,20 @@ async fn reverted_first_node_merges_into_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn claim_outranks_those_that_a_restored_disk_has_forgotten() {
+    let cluster = Cluster::new(1);
+    cluster.start("a");
+    cluster.put('a', "first", "1").await.unwrap();
+    let backup = cluster.back_up('a');
+    cluster.put('a', "second", "1").await.unwrap();
+    let claim = async || cluster.consensus('a').commit(Transaction::new().put("claim/batch", "a")).await;
+    let forgotten = claim().await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    cluster.restore('a', &backup);
+    assert!(claim().await.unwrap() > forgotten);
+}
+
+#[tokio::test(start_paused = true)]
 async fn restored_voter_of_a_pair_does_not_roll_back_its_learner() {
     for is_cut in [false, true] {
         let cluster = Cluster::formed("ab").await;

@@ -45,7 +45,8 @@ pub(super) fn notices(facts: &Facts) -> Vec<Finding> {
             "not-let-in" => "Invite the worker again, so that it gets a new certificate.",
             "workers-refuse" => {
                 "If this node was reinstalled or restored by mistake, start the other control nodes, and run \
-                 `phalanx state keep` on one of them. If its state is the right one, run that command here."
+                 `phalanx state keep` on one of them. If its state is the right one, run that command here. \
+                 If all disks were lost, run `phalanx snapshot restore`."
             }
             "secret-changes" => "Finish the secret rotation.",
             "secrets-unread" => "Make the secret file readable and valid.",

@@ -200,7 +200,8 @@ pub(super) fn losses(facts: &Facts) -> Vec<Finding> {
         &facts.state.losses.discarded,
         "These control nodes have discarded writes that the chosen history lacks",
         &dismiss(
-            "`phalanx state conflicts` names the snapshots that they saved. Repeat the changes that you need.",
+            "`phalanx state conflicts` names the snapshots that they saved. Repeat the changes that you need, or \
+             undo a wrong choice with `phalanx snapshot restore`.",
         ),
     );
     let merged = listing(

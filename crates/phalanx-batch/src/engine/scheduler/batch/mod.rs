@@ -73,6 +73,8 @@ struct Post {
     /// The items that were queued or running at the last report.
     active: Ranges,
     running: Ranges,
+    /// The items that the worker was granted in a history that has been rolled back.
+    discarded: Ranges,
     has_unsent: bool,
     wanted: u64,
     has_demand: bool,
@@ -132,6 +134,10 @@ pub(super) struct Batch {
     awaited: BTreeSet<NodeId>,
     /// The index below which such grants lie.
     fence: u64,
+    /// The number of items at the claim. Only this scheduler can have granted a later one.
+    claimed_items: u64,
+    /// The workers that have reported no discarded items.
+    screened: BTreeSet<NodeId>,
     is_reopened: bool,
     /// The items that a lost worker may have started without reporting it. The next loss counts for them.
     unsure: Ranges,
@@ -165,6 +171,8 @@ impl Batch {
         Self {
             id,
             epoch,
+            claimed_items: header.items,
+            screened: BTreeSet::new(),
             header,
             journal,
             touched: workers.keys().cloned().collect(),
@@ -274,7 +282,13 @@ impl Batch {
             revokes: !is_active || !post.is_eligible,
             received: post.received,
             recorded: post.recorded,
-            stop: post.active.intersection(&self.journal.live.done).iter().take(QUEUED_MAX).collect(),
+            stop: post
+                .active
+                .intersection(&self.journal.live.done)
+                .iter()
+                .chain(post.discarded.iter())
+                .take(QUEUED_MAX)
+                .collect(),
             withdraw: self.withdrawn.intersection(&post.held).iter().collect(),
             secrets: self.secrets.as_ref().ok().filter(|_| runs_items).cloned().unwrap_or_default(),
             grants: std::mem::take(&mut post.grants),
@@ -319,7 +333,8 @@ impl Batch {
                 post.recorded = post.received;
             }
         }
-        let must_stop = !post.active.intersection(&self.journal.live.done).is_empty();
+        let must_stop =
+            !post.discarded.is_empty() || !post.active.intersection(&self.journal.live.done).is_empty();
         let is_changed = post.received != received
             || (is_confirmed && (must_stop || (post.has_unsent && accepts_results)));
         include(&mut self.rivals, worker, !post.active.difference(&post.held).is_empty());
@@ -338,15 +353,32 @@ impl Batch {
         is_confirmed && self.posts.get(worker).is_some_and(|post| post.sent_in.is_some())
     }
 
+    /// Returns the indexes for which a report counts. After a restore or recovery, a worker may have items that the
+    /// queue has lost, and whose indexes go to new items. It gets no grant until those have stopped.
+    fn screen(&mut self, worker: &NodeId, post: &mut Post, report: &Report) -> Range<u64> {
+        if self.screened.contains(worker) {
+            return 0..u64::MAX;
+        }
+        let listed = report.holdings.iter().flat_map(|it| [&it.queued, &it.running, &it.unsent]).flatten();
+        post.discarded = listed.map(|range| clip(range, &(self.claimed_items..u64::MAX))).collect();
+        if post.discarded.is_empty() {
+            self.screened.insert(worker.clone());
+        } else {
+            post.wanted = 0;
+        }
+        0..self.claimed_items
+    }
+
     /// Makes the post hold what the report lists, and accepts its results. Returns whether any of them is for
     /// an item that the worker did not hold.
     fn reconcile(&mut self, now: Now, worker: &NodeId, post: &mut Post, report: Report) -> bool {
+        let valid = self.screen(worker, post, &report);
         let (mut kept, mut tickets, mut has_foreign_results) = (Ranges::default(), Vec::new(), false);
         (post.active, post.running) = Default::default();
         for holding in report.holdings {
             let ticket =
                 Some(holding.ticket).filter(|ticket| ticket.is_valid(&self.header.key, self.id, worker));
-            let bounds = ticket.as_ref().map_or(0..0, |ticket| ticket.indexes.clone());
+            let bounds = ticket.as_ref().map_or(0..0, |ticket| clip(&ticket.indexes, &valid));
             post.running.extend(holding.running.iter().map(|range| clip(range, &bounds)));
             post.active
                 .extend(holding.queued.iter().chain(&holding.running).map(|range| clip(range, &bounds)));
@@ -366,7 +398,7 @@ impl Batch {
             }
             post.received = finished.serial;
             let ticket = tickets.get(finished.holding).and_then(Option::as_ref);
-            if let Some(ticket) = ticket.filter(|ticket| ticket.indexes.contains(&finished.index)) {
+            if let Some(ticket) = ticket.filter(|it| clip(&it.indexes, &valid).contains(&finished.index)) {
                 if !post.held.contains(finished.index) {
                     self.pool.take(single(finished.index), &mut post.held);
                     has_foreign_results = true;
