@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::follower::{
     FIRST_MESSAGE_TIMEOUT, OTHER_HISTORY, Report, close_if_open, has_reports, receive, send,
 };
-use super::node::Node;
+use super::node::{FLUSH_TIMEOUT, Node};
 use crate::link::carrier::{Trust, stream};
 use crate::runtime::notice::Notice;
 
@@ -40,6 +40,13 @@ pub(crate) struct Judge {
     refusals: watch::Sender<BTreeMap<NodeId, (Option<Anchor>, Instant)>>,
     /// The control nodes that lack this node's anchor. The ring passes them over.
     pub(crate) foreign: watch::Sender<BTreeMap<NodeId, Generation>>,
+}
+
+/// Closes a link whose stream of reports has ended. A peer that stops gracefully ends its streams before its links,
+/// and would count as lost if this node closed first.
+async fn close_after_peer(link: &Link) {
+    let _ = timeout(FLUSH_TIMEOUT * 2, link.closed()).await;
+    close_if_open(link);
 }
 
 impl Node {
@@ -122,7 +129,7 @@ impl Node {
             if let Ok(Ok((_, sender, receiver))) = timeout(FIRST_MESSAGE_TIMEOUT, judged.accept()).await {
                 node.send_reports(&judged, stream(sender, receiver), verdicts).await;
             }
-            close_if_open(&judged);
+            close_after_peer(&judged).await;
         }));
         trust.decided().await.then_some(trust)
     }
@@ -186,7 +193,7 @@ impl Node {
             tokio::select! {
                 biased;
                 _ = link.closed() => {}
-                _ = node.follow_control(&link, &verdicts) => close_if_open(&link),
+                _ = node.follow_control(&link, &verdicts) => close_after_peer(&link).await,
             }
         }));
         trust

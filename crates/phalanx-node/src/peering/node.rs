@@ -47,7 +47,7 @@ use crate::shared::records::Records;
 use crate::shared::state;
 
 /// How long shutdown waits for peers to receive pending data before it closes the links.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout for the first frame of a worker's stream, which states the stream's purpose.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
