@@ -24,9 +24,10 @@ mod target;
 
 use std::process::ExitCode;
 
+use clap::CommandFactory;
 use tokio::runtime::{Builder, Runtime};
 
-use arguments::Command;
+use arguments::{Arguments, Command};
 use config::Source;
 use exit::Failure;
 use output::errors::{self, FlushGuard};
@@ -45,7 +46,7 @@ fn main() -> ExitCode {
     let arguments = match arguments::parse(&std::env::args_os().collect::<Vec<_>>()) {
         Ok(arguments) => arguments,
         Err(error) => {
-            errors::print_usage_error(&error);
+            errors::print_usage_error(&error, Arguments::command());
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(1));
         }
     };
@@ -74,9 +75,9 @@ fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Init(arguments) => runtime(&mut Builder::new_multi_thread())?.block_on(arguments.run()),
         Command::Config(arguments) => arguments.run(),
-        Command::Completion(arguments) => arguments.run(),
+        Command::Completion(arguments) => arguments.run(Arguments::command()),
         Command::Version(arguments) => arguments.run(),
-        Command::Man(arguments) => arguments.run(),
+        Command::Man(arguments) => arguments.run(Arguments::command()),
         command => {
             let runtime = runtime(&mut Builder::new_current_thread())?;
             let result = runtime.block_on(run_client_command(command));

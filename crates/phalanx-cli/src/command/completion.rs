@@ -1,6 +1,6 @@
 //! `phalanx completion`: generates shell completion scripts.
 
-use clap::{Args, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::{Shell, generate};
 
 use crate::exit::Failure;
@@ -15,15 +15,17 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(crate) fn run(&self) -> Result<(), Failure> {
+    pub(crate) fn run(&self, mut definition: Command) -> Result<(), Failure> {
         let mut text = Vec::new();
-        generate(self.shell, &mut crate::arguments::Arguments::command(), "phalanx", &mut text);
+        generate(self.shell, &mut definition, "phalanx", &mut text);
         print_unescaped(&String::from_utf8_lossy(&text))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
 
     #[test]

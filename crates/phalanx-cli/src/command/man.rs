@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use clap::{Args, Command, CommandFactory};
+use clap::{Args, Command};
 use clap_mangen::Man;
 
 use crate::exit::Failure;
@@ -16,8 +16,8 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(crate) fn run(&self) -> Result<(), Failure> {
-        let mut command = crate::arguments::Arguments::command().disable_help_subcommand(true);
+    pub(crate) fn run(&self, definition: Command) -> Result<(), Failure> {
+        let mut command = definition.disable_help_subcommand(true);
         // Gives each subcommand its full name, such as `phalanx-job-apply`.
         command.build();
         fs::create_dir_all(&self.directory).and_then(|()| write_pages(&command, &self.directory)).map_err(
@@ -44,13 +44,15 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
 
     #[test]
     fn nested_commands_get_their_own_pages() {
         let temporary = tempfile::tempdir().unwrap();
         let directory = temporary.path().join("man1");
-        Arguments { directory: directory.clone() }.run().unwrap();
+        Arguments { directory: directory.clone() }.run(crate::arguments::Arguments::command()).unwrap();
         let page = |name: &str| fs::read_to_string(directory.join(name)).unwrap();
         assert!(page("phalanx.1").contains(r"phalanx\-batch(1)"));
         assert!(page("phalanx-batch-run.1").contains(r"\-\-range"));

@@ -20,14 +20,12 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use clap::CommandFactory;
 use clap::builder::Styles;
 use tracing::Level;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 
 use super::{escape, events};
-use crate::arguments::Arguments;
 
 /// Capacity of the log buffer: several thousand lines, which is more than a node logs in a minute of
 /// failures.
@@ -68,10 +66,10 @@ pub(crate) fn print_progress(message: &str, is_last: bool) {
 }
 
 /// Prints clap's error for an invalid command line, or the help or version text that was requested.
-pub(crate) fn print_usage_error(error: &clap::Error) {
+pub(crate) fn print_usage_error(error: &clap::Error, definition: clap::Command) {
     // Clap quotes the user's arguments, and escape sequences in them cannot be distinguished from clap's own
     // colors. If the uncolored message contains any, print that version, escaped.
-    let plain = Arguments::command().styles(Styles::plain()).try_get_matches().err();
+    let plain = definition.styles(Styles::plain()).try_get_matches().err();
     let plain = plain.map(|error| error.render().ansi().to_string()).unwrap_or_default();
     match escape::text(&plain) {
         Cow::Owned(shown) if error.use_stderr() => write_escaped(&shown),
