@@ -101,7 +101,7 @@ pub(super) struct Order {
 }
 
 /// A worker's permission to run consecutive items. Any scheduler of the batch can verify it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ticket {
     pub(super) indexes: Range<u64>,
     pub(super) round: u32,
@@ -112,17 +112,24 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    /// Returns the MAC over the other fields, the batch and the worker.
-    pub(super) fn sign(&self, key: &[u8; 32], batch: BatchId, worker: &NodeId) -> [u8; 16] {
-        let signed = encode(&(batch, worker, &self.indexes, self.round, self.attempt, self.is_suspect));
+    /// Returns the MAC over the other fields, the batch, the worker and the `input` of the items.
+    pub(super) fn sign(
+        &self,
+        key: &[u8; 32],
+        batch: BatchId,
+        worker: &NodeId,
+        input: &impl Serialize,
+    ) -> [u8; 16] {
+        let signed =
+            encode(&(batch, worker, &self.indexes, self.round, self.attempt, self.is_suspect, input));
         let mut mac = [0; 16];
         mac.copy_from_slice(&blake3::keyed_hash(key, &signed).as_bytes()[..16]);
         mac
     }
 
-    pub(super) fn is_valid(&self, key: &[u8; 32], batch: BatchId, worker: &NodeId) -> bool {
+    pub(super) fn has_mac(&self, mac: [u8; 16]) -> bool {
         // One comparison of integers takes constant time.
-        u128::from_le_bytes(self.sign(key, batch, worker)) ^ u128::from_le_bytes(self.mac) == 0
+        u128::from_le_bytes(mac) ^ u128::from_le_bytes(self.mac) == 0
     }
 }
 

@@ -178,8 +178,8 @@ impl<R> Runner<R> {
             return self.actions.push_back(Action::Reply(handle, None));
         }
         let mut fenced = Vec::new();
-        for mut order in orders {
-            if self.admit(now, from, &mut order, &mut admit) {
+        for order in orders {
+            if self.admit(now, from, &order, &mut admit) {
                 self.apply(now, from, sequence, order);
             } else {
                 fenced.push(Report::fenced(&order, sequence));
@@ -198,7 +198,7 @@ impl<R> Runner<R> {
         &mut self,
         now: Instant,
         from: &Boot,
-        order: &mut Order,
+        order: &Order,
         admit: &mut impl FnMut(&Spec) -> Result<Option<usize>, String>,
     ) -> bool {
         if let Some(lane) = self.lanes.get(&order.batch).filter(|lane| lane.epoch != ENDED) {
@@ -206,7 +206,7 @@ impl<R> Runner<R> {
         }
         let has_ended =
             self.ended.iter().any(|(batch, epoch)| *batch == order.batch && *epoch >= order.epoch);
-        let Some(introduction) = order.introduction.take().filter(|_| !has_ended) else { return false };
+        let Some(introduction) = order.introduction.clone().filter(|_| !has_ended) else { return false };
         self.lanes.entry(order.batch).or_insert_with(|| {
             let admission = admit(&introduction.0);
             Lane::new(now, introduction, from.clone(), admission, &self.ledger.total())
@@ -222,6 +222,10 @@ impl<R> Runner<R> {
             (order.received, order.has_demand && is_accepting, now);
         lane.version = next(&mut self.version);
         lane.drop_recorded(order.recorded);
+        // After a restore, the earlier steps of a pipeline may have produced other inputs.
+        if let Some((spec, _)) = order.introduction {
+            lane.spec = Arc::new(spec);
+        }
         if is_accepting {
             if !order.secrets.0.is_empty() {
                 lane.secrets = Arc::new(order.secrets);

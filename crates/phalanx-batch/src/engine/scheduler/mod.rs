@@ -206,6 +206,7 @@ impl Scheduler {
         let Some(batch) = self.batches.get_mut(&id) else { return };
         (batch.is_loading, batch.missing) = (false, None);
         batch.load_error = page.map(|(first, items)| batch.pages.insert(first, items)).err();
+        batch.continue_verification();
         self.stirred.insert(id);
     }
 

@@ -101,13 +101,14 @@ fn a_cancellation_does_not_wait_for_an_unreachable_worker_to_be_lost() {
 #[test]
 fn an_item_that_a_restore_has_discarded_gives_no_result_to_its_successor() {
     // The discarded item has either finished or still runs when the new scheduler reaches its worker.
-    for millis in [1_500, 60_000] {
+    for (millis, items_at_claim) in [(1_500, 1), (1_500, 2), (60_000, 1), (60_000, 2)] {
         let mut outcomes = [succeed(1), succeed(millis), fail(1, Cause::Exit(1))].into_iter();
         let mut world = World::new(0, 1, 2.0, move |_, _| outcomes.next().unwrap());
         let id = world.submit("ann", 2, |_| {});
         world.run_for(ms(1_000));
         world.workers[0].is_cut = true;
-        world.change(id, |header| header.items = 1);
+        world.change(id, |header| header.items = items_at_claim);
+        world.batches.get_mut(&id).unwrap().offset = 100;
         world.take_over(true);
         world.change(id, |header| header.items = 2);
         world.run_for(ms(1_000));

@@ -61,6 +61,8 @@ pub(super) struct Stored {
     pub(super) header: Arc<Header>,
     pub(super) progress: Progress,
     pub(super) results: Vec<ItemResult>,
+    /// The number that is added to an item's index to get its value.
+    pub(super) offset: u64,
     epoch: u64,
     /// The checkpoint, and the number of results that it covers.
     checkpoint: Option<(Bytes, usize)>,
@@ -159,7 +161,7 @@ impl World {
         let header =
             Arc::new(Header { spec, owner, key, created_ms: 0, phase, is_open: false, items, round: 0 });
         let (progress, results) = Default::default();
-        self.batches.insert(id, Stored { header, progress, results, epoch: 0, checkpoint: None });
+        self.batches.insert(id, Stored { header, progress, results, offset: 0, epoch: 0, checkpoint: None });
         self.claim(id);
         id
     }
@@ -280,10 +282,14 @@ impl World {
             Event::Commit(scheduler, id, epoch, commit) => self.commit(scheduler, id, epoch, commit),
             Event::Load(scheduler, id, index) => {
                 let (first, items) = (index / PAGE * PAGE, self.batches[&id].header.items);
-                let range =
-                    Items::Range { first: first as i64, step: 1, count: PAGE.min(items - first), width: 0 };
+                let range = Items::Range {
+                    first: (first + self.batches[&id].offset) as i64,
+                    step: 1,
+                    count: PAGE.min(items - first),
+                    width: 0,
+                };
                 let list = Items::List((0..).map_while(|offset| range.get(offset)).collect::<Vec<Item>>());
-                let page = if self.random.bool() { range } else { list };
+                let page = if (id.0 + first / PAGE).is_multiple_of(2) { range } else { list };
                 self.with_scheduler(scheduler, |core, _| core.handle_items(id, Ok((first, page))));
             }
             Event::End(worker, generation, batch, run, end)
@@ -389,7 +395,8 @@ impl World {
     }
 
     fn start(&mut self, number: usize, start: &Start) {
-        assert_eq!(start.item.values, [Bytes::from(start.index.to_string())], "the item has its own input");
+        let value = start.index + self.batches[&start.batch].offset;
+        assert_eq!(start.item.values, [Bytes::from(value.to_string())], "the item has its own input");
         let worker = &mut self.workers[number];
         worker.running.insert(start.run, (start.batch, start.needs.get("cores").unwrap()));
         assert!(

@@ -5,6 +5,7 @@
 
 mod activity;
 mod cancellation;
+mod tickets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -16,6 +17,7 @@ use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::{BatchId, Cause, WarningKind};
 use tokio::time::Instant;
 
+use self::tickets::Verdict;
 use super::journal::{Checkpoint, Journal};
 use super::pool::{Pages, Pool, backoff};
 use crate::catalog::{Commit, Header, Phase, Progress};
@@ -73,7 +75,9 @@ struct Post {
     /// The items that were queued or running at the last report.
     active: Ranges,
     running: Ranges,
-    /// The items that the worker was granted in a history that has been rolled back.
+    /// The tickets that the worker has or is about to get, by their MACs.
+    tickets: BTreeMap<[u8; 16], (Ticket, Verdict)>,
+    /// The items of void tickets. Orders stop items by index, so the worker gets no grant while it has any.
     discarded: Ranges,
     has_unsent: bool,
     wanted: u64,
@@ -86,7 +90,7 @@ struct Post {
     grants: Vec<(Ticket, Items)>,
     grant_bytes: usize,
     /// The grants that no report covers yet, each with the sequence number of its exchange.
-    unconfirmed: VecDeque<(u64, Range<u64>)>,
+    unconfirmed: VecDeque<(u64, Ticket)>,
     /// The first exchange that carried the current order, or `None` if it has not been sent.
     sent_in: Option<u64>,
     /// The number of consecutive attempts that could not start or store their files, and the last error.
@@ -102,9 +106,8 @@ impl Post {
         self.is_eligible && !self.is_silent && !self.has_left && self.refusal.is_none()
     }
 
-    fn in_flight(&self) -> impl Iterator<Item = Range<u64>> {
-        let unsent = self.grants.iter().map(|(ticket, _)| ticket.indexes.clone());
-        self.unconfirmed.iter().map(|(_, indexes)| indexes.clone()).chain(unsent)
+    fn in_flight(&self) -> impl Iterator<Item = &Ticket> {
+        self.unconfirmed.iter().map(|(_, ticket)| ticket).chain(self.grants.iter().map(|(ticket, _)| ticket))
     }
 }
 
@@ -134,10 +137,8 @@ pub(super) struct Batch {
     awaited: BTreeSet<NodeId>,
     /// The index below which such grants lie.
     fence: u64,
-    /// The number of items at the claim. Only this scheduler can have granted a later one.
-    claimed_items: u64,
-    /// The workers that have reported no discarded items.
-    screened: BTreeSet<NodeId>,
+    /// The workers whose reports wait for the verification of their tickets.
+    verifying: BTreeSet<NodeId>,
     is_reopened: bool,
     /// The items that a lost worker may have started without reporting it. The next loss counts for them.
     unsure: Ranges,
@@ -171,8 +172,7 @@ impl Batch {
         Self {
             id,
             epoch,
-            claimed_items: header.items,
-            screened: BTreeSet::new(),
+            verifying: BTreeSet::new(),
             header,
             journal,
             touched: workers.keys().cloned().collect(),
@@ -269,7 +269,7 @@ impl Batch {
         let post = self.posts.get_mut(worker)?;
         post.sent_in.get_or_insert(sequence);
         post.grant_bytes = 0;
-        post.unconfirmed.extend(post.grants.iter().map(|(ticket, _)| (sequence, ticket.indexes.clone())));
+        post.unconfirmed.extend(post.grants.iter().map(|(ticket, _)| (sequence, ticket.clone())));
         let runs_items = is_active && post.is_eligible && !post.grants.is_empty();
         Some(Order {
             batch: self.id,
@@ -307,7 +307,7 @@ impl Batch {
         let Some(mut post) = self.posts.remove(worker) else { return true };
         let is_confirmed = post.sent_in.is_some_and(|sequence| sequence <= report.applied);
         post.refusal = report.refusal.take().map(shortened);
-        if report.is_fenced {
+        if report.is_fenced || !self.verify(worker, &mut post, &report) {
             self.posts.insert(worker.clone(), post);
             return is_confirmed;
         }
@@ -315,7 +315,7 @@ impl Batch {
         post.unconfirmed.retain(|(sequence, _)| *sequence > report.applied);
         post.has_demand = if is_confirmed { report.has_demand } else { post.has_demand };
         post.has_seen_demand = report.has_demand;
-        let in_flight: u64 = post.in_flight().map(|indexes| indexes.end - indexes.start).sum();
+        let in_flight: u64 = post.in_flight().map(|it| it.indexes.end - it.indexes.start).sum();
         post.wanted =
             u64::from(report.wanted).min((QUEUED_MAX + RUNNING_MAX) as u64).saturating_sub(in_flight);
         if post.has_left != report.is_leaving {
@@ -353,39 +353,26 @@ impl Batch {
         is_confirmed && self.posts.get(worker).is_some_and(|post| post.sent_in.is_some())
     }
 
-    /// Returns the indexes for which a report counts. After a restore or recovery, a worker may have items that the
-    /// queue has lost, and whose indexes go to new items. It gets no grant until those have stopped.
-    fn screen(&mut self, worker: &NodeId, post: &mut Post, report: &Report) -> Range<u64> {
-        if self.screened.contains(worker) {
-            return 0..u64::MAX;
-        }
-        let listed = report.holdings.iter().flat_map(|it| [&it.queued, &it.running, &it.unsent]).flatten();
-        post.discarded = listed.map(|range| clip(range, &(self.claimed_items..u64::MAX))).collect();
-        if post.discarded.is_empty() {
-            self.screened.insert(worker.clone());
-        } else {
-            post.wanted = 0;
-        }
-        0..self.claimed_items
-    }
-
     /// Makes the post hold what the report lists, and accepts its results. Returns whether any of them is for
     /// an item that the worker did not hold.
     fn reconcile(&mut self, now: Now, worker: &NodeId, post: &mut Post, report: Report) -> bool {
-        let valid = self.screen(worker, post, &report);
         let (mut kept, mut tickets, mut has_foreign_results) = (Ranges::default(), Vec::new(), false);
-        (post.active, post.running) = Default::default();
+        (post.active, post.running, post.discarded) = Default::default();
+        post.has_unsent = report.holdings.iter().any(|holding| !holding.unsent.is_empty());
         for holding in report.holdings {
-            let ticket =
-                Some(holding.ticket).filter(|ticket| ticket.is_valid(&self.header.key, self.id, worker));
-            let bounds = ticket.as_ref().map_or(0..0, |ticket| clip(&ticket.indexes, &valid));
+            if !post.is_valid(&holding.ticket) {
+                post.discarded.extend(holding.queued.into_iter().chain(holding.running));
+                tickets.push(None);
+                continue;
+            }
+            let bounds = holding.ticket.indexes.clone();
             post.running.extend(holding.running.iter().map(|range| clip(range, &bounds)));
             post.active
                 .extend(holding.queued.iter().chain(&holding.running).map(|range| clip(range, &bounds)));
             kept.extend(holding.unsent.iter().map(|range| clip(range, &bounds)));
-            tickets.push(ticket);
+            tickets.push(Some(holding.ticket));
         }
-        post.has_unsent = !kept.is_empty();
+        post.wanted = if post.discarded.is_empty() { post.wanted } else { 0 };
         self.note_started(&post.held.within(report.interrupted).collect());
         self.note_started(&kept);
         self.note_started(&post.running);
@@ -398,7 +385,7 @@ impl Batch {
             }
             post.received = finished.serial;
             let ticket = tickets.get(finished.holding).and_then(Option::as_ref);
-            if let Some(ticket) = ticket.filter(|it| clip(&it.indexes, &valid).contains(&finished.index)) {
+            if let Some(ticket) = ticket.filter(|it| it.indexes.contains(&finished.index)) {
                 if !post.held.contains(finished.index) {
                     self.pool.take(single(finished.index), &mut post.held);
                     has_foreign_results = true;
@@ -407,7 +394,7 @@ impl Batch {
                 self.accept(now, worker, post, ticket, finished);
             }
         }
-        kept.extend(post.in_flight());
+        kept.extend(post.in_flight().map(|ticket| ticket.indexes.clone()));
         self.pool.put(now.at, &post.held.difference(&kept), &self.journal.live);
         post.held = post.held.intersection(&kept);
         self.held += post.held.len();
@@ -617,13 +604,14 @@ impl Batch {
             is_suspect: self.is_suspect(start),
             mac: [0; 16],
         };
-        ticket.mac = ticket.sign(&self.header.key, self.id, worker);
+        ticket.mac = self.sign(worker, &ticket, &items);
         let post = self.posts.get_mut(worker)?;
         self.pool.take(ticket.indexes.clone(), &mut post.held);
         self.held += count;
         self.journal.granted = self.journal.granted.max(start + count);
         post.wanted -= count;
         post.grant_bytes += size(&items);
+        post.tickets.insert(ticket.mac, (ticket.clone(), Verdict::Valid));
         post.grants.push((ticket, items));
         Some(())
     }
