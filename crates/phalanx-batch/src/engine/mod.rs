@@ -148,7 +148,14 @@ impl Schedulers {
     /// Returns the activity of a batch that needs no scheduler yet.
     pub(crate) fn idle_activity(&self, reason: WaitReason) -> Activity {
         let (scheduler, waiting) = (self.view.borrow().local.node.clone(), vec![reason]);
-        Activity { scheduler, running: Default::default(), waiting, items_per_second: 0.0, unplaced: 0 }
+        Activity {
+            scheduler,
+            running: Default::default(),
+            waiting,
+            items_per_second: 0.0,
+            unplaced: 0,
+            fields: Default::default(),
+        }
     }
 
     /// Returns the view of each batch that this node schedules.

@@ -9,7 +9,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::extensions::Extension;
 pub(super) use phalanx_base::fields::encoded_len as size;
+use phalanx_base::fields::{Extensible, Fields};
 use phalanx_base::{Generation, NodeId, fields};
 use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::{BatchId, Cause, END_BYTES_MAX, ItemEnd, ItemFailure};
@@ -48,6 +50,9 @@ pub(super) const QUEUED_MAX: usize = 4_096;
 
 /// The limit on the running items of a worker.
 pub(super) const RUNNING_MAX: usize = 1_024;
+
+/// The number of consecutive failures from which a worker may be broken.
+pub(super) const FAILURES_IN_A_ROW: u64 = 3;
 
 /// The limit on a text that a worker sends.
 const TEXT_BYTES_MAX: usize = 512;
@@ -98,6 +103,32 @@ pub(super) struct Order {
     pub(super) grants: Vec<(Ticket, Items)>,
     /// The batch's secrets. They come only with grants, so a worker that gets no item never has them.
     pub(super) secrets: SecretValues,
+    pub(super) fields: Fields<Self>,
+}
+
+/// A batch's place among those that wait. An order has it with an introduction, and while its flag is set.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Standing {
+    pub(super) created_ms: u64,
+    /// Whether as many other workers reserve resources for the batch as it has waiting items.
+    pub(super) is_reserved_elsewhere: bool,
+}
+
+impl Extension for Standing {
+    const TAG: u16 = 1;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extensible for Order {
+    const KIND: u8 = 6;
+    const TAGS: &'static [u16] = &[Standing::TAG];
+}
+
+/// Returns a list with a small field, or an empty one.
+pub(super) fn optional_field<T: Extensible>(value: Option<impl Extension>) -> Fields<T> {
+    let mut fields = Fields::default();
+    value.into_iter().for_each(|value| fields.set(&value).expect("a small field fits"));
+    fields
 }
 
 /// A worker's permission to run consecutive items. Any scheduler of the batch can verify it.
@@ -167,6 +198,26 @@ pub(super) struct Report {
     pub(super) holdings: Vec<Holding>,
     /// The oldest results that the scheduler has not received, in the order of their serial numbers.
     pub(super) results: Vec<Finished>,
+    pub(super) fields: Fields<Self>,
+}
+
+/// The state of a worker apart from one batch. A report has it while the worker runs none of the batch's items.
+#[derive(Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Condition {
+    /// Whether tasks, which may never end, leave too little for an item of the batch.
+    pub(super) is_full_of_tasks: bool,
+    /// Whether the last [`FAILURES_IN_A_ROW`] attempts have failed, whatever their batches.
+    pub(super) is_failing: bool,
+}
+
+impl Extension for Condition {
+    const TAG: u16 = 1;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extensible for Report {
+    const KIND: u8 = 7;
+    const TAGS: &'static [u16] = &[Condition::TAG];
 }
 
 impl Report {
@@ -185,6 +236,7 @@ impl Report {
             interrupted: 0..0,
             holdings: Vec::new(),
             results: Vec::new(),
+            fields: Fields::default(),
         }
     }
 }
@@ -214,7 +266,10 @@ pub(super) struct Finished {
 }
 
 pub(super) fn failure(cause: Cause, message: impl Into<String>) -> ItemEnd {
-    ItemEnd { failure: Some(ItemFailure { cause, message: message.into() }), ..ItemEnd::default() }
+    ItemEnd {
+        failure: Some(ItemFailure { cause, message: message.into(), lacks_resources: false }),
+        ..ItemEnd::default()
+    }
 }
 
 /// Returns the cause of a failure that suggests a fault of the worker, and not of the item.

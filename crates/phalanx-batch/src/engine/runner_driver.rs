@@ -168,6 +168,8 @@ impl Driver {
             }
             let now = Instant::now();
             inputs.drain(..).for_each(|input| self.handle(now, input));
+            // The core is about to see what its own items have released, so that needs no further round.
+            let _ = ledger.released().now_or_never();
             let deadline = self.core.advance(now, |batch| self.courier.is_waiting(batch));
             if std::mem::replace(&mut items, self.core.items()) != items {
                 ledger.set_items(items);

@@ -11,7 +11,8 @@ use phalanx_jobs::items::{BatchId, Item, ItemEnd};
 use tokio::time::Instant;
 
 use crate::engine::protocol::{
-    Finished, Holding, PAYLOAD_BYTES, QUEUED_MAX, Report, Ticket, size, worker_fault,
+    Condition, Finished, Holding, PAYLOAD_BYTES, QUEUED_MAX, Report, Ticket, optional_field, size,
+    worker_fault,
 };
 use crate::model::{Items, Spec};
 
@@ -64,21 +65,28 @@ pub(super) struct Lane {
     pub(super) needs: Arc<Resources>,
     /// The values that came with the last grant.
     pub(super) secrets: Arc<SecretValues>,
-    pub(super) owner: String,
+    pub(super) owner: Arc<str>,
+    pub(super) created_ms: u64,
     /// The limit on running items of the class, or why the worker refuses the batch.
     pub(super) admission: Result<Option<usize>, String>,
     /// The largest share of any resource that one item takes, in millionths.
-    pub(super) weight: u64,
+    weight: u64,
     pub(super) scheduler: Boot,
     pub(super) epoch: u64,
     pub(super) applied: u64,
     pub(super) received: u64,
     pub(super) has_demand: bool,
-    pub(super) is_reserving: bool,
+    /// The share of the worker that stays idle for the batch's next item, while the batch reserves.
+    pub(super) reserved: Option<f64>,
+    pub(super) is_reserved_elsewhere: bool,
+    pub(super) condition: Condition,
     /// The runner's version at the last change that the scheduler must learn of.
     pub(super) version: u64,
-    /// The runner's version when the batch last got a slot.
-    pub(super) served: u64,
+    /// The batch's decayed usage, and the idle time of its reservations, in seconds of the whole worker.
+    pub(super) used: f64,
+    pub(super) idle: f64,
+    /// When the batch last got a slot, or began to want one.
+    pub(super) waiting_since: Instant,
     pub(super) queue: VecDeque<Queued>,
     /// The resources that wait for the scheduler's next grant, and since when.
     pub(super) slots: Vec<Option<Reservation>>,
@@ -111,16 +119,21 @@ impl Lane {
             needs: Arc::new(spec.needs.clone()),
             secrets: Arc::default(),
             spec: Arc::new(spec),
-            owner,
+            owner: owner.into(),
+            created_ms: 0,
             admission,
             scheduler,
             epoch: 0,
             applied: 0,
             received: 0,
             has_demand: false,
-            is_reserving: false,
+            reserved: None,
+            is_reserved_elsewhere: false,
+            condition: Condition::default(),
             version: 0,
-            served: 0,
+            used: 0.0,
+            idle: 0.0,
+            waiting_since: now,
             queue: VecDeque::new(),
             slots: Vec::new(),
             asked_at: now,
@@ -139,6 +152,11 @@ impl Lane {
     /// Returns the number of items for which resources are reserved.
     pub(super) fn occupied(&self) -> usize {
         self.running.len() + self.slots.len()
+    }
+
+    /// Returns the share of the worker that the batch holds, in millionths.
+    pub(super) fn share(&self) -> u64 {
+        self.weight * self.occupied() as u64
     }
 
     pub(super) fn unrecorded(&self) -> usize {
@@ -241,11 +259,12 @@ impl Lane {
             is_leaving: false,
             is_fenced: false,
             has_demand: self.has_demand,
-            is_reserving: self.is_reserving,
+            is_reserving: self.reserved.is_some(),
             wanted: (self.slots.len() + self.prefetch(now).min(prefetch_max)) as u32,
             interrupted: self.interrupted.map_or(0..0, |(least, greatest)| least..greatest + 1),
             holdings: holdings.list,
             results,
+            fields: optional_field(self.running.is_empty().then_some(self.condition)),
         }
     }
 }

@@ -5,27 +5,24 @@
 //! Only short items are requested in advance.
 
 mod lane;
+mod sharing;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use phalanx_base::{Boot, Generation, Resources, planted};
+use phalanx_base::{Boot, Generation, Resources};
 use phalanx_jobs::internal::{Ledger, Reservation, SecretValues};
 use phalanx_jobs::items::{BatchId, Item, ItemEnd};
 use tokio::time::Instant;
 
 use self::lane::{Lane, Queued, Running};
 use super::protocol::{
-    EXCHANGE_TIMEOUT, Exchange, HOLD, MESSAGE_BYTES, Order, QUEUED_MAX, RUNNING_MAX, Reply, Report, bounded,
-    size,
+    Condition, EXCHANGE_TIMEOUT, Exchange, FAILURES_IN_A_ROW, HOLD, MESSAGE_BYTES, Order, QUEUED_MAX, Reply,
+    Report, Standing, bounded, size,
 };
 use super::ranges::Ranges;
 use crate::model::Spec;
-
-/// The size of the unrecorded results at which no further item starts.
-const RESULT_BYTES_MAX: usize = 16 << 20;
 
 /// The minimum interval between reports on batches that have unstarted items.
 const LINGER: Duration = Duration::from_millis(20);
@@ -95,6 +92,11 @@ pub(super) struct Runner<R> {
     lanes: BTreeMap<BatchId, Lane>,
     callers: BTreeMap<Boot, Caller<R>>,
     ended: VecDeque<(BatchId, u64)>,
+    /// Each user's decayed usage, in seconds of the whole worker.
+    usage: BTreeMap<Arc<str>, f64>,
+    charged_at: Option<Instant>,
+    /// The number of attempts that have failed since the last success.
+    failures: u64,
     /// Counts changes. It also numbers attempts and results.
     version: u64,
     next_tick: Option<Instant>,
@@ -114,6 +116,9 @@ impl<R> Runner<R> {
             lanes,
             callers,
             ended,
+            usage: BTreeMap::new(),
+            charged_at: None,
+            failures: 0,
             version: 0,
             next_tick: None,
             actions,
@@ -217,6 +222,10 @@ impl<R> Runner<R> {
     fn apply(&mut self, now: Instant, from: &Boot, sequence: u64, order: Order) {
         let Some(lane) = self.lanes.get_mut(&order.batch) else { return };
         let is_accepting = self.mode == Mode::Ready && lane.admission.is_ok() && !order.revokes;
+        let standing = order.fields.get::<Standing>().ok().flatten();
+        lane.is_reserved_elsewhere = standing.as_ref().is_some_and(|it| it.is_reserved_elsewhere);
+        lane.created_ms = standing.map_or(lane.created_ms, |it| it.created_ms);
+        lane.waiting_since = if lane.has_demand { lane.waiting_since } else { now };
         (lane.scheduler, lane.epoch, lane.applied) = (from.clone(), order.epoch, sequence);
         (lane.received, lane.has_demand, lane.asked_at) =
             (order.received, order.has_demand && is_accepting, now);
@@ -268,10 +277,12 @@ impl<R> Runner<R> {
     }
 
     pub(super) fn handle_end(&mut self, now: Instant, batch: BatchId, run: u64, end: ItemEnd) {
+        self.charge(now);
         let Some(lane) = self.lanes.get_mut(&batch) else { return };
         let Some(run) = lane.running.remove(&run) else { return };
         lane.version = next(&mut self.version);
         if !run.is_stopped {
+            self.failures = if end.failure.is_some() { self.failures + 1 } else { 0 };
             lane.finish(now, lane.version, run, bounded(end));
         }
     }
@@ -286,6 +297,7 @@ impl<R> Runner<R> {
     /// Starts what fits and answers the exchanges that are due. Call it after any input, and when resources
     /// were released. Returns when to call it again at the latest.
     pub(super) fn advance(&mut self, now: Instant, is_waiting: impl Fn(BatchId) -> bool) -> Option<Instant> {
+        self.charge(now);
         if self.next_tick.take_if(|tick| *tick <= now).is_some() {
             self.expire(now);
         }
@@ -295,7 +307,12 @@ impl<R> Runner<R> {
             !is_gone
         });
         self.fill(now);
-        if self.lanes.values().any(|lane| lane.has_demand || !lane.queue.is_empty()) {
+        self.update_conditions();
+        if self
+            .lanes
+            .values()
+            .any(|lane| !lane.slots.is_empty() || !lane.queue.is_empty() || lane.reserved.is_some())
+        {
             self.next_tick.get_or_insert(now + TICK);
         }
         let open = self.callers.iter().filter(|(_, caller)| caller.open.is_some());
@@ -330,29 +347,15 @@ impl<R> Runner<R> {
         }
     }
 
-    /// Gives free resources to the batches, and starts the items that have them.
-    fn fill(&mut self, now: Instant) {
-        for batch in self
-            .lanes
-            .iter()
-            .filter(|(_, lane)| !lane.slots.is_empty())
-            .map(|(id, _)| *id)
-            .collect::<Vec<_>>()
-        {
-            self.start_queued(now, batch);
+    fn update_conditions(&mut self) {
+        if self.lanes.values().all(|lane| !lane.running.is_empty()) {
+            return;
         }
-        let mut reserving = None;
-        while let Some((batch, reservation)) = self.next_slot(&mut reserving) {
-            let Some(lane) = self.lanes.get_mut(&batch) else { break };
-            lane.asked_at = if lane.slots.is_empty() { now } else { lane.asked_at };
-            lane.slots.push(reservation);
-            lane.version = next(&mut self.version);
-            lane.served = lane.version;
-            self.start_queued(now, batch);
-        }
-        for (batch, lane) in &mut self.lanes {
-            let is_reserving = reserving == Some(*batch);
-            if !std::mem::replace(&mut lane.is_reserving, is_reserving) && is_reserving {
+        let capacity = self.freed(&self.ledger.free(), Lane::occupied);
+        for lane in self.lanes.values_mut().filter(|lane| lane.running.is_empty()) {
+            let is_full_of_tasks = capacity.fits(&lane.needs) == 0;
+            let condition = Condition { is_full_of_tasks, is_failing: self.failures >= FAILURES_IN_A_ROW };
+            if std::mem::replace(&mut lane.condition, condition) != condition {
                 lane.version = next(&mut self.version);
             }
         }
@@ -385,7 +388,7 @@ impl<R> Runner<R> {
             self.actions.push_back(Action::Start(Start {
                 secrets: lane.secrets.clone(),
                 batch,
-                owner: lane.owner.clone(),
+                owner: lane.owner.to_string(),
                 run,
                 spec,
                 needs,
@@ -408,73 +411,6 @@ impl<R> Runner<R> {
             );
             lane.version = run;
         }
-    }
-
-    /// Returns the batches that could use a slot, each with its rank: by priority, then by how little of the
-    /// worker its user holds, then in turns.
-    fn line(&self) -> Vec<(impl Ord + use<R>, BatchId, &Lane)> {
-        let (mut users, mut classes) = (BTreeMap::<&str, (u64, u64)>::new(), BTreeMap::<&str, usize>::new());
-        let (mut occupied, mut result_bytes) = (0, 0);
-        for lane in self.lanes.values() {
-            let (share, served) = users.entry(&lane.owner).or_default();
-            (*share, *served) = (*share + lane.weight * lane.occupied() as u64, lane.served.max(*served));
-            *classes.entry(&lane.spec.class.name).or_default() += lane.occupied();
-            (occupied, result_bytes) = (occupied + lane.occupied(), result_bytes + lane.result_bytes);
-        }
-        let has_space = occupied < RUNNING_MAX && result_bytes < RESULT_BYTES_MAX;
-        let waiting = self.lanes.iter().filter(|(_, lane)| {
-            let class_max = lane.admission.as_ref().map_or(0, |max| max.unwrap_or(usize::MAX));
-            let is_limited = lane.spec.max_running.is_some_and(|max| lane.occupied() >= max as usize);
-            let has_work = !lane.queue.is_empty() || (lane.has_demand && !is_limited);
-            has_space && has_work && classes[&*lane.spec.class.name] < class_max && !self.is_held_up(lane)
-        });
-        let rank =
-            |lane: &Lane| (Reverse(lane.spec.priority), users[&*lane.owner], lane.occupied(), lane.served);
-        waiting.map(|(batch, lane)| (rank(lane), *batch, lane)).collect()
-    }
-
-    /// Reserves resources for the next batch in line. Sets `reserving` to a batch that holds back others.
-    fn next_slot(&self, reserving: &mut Option<BatchId>) -> Option<(BatchId, Option<Reservation>)> {
-        let mut line = self.line();
-        line.sort_unstable_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
-        let mut free = (line.len() > 1).then(|| self.ledger.free());
-        let mut first_blocked: Option<(BatchId, Resources)> = None;
-        for (_, batch, lane) in line {
-            if planted!("overbook")
-                && lane.occupied() < 2 * self.ledger.total().fits(&lane.needs).min(99) as usize
-            {
-                return Some((batch, self.ledger.reserve(&lane.needs)));
-            }
-            if free.as_ref().is_none_or(|free| free.fits(&lane.needs) > 0) {
-                if let Some(reservation) = self.ledger.reserve(&lane.needs) {
-                    return Some((batch, Some(reservation)));
-                }
-            } else if let Some((blocked, before)) = &first_blocked
-                && before.fits(&lane.needs) > 0
-            {
-                *reserving = Some(*blocked);
-            }
-            if first_blocked.is_none()
-                && let Some(before) = free.take_if(|free| self.will_fit(free, &lane.needs))
-            {
-                let left =
-                    |(name, amount): (&str, f64)| (amount - lane.needs.get(name).unwrap_or(0.0)).max(0.0);
-                free =
-                    Some(before.iter().fold(Resources::new(), |rest, entry| rest.with(entry.0, left(entry))));
-                first_blocked = Some((batch, before));
-            }
-        }
-        None
-    }
-
-    /// Returns whether `needs` fits once all items have ended. A task may hold its resources forever.
-    fn will_fit(&self, free: &Resources, needs: &Resources) -> bool {
-        needs.iter().all(|(name, need)| {
-            let busy = self.lanes.values().filter(|lane| lane.occupied() > 0);
-            let held: f64 =
-                busy.map(|lane| lane.needs.get(name).unwrap_or(0.0) * lane.occupied() as f64).sum();
-            free.get(name).unwrap_or(0.0) + held + 1e-4 >= need
-        })
     }
 
     fn changed<'a>(&'a self, boot: &'a Boot, seen: u64) -> impl Iterator<Item = (&'a BatchId, &'a Lane)> {

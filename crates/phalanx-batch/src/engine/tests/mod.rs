@@ -1,6 +1,7 @@
 //! Tests of the scheduler and runner cores together.
 
 mod queues;
+mod uneven;
 mod world;
 
 use phalanx_base::Resources;

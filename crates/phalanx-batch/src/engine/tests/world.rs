@@ -78,6 +78,8 @@ impl Stored {
 pub(super) struct Worker {
     pub(super) boot: Boot,
     pub(super) core: Runner<CallId>,
+    pub(super) cores: f64,
+    pub(super) ledger: Ledger,
     pub(super) is_cut: bool,
     /// The batch and the cores of each running attempt.
     pub(super) running: BTreeMap<u64, (BatchId, f64)>,
@@ -110,7 +112,8 @@ pub(super) struct World {
     /// Every scheduler so far. A dead one is `None`, and the last one is the newest.
     schedulers: Vec<Option<(Scheduler, Option<Instant>)>>,
     behaviour: Behaviour,
-    cores: f64,
+    /// The time of submission of the next batch.
+    pub(super) created_ms: u64,
     open: BTreeSet<CallId>,
     events: BTreeMap<(Instant, u64), Event>,
     counter: u64,
@@ -122,8 +125,9 @@ fn boot(name: &str, generation: u64) -> Boot {
 
 fn new_worker(number: usize, generation: u64, cores: f64) -> Worker {
     let boot = boot(&format!("w{number}"), generation);
-    let core = Runner::new(boot.generation, Ledger::new(Resources::new().cores(cores)));
-    Worker { boot, core, is_cut: false, running: BTreeMap::new(), wake_at: None }
+    let ledger = Ledger::new(Resources::new().cores(cores));
+    let core = Runner::new(boot.generation, ledger.clone());
+    Worker { boot, core, cores, ledger, is_cut: false, running: BTreeMap::new(), wake_at: None }
 }
 
 impl World {
@@ -146,7 +150,7 @@ impl World {
             tamper: Box::new(|_, _| {}),
             schedulers: vec![Some(Default::default())],
             behaviour: Box::new(behaviour),
-            cores,
+            created_ms: 0,
             open: BTreeSet::new(),
             events: [((now, 0), Event::List)].into(),
             counter: 0,
@@ -158,8 +162,16 @@ impl World {
         let mut spec = Spec::new(id.to_string(), CLASS);
         configure(&mut spec);
         let (owner, key, phase) = (owner.to_owned(), [7; 32], Phase::Active);
-        let header =
-            Arc::new(Header { spec, owner, key, created_ms: 0, phase, is_open: false, items, round: 0 });
+        let header = Arc::new(Header {
+            spec,
+            owner,
+            key,
+            created_ms: self.created_ms,
+            phase,
+            is_open: false,
+            items,
+            round: 0,
+        });
         let (progress, results) = Default::default();
         self.batches.insert(id, Stored { header, progress, results, offset: 0, epoch: 0, checkpoint: None });
         self.claim(id);
@@ -211,7 +223,7 @@ impl World {
 
     pub(super) fn restart(&mut self, worker: usize) {
         self.workers[worker] =
-            new_worker(worker, self.workers[worker].boot.generation.as_u64() + 1, self.cores);
+            new_worker(worker, self.workers[worker].boot.generation.as_u64() + 1, self.workers[worker].cores);
     }
 
     pub(super) fn waiting(&self, id: BatchId) -> String {
@@ -400,7 +412,7 @@ impl World {
         let worker = &mut self.workers[number];
         worker.running.insert(start.run, (start.batch, start.needs.get("cores").unwrap()));
         assert!(
-            worker.running.values().map(|(_, cores)| cores).sum::<f64>() <= self.cores,
+            worker.running.values().map(|(_, cores)| cores).sum::<f64>() <= worker.cores,
             "the worker is overbooked"
         );
         let generation = worker.boot.generation;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use phalanx_base::NodeId;
+use phalanx_base::fields::Fields;
 use tokio::time::Instant;
 
 use super::{Batch, Post};
@@ -33,13 +34,17 @@ impl Batch {
                 + self.due_retries(now).count() as u64;
         let unplaced = unplaced.min(self.allowance());
         let mut waiting = self.batch_reasons(now, unplaced);
-        waiting.extend(self.worker_reasons(may_replace).into_iter().map(stalled));
+        waiting.extend(self.worker_reasons(now, may_replace).into_iter().map(stalled));
+        let mut fields = Fields::default();
+        // One number always fits.
+        _ = self.seconds_left(now).map(|left| fields.set(&left));
         Activity {
             scheduler,
             running: busy.map(|(worker, post)| (worker.clone(), post.running.len() as u32)).collect(),
             waiting,
             items_per_second: self.journal.items_per_second(now),
             unplaced,
+            fields,
         }
     }
 
@@ -48,6 +53,28 @@ impl Batch {
         let usable = || self.posts.values().filter(|post| post.is_usable());
         usable().any(|post| post.has_seen_demand)
             && usable().all(|post| post.generation.is_some() && post.wanted == 0)
+    }
+
+    /// Explains why no usable worker asks for an item.
+    fn shortage(&self, now: Instant) -> String {
+        let mut usable = self.posts.values().filter(|post| post.is_usable());
+        if usable.all(|post| post.condition.is_some_and(|it| it.is_full_of_tasks)) {
+            "Jobs and tasks hold the workers' resources".to_owned()
+        } else if !self.reserving.is_empty() {
+            let workers: Vec<_> = self.reserving.iter().take(NAMES_MAX).map(NodeId::as_str).collect();
+            format!(
+                "Workers keep resources free for this batch until enough items end ({})",
+                workers.join(", ")
+            )
+        } else if self.next_fresh().is_none()
+            && self.due_retries(now).next().is_some()
+            && !self.idle.is_empty()
+        {
+            "Retries wait for busy workers, because items have failed or not succeeded on the others"
+                .to_owned()
+        } else {
+            "The workers' resources are in use, or they run their maximum of items".to_owned()
+        }
     }
 
     fn batch_reasons(&self, now: Instant, unplaced: u64) -> Vec<WaitReason> {
@@ -75,10 +102,7 @@ impl Batch {
         }
         let is_connected = |post: &Post| post.is_eligible && !post.is_silent;
         if unplaced > 0 && self.are_workers_full() {
-            reasons.push(normal(format!(
-                "The workers' resources are in use, or they run their maximum of items; each item needs {}.",
-                spec.needs
-            )));
+            reasons.push(normal(format!("{}; each item needs {}.", self.shortage(now), spec.needs)));
         } else if unplaced > 0 && self.has_worker_list && !self.posts.values().any(is_connected) {
             let selector = if spec.selector.is_empty() {
                 String::new()
@@ -91,7 +115,7 @@ impl Batch {
         reasons
     }
 
-    fn worker_reasons(&self, may_replace: bool) -> Vec<String> {
+    fn worker_reasons(&self, now: Instant, may_replace: bool) -> Vec<String> {
         let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for (worker, post) in &self.posts {
             let reason = if post.is_silent && (!post.held.is_empty() || self.awaited.contains(worker)) {
@@ -104,6 +128,11 @@ impl Batch {
                         "Items of unreachable workers wait, because many nodes are unreachable".to_owned()
                     }
                 }
+            } else if let Some(streak) = self.suspicion(now, post).filter(|_| post.backoff_until.is_none()) {
+                format!(
+                    "Suspect workers get one item at a time, because items keep failing there with {}",
+                    streak.cause
+                )
             } else if self.pool.len() == 0 || post.is_silent {
                 continue;
             } else if let Some(refusal) = &post.refusal {

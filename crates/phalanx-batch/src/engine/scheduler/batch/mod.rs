@@ -5,6 +5,8 @@
 
 mod activity;
 mod cancellation;
+mod estimate;
+mod health;
 mod tickets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,13 +19,15 @@ use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::{BatchId, Cause, WarningKind};
 use tokio::time::Instant;
 
+use self::estimate::RunTimes;
+use self::health::Outcomes;
 use self::tickets::Verdict;
 use super::journal::{Checkpoint, Journal};
 use super::pool::{Pages, Pool, backoff};
 use crate::catalog::{Commit, Header, Phase, Progress};
 use crate::engine::protocol::{
-    Finished, Order, PAYLOAD_BYTES, QUEUED_MAX, RUNNING_MAX, Report, Ticket, bounded, failure, shortened,
-    size, worker_fault,
+    Condition, Finished, Order, PAYLOAD_BYTES, QUEUED_MAX, RUNNING_MAX, Report, Standing, Ticket, bounded,
+    failure, optional_field, shortened, size, worker_fault,
 };
 use crate::engine::ranges::{Ranges, clip, single};
 use crate::model::{ItemResult, Items};
@@ -36,9 +40,6 @@ const RETRIES_MAX: usize = 10_000;
 
 /// The limit on the grants of one order, and on the retries that are considered for one grant.
 const GRANTS_MAX: usize = 256;
-
-/// How long a retry waits for a worker other than that of the last attempt.
-const OTHER_WORKER_WAIT: Duration = Duration::from_secs(5);
 
 /// The number of consecutive faults at which a worker counts as faulty.
 const FAULTS_MAX: u32 = 3;
@@ -71,10 +72,14 @@ struct Post {
     /// The run of the worker that has reported, if any.
     generation: Option<Generation>,
     refusal: Option<String>,
+    condition: Option<Condition>,
+    outcomes: Outcomes,
     held: Ranges,
     /// The items that were queued or running at the last report.
     active: Ranges,
     running: Ranges,
+    /// When each running item was first reported.
+    running_since: BTreeMap<u64, Instant>,
     /// The tickets that the worker has or is about to get, by their MACs.
     tickets: BTreeMap<[u8; 16], (Ticket, Verdict)>,
     /// The items of void tickets. Orders stop items by index, so the worker gets no grant while it has any.
@@ -130,6 +135,7 @@ pub(super) struct Batch {
     secrets: Result<SecretValues, String>,
     pub(super) pages: Pages,
     pool: Pool,
+    run_times: RunTimes,
     posts: BTreeMap<NodeId, Post>,
     /// The number of items that workers hold.
     held: u64,
@@ -150,6 +156,12 @@ pub(super) struct Batch {
     wanting: BTreeSet<NodeId>,
     reserving: BTreeSet<NodeId>,
     idle: BTreeSet<NodeId>,
+    /// The workers that must not reserve, because as many others do as items wait.
+    surplus: BTreeSet<NodeId>,
+    /// The workers whose items succeed or still run.
+    healthy: BTreeSet<NodeId>,
+    /// The workers on which each item that awaits a retry has failed. The checkpoint has only the last one.
+    failed_on: BTreeMap<u64, Vec<NodeId>>,
     /// The workers that run items which they do not hold.
     rivals: BTreeSet<NodeId>,
 }
@@ -164,6 +176,7 @@ impl Batch {
     ) -> Self {
         let (checkpoint, progress) = state;
         let (workers, is_reopened) = (checkpoint.workers.clone(), progress.round < header.round);
+        let run_times = RunTimes::new(&progress.totals, header.round);
         let journal = Journal::new(now, checkpoint, progress, header.round, header.items);
         let (mut pool, fence) = (Pool::default(), journal.granted);
         let first = if planted!("grant-lost-at-takeover") { fence } else { 0 };
@@ -184,6 +197,7 @@ impl Batch {
             secrets: Ok(SecretValues::default()),
             pages: Pages::default(),
             pool,
+            run_times,
             awaited: workers.keys().cloned().collect(),
             posts: workers.into_iter().map(|(worker, is_eligible)| (worker, post(is_eligible))).collect(),
             held: 0,
@@ -195,6 +209,9 @@ impl Batch {
             wanting: BTreeSet::new(),
             reserving: BTreeSet::new(),
             idle: BTreeSet::new(),
+            surplus: BTreeSet::new(),
+            healthy: BTreeSet::new(),
+            failed_on: BTreeMap::new(),
             rivals: BTreeSet::new(),
         }
     }
@@ -235,6 +252,7 @@ impl Batch {
             post.is_silent = is_silent;
             if is_silent {
                 self.withdrawn = self.withdrawn.difference(&post.held);
+                self.reserving.remove(worker);
             }
             self.touch(worker);
         }
@@ -271,6 +289,8 @@ impl Batch {
         post.grant_bytes = 0;
         post.unconfirmed.extend(post.grants.iter().map(|(ticket, _)| (sequence, ticket.clone())));
         let runs_items = is_active && post.is_eligible && !post.grants.is_empty();
+        let is_reserved_elsewhere = self.surplus.contains(worker);
+        let standing = Standing { created_ms: self.header.created_ms, is_reserved_elsewhere };
         Some(Order {
             batch: self.id,
             epoch: self.epoch,
@@ -292,6 +312,7 @@ impl Batch {
             withdraw: self.withdrawn.intersection(&post.held).iter().collect(),
             secrets: self.secrets.as_ref().ok().filter(|_| runs_items).cloned().unwrap_or_default(),
             grants: std::mem::take(&mut post.grants),
+            fields: optional_field((is_reserved_elsewhere || post.generation.is_none()).then_some(standing)),
         })
     }
 
@@ -322,7 +343,8 @@ impl Batch {
             (post.has_left, post.is_enlisted, self.journal.needs_checkpoint) =
                 (report.is_leaving, false, true);
         }
-        include(&mut self.reserving, worker, report.is_reserving);
+        post.condition = report.fields.get().ok().flatten();
+        let is_surplus = self.note_reservation(worker, report.is_reserving);
         self.awaited.remove(worker);
         let (received, had_rivals) = (post.received, !self.rivals.is_empty());
         let has_foreign_results = self.reconcile(now, worker, &mut post, report);
@@ -335,15 +357,13 @@ impl Batch {
         }
         let must_stop =
             !post.discarded.is_empty() || !post.active.intersection(&self.journal.live.done).is_empty();
-        let is_changed = post.received != received
+        let is_changed = is_surplus
+            || post.received != received
             || (is_confirmed && (must_stop || (post.has_unsent && accepts_results)));
+        include(&mut self.healthy, worker, post.is_healthy());
         include(&mut self.rivals, worker, !post.active.difference(&post.held).is_empty());
         if post.received != received && (had_rivals || has_foreign_results) {
-            let done = &self.journal.live.done;
-            let beaten = self.posts.iter().filter(|(_, other)| !other.active.intersection(done).is_empty());
-            for other in beaten.map(|(other, _)| other.clone()).collect::<Vec<_>>() {
-                self.touch(&other);
-            }
+            self.stop_beaten_attempts();
         }
         self.posts.insert(worker.clone(), post);
         if is_changed {
@@ -351,6 +371,40 @@ impl Batch {
         }
         self.serve(now.at, worker);
         is_confirmed && self.posts.get(worker).is_some_and(|post| post.sent_in.is_some())
+    }
+
+    fn stop_beaten_attempts(&mut self) {
+        let done = &self.journal.live.done;
+        let beaten = self.posts.iter().filter(|(_, other)| !other.active.intersection(done).is_empty());
+        for other in beaten.map(|(other, _)| other.clone()).collect::<Vec<_>>() {
+            self.touch(&other);
+        }
+    }
+
+    /// Returns the number of workers that may reserve resources for the batch.
+    fn reservations_max(&self) -> usize {
+        usize::try_from(self.pool.len().min(self.allowance())).unwrap_or(usize::MAX)
+    }
+
+    /// Notes whether a worker reserves. Returns whether it has just begun to, and must stop.
+    fn note_reservation(&mut self, worker: &NodeId, is_reserving: bool) -> bool {
+        self.reserving.remove(worker);
+        let is_allowed = self.reserving.len() < self.reservations_max() && !self.surplus.contains(worker);
+        include(&mut self.reserving, worker, is_reserving && is_allowed);
+        is_reserving && !is_allowed && self.surplus.insert(worker.clone())
+    }
+
+    /// Adapts the number of workers that reserve to the number of waiting items.
+    fn limit_reservations(&mut self) {
+        while self.reserving.len() > self.reservations_max()
+            && let Some(worker) = self.reserving.pop_last()
+        {
+            self.touch(&worker);
+            self.surplus.insert(worker);
+        }
+        if self.reserving.len() < self.reservations_max() {
+            std::mem::take(&mut self.surplus).iter().for_each(|worker| self.touch(worker));
+        }
     }
 
     /// Makes the post hold what the report lists, and accepts its results. Returns whether any of them is for
@@ -376,6 +430,7 @@ impl Batch {
         self.note_started(&post.held.within(report.interrupted).collect());
         self.note_started(&kept);
         self.note_started(&post.running);
+        post.note_running(now.at);
         kept.extend(post.active.iter());
         self.held -= post.held.len();
         kept.iter().for_each(|range| self.pool.take(range, &mut post.held));
@@ -432,6 +487,14 @@ impl Batch {
             Some(_) if end.warning().is_some_and(|warning| warning.kind == WarningKind::ExtraLine) => true,
             Some(_) => ticket.attempt.saturating_sub(losses) > retries,
         };
+        self.run_times.add(finished.duration_us, is_final);
+        post.outcomes.add(now.at, &end, Duration::from_micros(finished.duration_us));
+        if is_final {
+            self.failed_on.remove(&index);
+        } else {
+            let workers = self.failed_on.entry(index).or_default();
+            workers.extend((!workers.contains(worker)).then(|| worker.clone()));
+        }
         self.journal.push(ItemResult {
             index,
             attempt: ticket.attempt,
@@ -484,9 +547,8 @@ impl Batch {
         }
         self.held -= post.held.len();
         self.pool.put(now.at, &open, &self.journal.live);
-        for set in
-            [&mut self.awaited, &mut self.wanting, &mut self.reserving, &mut self.idle, &mut self.rivals]
-        {
+        let Self { awaited, wanting, reserving, idle, surplus, healthy, rivals, .. } = self;
+        for set in [awaited, wanting, reserving, idle, surplus, healthy, rivals] {
             set.remove(worker);
         }
         self.journal.needs_checkpoint = true;
@@ -544,17 +606,14 @@ impl Batch {
 
     /// Returns the next items for a worker.
     fn offer(&self, now: Instant, worker: &NodeId, post: &Post) -> Option<Range<u64>> {
-        if self.allowance() == 0 || !post.is_usable() || post.backoff_until.is_some_and(|until| now < until) {
+        if self.allowance() == 0 || !post.is_usable() || self.is_throttled(now, post) {
             return None;
         }
         let retries = &self.journal.live.retries;
         let has_suspect =
             || post.held.iter().flat_map(|held| retries.range(held)).any(|(at, _)| self.is_suspect(*at));
         let retry = self.due_retries(now).find(|(due, index)| {
-            let has_failed_here =
-                retries.get(index).is_some_and(|retry| retry.worker == *worker && retry.losses == 0);
-            let is_avoided = post.faults >= FAULTS_MAX || (has_failed_here && now < *due + OTHER_WORKER_WAIT);
-            let is_better_elsewhere = is_avoided && self.has_healthy_worker_besides(worker);
+            let is_better_elsewhere = self.is_better_elsewhere(*index, now - *due, (worker, post));
             !(is_better_elsewhere || (self.is_suspect(*index) && has_suspect()))
         });
         retry.map(|(_, index)| single(index)).or_else(|| self.next_fresh())
@@ -584,10 +643,8 @@ impl Batch {
         let post = self.posts.get(worker).filter(|post| post.is_enlisted && post.wanted > 0)?;
         let space = PAYLOAD_BYTES.checked_sub(post.grant_bytes).filter(|_| post.grants.len() < GRANTS_MAX)?;
         let Range { start, end } = self.offer(now, worker, post)?;
-        let wanted = match post.backoff_until {
-            Some(_) => u64::from(post.held.is_empty()),
-            None => post.wanted,
-        };
+        let is_trial = post.backoff_until.is_some() || self.suspicion(now, post).is_some();
+        let wanted = if is_trial { u64::from(post.held.is_empty()) } else { post.wanted };
         let end = end.min(start.saturating_add(wanted.min(self.allowance()))).min(self.journal.limit);
         if end <= start {
             return None;
@@ -610,6 +667,9 @@ impl Batch {
         self.held += count;
         self.journal.granted = self.journal.granted.max(start + count);
         post.wanted -= count;
+        if is_trial {
+            post.outcomes.start_trial(now);
+        }
         post.grant_bytes += size(&items);
         post.tickets.insert(ticket.mac, (ticket.clone(), Verdict::Valid));
         post.grants.push((ticket, items));
@@ -623,9 +683,14 @@ impl Batch {
         }
         let has_offer =
             self.allowance() > 0 && (self.next_fresh().is_some() || self.due_retries(now).next().is_some());
-        for worker in if has_offer { self.idle.clone() } else { std::mem::take(&mut self.reserving) } {
+        let concerned = match has_offer {
+            true => self.idle.clone(),
+            false => &std::mem::take(&mut self.reserving) | &std::mem::take(&mut self.surplus),
+        };
+        for worker in concerned {
             self.serve(now, &worker);
         }
+        self.limit_reservations();
     }
 
     /// Returns whether the passing of time alone may allow a grant.
