@@ -24,6 +24,8 @@ pub mod nodes;
 mod operation;
 #[cfg(test)]
 mod quorum_tests;
+#[cfg(all(test, feature = "process"))]
+mod role_tests;
 pub mod schedules;
 pub mod services;
 mod snapshot;
