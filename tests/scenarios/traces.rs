@@ -176,8 +176,8 @@ const WORKER: &str = "traced-w";
 const CONTROLS: [&str; 2] = ["traced-c1", "traced-c2"];
 
 impl Fixture {
-    /// Starts the cluster. `wire_of` returns the wire version for each node name.
-    async fn start(wire_of: impl Fn(&str) -> u16) -> Self {
+    /// Starts the cluster, whose worker has the wire version `wire`.
+    async fn start(wire: u16) -> Self {
         let (collector, address) = Collector::start().await;
         let (mut cluster, handler) = (Cluster::start(&[], &[]).await, TracedHandler::default());
         let mut spans = Vec::new();
@@ -195,10 +195,10 @@ impl Fixture {
         for name in CONTROLS {
             let builder =
                 cluster.control_builder(name).events::<Traced>(handler.clone()).tracer(tracer(name));
-            cluster.adopt_control(builder.speaking(wire_of(name)).start().await.unwrap());
+            cluster.adopt_control(builder.start().await.unwrap());
         }
         let builder = cluster.worker_builder(WORKER).job::<Traced>(handler.clone()).tracer(tracer(WORKER));
-        cluster.adopt_worker(builder.speaking(wire_of(WORKER)).start().await.unwrap());
+        cluster.adopt_worker(builder.speaking(wire).start().await.unwrap());
         cluster.formed().await;
         Self { cluster, collector, handler, spans }
     }
@@ -218,7 +218,7 @@ impl Fixture {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_call_and_its_events_form_one_trace() {
-    let fixture = Fixture::start(|_| 5).await;
+    let fixture = Fixture::start(5).await;
     let [owner, caller] = fixture.cluster.owner_and_non_owner(WORKER);
     let worker = fixture.worker();
     let seen: TraceParent = worker.request::<Traced>(()).await.unwrap().unwrap().parse().unwrap();
@@ -256,21 +256,17 @@ async fn forwarded_call_and_its_events_form_one_trace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn older_node_breaks_trace_but_not_calls() {
-    // One node uses an older wire version, so the trace context is lost either between the two control nodes
-    // or between the owner and the worker.
-    for (earlier, spans) in [(CONTROLS[0], 3), (CONTROLS[1], 3), (WORKER, 6)] {
-        let fixture = Fixture::start(|name| if name == earlier { 4 } else { 5 }).await;
-        let worker = fixture.worker();
-        assert_eq!(worker.request::<Traced>(()).await.unwrap(), None);
-        let task = worker.start::<Traced>(()).await.unwrap();
-        assert_eq!(task.output().await.unwrap(), None);
-        until("the events are handled", async || fixture.handler.event_counts() == [0, 2]).await;
-        // The spans before the break are still exported.
-        until("the collector has the partial trace", async || fixture.collector.0.borrow().len() == spans)
-            .await;
-        for span in fixture.collector.0.borrow().keys() {
-            assert!(fixture.collector.ancestry(span).len() <= spans / 3);
-        }
-        fixture.end().await;
+    // The trace context is lost between the owner and the worker.
+    let (fixture, spans) = (Fixture::start(4).await, 6);
+    let worker = fixture.worker();
+    assert_eq!(worker.request::<Traced>(()).await.unwrap(), None);
+    let task = worker.start::<Traced>(()).await.unwrap();
+    assert_eq!(task.output().await.unwrap(), None);
+    until("the events are handled", async || fixture.handler.event_counts() == [0, 2]).await;
+    // The spans before the break are still exported.
+    until("the collector has the partial trace", async || fixture.collector.0.borrow().len() == spans).await;
+    for span in fixture.collector.0.borrow().keys() {
+        assert!(fixture.collector.ancestry(span).len() <= spans / 3);
     }
+    fixture.end().await;
 }

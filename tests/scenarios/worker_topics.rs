@@ -250,7 +250,7 @@ async fn slow_link_reports_missed_messages_and_blocks_no_other_subscriber() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn topics_are_unsupported_until_worker_leaves_older_control_node() {
+async fn topics_are_unsupported_at_an_older_control_node() {
     let mut cluster = Cluster::start(&[], &[]).await;
     cluster.adopt_control(cluster.control_builder("early-c1").speaking(3).start().await.unwrap());
     cluster.add_worker("early-w").await;
@@ -261,19 +261,6 @@ async fn topics_are_unsupported_until_worker_leaves_older_control_node() {
     assert!(matches!(refused, Err(TopicPublishError::NotSupported { .. })), "{refused:?}");
     let refused = soon("the subscription is refused", topics.subscribe(&HEAT)).await.err().unwrap();
     assert!(matches!(refused, TopicSubscribeError::NotSupported { .. }), "{refused:?}");
-
-    cluster.add_control("early-c2").await;
-    cluster.control_nodes_formed().await;
-    allow(cluster.control("early-c2")).await;
-    soon("the older control node hands over the worker", cluster.take_control("early-c1").shutdown()).await;
-    let mut heat = None;
-    until("the new owner supports topics", async || {
-        heat = topics.subscribe(&HEAT).await.ok();
-        heat.is_some()
-    })
-    .await;
-    topics.publish("plant/7/heat", &HEAT, &21.5).await.unwrap();
-    assert_eq!(next(&mut heat.unwrap()).await.value(), Ok(21.5));
     cluster.shutdown().await;
 }
 

@@ -10,6 +10,8 @@ mod entropy;
 pub mod extensions;
 #[doc(hidden)]
 pub mod fields;
+#[doc(hidden)]
+pub mod hex;
 mod host;
 mod id;
 mod item;

@@ -5,6 +5,7 @@ mod artifact_model;
 mod backend;
 mod catalog;
 mod client;
+mod compat;
 mod engine;
 mod error;
 mod files;

@@ -2,6 +2,8 @@
 
 use phalanx_base::NodeId;
 
+use crate::compat::{NO_LEADER, NO_QUORUM, NO_STATE, RIVALS, TOO_FEW_VOTERS, UNKNOWN};
+
 /// An error reading or changing the cluster state. Nothing has changed, unless it is [`Unknown`](Self::Unknown).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -31,9 +33,7 @@ pub enum StateError {
     },
     /// The leader was lost before it confirmed the transaction, which may or may not take effect. It cannot take
     /// effect after a later transaction that this node has committed.
-    #[error(
-        "contact with the leader was lost before it confirmed the change; check whether the change took effect"
-    )]
+    #[error("{UNKNOWN}")]
     Unknown,
     /// A key or the transaction exceeds its size limit.
     #[error("the {what} has {bytes} bytes, and the limit is {bytes_max}")]
@@ -63,12 +63,33 @@ pub enum StateError {
     Stopped,
 }
 
+/// The failures of the cluster state that have their own exit code, HTTP status or audit result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StateFault {
+    /// Nothing has changed.
+    NoQuorum,
+    /// The change may have taken effect.
+    Unknown,
+}
+
+impl StateError {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_fault(&self) -> Option<StateFault> {
+        match self {
+            Self::NoQuorum { .. } => Some(StateFault::NoQuorum),
+            Self::Unknown => Some(StateFault::Unknown),
+            _ => None,
+        }
+    }
+}
+
 fn no_quorum(unreachable: &[NodeId]) -> String {
     let names: Vec<&str> = unreachable.iter().map(NodeId::as_str).collect();
     match names.as_slice() {
-        [] => "the cluster state has no leader; retry, and see `phalanx status` if this persists".to_owned(),
+        [] => format!("{NO_LEADER}; retry, and see `phalanx status` if this persists"),
         names => format!(
-            "the cluster state has no quorum, because these voters are unreachable: {}; bring them back, or \
+            "{NO_QUORUM}, because these voters are unreachable: {}; bring them back, or \
              run `phalanx recover` if they are lost for good",
             names.join(", ")
         ),
@@ -80,18 +101,18 @@ fn no_quorum(unreachable: &[NodeId]) -> String {
 pub enum Obstacle {
     /// The node has no replica.
     #[error(
-        "this control node has no cluster state, and waits to copy it from another one; if all copies are lost, run \
+        "{NO_STATE} to copy it from another one; if all copies are lost, run \
          `phalanx snapshot restore`, or `phalanx state create` for an empty cluster"
     )]
     NoState,
     /// The node's group has a rival, and fewer than three voters.
     #[error(
-        "the control nodes have different histories of the cluster state; run `phalanx state keep` or `phalanx state \
+        "{RIVALS}; run `phalanx state keep` or `phalanx state \
          merge` on a node that has the right one"
     )]
     Rivals,
     /// A new group does not have three voters yet, or the only voter has no disk.
-    #[error("the cluster state waits for control nodes with data directories to become voters; start them")]
+    #[error("{TOO_FEW_VOTERS} with data directories to become voters; start them")]
     TooFewVoters,
 }
 

@@ -2,6 +2,7 @@
 
 mod backup;
 mod command;
+mod compat;
 mod driver;
 mod error;
 mod handle;
@@ -31,7 +32,7 @@ pub mod internal {
     pub use crate::backup::{SnapshotDecoder, SnapshotError, SnapshotInfo};
     pub use crate::command::RestoreRules;
     pub use crate::driver::{DEFAULT_QUOTA, Settings};
-    pub use crate::error::{HistoryError, Obstacle};
+    pub use crate::error::{HistoryError, Obstacle, StateFault};
     pub use crate::handle::Consensus;
     pub use crate::message::RequestError;
     pub use crate::network::{ControlNodes, MESSAGE_BYTES_MAX, Network};

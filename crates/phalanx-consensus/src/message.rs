@@ -150,7 +150,7 @@ pub enum RequestError {
     /// The request was not sent, because there is no link to the node.
     #[error("there is no link to the node")]
     NotSent,
-    /// The request was not sent, because the node's version has no cluster state.
+    /// The request was not sent, because the node's version has no cluster state. Only a relay of 0.1.13 reports this.
     #[error("the node's version has no cluster state")]
     Unsupported,
     /// The request may have arrived.

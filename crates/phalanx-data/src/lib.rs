@@ -3,6 +3,7 @@
 mod anti_entropy;
 mod client;
 mod cluster;
+mod compat;
 mod coordinator;
 mod digest;
 mod entry;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use phalanx_jobs::{JobClass, Nothing};
 use serde::{Deserialize, Serialize};
 
+use crate::compat;
 use crate::digest::ObjectDigest;
 use crate::entry::Entry;
 use crate::name::{ObjectName, SetName};
@@ -263,7 +264,7 @@ pub enum CopyError {
     #[error("storage error: {0}")]
     Disk(String),
     /// The worker has no space for the data.
-    #[error("the worker has no space for {}", if *bytes == 0 { "the data".to_owned() } else { format!("{bytes} bytes") })]
+    #[error("the worker {} for {}", compat::NO_SPACE, if *bytes == 0 { "the data".to_owned() } else { format!("{bytes} bytes") })]
     Full {
         /// The declared size of the upload in bytes, or 0 if the size is not known.
         bytes: u64,
@@ -282,18 +283,15 @@ pub enum CopyError {
     Interrupted,
 }
 
-/// The text of the [`CopyError::Disk`] for a damaged object. Other nodes compare it, so it must not change.
-const DAMAGED: &str = "the replica of this object is damaged";
-
 impl CopyError {
     pub(crate) fn damaged() -> Self {
-        Self::Disk(DAMAGED.to_owned())
+        Self::Disk(compat::DAMAGED.to_owned())
     }
 
     /// Whether the worker has the object, but its bytes are missing or do not match its hash.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
-        matches!(self, Self::Disk(text) if text == DAMAGED)
+        matches!(self, Self::Disk(text) if compat::is_damaged(text))
     }
 
     /// Whether the error is transient, so that a retry on the same worker may succeed.

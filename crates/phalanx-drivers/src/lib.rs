@@ -4,6 +4,7 @@
     doc = "Built-in job classes of Phalanx, each behind a feature; see the README."
 )]
 
+mod compat;
 #[cfg(all(feature = "docker", unix))]
 pub mod docker;
 #[cfg(any(
@@ -13,6 +14,8 @@ pub mod docker;
     feature = "wasm"
 ))]
 mod explain;
+#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+mod fault;
 #[cfg(all(feature = "files", unix))]
 pub mod files;
 #[cfg(feature = "functions")]

@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use phalanx_jobs::internal::{Extensions, SecretRef, SecretValues};
+use phalanx_jobs::internal::{SecretRef, SecretValues};
 
 /// The memory-backed file system that every Linux machine and container has.
 const MEMORY: &str = "/dev/shm";
@@ -19,24 +19,6 @@ const MEMORY: &str = "/dev/shm";
 const FILES: &str = "files";
 
 type Environment = BTreeMap<String, String>;
-
-/// Lists `references` in a run's environment.
-pub(crate) fn store(references: &[SecretRef], environment: &mut Environment) {
-    if !references.is_empty() {
-        environment.insert(SecretRef::KEY.to_owned(), SecretRef::join(references));
-    }
-}
-
-/// Returns the values that came with a task's start, and removes their references from `environment`.
-pub(crate) fn take(extensions: &Extensions, environment: &mut Environment) -> Result<SecretValues, String> {
-    let values: SecretValues = extensions.get().map_err(|error| error.to_string())?.unwrap_or_default();
-    if environment.remove(SecretRef::KEY).unwrap_or_default() != SecretRef::join(values.references()) {
-        return Err("the task's secrets did not arrive: only jobs and batches get secrets, and only once all control \
-                    nodes are upgraded"
-            .to_owned());
-    }
-    values.check().map(|()| values)
-}
 
 /// Returns the environment variables for `values`, if the program finds their files in `directory`.
 pub(crate) fn variables(values: &SecretValues, directory: &Path) -> Environment {
@@ -90,8 +72,9 @@ impl SecretStore {
             let files = SecretFiles(Some(path.clone()));
             fill(&path, values, user).map(|()| files)
         });
-        written
-            .map_err(|error| io::Error::other(format!("cannot write the secret files to {MEMORY}: {error}")))
+        written.map_err(|error| {
+            crate::fault::described(format!("cannot write the secret files to {MEMORY}: {error}"), error)
+        })
     }
 
     /// Removes the files of all tasks but those in `running`.
@@ -188,7 +171,10 @@ impl Drop for SecretFiles {
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests {
+    use phalanx_jobs::internal::Extensions;
+
     use super::*;
+    use crate::compat::environment::{store_secrets as store, take_secrets as take};
 
     fn values() -> SecretValues {
         SecretValues(vec![

@@ -12,10 +12,6 @@ use crate::lifecycle::{EndSummary, TaskState};
 use crate::outcome::{REASON_TEXT_BYTES_MAX, truncate_to};
 use crate::program_exit::ProgramExit;
 
-/// The prefix of the status text of a task that was stopped, if its program's exit status is known. Other
-/// nodes parse this prefix, so it must not change.
-pub(crate) const STOPPED: &str = "it was told to stop: ";
-
 /// The maximum length of the status text: the handler's reason plus the text around it.
 const TEXT_BYTES_MAX: usize = 2 * REASON_TEXT_BYTES_MAX;
 
@@ -43,13 +39,9 @@ impl TaskEnding {
             TaskState::Succeeded if has_failed => TaskState::Failed,
             state => state,
         };
-        let exited = |exit: ProgramExit| match why {
-            Some(why) => format!("{} ({why})", exit.to_status_text()),
-            None => exit.to_status_text(),
-        };
         let text = match (end, exit, why) {
-            (EndSummary::Done | EndSummary::Failed, Some(exit), _) => exited(exit),
-            (EndSummary::Stopped, Some(exit), _) => format!("{STOPPED}{}", exited(exit)),
+            (EndSummary::Done | EndSummary::Failed, Some(exit), _) => exit.explained(why),
+            (EndSummary::Stopped, Some(exit), _) => exit.after_stop(why),
             (EndSummary::Done | EndSummary::Failed, None, Some(why)) => why.to_owned(),
             (end, ..) => end.to_string(),
         };

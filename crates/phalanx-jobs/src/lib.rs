@@ -144,6 +144,7 @@ pub use worker_drain::DrainKind;
 pub mod internal {
     pub use crate::admission::Admission;
     pub use crate::attempt_lease::{FencingToken, LEASE_SLACK, LEASED_START_WINDOW, WorkerTime};
+    pub use crate::compat::refusals::NO_FREE_PORT;
     pub use crate::context::Lease;
     #[cfg(feature = "tokio")]
     pub use crate::driver::{Refreshed, WorkerFeed};

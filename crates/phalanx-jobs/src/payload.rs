@@ -9,8 +9,10 @@ use postcard::ser_flavors::{Slice, StdVec};
 
 use crate::class::Payload;
 use crate::encoder::{Skipped, write};
-use crate::outcome::{CANNOT_TRAVEL, Reason, truncate_reason};
+use crate::outcome::{Reason, truncate_reason};
 use crate::wire::PAYLOAD_BYTES_MAX;
+
+const CANNOT_TRAVEL: &str = Reason::CANNOT_TRAVEL;
 
 /// Why a job class's value cannot be serialized for the wire.
 ///

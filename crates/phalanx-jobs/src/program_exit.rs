@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::extensions::Extension;
 
-pub(crate) const EXITED: &str = "exited with code ";
-pub(crate) const KILLED: &str = "killed by ";
-
 /// The names of the Linux signals, in numerical order starting at 1. Programs and containers run only on
 /// Linux.
 pub(crate) const SIGNALS: [&str; 31] = [
@@ -68,15 +65,6 @@ impl ProgramExit {
     pub fn signal_name(self) -> Option<&'static str> {
         let Self::Signal(signal) = self else { return None };
         SIGNALS.get(usize::try_from(signal).ok()?.checked_sub(1)?).copied()
-    }
-
-    /// Formats the exit for a task's status text. Other nodes parse this format, so it must not change.
-    pub(crate) fn to_status_text(self) -> String {
-        match (self, self.signal_name()) {
-            (Self::Code(code), _) => format!("{EXITED}{code}"),
-            (Self::Signal(_), Some(name)) => format!("{KILLED}{name}"),
-            (Self::Signal(signal), None) => format!("{KILLED}signal {signal}"),
-        }
     }
 }
 

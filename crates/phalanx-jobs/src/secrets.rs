@@ -12,7 +12,7 @@ use crate::extensions::Extension;
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
 
 /// The limit on the secrets of one task.
-const REFERENCES_MAX: usize = 32;
+pub(crate) const REFERENCES_MAX: usize = 32;
 
 /// The length limit of a secret's name. The permission `secret:NAME` must fit the limit on a class name.
 const NAME_BYTES_MAX: usize = 56;
@@ -47,10 +47,6 @@ pub struct SecretRef {
 }
 
 impl SecretRef {
-    /// The key under which a program's or container's environment lists its references, separated by commas. No real
-    /// variable has this name, so a worker that does not know it refuses the task.
-    pub const KEY: &str = "=secrets";
-
     /// Creates a reference. `source` is `NAME` or `file:NAME`.
     ///
     /// # Errors
@@ -114,21 +110,6 @@ impl SecretRef {
     /// Returns the value for [`KEY`](Self::KEY).
     pub fn join<'a>(references: impl IntoIterator<Item = &'a Self>) -> String {
         references.into_iter().map(Self::to_string).collect::<Vec<_>>().join(",")
-    }
-
-    /// Returns the references in a job's encoded task, without knowing its class.
-    ///
-    /// Control nodes use this one function both to authorize a job and to send its values. A crafted body therefore
-    /// gets no secret other than those that were authorized, wherever it hides its list.
-    #[must_use]
-    pub fn in_body(body: &[u8]) -> Vec<Self> {
-        let list_at = |at: usize| {
-            let rest =
-                body[at..].strip_prefix(&[Self::KEY.len() as u8])?.strip_prefix(Self::KEY.as_bytes())?;
-            let (text, _) = postcard::take_from_bytes::<&str>(rest).ok()?;
-            text.splitn(REFERENCES_MAX, ',').map(|one| one.parse::<Self>().ok()).collect::<Option<Vec<_>>>()
-        };
-        (0..body.len()).find_map(list_at).unwrap_or_default()
     }
 }
 

@@ -33,8 +33,8 @@ impl JobClass for TaskQuestions {
 }
 
 /// The built-in job class for querying the health that a task's handler has reported. It is a separate class so
-/// that a scheduler can see in a worker's class list whether the worker supports it. Workers of version 0.1.6
-/// and earlier do not.
+/// that a scheduler can see in a worker's class list whether the worker supports it. Workers of version 0.1.0
+/// do not.
 pub enum HealthQuestions {}
 
 impl JobClass for HealthQuestions {
@@ -91,6 +91,9 @@ pub enum TaskQuestion {
     /// Sets the time between the withdrawal of a task's endpoint and its stop signal.
     #[doc(hidden)]
     SetShutdownDelay { task: TaskId, delay_ms: u64 },
+    /// Sets the backoff of the attempt that follows `ended`. `None` frees the resources that are retained for it.
+    #[doc(hidden)]
+    SetSuccessor { ended: Instance, backoff_ms: Option<u64> },
 }
 
 /// The reply to a [`TaskQuestion`]. The variant order defines the wire format, so add new variants at the
@@ -110,7 +113,7 @@ pub enum TaskAnswer {
         /// Whether more pages of task notes follow.
         more: bool,
     },
-    /// The reply to [`TaskQuestion::SetStopGrace`] and [`TaskQuestion::SetShutdownDelay`].
+    /// The reply to [`TaskQuestion::SetStopGrace`] and to the other queries that set a time.
     #[doc(hidden)]
     StopGraceSet,
     /// The reply to [`TaskQuestion::StopGracefully`], with the longest grace period that any task was given

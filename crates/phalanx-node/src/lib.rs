@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 
 mod class;
+mod compat;
 mod config;
 mod control;
 mod error;

@@ -385,7 +385,7 @@ async fn boot(
         Ok(store.read(name)?.and_then(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes))
     };
     let last = number(stored::GENERATION)?;
-    // Versions before 0.1.3 stored only `GENERATION`, which also served as `BOOT`.
+    // Version 0.1.0 stored only `GENERATION`, which also served as `BOOT`.
     let previous = number(stored::BOOT)?.or(last).map(Generation::from_u64);
     let random = (environment.entropy.bits64() & 0xffff) as u16;
     if let (true, Some(last)) = (planted!("same-generation"), last) {

@@ -177,7 +177,7 @@ impl Renewer {
 
     /// Sends the renewals that are due. `now` must be later than the arrival of every clock reading.
     async fn renew(&mut self, now: Instant) {
-        if self.attempts.is_empty() || !self.records.status().borrow().is_on_raft {
+        if self.attempts.is_empty() {
             return self.workers.clear();
         }
         let mut known = std::mem::take(&mut self.workers);
@@ -188,10 +188,6 @@ impl Renewer {
             }
         }
         if self.workers.values().all(|one| now < one.due_at) || self.records.catch_up().await.is_err() {
-            return;
-        }
-        // While catching up, the node may have met an older control node. No lease would be renewed then.
-        if !self.records.status().borrow().is_on_raft {
             return;
         }
         for (worker, schedule) in self.workers.iter_mut().filter(|(_, one)| one.due_at <= now) {

@@ -4,6 +4,7 @@ mod action;
 mod backoff;
 mod capacity;
 mod check_history;
+mod compat;
 mod end;
 mod event;
 mod health;
@@ -31,6 +32,8 @@ mod text;
 
 pub use action::Action;
 pub use check_history::HEALTH_PAUSE;
+#[doc(hidden)]
+pub use compat::is_reverting;
 pub use end::{End, EndKind, StartFailure, StartFailureKind};
 /// Deprecated alias of [`JobEvent`].
 #[deprecated(since = "0.1.3", note = "it is called `JobEvent`")]

@@ -131,7 +131,7 @@ pub(crate) fn advance(job: &mut Job, pass: &mut Pass<'_>) {
         None => "no instance became healthy before the deadline".to_owned(),
     };
     let reason = match job.stable.as_ref().filter(|stable| reverted(&job.spec, &stable.spec).is_some()) {
-        Some(stable) => text::reason(format!("reverting to version {}: {reason}", stable.spec.version)),
+        Some(stable) => text::reason(crate::compat::reverting(stable.spec.version, &reason)),
         None => reason,
     };
     rollout.state = UpdateState::Paused { reason: reason.clone() };

@@ -37,12 +37,6 @@ pub enum VaultError {
     /// The vault has reached a limit.
     #[error("the vault has reached its limit of {SECRETS_MAX} secrets or {} MiB; remove some", VAULT_BYTES_MAX >> 20)]
     Full,
-    /// A control node is too old.
-    #[error(
-        "the vault needs the cluster state, which control nodes of version 0.1.12 or older lack; upgrade or remove \
-         those nodes, and see `phalanx state`"
-    )]
-    Unsupported,
     /// The write has failed, or its outcome is unknown.
     #[error(transparent)]
     Record(#[from] RecordError),
@@ -121,9 +115,6 @@ impl Vault {
         }
         let Inner { records, credential, entropy, wall_clock, .. } = &*self.0;
         let prepare = || {
-            if !records.status().borrow().is_on_raft {
-                return Err(VaultError::Unsupported);
-            }
             let (keys, previous) = (credential.encryption_keys(), records.get(TABLE, name));
             let replaced = previous.as_ref().and_then(|it| SecretRecord::decode(&it.value));
             let version = replaced.map_or(1, |it| it.version.saturating_add(1));

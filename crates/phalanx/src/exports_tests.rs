@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-/// Returns the names that the `pub use` statements in `source` export.
+/// Returns the names that the `pub use` statements in `source` export, unless they are hidden.
 fn exported(source: &str) -> BTreeSet<String> {
+    let source = source.replace("#[doc(hidden)]\npub use ", "");
     let statements = source.split("\npub use ").skip(1).filter_map(|rest| rest.split(';').next());
     let names = statements.flat_map(|statement| {
         let list =

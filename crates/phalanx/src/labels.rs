@@ -12,6 +12,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use phalanx_base::{Labels, NodeId, NodeStatus};
+use phalanx_consensus::internal::StateFault;
 use phalanx_jobs::{ControlService, Nodes, WorkerChange};
 use phalanx_node::internal::{
     ControlContext, HostedChange, HostedChanges, RecordError, RecordObserver, RecordTable, Records, Service,
@@ -39,11 +40,19 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// checked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot save the labels: {0}")]
-pub struct LabelsChangeError(String);
+pub struct LabelsChangeError(String, Option<StateFault>);
+
+impl LabelsChangeError {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_fault(&self) -> Option<StateFault> {
+        self.1
+    }
+}
 
 impl From<RecordError> for LabelsChangeError {
     fn from(error: RecordError) -> Self {
-        Self(error.to_string())
+        Self(error.to_string(), error.state_fault())
     }
 }
 
@@ -101,7 +110,10 @@ impl LabelTable {
         let is_drained = self.0.get(drains::TABLE, name).is_some();
         if is_drained || self.0.get(TABLE, name).is_some() {
             if !is_current {
-                return Err(LabelsChangeError("the cluster state has no quorum".to_owned()));
+                return Err(LabelsChangeError(
+                    crate::compat::NO_QUORUM.to_owned(),
+                    Some(StateFault::NoQuorum),
+                ));
             }
             self.0.commit(Write::new().delete(TABLE, name).delete(drains::TABLE, name)).await?;
         }

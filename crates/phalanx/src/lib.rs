@@ -3,6 +3,7 @@
 
 mod batches;
 mod builder;
+mod compat;
 mod control;
 mod data;
 mod event;
@@ -114,6 +115,8 @@ pub use phalanx_placement::{
     Ranking, Requirements, Selector,
 };
 #[doc(inline)]
+#[doc(hidden)]
+pub use phalanx_supervision::is_reverting;
 pub use phalanx_supervision::{
     Attempt, Count, EndedAttempt, InstanceName, InstanceRecord, InstanceState, JobEvent, JobName, JobSpec,
     JobState, JobStatus, LostPolicy, NameError, RestartPolicy, RestartWhen, SpecError, Tag, UpdatePolicy,

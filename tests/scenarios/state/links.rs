@@ -1,12 +1,9 @@
-//! The cluster state is replicated over every kind of link, and leaves the links to older versions alone.
+//! The cluster state is replicated over every kind of link.
 
 use phalanx::{Control, MetricSeries, MetricValue, StateMode};
-use tests::{Probe, ProbeRequest, until};
+use tests::until;
 
 use super::fixture::{Fixture, put};
-
-/// The highest wire version of 0.1.12.
-const RELEASED_WIRE: u16 = 7;
 
 /// Returns the sum of the series of a metric whose labels include all of `labels`.
 async fn metric(control: &Control, name: &str, labels: &[&str]) -> f64 {
@@ -55,29 +52,4 @@ async fn large_state_reaches_a_late_node_over_quic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_state_reaches_a_late_node_over_tls() {
     late_node_receives_large_state(["tls-a", "tls-b"], "tls").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn released_control_node_neither_blocks_writes_nor_loses_its_link() {
-    // The older node has the lowest name, so it would form the group if it took part. It starts first,
-    // because the others refuse it once they have written a record with Raft.
-    let mut fixture = Fixture::start(&[]).await;
-    let store = fixture.file_store("mixed-a").await;
-    let older = fixture.launch("mixed-a", store, |builder| builder.speaking(RELEASED_WIRE)).await;
-    fixture.cluster.adopt_control(older.clone());
-    fixture.add(&["mixed-b", "mixed-c"]).await;
-    fixture.cluster.formed().await;
-    let lost_links = metric(&older, "phalanx_links_lost_total", &[]).await;
-
-    drop(fixture.cluster.take_control("mixed-a"));
-    put(fixture.control("mixed-c"), "key", "written").await;
-    fixture.replicated(StateMode::SingleVoter, 1).await;
-    fixture.assert_everywhere("key", "written").await;
-
-    for newer in fixture.cluster.controls() {
-        older.worker(newer.id()).request::<Probe>(ProbeRequest::Echo(1, String::new())).await.unwrap();
-    }
-    assert_eq!(metric(&older, "phalanx_links_lost_total", &[]).await, lost_links);
-    fixture.cluster.adopt_control(older);
-    fixture.cluster.shutdown().await;
 }

@@ -1,6 +1,8 @@
 //! Records move from the gossiped metadata to the cluster state when the last control node is upgraded.
 
-use phalanx::{Control, Count, Notice, StateMode};
+use phalanx::{Control, Count, JobSpec, Notice, StateMode};
+use phalanx_base::{Boot, Generation};
+use phalanx_metadata::{Key, Metadata, MetadataConfig, Rule, Table};
 use tests::until;
 
 use super::fixture::Fixture;
@@ -9,11 +11,23 @@ use super::jobs::idle_job;
 /// The last wire version without the cluster state.
 const OLD_WIRE: u16 = 7;
 
-async fn add_old(fixture: &mut Fixture, name: &str) {
-    let control =
-        fixture.launch(name, fixture.file_store(name).await, |builder| builder.speaking(OLD_WIRE)).await;
-    fixture.cluster.adopt_control(control);
-    fixture.all_are_alive().await;
+/// Stores jobs as 0.1.12 did, written `age_ms` ago. A job without a count has been removed.
+async fn store_old(fixture: &Fixture, name: &str, age_ms: u64, jobs: &[(&str, Option<u32>)]) {
+    let (now, table) = (tokio::time::Instant::now().into_std(), Table::new("jobs").unwrap());
+    let unix_ms = phalanx::Environment::real().unwrap().wall_clock.unix_ms() - age_ms;
+    let boot = Boot { node: name.parse().unwrap(), generation: Generation::from_u64(1) };
+    let config =
+        MetadataConfig { tables: [(table.clone(), Rule::LastWriter)].into(), ..MetadataConfig::default() };
+    let mut metadata = Metadata::new(boot, config, now, unix_ms, 0);
+    for (job, count) in jobs {
+        let key = Key::new(table.clone(), job).unwrap();
+        let spec = JobSpec { count: Count::Exactly(count.unwrap_or(1)), ..idle_job(job) };
+        metadata.set(now, unix_ms, &key, postcard::to_stdvec(&(0_u8, spec)).unwrap().into()).unwrap();
+        if count.is_none() {
+            metadata.remove(now, unix_ms, &key).unwrap();
+        }
+    }
+    fixture.file_store(name).await.write("metadata", &metadata.snapshot(unix_ms)).unwrap();
 }
 
 fn is_on_raft(control: &Control) -> bool {
@@ -36,29 +50,13 @@ async fn everywhere(fixture: &Fixture, expected: &[(&str, u32)]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_move_when_the_last_node_is_upgraded() {
+async fn records_of_all_nodes_are_imported_in_any_order() {
     let mut fixture = Fixture::start(&[]).await;
-    for name in ["move-a", "move-b", "move-c"] {
-        add_old(&mut fixture, name).await;
-    }
-    for job in ["kept", "removed"] {
-        fixture.control("move-a").jobs().apply(idle_job(job)).await.unwrap();
-    }
-    everywhere(&fixture, &[("kept", 1), ("removed", 1)]).await;
-
-    // This node keeps an outdated store until after the others have switched.
-    fixture.stop("move-c").await;
-    fixture.stop("move-a").await;
-    fixture.add(&["move-a"]).await;
-    let jobs = fixture.control("move-a").jobs();
-    jobs.change(&"kept".parse().unwrap(), |spec| spec.count = Count::Exactly(2)).await.unwrap();
-    jobs.remove(&"removed".parse().unwrap()).await.unwrap();
-    drop(jobs);
-    everywhere(&fixture, &[("kept", 2)]).await;
-    assert!(!is_on_raft(fixture.control("move-a")), "an older node is still a member");
-
-    fixture.stop("move-b").await;
-    fixture.add(&["move-b", "move-c", "move-new"]).await;
+    let outdated = [("kept", Some(1)), ("removed", Some(1))];
+    store_old(&fixture, "move-a", 20_000, &outdated).await;
+    store_old(&fixture, "move-b", 10_000, &[("kept", Some(2)), ("removed", None)]).await;
+    store_old(&fixture, "move-c", 20_000, &outdated).await;
+    fixture.add(&["move-a", "move-b", "move-c", "move-new"]).await;
     until("every node has switched", async || fixture.cluster.controls().all(is_on_raft)).await;
     fixture.replicated(StateMode::Quorum, 3).await;
     everywhere(&fixture, &[("kept", 2)]).await;
@@ -68,18 +66,8 @@ async fn records_move_when_the_last_node_is_upgraded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_node_without_records_joins_older_nodes() {
-    let mut fixture = Fixture::start(&["join-new"]).await;
-    add_old(&mut fixture, "join-old").await;
-    fixture.control("join-new").jobs().apply(idle_job("web")).await.unwrap();
-    everywhere(&fixture, &[("web", 1)]).await;
-    fixture.cluster.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn older_node_is_refused_once_the_cluster_has_records() {
+async fn older_control_node_is_refused() {
     let mut fixture = Fixture::start(&["refuse-new"]).await;
-    fixture.control("refuse-new").jobs().apply(idle_job("web")).await.unwrap();
     let store = fixture.file_store("refuse-old").await;
     let old = fixture.launch("refuse-old", store, |builder| builder.speaking(OLD_WIRE)).await;
     until("the older node shows the reason", async || {

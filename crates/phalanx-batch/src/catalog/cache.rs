@@ -84,8 +84,7 @@ impl Follower {
     async fn run(mut self, mut queue: mpsc::Receiver<Waiter>, mut status: watch::Receiver<RecordsStatus>) {
         let mut waiters: Vec<Waiter> = Vec::new();
         loop {
-            let RecordsStatus { is_on_raft, has_quorum, .. } = *status.borrow_and_update();
-            self.has_caught_up |= is_on_raft && has_quorum;
+            self.has_caught_up |= status.borrow_and_update().has_quorum;
             let updated = self.update().await;
             self.needs_all |= updated.is_err();
             for waiter in waiters.drain(..) {

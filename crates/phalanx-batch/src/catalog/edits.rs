@@ -56,16 +56,9 @@ impl Catalog {
         }
     }
 
-    /// Catches up, and checks that every control node keeps the cluster state.
+    /// Catches up, which fails while the records of an older version await their import.
     pub(crate) async fn check_supported(&self) -> Result<(), BatchError> {
         self.0.records.catch_up().await.map_err(|error: RecordError| BatchError::unavailable(error))?;
-        if !self.0.records.status().borrow().is_on_raft {
-            return Err(BatchError::new(
-                BatchErrorKind::Unsupported,
-                "batches need the cluster state, which control nodes of version 0.1.12 or older lack; \
-                 upgrade or remove those nodes, and see `phalanx state`",
-            ));
-        }
         Ok(self.0.cache.update().await?)
     }
 

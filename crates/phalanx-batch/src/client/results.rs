@@ -95,7 +95,9 @@ async fn decode<C: JobClass>(
 ) -> Arrival<C> {
     let ItemResult { index, worker, end, .. } = result?;
     let ended = |reason| Ok((index, Err(ItemError::Ended { worker: worker.clone(), reason })));
-    if let Some(ItemFailure { cause, message }) = end.failure.as_ref().filter(|it| it.cause != Cause::Error) {
+    if let Some(ItemFailure { cause, message, .. }) =
+        end.failure.as_ref().filter(|it| it.cause != Cause::Error)
+    {
         return ended(format!("{cause}: {message}"));
     }
     if end.output.size() > PAYLOAD_BYTES_MAX as u64 {

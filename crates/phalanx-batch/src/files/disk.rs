@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
 use super::salvage::{PAGE_BYTES, chunks_at};
+use crate::compat::{self, DAMAGED, FULL};
 
 /// The version of the tables and of [`Record`]. A database of another version is left untouched.
 const FORMAT: u32 = 1;
@@ -47,10 +48,6 @@ const RESERVE_BYTES: u64 = 1 << 30;
 
 /// The amount of a damaged database that is salvaged in one commit.
 const SALVAGE_BYTES: usize = 16 << 20;
-
-/// The start of the error of a full disk, and the error of a replacement that is damaged too.
-const FULL: &str = "its storage is full";
-const DAMAGED: &str = "its database of the batch is damaged beyond repair";
 
 /// The metadata that a node needs to delete a batch's chunks after the batch has been removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -310,7 +307,9 @@ impl Disk {
             }
             Ok(chunk)
         });
-        found.map(Option::flatten).or_else(|error| if error == DAMAGED { Ok(None) } else { Err(error) })
+        found
+            .map(Option::flatten)
+            .or_else(|error| if compat::is_damaged(&error) { Ok(None) } else { Err(error) })
     }
 
     /// Returns up to `count` hashes that follow `after`.
@@ -405,7 +404,7 @@ pub(super) enum Failure {
 
 impl Failure {
     pub(super) fn is_full(&self) -> bool {
-        matches!(self, Self::Disk(why) if why.contains(FULL))
+        matches!(self, Self::Disk(why) if compat::is_full(why))
     }
 }
 

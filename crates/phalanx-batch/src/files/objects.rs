@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream::{self, TryStreamExt};
-use phalanx_data::{Cluster, DataError, DataSet, SetName};
+use phalanx_data::{Cluster, DataError, DataSet, Refusal, SetName};
 use phalanx_jobs::items::BatchId;
 
 use super::input_requests::not_an_item;
@@ -25,10 +25,7 @@ fn classify(error: DataError) -> BatchError {
         DataError::NoSet(_) | DataError::NotFound(_) | DataError::Dead(_) | DataError::Unreadable { .. } => {
             BatchErrorKind::Storage
         }
-        // A refusal has only a message.
-        DataError::NotKept { refused, .. }
-            if !refused.is_empty() && refused.iter().all(|it| it.why.contains("has no space")) =>
-        {
+        DataError::NotKept { refused, .. } if !refused.is_empty() && refused.iter().all(Refusal::is_full) => {
             BatchErrorKind::Storage
         }
         _ => BatchErrorKind::Unavailable,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cursor::{Cursor, Span};
 use crate::backend::Identity;
+use crate::compat::OVERLAP;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::schedule_model::{MissedPolicy, OverlapPolicy, RunOutcome, Schedule, ScheduleRun, ScheduleTotals};
 use crate::timetable::{Tick, Timetable, milliseconds, seconds};
@@ -28,8 +29,6 @@ pub(super) const GRACE: i64 = 300;
 const REPLACED_MAX: usize = 3;
 
 const REASON_BYTES_MAX: usize = 256;
-
-pub(super) const OVERLAP: &str = "an earlier run had not finished";
 
 /// The operator with whose permissions a schedule runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,14 +1,14 @@
 //! Derives a schedule's state and problems from its record and the time, so that every node reports the same ones.
 
 use super::cursor::SKEW;
-use super::record::{GRACE, OVERLAP, Record};
+use super::record::{GRACE, Record};
 use crate::error::BatchError;
 use crate::schedule_model::{ScheduleProblem, ScheduleProblemKind as Kind, ScheduleState, ScheduleStatus};
 use crate::timetable::{Timetable, milliseconds, seconds};
 
 const HOUR: i64 = 3_600;
 
-/// The number of ticks that a run must have blocked, in at least an hour, before that is a problem.
+/// The number of ticks that a run must have blocked, in at least an hour, before that raises an alert.
 const BLOCKED_TICKS: u64 = 3;
 
 impl Record {
@@ -32,7 +32,7 @@ impl Record {
         }
         ScheduleStatus {
             state: self.state(),
-            problems: self.problems(timetable.as_ref(), now),
+            problems: self.problems(timetable.as_ref(), now, false),
             schedule: self.schedule,
             owner: self.owner.name,
             template: self.template,
@@ -44,10 +44,12 @@ impl Record {
     }
 
     /// Returns the problems, the most serious first. A schedule that an operator has paused has none.
+    /// `for_alerts` omits a run that has blocked ticks only briefly, which is routine for some schedules.
     pub(super) fn problems(
         &self,
         timetable: Result<&Timetable, &BatchError>,
         now: i64,
+        for_alerts: bool,
     ) -> Vec<ScheduleProblem> {
         let (name, mut problems) = (&self.schedule.name, Vec::new());
         let mut add = |kind, message, advice| problems.push(ScheduleProblem { kind, message, advice });
@@ -60,7 +62,7 @@ impl Record {
                  can run `phalanx schedule resume {name}`."
             );
             add(Kind::Revoked, format!("it is paused, because {reason}"), advice);
-        } else if let Some((message, advice)) = self.stall(timetable, now) {
+        } else if let Some((message, advice)) = self.stall(timetable, now, for_alerts) {
             add(Kind::Stalled, message, advice);
         }
         let advice = || {
@@ -82,7 +84,12 @@ impl Record {
     }
 
     /// Returns why an active schedule starts no runs, and what to do.
-    fn stall(&self, timetable: Result<&Timetable, &BatchError>, now: i64) -> Option<(String, String)> {
+    fn stall(
+        &self,
+        timetable: Result<&Timetable, &BatchError>,
+        now: i64,
+        for_alerts: bool,
+    ) -> Option<(String, String)> {
         let name = &self.schedule.name;
         let timetable = match timetable {
             Ok(timetable) => timetable,
@@ -108,9 +115,15 @@ impl Record {
         }
         let (last, blocker) = (&self.history.last()?.0, self.running().next()?.0.batch.as_ref()?);
         let is_long = last.ticks >= BLOCKED_TICKS && now - seconds(last.tick_ms) >= HOUR;
-        (is_long && last.reason.as_deref() == Some(OVERLAP)).then(|| {
-            let message = format!("run {blocker} has not finished, so {} ticks were skipped", last.ticks);
-            (message, format!("See `phalanx batch describe {blocker}`. Cancel that run, or set a timeout."))
-        })
+        ((is_long || !for_alerts) && last.reason.as_deref().is_some_and(crate::compat::is_overlap)).then(
+            || {
+                let ticks = if last.ticks == 1 { "tick was" } else { "ticks were" };
+                let message = format!("run {blocker} has not finished, so {} {ticks} skipped", last.ticks);
+                (
+                    message,
+                    format!("See `phalanx batch describe {blocker}`. Cancel that run, or set a timeout."),
+                )
+            },
+        )
     }
 }

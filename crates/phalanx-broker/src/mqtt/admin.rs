@@ -111,8 +111,7 @@ impl Topics {
     /// Adds several access rules, the [denials](Rule::deny) first.
     ///
     /// # Errors
-    /// Returns [`RuleChangeError`] without a quorum, or for a denial while a control node runs 0.1.12 or
-    /// earlier. Some rules may have been added, and the call can be repeated.
+    /// Returns [`RuleChangeError`] without a quorum. Some rules may have been added, and the call can be repeated.
     pub async fn add_rules(&self, rules: &[Rule]) -> Result<(), RuleChangeError> {
         self.rule_table().add(rules).await
     }
@@ -130,8 +129,7 @@ impl Topics {
     /// user. If its hash differs, the clients that used the old one are disconnected.
     ///
     /// # Errors
-    /// Returns [`RuleChangeError`] without a quorum, or while a control node runs 0.1.12 or earlier. Some
-    /// accounts may have been stored, and the call can be repeated.
+    /// Returns [`RuleChangeError`] without a quorum. Some accounts may have been stored, and the call can be repeated.
     pub async fn put_mqtt_accounts(&self, accounts: &[MqttAccount]) -> Result<(), RuleChangeError> {
         self.rule_table().put_accounts(accounts).await
     }
@@ -154,8 +152,7 @@ impl Topics {
     /// disconnect it, discard its sessions and wills, and refuse it from now on.
     ///
     /// # Errors
-    /// Returns [`RuleChangeError`] for another [`Who`], without a quorum, or while a control node runs 0.1.12
-    /// or earlier.
+    /// Returns [`RuleChangeError`] for another [`Who`], or without a quorum.
     pub async fn revoke_mqtt(&self, who: &Who) -> Result<(), RuleChangeError> {
         self.rule_table().set_revoked(who, true).await.map(drop)
     }

@@ -1,9 +1,7 @@
 //! Passwords of MQTT clients and users. They are derived from the cluster's secret and the name, so none are
 //! stored.
 
-use std::fmt::Write;
-
-use phalanx_base::{ClusterSeal, SEAL_BYTES};
+use phalanx_base::{ClusterSeal, SEAL_BYTES, hex};
 
 /// The number of MAC bytes in a password.
 const MAC_BYTES: usize = 20;
@@ -57,11 +55,7 @@ impl Passwords {
 }
 
 fn derive_password(key: &[u8; blake3::KEY_LEN], holder: Holder<'_>) -> String {
-    let mut password = holder.prefix().to_owned();
-    for byte in &mac(key, holder).as_bytes()[..MAC_BYTES] {
-        write!(password, "{byte:02x}").expect("writing to a string cannot fail");
-    }
-    password
+    holder.prefix().to_owned() + &hex::encode(&mac(key, holder).as_bytes()[..MAC_BYTES])
 }
 
 fn mac(key: &[u8; blake3::KEY_LEN], holder: Holder<'_>) -> blake3::Hash {

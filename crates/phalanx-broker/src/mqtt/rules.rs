@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::Spawn;
+use phalanx_consensus::internal::StateFault;
 use phalanx_mqtt::{Action, Rule, Rules, Who};
 use phalanx_node::internal::{RecordError, RecordObserver, RecordTable, Records, Write};
 use tokio::sync::watch;
@@ -20,7 +21,7 @@ pub(crate) const TABLE: RecordTable = RecordTable::new("topic-rules");
 /// The table of revoked clients and users, keyed by the hash of each entry.
 pub(crate) const REVOCATIONS: RecordTable = RecordTable::new("mqtt-revocations");
 
-/// The formats of a stored rule. Nodes of 0.1.12 skip all but the first, so they never misread a rule.
+/// The formats of a stored rule.
 const FORMAT: u8 = 1;
 const FORMAT_USER_NAMES: u8 = 2;
 const FORMAT_DENIAL: u8 = 3;
@@ -35,11 +36,19 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// unless the message says that the outcome must be checked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot save the change: {0}")]
-pub struct RuleChangeError(String);
+pub struct RuleChangeError(String, Option<StateFault>);
+
+impl RuleChangeError {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_fault(&self) -> Option<StateFault> {
+        self.1
+    }
+}
 
 impl From<RecordError> for RuleChangeError {
     fn from(error: RecordError) -> Self {
-        Self(error.to_string())
+        Self(error.to_string(), error.state_fault())
     }
 }
 
@@ -64,9 +73,6 @@ impl RuleTable {
     /// Adds rules. Denials come first, so that a failure leaves no more access than intended.
     pub(crate) async fn add(&self, rules: &[Rule]) -> Result<(), RuleChangeError> {
         let (denials, others): (Vec<_>, Vec<_>) = rules.iter().partition(|rule| rule.is_denial());
-        if !denials.is_empty() {
-            self.check_upgraded().await?;
-        }
         let values = denials.into_iter().chain(others).map(encode);
         self.put(TABLE, values.map(|value| (name(&value), value)).collect()).await
     }
@@ -78,13 +84,12 @@ impl RuleTable {
         if value[0] != FORMAT_USER_NAMES {
             return Ok(existed);
         }
-        // An older node stores every rule in the first format.
+        // Version 0.1.12 stored every rule in the first format.
         value[0] = FORMAT;
         Ok(self.remove(TABLE, &name(&value)).await? || existed)
     }
 
     pub(super) async fn put_accounts(&self, accounts: &[MqttAccount]) -> Result<(), RuleChangeError> {
-        self.check_upgraded().await?;
         let records = accounts.iter().map(|it| (accounts::record_name(it.user()), it.encode()));
         self.put(accounts::TABLE, records.collect()).await
     }
@@ -103,14 +108,14 @@ impl RuleTable {
     /// Revokes a client or user, or lifts the revocation. Returns whether it was revoked before.
     pub(super) async fn set_revoked(&self, who: &Who, is_revoked: bool) -> Result<bool, RuleChangeError> {
         if !matches!(who, Who::Client(_) | Who::User(_)) {
-            return Err(RuleChangeError("only a client or a user can be revoked".to_owned()));
+            return Err(RuleChangeError("only a client or a user can be revoked".to_owned(), None));
         }
         let value = Bytes::from(postcard::to_stdvec(&encode_who(who)).expect("strings always encode"));
         let name = name(&value);
         if !is_revoked {
             return self.remove(REVOCATIONS, &name).await;
         }
-        self.check_upgraded().await?;
+        self.0.catch_up().await?;
         let was_revoked = self.0.get(REVOCATIONS, &name).is_some();
         self.put(REVOCATIONS, vec![(name, value)]).await.map(|()| was_revoked)
     }
@@ -122,13 +127,6 @@ impl RuleTable {
             self.0.list(REVOCATIONS).iter().filter_map(|(_, it)| decode(&it.value)).collect();
         all.sort();
         all
-    }
-
-    /// Fails while the cluster has an older control node, which would admit what the change forbids.
-    async fn check_upgraded(&self) -> Result<(), RuleChangeError> {
-        self.0.catch_up().await?;
-        let text = "control nodes of 0.1.12 and earlier would ignore it; upgrade all control nodes first";
-        if self.0.status().borrow().is_on_raft { Ok(()) } else { Err(RuleChangeError(text.to_owned())) }
     }
 
     async fn put(&self, table: RecordTable, records: Vec<(String, Bytes)>) -> Result<(), RuleChangeError> {
@@ -143,7 +141,6 @@ impl RuleTable {
     async fn remove(&self, table: RecordTable, name: &str) -> Result<bool, RuleChangeError> {
         let remove = || {
             let revision = self.0.get(table, name).map(|record| record.revision);
-            // Delete an absent record too: during an upgrade, it may still be on its way from another node.
             Ok((Write::new().if_revision(table, name, revision).delete(table, name), revision.is_some()))
         };
         self.0.update(remove).await

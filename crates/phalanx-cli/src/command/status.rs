@@ -53,7 +53,8 @@ impl Arguments {
     /// Tests a write. Repeats a failed test until the time limit of `--wait`, which began at `started`.
     async fn check_writable(&self, started: Instant) -> Result<(), Failure> {
         while let Err(failure) = self.target.invoke(CheckState { compare: false }).await {
-            if self.wait.is_none_or(|limit| started.elapsed() >= limit.0) {
+            let is_final = failure.category == phalanx_operator::forms::Code::Unsupported;
+            if is_final || self.wait.is_none_or(|limit| started.elapsed() >= limit.0) {
                 return Err(failure);
             }
             sleep(POLL_INTERVAL).await;
@@ -104,7 +105,7 @@ fn text(status: &StatusView, width: Option<usize>) -> String {
     }
     if status.gossip_backend {
         lines.push(
-            "records  gossiped, and not durable on a quorum: a control node is older, or this node has not \
+            "records  read-only: a control node is older, or this node has not \
              finished its switch to Raft"
                 .to_owned(),
         );

@@ -37,8 +37,6 @@ pub(super) struct Peer {
     pub(super) absent_since: Option<Instant>,
     /// The node's latest announcement and its number.
     received: Option<(u64, Announcement)>,
-    /// Whether the node's version has no cluster state.
-    is_unsupported: bool,
     /// Whether the node's version has no epochs.
     pub(super) is_outdated: bool,
     /// Whether the node is outdated, and its announcement is ignored.
@@ -62,7 +60,6 @@ impl Peer {
             generation,
             absent_since: None,
             received: None,
-            is_unsupported: false,
             is_outdated: false,
             is_refused: false,
             fork: None,
@@ -86,7 +83,7 @@ impl Peer {
     }
 
     fn takes_part(&self) -> bool {
-        self.absent_since.is_none() && !self.is_unsupported && !self.is_refused
+        self.absent_since.is_none() && !self.is_refused
     }
 
     /// Returns whether the node cannot be a member of this node's group, whatever it announces.
@@ -122,7 +119,7 @@ impl Peers {
     /// Returns the live nodes that do not support epochs.
     pub(super) fn outdated(&self) -> impl Iterator<Item = &NodeId> {
         let live = self.peers.iter().filter(|(_, peer)| peer.absent_since.is_none());
-        live.filter(|(_, peer)| peer.is_outdated || peer.is_unsupported).map(|(name, _)| name)
+        live.filter(|(_, peer)| peer.is_outdated).map(|(name, _)| name)
     }
 
     /// Compares each node's history with this node's. `leader` is the node that has just replicated to this one.
@@ -225,7 +222,6 @@ impl Peers {
         result: Result<Response, RequestError>,
         now: Instant,
     ) {
-        let is_unsupported = result == Err(RequestError::Unsupported);
         let is_outdated = result == Ok(Response::Refused);
         let is_recorded = match result {
             Ok(Response::AnnouncedHistory { is_recorded, bulletin }) => {
@@ -235,7 +231,6 @@ impl Peers {
             _ => false,
         };
         let Some(peer) = self.current(to) else { return };
-        peer.is_unsupported = is_unsupported;
         peer.is_outdated |= is_outdated;
         if is_recorded {
             peer.round_trips = [now - peer.started_at, peer.round_trips[0], peer.round_trips[1]];

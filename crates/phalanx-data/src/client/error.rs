@@ -18,6 +18,13 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    /// Returns whether the worker refused an upload for lack of space.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        crate::compat::is_full(&self.why)
+    }
+
     pub(super) fn new(worker: &NodeId, why: &dyn fmt::Display) -> Self {
         Self { worker: worker.clone(), why: why.to_string() }
     }

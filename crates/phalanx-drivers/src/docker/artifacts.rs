@@ -9,18 +9,7 @@ use super::error::DockerError;
 use super::items::files::{Archive, DIRECTORY};
 use super::run::Run;
 use crate::items::artifacts::{ArtifactCache, Shipment, describe, expand};
-use crate::options::{RunOptions, compat};
-
-impl Run {
-    /// Sets the artifacts of a job's container. Older workers refuse the run.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn artifacts(mut self, artifacts: &[Artifact]) -> Self {
-        let options = RunOptions { artifacts: artifacts.to_vec(), ..RunOptions::default() };
-        compat::store(&options, &mut self.environment);
-        self
-    }
-}
+use crate::options::RunOptions;
 
 /// Passes the directory of the artifacts to a run that has any.
 pub(super) fn apply(run: &mut Run, options: &mut RunOptions) {

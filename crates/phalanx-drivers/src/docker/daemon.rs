@@ -59,6 +59,16 @@ pub(super) fn to_docker_error(error: Error) -> DockerError {
     }
 }
 
+impl crate::fault::Fault for DockerError {
+    fn lacks_resources(&self) -> bool {
+        match self {
+            Self::NoSpace(_) => true,
+            Self::DaemonAbsent(text) | Self::Invalid(text) => crate::fault::reported(text).lacks_resources(),
+            _ => false,
+        }
+    }
+}
+
 fn from_response(status: u16, text: &str) -> DockerError {
     let text = shortened(text);
     if text.contains("no space left on device") || text.contains("disk quota exceeded") {

@@ -16,7 +16,7 @@ use super::error::DockerError;
 use super::exec;
 use super::run::{Protocol, Run};
 use crate::health::{HealthCheck, HealthError, HealthTracker, Probe, run_probe, timeout_message};
-use crate::options::{RunOptions, compat};
+use crate::options::RunOptions;
 use crate::output::Mask;
 
 /// How long a container that failed its health check has to exit before it is killed.
@@ -31,24 +31,14 @@ impl Run {
     /// must be published.
     ///
     /// The check is stored among the [environment variables](Run::environment) but is not passed to the
-    /// container. Workers of version 0.1.6 and earlier reject it with [`DockerError::Invalid`].
+    /// container. Workers of 0.1.0 reject it with [`DockerError::Invalid`].
     ///
     /// # Errors
     ///
     /// [`HealthError::Unpublished`] if the container does not publish the probed port.
-    pub fn health_check(mut self, check: &HealthCheck) -> Result<Self, HealthError> {
+    pub fn health_check(self, check: &HealthCheck) -> Result<Self, HealthError> {
         self.check_probe_port(check)?;
-        compat::store(
-            &RunOptions { health: Some(check.clone()), ..RunOptions::default() },
-            &mut self.environment,
-        );
-        Ok(self)
-    }
-
-    /// Returns the container's health check, if one is set.
-    #[must_use]
-    pub fn health(&self) -> Option<HealthCheck> {
-        compat::health(&self.environment)
+        Ok(self.with(&RunOptions { health: Some(check.clone()), ..RunOptions::default() }))
     }
 
     /// Returns the options of this run's task, and removes any that are stored in the run.
@@ -233,10 +223,7 @@ mod tests {
         }
         let inside = HealthCheck::new(Probe::Command(vec!["true".into()]));
         let mut tampered = Run::new("app").health_check(&inside).unwrap();
-        compat::store(
-            &RunOptions { health: Some(check), ..RunOptions::default() },
-            &mut tampered.environment,
-        );
+        tampered = tampered.with(&RunOptions { health: Some(check), ..RunOptions::default() });
         assert!(matches!(tampered.take_options(&Extensions::default()), Err(DockerError::Invalid(_))));
     }
 }

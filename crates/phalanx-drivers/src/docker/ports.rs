@@ -10,27 +10,8 @@ use super::error::DockerError;
 use super::health_check::HOST_NETWORK;
 use super::policy::Policy;
 use super::run::{Port, Protocol, Run};
-use crate::options::{RunOptions, compat};
-use crate::ports::{self, PortAdmission, PortPool, PortRequest};
-
-impl Run {
-    /// Makes the worker allocate [named ports](crate::ports), and publish them for TCP on the address that its policy
-    /// gives. On the host's network, the container binds them itself.
-    ///
-    /// The ports are stored in [`environment`](Run::environment). A worker older than 0.1.13 refuses the run with
-    /// [`DockerError::Invalid`].
-    #[must_use]
-    pub fn named_ports(mut self, ports: &[PortRequest]) -> Self {
-        compat::store(&RunOptions { ports: ports.to_vec(), ..RunOptions::default() }, &mut self.environment);
-        self
-    }
-
-    /// The value set with [`named_ports`](Self::named_ports).
-    #[must_use]
-    pub fn get_ports(&self) -> Vec<PortRequest> {
-        compat::ports(&self.environment)
-    }
-}
+use crate::options::RunOptions;
+use crate::ports::{self, PortAdmission, PortPool};
 
 pub(super) fn admission(pool: &PortPool) -> Arc<dyn Admission> {
     let requests = |body: &[u8], extensions: &Extensions| {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::limits::Limits;
-use crate::options::{RunOptions, compat};
+use crate::options::RunOptions;
+use crate::options::methods::common_methods;
 
 /// The maximum combined number of a container's arguments and environment variables. The same as for the
 /// process driver.
@@ -124,6 +125,8 @@ pub struct Run {
     pub must_succeed: bool,
 }
 
+common_methods!(Run);
+
 impl Run {
     /// Creates a run of `image` with the image's defaults and no network. Output is emitted as events, and
     /// the container is removed when it exits.
@@ -178,27 +181,6 @@ impl Run {
     pub fn entrypoint<A: Into<String>>(mut self, entrypoint: impl IntoIterator<Item = A>) -> Self {
         self.entrypoint = Some(entrypoint.into_iter().map(Into::into).collect());
         self
-    }
-
-    /// Adds an environment variable.
-    #[must_use]
-    pub fn environment(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        self.environment.insert(name.into(), value.into());
-        self
-    }
-
-    /// Sets the working directory.
-    #[must_use]
-    pub fn directory(mut self, directory: impl Into<String>) -> Self {
-        self.folder = Some(directory.into());
-        self
-    }
-
-    /// The former name of [`directory`](Self::directory).
-    #[deprecated(since = "0.1.13", note = "renamed to `directory`")]
-    #[must_use]
-    pub fn folder(self, directory: impl Into<String>) -> Self {
-        self.directory(directory)
     }
 
     /// Sets the user to run as.
@@ -293,23 +275,5 @@ impl Run {
     pub fn must_succeed(mut self) -> Self {
         self.must_succeed = true;
         self
-    }
-
-    /// Limits how long the container may run. When the timeout expires, the container gets its stop signal,
-    /// followed by SIGKILL after its job's `stop-grace` (ten seconds without a job). Its task fails with
-    /// [`DockerError::ExitedBadly`](super::DockerError::ExitedBadly), whatever its exit code.
-    ///
-    /// The timeout is stored in [`environment`](Run::environment), but the container does not see it. A worker older than 0.1.13 refuses
-    /// the run with [`DockerError::Invalid`](super::DockerError::Invalid).
-    #[must_use]
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        compat::store(&RunOptions { timeout: Some(timeout), ..RunOptions::default() }, &mut self.environment);
-        self
-    }
-
-    /// The value set with [`timeout`](Self::timeout).
-    #[must_use]
-    pub fn get_timeout(&self) -> Option<Duration> {
-        compat::timeout(&self.environment)
     }
 }

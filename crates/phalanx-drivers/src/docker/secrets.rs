@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use phalanx_jobs::internal::{SecretRef, SecretValues};
+use phalanx_jobs::internal::SecretValues;
 
 use super::error::DockerError;
 use super::handler::Shared;
@@ -12,16 +12,6 @@ use crate::secrets::{self, SecretFiles};
 
 /// The directory in which a container finds its secret files.
 const DIRECTORY: &str = "/run/secrets";
-
-impl Run {
-    /// Makes the container use these secrets of the cluster's vault. Only a job's tasks get their values.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn secrets(mut self, references: &[SecretRef]) -> Self {
-        secrets::store(references, &mut self.environment);
-        self
-    }
-}
 
 impl Shared {
     /// Adds `values` to a run that the policy has permitted. The result must outlive the container.

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use phalanx_jobs::items::{Cause, ItemEnd, ItemFailure, ItemRun};
-use rustix::io::Errno;
 
+use crate::fault::Fault;
 pub(crate) use capture::{Capture, FileQuota};
 pub(crate) use inputs::read_inputs;
 pub(crate) use spool::Spool;
@@ -68,22 +68,23 @@ pub(crate) fn killed_writer(process: &str) -> ItemFailure {
     ItemFailure::new(Cause::Aborted, &message)
 }
 
-pub(crate) fn not_started(why: impl std::fmt::Display) -> ItemFailure {
-    before_start(ItemFailure::new(Cause::NotStarted, &why.to_string()))
+#[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
+pub(crate) fn not_started(why: impl Fault) -> ItemFailure {
+    ItemFailure::new(
+        if why.lacks_resources() { Cause::Shortage } else { Cause::NotStarted },
+        &why.to_string(),
+    )
 }
 
-/// Marks a failure before the program's start as a shortage if the worker lacks disk space, descriptors,
-/// processes or memory. The errors of a supervisor and of the Docker daemon arrive only as text.
+/// Makes a lack of resources a shortage, after which the item waits. The program must not have started.
 pub(crate) fn before_start(failure: ItemFailure) -> ItemFailure {
-    let errors = [Errno::NOSPC, Errno::DQUOT, Errno::MFILE, Errno::NFILE, Errno::AGAIN, Errno::NOMEM];
-    let message = &failure.message;
-    let is_shortage = message.contains("no space left on device")
-        || errors.iter().any(|error| message.contains(&format!("(os error {})", error.raw_os_error())));
-    if is_shortage { ItemFailure { cause: Cause::Shortage, ..failure } } else { failure }
+    if failure.lacks_resources { ItemFailure { cause: Cause::Shortage, ..failure } } else { failure }
 }
 
-pub(crate) fn disk_failure(error: impl std::fmt::Display) -> ItemFailure {
-    ItemFailure::new(Cause::Storage, &format!("cannot read or write the item's files on the worker: {error}"))
+#[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
+pub(crate) fn disk_failure(error: impl Fault) -> ItemFailure {
+    let message = format!("cannot read or write the item's files on the worker: {error}");
+    ItemFailure { lacks_resources: error.lacks_resources(), ..ItemFailure::new(Cause::Storage, &message) }
 }
 
 /// Returns the failure for an entry at `path` in the attempt's directory that cannot be collected.
@@ -100,7 +101,7 @@ pub(crate) fn not_a_file(path: &[u8]) -> ItemFailure {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, ItemFailure> {
-    tokio::task::spawn_blocking(work).await.map_err(disk_failure)?.map_err(disk_failure)
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|panic| Err(panic.into())).map_err(disk_failure)
 }
 
 /// Returns a file name with `prefix` that `directory` does not contain, and that this process has not used.
@@ -135,11 +136,18 @@ pub(crate) fn last_line(text: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rustix::io::Errno;
+
     use super::*;
+    use crate::fault::{described, reported};
 
     #[test]
     fn only_a_lack_of_resources_is_a_shortage() {
         assert_eq!(before_start(disk_failure(io::Error::from(Errno::NOSPC))).cause, Cause::Shortage);
+        let text = io::Error::from(Errno::AGAIN).to_string();
+        assert_eq!(not_started(described("any words".to_owned(), reported(&text))).cause, Cause::Shortage);
+        assert_eq!(not_started(format!("invalid file name {text:?}")).cause, Cause::NotStarted);
+        assert_eq!(disk_failure(io::Error::from(Errno::NOSPC)).cause, Cause::Storage);
         assert_eq!(not_started(io::Error::from(Errno::MFILE)).cause, Cause::Shortage);
         assert_eq!(not_started(io::Error::from(Errno::NOENT)).cause, Cause::NotStarted);
         assert_eq!(before_start(disk_failure(io::Error::from(Errno::IO))).cause, Cause::Storage);

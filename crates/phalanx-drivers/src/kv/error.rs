@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::client::KvCallError;
+use crate::compat::kv::{REFUSED, UNCONFIRMED};
 
 /// An error from opening a key-value store's directory. The stored data is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -49,9 +49,6 @@ pub enum KvOpenError {
     },
 }
 
-const REFUSED: &str = "the worker's disk refuses the change, and nothing has changed: ";
-const UNCONFIRMED: &str = "the worker's disk does not confirm the change, which may be gone after a restart: read the key again then: ";
-
 /// A disk failure during a change to a worker's key-value store.
 ///
 /// Callers extract it from a [`KvClient`](super::KvClient) error with [`of`](Self::of).
@@ -64,14 +61,4 @@ pub enum KvDiskError {
     /// The change was made but could not be synced, so it may be lost after a restart.
     #[error("{UNCONFIRMED}{0}")]
     Unconfirmed(String),
-}
-
-impl KvDiskError {
-    /// Returns the disk error that caused a call to fail, if there was one.
-    #[must_use]
-    pub fn of(error: &KvCallError) -> Option<Self> {
-        let text = error.reason()?.handler_refusal()?;
-        let refused = text.strip_prefix(REFUSED).map(|why| Self::Refused(why.to_owned()));
-        refused.or_else(|| Some(Self::Unconfirmed(text.strip_prefix(UNCONFIRMED)?.to_owned())))
-    }
 }

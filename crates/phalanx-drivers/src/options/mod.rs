@@ -1,7 +1,7 @@
 //! The options of a program or container that are not fields of its `Run`, and the extensions that carry them
 //! in a task's start.
 
-pub(crate) mod compat;
+pub(crate) mod methods;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -11,10 +11,11 @@ use phalanx_jobs::internal::{Extension, ExtensionError, Extensions, SecretValues
 use phalanx_jobs::items::artifact::Artifact;
 use serde::{Deserialize, Serialize};
 
+use crate::compat::environment as compat;
 use crate::health::{HealthCheck, Probe};
 use crate::ports::{self, PortRequest};
 
-type Environment = BTreeMap<String, String>;
+pub(crate) type Environment = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RunOptions {
@@ -45,7 +46,7 @@ impl RunOptions {
         ports::check(&ports, health.as_ref())?;
         Ok(Self {
             health,
-            secrets: crate::secrets::take(extensions, environment)?,
+            secrets: compat::take_secrets(extensions, environment)?,
             ports,
             artifacts: extensions.get()?.map_or(stored.artifacts, |Artifacts(artifacts)| artifacts),
             timeout: extensions.get()?.map(|Timeout(timeout)| timeout).or(stored.timeout),

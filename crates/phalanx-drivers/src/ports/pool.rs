@@ -8,7 +8,7 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use phalanx_jobs::internal::{Admission, Extensions};
+use phalanx_jobs::internal::{Admission, Extensions, NO_FREE_PORT};
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{JobClass, TaskContext};
 use tokio::net::TcpSocket;
@@ -73,7 +73,7 @@ impl PortPool {
             unused.filter_map(|port| Some((port, lock(port).ok()?))).filter(|(port, _)| is_unbound(*port));
         let found: Vec<_> = free.take(requests.len()).collect();
         if found.len() < requests.len() {
-            return Err(format!("the worker has no free port left in its range {first}-{last}"));
+            return Err(format!("the worker has {NO_FREE_PORT} left in its range {first}-{last}"));
         }
         let mut ports = Vec::new();
         for (PortRequest { name, container_port }, (host, lock)) in requests.into_iter().zip(found) {

@@ -50,7 +50,7 @@ pub async fn follow(
 
 /// Returns the disk error that explains why a task's log lacks, or will lack, the output at `offset`. Returns
 /// `None` if the output was merely deleted by log rotation. Also returns `None` if the worker does not know
-/// the cause, for example because it has restarted or is older than version 0.1.2. Waits for a program that
+/// the cause, for example because it has restarted or runs 0.1.0. Waits for a program that
 /// is still starting.
 ///
 /// # Errors

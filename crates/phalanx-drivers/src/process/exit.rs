@@ -7,6 +7,7 @@ use rustix::io::Errno;
 
 use super::class::{Exit, Finished, InForce, Means, Process, ProcessError};
 use super::protocol::{Ended, Expiry};
+use crate::compat::os_error;
 use crate::output::OUT_OF_MEMORY;
 use crate::timeout;
 
@@ -63,7 +64,7 @@ pub(super) async fn fail(
 
 /// Returns the message shown to operators when the disk error `error` has left a gap in a program's log.
 pub(super) fn incomplete_log_message(error: &str) -> String {
-    match error.contains(&format!("os error {}", Errno::NOSPC.raw_os_error())) {
+    match os_error::quoted_in(error).and_then(|error| Errno::from_io_error(&error)) == Some(Errno::NOSPC) {
         true => "some output is missing from the log because the worker's disk is full: free some space"
             .to_owned(),
         false => format!("some output could not be written to the worker's disk: {error}"),

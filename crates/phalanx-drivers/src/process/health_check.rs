@@ -23,7 +23,7 @@ use super::handler::{Registered, Shared, panicked};
 use super::protocol::{Ended, Report, Request, StartSpec};
 use super::supervisor::SupervisorHandle;
 use crate::health::{HealthCheck, HealthTracker, Probe, run_probe, timeout_message};
-use crate::options::{RunOptions, compat};
+use crate::options::RunOptions;
 use crate::output::Mask;
 use crate::private;
 
@@ -44,28 +44,17 @@ impl Run {
     /// learn each result if the job [waits for health](phalanx_jobs::HealthQuestions).
     ///
     /// The check is stored among the [environment variables](Run::environment) but is not passed to the
-    /// program. Workers of version 0.1.6 and earlier reject it with [`ProcessError::Invalid`].
+    /// program. Workers of 0.1.0 reject it with [`ProcessError::Invalid`].
     #[must_use]
-    pub fn health_check(mut self, check: &HealthCheck) -> Self {
-        compat::store(
-            &RunOptions { health: Some(check.clone()), ..RunOptions::default() },
-            &mut self.environment,
-        );
-        self
-    }
-
-    /// Returns the program's health check, if one is set.
-    #[must_use]
-    pub fn health(&self) -> Option<HealthCheck> {
-        compat::health(&self.environment)
+    pub fn health_check(self, check: &HealthCheck) -> Self {
+        self.with(&RunOptions { health: Some(check.clone()), ..RunOptions::default() })
     }
 
     /// Returns the run to persist for a program that outlives the worker process. It has the health check but no
     /// other environment variables, because those may contain secrets.
     pub(super) fn to_kept(&self, health: Option<HealthCheck>) -> Self {
-        let mut kept = Self { environment: BTreeMap::new(), ..self.clone() };
-        compat::store(&RunOptions { health, ..RunOptions::default() }, &mut kept.environment);
-        kept
+        Self { environment: BTreeMap::new(), ..self.clone() }
+            .with(&RunOptions { health, ..RunOptions::default() })
     }
 
     /// Returns the options of this run's task, and removes any that are stored in the run.

@@ -6,26 +6,8 @@ use phalanx_jobs::internal::{Admission, Extensions};
 use phalanx_jobs::{Kept, TaskContext};
 
 use super::class::{Process, ProcessError, Run};
-use crate::options::{RunOptions, compat};
+use crate::options::RunOptions;
 use crate::ports::{self, AllocatedPort, PortAdmission, PortPool, PortRequest};
-
-impl Run {
-    /// Makes the worker allocate [named ports](crate::ports) for the program.
-    ///
-    /// The ports are stored in [`environment`](Run::environment). A worker older than 0.1.13 refuses the run with
-    /// [`ProcessError::Invalid`].
-    #[must_use]
-    pub fn named_ports(mut self, ports: &[PortRequest]) -> Self {
-        compat::store(&RunOptions { ports: ports.to_vec(), ..RunOptions::default() }, &mut self.environment);
-        self
-    }
-
-    /// The value set with [`named_ports`](Self::named_ports).
-    #[must_use]
-    pub fn get_ports(&self) -> Vec<PortRequest> {
-        compat::ports(&self.environment)
-    }
-}
 
 pub(super) fn admission(pool: &PortPool) -> Arc<dyn Admission> {
     let requests = |body: &[u8], extensions: &Extensions| {

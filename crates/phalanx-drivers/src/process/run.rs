@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::limits::Limits;
-use crate::options::{RunOptions, compat};
+use crate::options::RunOptions;
+use crate::options::methods::common_methods;
 
 /// The maximum number of arguments of a program. The same limit applies to its environment variables. It is
 /// enough for any build or shell script. The kernel limits only their size, not their number.
@@ -68,6 +69,8 @@ pub struct TerminalSize {
     pub columns: u16,
 }
 
+common_methods!(Run);
+
 impl Run {
     /// Creates a run of `program` with no arguments, environment or input. Output is emitted as events.
     #[must_use]
@@ -104,27 +107,6 @@ impl Run {
     pub fn arguments<A: Into<String>>(mut self, arguments: impl IntoIterator<Item = A>) -> Self {
         self.arguments.extend(arguments.into_iter().map(Into::into));
         self
-    }
-
-    /// Adds a variable to the environment, which is empty by default.
-    #[must_use]
-    pub fn environment(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        self.environment.insert(name.into(), value.into());
-        self
-    }
-
-    /// Sets the working directory.
-    #[must_use]
-    pub fn directory(mut self, directory: impl Into<String>) -> Self {
-        self.folder = Some(directory.into());
-        self
-    }
-
-    /// The former name of [`directory`](Self::directory).
-    #[deprecated(since = "0.1.13", note = "renamed to `directory`")]
-    #[must_use]
-    pub fn folder(self, directory: impl Into<String>) -> Self {
-        self.directory(directory)
     }
 
     /// Runs the program in a pseudo-terminal of this size.
@@ -169,31 +151,5 @@ impl Run {
     pub fn must_succeed(mut self) -> Self {
         self.must_succeed = true;
         self
-    }
-
-    /// Limits how long the program may run. When the timeout expires, the program gets SIGTERM, followed by
-    /// SIGKILL after its job's `stop-grace` (ten seconds without a job). Its task fails with
-    /// [`ProcessError::ExitedBadly`](super::ProcessError::ExitedBadly), whatever its exit code.
-    ///
-    /// The timeout is stored in [`environment`](Run::environment), but the program does not see it. A worker older than 0.1.13 refuses
-    /// the run with [`ProcessError::Invalid`](super::ProcessError::Invalid).
-    #[must_use]
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        compat::store(&RunOptions { timeout: Some(timeout), ..RunOptions::default() }, &mut self.environment);
-        self
-    }
-
-    /// Makes the program use these secrets of the cluster's vault. Only a job's tasks get their values.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn secrets(mut self, references: &[phalanx_jobs::internal::SecretRef]) -> Self {
-        crate::secrets::store(references, &mut self.environment);
-        self
-    }
-
-    /// The value set with [`timeout`](Self::timeout).
-    #[must_use]
-    pub fn get_timeout(&self) -> Option<Duration> {
-        compat::timeout(&self.environment)
     }
 }

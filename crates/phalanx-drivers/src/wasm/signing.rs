@@ -40,7 +40,7 @@ pub enum KeyError {
 
 impl fmt::Display for SignerKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&phalanx_base::hex::encode(&self.0))
     }
 }
 
@@ -48,15 +48,8 @@ impl FromStr for SignerKey {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
-        if text.len() != 64 || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-            return Err(KeyError::NotHexadecimal);
-        }
-        let mut key = [0; 32];
-        for (at, byte) in key.iter_mut().enumerate() {
-            *byte =
-                u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| KeyError::NotHexadecimal)?;
-        }
-        Ok(Self(key))
+        let key = phalanx_base::hex::decode(text).and_then(|bytes| bytes.try_into().ok());
+        key.map(Self).ok_or(KeyError::NotHexadecimal)
     }
 }
 

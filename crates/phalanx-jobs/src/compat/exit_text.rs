@@ -1,10 +1,30 @@
 //! Recovers a program's exit from the text of an exit status. The released formats of cluster events and job
 //! records have no other field for it.
 
-use crate::exit_status::STOPPED;
-use crate::program_exit::{EXITED, KILLED, ProgramExit, SIGNALS};
+use crate::program_exit::{ProgramExit, SIGNALS};
+
+const STOPPED: &str = "it was told to stop: ";
+const EXITED: &str = "exited with code ";
+const KILLED: &str = "killed by ";
 
 impl ProgramExit {
+    /// Formats the exit for a task's status text. Other nodes parse this format, so it must not change.
+    pub(crate) fn to_status_text(self) -> String {
+        match (self, self.signal_name()) {
+            (Self::Code(code), _) => format!("{EXITED}{code}"),
+            (Self::Signal(_), Some(name)) => format!("{KILLED}{name}"),
+            (Self::Signal(signal), None) => format!("{KILLED}signal {signal}"),
+        }
+    }
+
+    pub(crate) fn explained(self, why: Option<&str>) -> String {
+        self.to_status_text() + &why.map_or_else(String::new, |why| format!(" ({why})"))
+    }
+
+    pub(crate) fn after_stop(self, why: Option<&str>) -> String {
+        STOPPED.to_owned() + &self.explained(why)
+    }
+
     /// Parses how a program exited from the [text](crate::TaskEnding::words) of an exit status. Use this for
     /// cluster events and job records, which carry only the text. A [`TaskEnding`](crate::TaskEnding) has the
     /// typed value.

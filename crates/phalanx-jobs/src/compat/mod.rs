@@ -1,8 +1,10 @@
-//! Names and encodings that remain only for applications, peers and stored data of 0.1.12 and earlier.
+//! The frozen names, encodings and text markers that released applications, peers and stored data depend on.
 
 mod classes;
+mod environment;
 mod exit_text;
 pub(crate) mod pin_trailer;
+pub(crate) mod refusals;
 
 pub use classes::{
     ClientQuestions, DataQuestions, MetricsQuestions, OperatorQuestions, PassportQuestions, ShareQuestions,

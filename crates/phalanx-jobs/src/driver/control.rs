@@ -263,7 +263,7 @@ impl ControlService {
 
     /// Returns a task's human-readable exit status after [`WorkerChange::TaskEnded`] has reported its end.
     /// The node keeps about the last 16,384. Returns `None` if the status was evicted or the worker is older
-    /// than version 0.1.2.
+    /// than version 0.1.12.
     #[must_use]
     pub fn task_ending(&self, worker: &NodeId, task: &TaskId) -> Option<TaskEnding> {
         self.0.exit_statuses.find(worker, task)

@@ -95,6 +95,10 @@ fn answer_task_query(core: &mut WorkerCore, query: &TaskQuestion) -> TaskAnswer 
             core.handle_shutdown_delay(task, grace(*delay_ms));
             TaskAnswer::StopGraceSet
         }
+        TaskQuestion::SetSuccessor { ended, backoff_ms } => {
+            core.handle_successor(now(), ended, backoff_ms.map(grace));
+            TaskAnswer::StopGraceSet
+        }
         TaskQuestion::StopGracefully { default_grace_ms } => {
             let longest = core.handle_graceful_stop(now(), grace(*default_grace_ms));
             TaskAnswer::Stopping { longest_grace_ms: milliseconds(longest) }
@@ -215,6 +219,21 @@ impl WorkerHandle {
         self.set_timing(TaskQuestion::SetShutdownDelay { task: task.clone(), delay_ms }).await
     }
 
+    /// Makes the worker retain the resources of an attempt for a successor that starts after `backoff`, or free them
+    /// if that is `None`. Has no effect if the worker retains nothing for the attempt.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    #[doc(hidden)]
+    pub async fn set_successor(
+        &self,
+        ended: Instance,
+        backoff: Option<Duration>,
+    ) -> Result<(), OperationError> {
+        self.set_timing(TaskQuestion::SetSuccessor { ended, backoff_ms: backoff.map(milliseconds) }).await
+    }
+
     async fn set_timing(&self, query: TaskQuestion) -> Result<(), OperationError> {
         match self.request::<TaskQuestions>(query).await {
             Ok(TaskAnswer::StopGraceSet) => Ok(()),
@@ -267,7 +286,7 @@ impl WorkerHandle {
     /// [`TaskContext::program_ended`](crate::TaskContext::program_ended).
     ///
     /// Returns `None` if the handler has not reported one, if the task is unknown or already forgotten, or if
-    /// the worker is older than 0.1.1 and does not support the query. Dropping the future cancels the query.
+    /// the worker runs 0.1.0 and does not support the query. Dropping the future cancels the query.
     ///
     /// # Errors
     ///
@@ -312,7 +331,7 @@ impl WorkerHandle {
 
     /// Returns a summary of what a task runs and how it ended.
     ///
-    /// Returns `None` if the task is unknown or already forgotten, or if the worker is older than 0.1.2 and
+    /// Returns `None` if the task is unknown or already forgotten, or if the worker runs 0.1.0 and
     /// does not support the query. Dropping the future cancels the query.
     ///
     /// # Errors
@@ -330,7 +349,7 @@ impl WorkerHandle {
     /// Returns the [`task_note`](Self::task_note) of every retained finished task if `ended` is true, or of
     /// every unfinished task otherwise, ordered by task ID.
     ///
-    /// Returns `None` if the worker is older than 0.1.2. The list is fetched page by page, like
+    /// Returns `None` if the worker runs 0.1.0. The list is fetched page by page, like
     /// [`tasks`](Self::tasks).
     ///
     /// # Errors
@@ -357,7 +376,7 @@ impl WorkerHandle {
     /// [`TaskContext::note_health`](crate::TaskContext::note_health).
     ///
     /// Returns `None` before the first result, if the task is not running on the worker, or if the worker is
-    /// older than 0.1.7 and does not support the query. Dropping the future cancels the query.
+    /// of version 0.1.0 and does not support the query. Dropping the future cancels the query.
     ///
     /// # Errors
     ///

@@ -12,9 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::content::{ChunkHash, ChunkStore, Content, INLINE_BYTES_MAX};
 
-/// The name under which a run's environment holds its artifacts, one on each line.
-pub const VARIABLE: &str = "=artifacts";
-
 /// The limit on the artifacts of a job.
 pub const ARTIFACTS_MAX: usize = 16;
 
@@ -50,25 +47,6 @@ impl Artifact {
     #[must_use]
     pub fn content(&self) -> Content {
         Content::Stored { len: self.len, hash: self.hash }
-    }
-
-    /// Parses the value of [`VARIABLE`].
-    #[must_use]
-    pub fn parse_list(text: &str) -> Option<Vec<Self>> {
-        text.split('\n').map(|line| line.parse().ok()).collect()
-    }
-
-    /// Returns the artifacts of the runs in an encoded value, such as a job's body or a record that contains one.
-    ///
-    /// This searches for [`VARIABLE`], because a control node may be built without the driver that defines the body.
-    #[must_use]
-    pub fn find_all(encoded: &[u8]) -> Vec<Self> {
-        let windows = encoded.windows(VARIABLE.len()).enumerate();
-        let starts = windows.filter(|(_, it)| it[0] == b'=' && *it == VARIABLE.as_bytes());
-        let lists = starts.filter_map(|(at, _)| {
-            Self::parse_list(postcard::take_from_bytes(&encoded[at + VARIABLE.len()..]).ok()?.0)
-        });
-        lists.flatten().collect()
     }
 }
 
@@ -245,7 +223,8 @@ mod tests {
     #[test]
     fn references_are_found_in_an_encoded_environment() {
         let artifact = Artifact { name: "a@b".to_owned(), len: 2_000, hash: [7; 32] };
-        let environment = [("A", VARIABLE.to_owned()), (VARIABLE, format!("{artifact}\n{artifact}"))];
+        let environment =
+            [("A", Artifact::KEY.to_owned()), (Artifact::KEY, format!("{artifact}\n{artifact}"))];
         let encoded = postcard::to_allocvec(&environment).unwrap();
         assert_eq!(Artifact::find_all(&encoded), [artifact.clone(), artifact]);
     }

@@ -101,13 +101,16 @@ pub struct ItemFailure {
     pub cause: Cause,
     /// The details in at most 512 bytes, such as the last line of standard error.
     pub message: String,
+    /// Whether the worker lacked a resource, which is a [`Cause::Shortage`] if the program has not started yet.
+    #[serde(skip)]
+    pub lacks_resources: bool,
 }
 
 impl ItemFailure {
     /// Creates a failure, and truncates its message.
     #[must_use]
     pub fn new(cause: Cause, message: &str) -> Self {
-        Self { cause, message: truncate_reason(message) }
+        Self { cause, message: truncate_reason(message), lacks_resources: false }
     }
 
     /// Returns the failure of an attempt that exceeded `timeout`.

@@ -67,7 +67,7 @@ pub(super) struct OwnershipTasks {
 
 impl OwnershipTasks {
     pub(super) fn start(self, node: &Node) {
-        let ControlSide { membership, service, formation, gossip, judge, .. } = node.control();
+        let ControlSide { membership, service, formation, judge, .. } = node.control();
         node.spawn.spawn(Box::pin(cluster::follow_owners(
             (membership.view(), judge.foreign.subscribe()),
             service.clone(),
@@ -75,7 +75,6 @@ impl OwnershipTasks {
             self.owners_sender,
             formation.clone(),
             self.expected_controls,
-            gossip.clone(),
         )));
         node.spawn.spawn(Box::pin(cluster::persist_roster(membership.view(), node.storing.clone())));
         node.spawn.spawn(Box::pin(cluster::follow_formation(

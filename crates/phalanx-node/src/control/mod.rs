@@ -47,9 +47,6 @@ const LOST_WORKERS_MAX: usize = 1_024;
 /// The capacity of each subscriber's queue of forgotten workers.
 const FORGOTTEN_MAX: usize = 256;
 
-/// The first wire version in which control nodes have built-in classes of their own.
-const CLASSES_SINCE: u16 = 2;
-
 /// The settings that only a control node has. The methods of `phalanx::ControlBuilder` describe them in full.
 pub struct ControlOptions {
     /// The handlers of task events.
@@ -148,8 +145,7 @@ impl ControlContext {
         };
         let records = PendingRecords::new(&node)?;
         let state = state::start(&node, options.state(), gossip.clone(), records.mirror(), found);
-        let handle =
-            records.handle(&node, state.clone(), metadata.clone(), membership.view(), gossip.clone());
+        let handle = records.handle(&node, state.clone(), metadata.clone(), membership.view());
         let (clock, sync_state) = (node.environment.wall_clock.clone(), metadata.sync_state());
         let registry = CertificateRegistry::new(clock, sync_state, handle.status(), refuses_shared_key);
         let certificates = Certificates::new(&node, metadata.clone(), handle.clone(), registry.clone());
@@ -214,9 +210,7 @@ impl ControlContext {
     /// Registers the handler of a [built-in class](crate::builtin_class), which other nodes then call on this
     /// node's local worker.
     pub fn class<C: JobClass>(&mut self, handler: impl JobHandler<C>) {
-        if self.node.endpoint.wire_range().max >= CLASSES_SINCE {
-            self.node.class::<C>(handler);
-        }
+        self.node.class::<C>(handler);
     }
 
     /// Serves each stream that a worker opens with `opening` as its first frame.

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use phalanx_jobs::{JobHandler, Nothing, RequestContext};
 
 crate::builtin_class! {
-    /// The class that returns a node's metrics. Its request is empty. Nodes older than 0.1.6 lack it.
+    /// The class that returns a node's metrics. Its request is empty. Nodes of 0.1.0 lack it.
     pub(crate) MetricsClass = "phalanx.metrics"
 }
 

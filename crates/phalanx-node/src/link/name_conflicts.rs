@@ -8,17 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use phalanx_base::{Boot, Generation, NodeId};
+use phalanx_base::{Boot, NodeId};
 use phalanx_jobs::Spawn as _;
 use tokio::time::{Instant, sleep_until};
 
 use crate::runtime::environment::WallClock;
 use crate::runtime::notice::{Notice, NoticeRegistry};
 use crate::runtime::spawn::NodeSpawn;
-
-/// The prefix in the name of a news broadcast that reports a conflict over a node name. The rest of the
-/// broadcast's name identifies the node process that was refused.
-const NEWS_PREFIX: &str = "=one-name-twice ";
 
 /// The initial dial backoff of a node that was refused because of a name conflict. The backoff grows up to
 /// `BACKOFF_MAX`.
@@ -162,15 +158,7 @@ impl NameConflicts {
             return None;
         }
         conflict.published_at = Some(now);
-        Some(format!("{NEWS_PREFIX}{}@{:x}", refused.node, refused.generation.as_u64()))
-    }
-
-    /// Parses the name of a broadcast message that reports a name conflict, and returns the node process that
-    /// was refused. Returns `None` if the message is about something else.
-    pub(crate) fn refused(news: &str) -> Option<Boot> {
-        let (node, generation) = news.strip_prefix(NEWS_PREFIX)?.rsplit_once('@')?;
-        let generation = Generation::from_u64(u64::from_str_radix(generation, 16).ok()?);
-        Some(Boot { node: NodeId::new(node).ok()?, generation })
+        Some(crate::compat::conflict_news(refused))
     }
 
     /// Handles a peer's refusal to admit this node because another live node has the same name. Records the
@@ -225,6 +213,8 @@ impl NameConflicts {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_base::Generation;
+
     use super::*;
     use crate::runtime::environment::{Environment, SystemWallClock};
 
@@ -277,8 +267,8 @@ mod tests {
         assert_eq!(conflicts.news(&refused), None, "the conflict is not known yet");
         conflicts.note(&node, "who");
         let news = conflicts.news(&refused).unwrap();
-        assert_eq!(NameConflicts::refused(&news), Some(refused.clone()));
+        assert_eq!(crate::compat::refused_boot(&news), Some(refused.clone()));
         assert_eq!(conflicts.news(&refused), None, "the conflict was just broadcast");
-        assert_eq!(NameConflicts::refused("deployed"), None);
+        assert_eq!(crate::compat::refused_boot("deployed"), None);
     }
 }

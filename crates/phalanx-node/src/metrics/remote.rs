@@ -15,7 +15,7 @@ const FORMAT: u8 = 1;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MetricsError {
-    /// The call to the node failed. Nodes of version 0.1.5 or older do not support it.
+    /// The call to the node failed. Nodes of version 0.1.0 do not support it.
     #[error(transparent)]
     Call(#[from] OperationError),
     /// The response is in the format of a newer version.

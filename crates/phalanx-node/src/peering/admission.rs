@@ -18,6 +18,7 @@ use super::follower::OTHER_HISTORY;
 use super::node::Node;
 use crate::link::links::{Admission, CONFLICT_PROBE_TIMEOUT, retire};
 use crate::shared::certificates::{CERTIFICATE_INVALID, LinkRegistration};
+use crate::shared::state::STATE_SINCE;
 
 /// The close code for a peer that has another node's name. The detail text gives the locations of both.
 const NAME_CONFLICT: u16 = 3;
@@ -76,8 +77,11 @@ impl Node {
         if link.peer().role == Role::Operator {
             return self.serve_operator(link);
         }
-        if self.control.as_ref().is_some_and(|control| !control.records.admit(&link)) {
-            return;
+        if self.control.is_some() && link.peer().role == Role::Control && link.wire() < STATE_SINCE {
+            tracing::warn!(peer = %link.peer().boot, "refused a control node that is older than 0.1.13; upgrade it");
+            let detail = "control nodes before 0.1.13 cannot join this cluster; upgrade this node".to_owned();
+            // Released nodes show the text of this code as a notice, and back off.
+            return link.close(CloseReason::Application { code: CERTIFICATE_INVALID, detail });
         }
         // Check the certificate before the name, so that an unauthorized worker cannot disturb the name's
         // holder.

@@ -13,10 +13,8 @@ use phalanx_placement::Placement;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-use super::failover_mode::{FailoverMode, compute};
 use super::formation::{Formation, FormationTracker};
 use super::owners::PlacedOwners;
-use crate::link::gossip::Gossip;
 use crate::runtime::store::{Store, StoreError};
 use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
@@ -92,11 +90,9 @@ pub(crate) async fn follow_owners(
     owners: watch::Sender<Ownership>,
     mut formation: watch::Receiver<Formation>,
     expected_controls: usize,
-    gossip: Gossip,
 ) {
     let mut formed_at = None;
     let mut may_own = false;
-    let (mut failover_mode, mut use_first_standbys) = (FailoverMode::new(gossip), false);
     let mut placement = Placement::default();
     loop {
         let seen = view.borrow_and_update().clone();
@@ -108,15 +104,12 @@ pub(crate) async fn follow_owners(
         may_own |= formed && (active >= expected_controls || live_are_active || since >= ACTIVATION_DEADLINE);
         let next_check = if since < ACTIVATION_GRACE { ACTIVATION_GRACE } else { ACTIVATION_DEADLINE }
             .saturating_sub(since);
-        let agreed = failover_mode.use_first_standbys(&seen);
-        let has_changed =
-            agreed.is_some_and(|agreed| std::mem::replace(&mut use_first_standbys, agreed) != agreed);
-        if may_own && (has_changed || seen.roster.version() != placement.version()) {
+        if may_own && seen.roster.version() != placement.version() {
             let (sender, computed) = oneshot::channel();
             let roster = seen.roster.clone();
             #[cfg(phalanx_planted)]
             let roster = counted_twice(roster, &seen.local.node);
-            spawn.spawn_brief(Box::new(move || drop(sender.send(compute(&roster, use_first_standbys)))));
+            spawn.spawn_brief(Box::new(move || drop(sender.send(Placement::with_heirs(&roster)))));
             match computed.await {
                 Ok(new) => placement = new,
                 Err(_) => return,
@@ -136,7 +129,6 @@ pub(crate) async fn follow_owners(
             // Formation does not change once the cluster has formed.
             Ok(()) = formation.changed(), if !formed => {}
             () = sleep(next_check), if formed && !may_own => {}
-            () = sleep(ACTIVATION_GRACE), if agreed.is_none() => {}
         }
     }
 }

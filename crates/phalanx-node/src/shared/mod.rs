@@ -3,7 +3,6 @@
 
 pub(crate) mod certificates;
 pub(crate) mod cluster;
-mod failover_mode;
 pub(crate) mod formation;
 pub(crate) mod hosted;
 pub(crate) mod locations;

@@ -234,9 +234,7 @@ impl Discovered {
 
 /// Returns whether a stream from this peer may carry a request about the cluster state.
 pub(crate) fn accepts(link: &Link, lane: Lane) -> bool {
-    link.peer().role == Role::Control
-        && link.wire() >= STATE_SINCE
-        && matches!(lane, Lane::Request | Lane::Bulk)
+    link.peer().role == Role::Control && matches!(lane, Lane::Request | Lane::Bulk)
 }
 
 /// Answers the request that was the first frame of `stream`.
@@ -259,9 +257,6 @@ impl Network for Links {
         let link = self.0.link(to);
         Box::pin(async move {
             let link = link.ok_or(RequestError::NotSent)?;
-            if link.wire() < STATE_SINCE {
-                return Err(RequestError::Unsupported);
-            }
             let (sender, receiver) = link.open(lane).await.map_err(|_| RequestError::NotSent)?;
             let mut stream = stream(sender, receiver);
             stream.sink.send(&[Frame { kind: STATE_FRAME, body }]).await.map_err(|_| RequestError::Lost)?;

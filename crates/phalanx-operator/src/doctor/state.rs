@@ -239,8 +239,8 @@ pub(super) fn gossip_backend(facts: &Facts) -> Vec<Finding> {
     if !facts.is_on_gossip {
         return Vec::new();
     }
-    let description = "Changes of jobs and other records are gossiped, and not yet durable on a quorum, so a crash \
-         or a concurrent change can undo one. Either a control node runs an older version, or this node has not \
+    let description = "Changes of jobs and other records are refused until the upgrade has finished. \
+         Either a control node runs an older version, or this node has not \
          finished its switch to Raft.";
     let remedy = "Upgrade every control node, and run `phalanx remove NODE` for one that will not return. If all \
          are upgraded, check `phalanx state` and this node's log for the cause, such as a full disk.";

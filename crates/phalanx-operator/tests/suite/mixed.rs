@@ -1,4 +1,4 @@
-//! Tests that nodes and operators of wire version 1 and of the current version work together, without the
+//! Tests that workers and operators of wire version 1 and of the current version work together, without the
 //! newer features.
 
 use std::time::Duration;
@@ -7,10 +7,7 @@ use phalanx::{
     ClusterEvent, Config, Control, JobClass, JobHandler, NodeId, NodeStatus, Nothing, ProgramExit, Secret,
     StaticPeers, SystemEntropy, TaskContext, TaskState, TraceParent, WireRange, Worker,
 };
-use phalanx_operator::{
-    AskError, Calls, Client, EventKind, EventsAsked, FailureKind, Publication, Server, Socket,
-};
-use phalanx_topics::TopicName;
+use phalanx_operator::{Calls, Client, EventKind, EventsAsked, Server, Socket};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
@@ -41,8 +38,7 @@ impl JobHandler<Program> for Program {
     }
 }
 
-/// A cluster of two control nodes, the first limited to wire version 1. Each hosts one worker of each
-/// version.
+/// A cluster of two control nodes. Each hosts one worker of each version.
 struct Mixed {
     directory: tempfile::TempDir,
     secret: Secret,
@@ -58,10 +54,10 @@ impl Mixed {
         let secret = Secret::generate(&SystemEntropy::new());
         let directory = tempfile::tempdir().unwrap();
         let (mut controls, mut servers) = (Vec::<Control>::new(), Vec::new());
-        for wire in VERSIONS {
-            let name = format!("control-{wire}");
+        for number in [1, 8] {
+            let name = format!("control-{number}");
             let peers: Vec<_> = controls.iter().map(Control::local_addr).collect();
-            let builder = Control::builder("media", &secret).id(&name).listen("127.0.0.1:0").speaking(wire);
+            let builder = Control::builder("media", &secret).id(&name).listen("127.0.0.1:0");
             let builder = builder.discover(StaticPeers::new(peers)).expected_controls(2);
             let control = builder.config(Config::local()).start().await.unwrap();
             let socket = Socket::bind(directory.path().join(format!("{name}.sock"))).await.unwrap();
@@ -113,12 +109,12 @@ async fn owned_by(control: &Control) -> Vec<String> {
 #[tokio::test]
 async fn every_pair_of_versions_works() {
     let mixed = Mixed::start().await;
-    for (at, control) in mixed.controls.iter().enumerate() {
+    for control in &mixed.controls {
         // An older node on the route drops the trace, but the call still works.
         let trace = TraceParent::new([7; 16], [7; 8], true).unwrap();
         let traced = mixed.by_socket(control).await.in_trace(trace);
         for calls in [mixed.by_socket(control).await, mixed.by_network(control).await, traced] {
-            assert_eq!(calls.wire(), VERSIONS[at], "{}", control.id());
+            assert_eq!(calls.wire(), WireRange::SUPPORTED.max, "{}", control.id());
             for (wire, worker) in &mixed.workers {
                 let handle = calls.worker(worker.id());
                 let task = handle.start::<Program>(4).await.unwrap();
@@ -149,46 +145,6 @@ async fn every_pair_of_versions_works() {
 }
 
 #[tokio::test]
-async fn requests_unknown_to_an_older_node_are_reported_as_unsupported() {
-    let mixed = Mixed::start().await;
-    let [older, newer] = &mixed.controls[..] else { panic!("two were started") };
-    let connect = async |control: &Control| {
-        let path = mixed.directory.path().join(format!("{}.sock", control.id()));
-        Client::connect_socket(path).await.unwrap()
-    };
-    assert_eq!(connect(newer).await.missing().await.unwrap(), Some(Vec::new()));
-    let mut client = connect(older).await;
-    assert_eq!(client.missing().await.unwrap(), None);
-    assert!(client.another().await.unwrap().status().await.is_ok(), "only the first connection was closed");
-
-    // Query each control node through the other.
-    let all = EventsAsked::default();
-    let page = connect(older).await.calls().await.unwrap().events_of(newer.id(), all).await.unwrap();
-    assert_eq!((&page.node, page.more), (newer.boot(), false));
-    assert!(!page.events.is_empty());
-    let refused = connect(newer).await.calls().await.unwrap().events_of(older.id(), all).await.unwrap_err();
-    assert_eq!(refused.kind, FailureKind::NotUnderstood, "{refused}");
-}
-
-#[tokio::test]
-async fn node_without_topics_rejects_topic_requests_but_forwards_them() {
-    let mixed = Mixed::start().await;
-    let [older, newer] = &mixed.controls[..] else { panic!("two were started") };
-    let topic = TopicName::new("a").unwrap();
-    for (control, is_supported) in [(older, false), (newer, true)] {
-        let path = mixed.directory.path().join(format!("{}.sock", control.id()));
-        let mut client = Client::connect_socket(&path).await.unwrap();
-        let published = client.publish_on_topic(Publication::new(topic.clone(), "m")).await;
-        let is_refused = matches!(&published, Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood);
-        assert_eq!((published.is_ok(), is_refused), (is_supported, !is_supported), "{published:?}");
-        let calls = mixed.by_socket(control).await;
-        assert_eq!(calls.topics_of(newer.id()).await.unwrap().figures["published"], u64::from(is_supported));
-        let refused = calls.topics_of(older.id()).await.unwrap_err();
-        assert_eq!(refused.kind, FailureKind::NotUnderstood, "{refused}");
-    }
-}
-
-#[tokio::test]
 async fn forwarded_event_query_waits_for_a_new_event() {
     let mixed = Mixed::start().await;
     let [gateway, source] = &mixed.controls[..] else { panic!("two were started") };
@@ -205,13 +161,13 @@ async fn forwarded_event_query_waits_for_a_new_event() {
     assert!(page.events.iter().all(|event| event.number > cursor.through));
 }
 
-/// A `TaskStopped` event must come with the program's exit status only if both the worker and its control
-/// node have a wire version that supports it.
+/// A `TaskStopped` event must come with the program's exit status only if the worker has
+/// a wire version that supports it.
 #[tokio::test]
 async fn exit_status_is_reported_only_over_links_that_support_it() {
     let mixed = Mixed::start().await;
     for (at, (wire, worker)) in mixed.workers.iter().enumerate() {
-        let (host, version) = (&mixed.controls[at / 2], VERSIONS[at / 2]);
+        let host = &mixed.controls[at / 2];
         let mut events = host.subscribe_since(0);
         let task = host.worker(worker.id()).start::<Program>(4).await.unwrap();
         let stopped = async {
@@ -224,13 +180,7 @@ async fn exit_status_is_reported_only_over_links_that_support_it() {
         timeout(TIMEOUT, stopped).await.unwrap();
         let exit_status = host.task_ending(worker.id(), task.id());
         let state = exit_status.map(|exit_status| exit_status.state);
-        assert_eq!(
-            state,
-            (version.min(*wire) >= 3).then_some(TaskState::Failed),
-            "{} at {}",
-            worker.id(),
-            host.id()
-        );
+        assert_eq!(state, (*wire >= 3).then_some(TaskState::Failed), "{} at {}", worker.id(), host.id());
     }
 }
 

@@ -157,21 +157,3 @@ fn call_does_not_wait_for_its_deadline_when_the_relay_loses_the_target() {
         assert!(matches!(outcome, Ok(Ok(()) | Err(CallError::Unknown(_)))), "{outcome:?}");
     });
 }
-
-/// No stream must be relayed to or through a control node of an earlier version, because such a node closes
-/// any link on which it receives a relay header.
-#[test]
-fn earlier_version_is_sent_no_relayed_stream() {
-    for old in ["control-2", "control-3"] {
-        let sim = sim::cluster().controls(3).seeds(1);
-        let sim =
-            sim.control(move |builder, seams| if seams.name == old { builder.speaking(7) } else { builder });
-        sim.run(async |cluster| {
-            cluster.formed().await;
-            let [one, other] = [1, 2].map(|number| cluster.control(number).unwrap());
-            cluster.fault(cut(&one, &other), DETECTION + SECOND);
-            cluster.sleep(DETECTION).await;
-            assert_eq!(one.nodes().await.silent, [other.id().clone()]);
-        });
-    }
-}

@@ -342,7 +342,7 @@ impl Job {
                         instance.mark_unknown(context, &reason)
                     }
                     _ if instance.capacity_retry_from.is_some() && self.refusals.contains(node) => {
-                        self.refusals.lacks_ports |= reason.contains("no free port");
+                        self.refusals.lacks_ports |= crate::compat::lacks_ports(&reason);
                         instance.refuse(&reason, &self.spec, context);
                         instance.back_off(refusals::backoff(instance.refusals), context);
                     }

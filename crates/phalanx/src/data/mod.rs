@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use phalanx_base::NodeId;
+use phalanx_consensus::internal::StateFault;
 use phalanx_data::sets::PartStatus;
 use phalanx_data::{
     Cluster, DataSet, Keeper, KnownSet, Orders, OrphanedSet, Part, Policy, PolicyError, ReplicaHealth,
@@ -99,8 +100,7 @@ pub enum SetChangeError {
          Stop any restored worker, and see \"Undo the removal of a set\" in docs/guides/data.md"
     )]
     Removed(SetName),
-    /// The change is in effect, but this control node could not write it to its store. This happens only while
-    /// the cluster has control nodes older than 0.1.13.
+    /// The change is in effect, but this control node could not write it to its store. No longer returned.
     #[error(
         "the change of the set {0} is in effect, but a crash may undo it: the control node cannot write to its \
          data directory. Check its disk and its log, and repeat the command"
@@ -112,6 +112,18 @@ pub enum SetChangeError {
     /// This control node has not received the cluster state yet, so it does not know which sets exist.
     #[error("this control node has not received the data sets yet; retry, or use another control node")]
     NotSynced,
+}
+
+impl SetChangeError {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_fault(&self) -> Option<StateFault> {
+        match self {
+            Self::NotWritten(text) => StateFault::in_text(text),
+            Self::Unknown => Some(StateFault::Unknown),
+            _ => None,
+        }
+    }
 }
 
 impl From<RecordError> for SetChangeError {
@@ -240,14 +252,7 @@ impl DataSets {
             let (known, write) = self.0.catalog.set_for_update(set);
             prepare(known.as_deref(), write)
         };
-        let value = self.0.records.update(prepare).await?;
-        self.persist(set).await.map(|()| value)
-    }
-
-    /// Makes a change durable during an upgrade. A request that changes nothing needs this too, because it
-    /// may be the retry of one that was not persisted.
-    async fn persist(&self, set: &SetName) -> Result<(), SetChangeError> {
-        self.0.records.persist().await.then_some(()).ok_or_else(|| SetChangeError::NotDurable(set.clone()))
+        self.0.records.update(prepare).await
     }
 
     fn check_capacity(&self) -> Result<(), SetChangeError> {
@@ -405,7 +410,6 @@ impl DataSets {
         if !shards.is_empty() {
             tracing::warn!(%set, shards = shards.len(), "an operator accepted the loss of replicas");
         }
-        self.persist(set).await?;
         Ok(shards)
     }
 }

@@ -8,7 +8,7 @@ use phalanx_node::internal::builtin_class;
 use super::{DataSets, SetChangeError};
 
 builtin_class! {
-    /// The class of requests about data sets. Control nodes older than 0.1.6 lack it.
+    /// The class of requests about data sets.
     pub(super) DataClass = "phalanx.data"
 }
 

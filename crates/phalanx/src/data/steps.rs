@@ -214,12 +214,6 @@ impl ReplicaSetChanges {
             }
             Ok((if changed.is_empty() { Write::new() } else { put_replica_sets(write, set, &all) }, changed))
         };
-        let changed = context.records.update(prepare).await?;
-        if !changed.is_empty() && !marked.is_empty() {
-            // After a crash, a shard without a stored replica set would count as new and empty. A failed write
-            // is retried.
-            context.records.persist().await;
-        }
-        Ok(changed)
+        context.records.update(prepare).await
     }
 }

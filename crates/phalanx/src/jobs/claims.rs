@@ -85,7 +85,6 @@ impl Batch {
             let write = children.fold(write, |write, table| write.delete_children(table, job));
             return write.delete(JOBS, job).delete(CLAIMS, job);
         }
-        // The job record comes first, because the gossip backend writes one record at a time.
         write = self.job_record.iter().fold(write, |write, value| write.put(JOB_RECORDS, job, value.clone()));
         self.instances.iter().fold(write, |write, (key, instance)| match instance {
             Some(instance) => write.put(INSTANCES, key, instance.value.clone()),
@@ -183,7 +182,7 @@ impl Claims {
 
     /// Returns a number that is greater after each attempt that has been recorded, whoever supervises the job.
     pub(super) fn fencing_token(&self, job: &JobName) -> Option<u64> {
-        self.held.get(job).map(|held| held.revision).filter(|_| self.records.status().borrow().is_on_raft)
+        self.held.get(job).map(|held| held.revision)
     }
 
     /// Confirms that this node holds a job, or did so at most `age_max` before the future runs.

@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 use phalanx_base::fields::{self, FieldError};
 use phalanx_batch::internal::retain_artifacts;
 use phalanx_consensus::StateError;
+use phalanx_consensus::internal::StateFault;
 use phalanx_node::internal::{RecordError, Write};
 use phalanx_supervision::{InstanceRecord, JobName, JobSpec, UpdateState};
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,17 @@ impl From<JobEditError> for JobChangeError {
         match error {
             JobEditError::Rejected(error) => error,
             JobEditError::State(error) => Self::NotWritten(error.to_string()),
+        }
+    }
+}
+
+impl JobChangeError {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_fault(&self) -> Option<StateFault> {
+        match self {
+            Self::NotWritten(text) => StateFault::in_text(text),
+            _ => None,
         }
     }
 }
@@ -255,7 +267,7 @@ impl Jobs {
         };
         let versions = self.0.records.children(HISTORY, name.as_str()).into_iter().rev();
         let mut versions: Vec<_> = versions.filter_map(|(_, record)| decode(&record.value)).collect();
-        // Older control nodes change a job without touching its history.
+        // Version 0.1.12 changed a job without touching its history.
         let spec = stored.spec();
         versions.retain(|known| known.spec.version < spec.version || known.spec == *spec);
         if versions.first().is_none_or(|newest| newest.spec != *spec) {

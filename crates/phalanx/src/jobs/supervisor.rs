@@ -15,7 +15,7 @@ use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{Cap, ControlService, Nodes, Reason};
 use phalanx_membership::ClusterView;
 use phalanx_node::internal::{
-    CertificateRegistry, ControlContext, MetadataHandle, Owned, Record, RecordObserver, Records, Write, until,
+    CertificateRegistry, ControlContext, Owned, Record, RecordObserver, Records, Write, until,
 };
 use phalanx_supervision::{
     Action, End, HealthQuestion, InstanceState, JobError, JobEvent, JobName, JobSpec, Listing, Supervisor,
@@ -43,15 +43,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// much longer before it concludes that a recorded start was never sent.
 const START_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// If two iterations of the supervisor's loop are this far apart, the node may have stalled. A stall matters
-/// because after five seconds, other nodes can declare this node dead and take over its jobs. Only the gossip
-/// backend needs this, because it has no epochs.
-const STALL_THRESHOLD: Duration = Duration::from_secs(4);
-
 /// The result of one of the supervisor driver's asynchronous operations.
 enum Completion {
-    /// The node has caught up with what other nodes wrote during a stall.
-    CaughtUp,
     Polled(WorkerFeed, Refreshed, Vec<ObjectLocation>),
     Started(Tag, NodeId, Generation, Result<TaskId, NotStarted>),
     Ended(Tag, NodeId, End),
@@ -83,7 +76,6 @@ impl RecordObserver for ChangedJobs {
 pub(crate) struct SupervisorDriver {
     core: Supervisor,
     records: Records,
-    metadata: MetadataHandle,
     claims: Claims,
     service: ControlService,
     data: DataSets,
@@ -100,17 +92,16 @@ pub(crate) struct SupervisorDriver {
     log: EventLog,
     workers: Workers,
     followed: BTreeMap<(Tag, NodeId), Follower>,
+    /// The ended attempts whose workers retain their resources, and have not been sent a decision yet.
+    undecided: Vec<(Tag, NodeId)>,
+    /// The ended attempts whose workers have been told to expect a successor.
+    retained: Vec<(Tag, NodeId)>,
     work: FuturesUnordered<BoxFuture<'static, Completion>>,
     poll_at: Option<Instant>,
     /// The cluster's workers, or `None` while a poll is updating them.
     feed: Option<WorkerFeed>,
     /// The workers to report to the core after the next poll, even if their hosts see no change.
     to_report: BTreeSet<NodeId>,
-    /// When the driver's loop last ran, for detecting stalls.
-    acted_at: Instant,
-    /// The number of suspected stalls of this node that it has not yet recovered from by catching up with the
-    /// cluster metadata. The supervisor takes no action until this is 0.
-    pending_stalls: usize,
 }
 
 impl SupervisorDriver {
@@ -126,7 +117,6 @@ impl SupervisorDriver {
         Self {
             core: Supervisor::new(now(), cx.node.environment.entropy.bits64()),
             records: cx.control.records.clone(),
-            metadata: cx.control.metadata.clone(),
             claims: Claims::new(cx.control.records.clone(), cx.control.membership.view()),
             service: cx.control.service.clone(),
             data,
@@ -142,12 +132,12 @@ impl SupervisorDriver {
             log,
             workers: Workers::default(),
             followed: BTreeMap::new(),
+            undecided: Vec::new(),
+            retained: Vec::new(),
             work: FuturesUnordered::new(),
             poll_at: None,
             feed: Some(WorkerFeed::default()),
             to_report: BTreeSet::new(),
-            acted_at: Instant::now(),
-            pending_stalls: 0,
         }
     }
 
@@ -157,7 +147,7 @@ impl SupervisorDriver {
     }
 
     async fn turn(&mut self, jobs: &Jobs) -> bool {
-        let core = self.core.poll_timeout().filter(|_| self.pending_stalls == 0).map(Instant::from_std);
+        let core = self.core.poll_timeout().map(Instant::from_std);
         let timeout = [core, self.poll_at].into_iter().flatten().min();
         let mut must_reassign = false;
         tokio::select! {
@@ -195,28 +185,8 @@ impl SupervisorDriver {
             () = self.changed.wake.notified() => {}
         }
         self.read_changes(must_reassign);
-        self.check_for_stall();
-        if self.pending_stalls == 0 {
-            self.act();
-        }
+        self.act();
         true
-    }
-
-    /// Checks whether so much time has passed since the driver last ran that the process may have been
-    /// suspended. If so, starts catching up with the cluster metadata, which must finish before the driver
-    /// acts again.
-    fn check_for_stall(&mut self) {
-        let now = Instant::now();
-        let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.acted_at, now));
-        if elapsed < STALL_THRESHOLD || self.records.status().borrow().is_on_raft {
-            return;
-        }
-        self.pending_stalls += 1;
-        let metadata = self.metadata.clone();
-        self.work.push(Box::pin(async move {
-            metadata.wait_caught_up().await;
-            Completion::CaughtUp
-        }));
     }
 
     fn handle_time(&mut self, jobs: Jobs) {
@@ -238,14 +208,11 @@ impl SupervisorDriver {
 
     fn handle(&mut self, done: Completion) {
         match done {
-            Completion::CaughtUp => {
-                self.pending_stalls -= 1;
-                self.read_changes(true);
-            }
             Completion::Polled(feed, refreshed, near) => {
                 self.cache_locations(near);
                 self.handle_workers(&feed, refreshed);
                 self.feed = Some(feed);
+                self.free_retained();
             }
             Completion::Started(tag, node, generation, answer) => {
                 if let Ok(task) = &answer {
@@ -265,13 +232,17 @@ impl SupervisorDriver {
             }
             Completion::Ended(tag, node, end) => {
                 self.followed.remove(&(tag.clone(), node.clone()));
-                if task_calls::ended_by_worker_stop(&end) {
+                if crate::compat::ended_by_worker_stop(&end) {
                     self.core.handle_node_stopping(now(), &node);
                 }
+                self.note_end(&tag, &node);
                 self.core.handle_ended(now(), &tag, &node, end);
             }
             Completion::Listed(node, listing, answer) => {
                 for found in answer.iter().flat_map(|answer| &answer.tasks) {
+                    if found.end.is_some() {
+                        self.note_end(&found.tag, &node);
+                    }
                     if let (None, Some(task), Some(answer)) =
                         (&found.end, task_calls::task_of(&found.task), &answer)
                     {
@@ -327,6 +298,11 @@ impl SupervisorDriver {
     fn read(&mut self, name: &JobName, changed: BTreeSet<String>) {
         if !self.claims.want(name, self.owned.keys().contains(name)) {
             self.core.handle_release(name);
+            // The job's next supervisor will start the successors.
+            if self.records.get(JOBS, name.as_str()).is_some() {
+                self.undecided.retain(|(tag, _)| tag.job != *name);
+                self.retained.retain(|(tag, _)| tag.job != *name);
+            }
             return self.followed.retain(|(tag, _), _| tag.job != *name);
         }
         let Some(changed) = self.claims.readable(name, changed) else { return };
@@ -512,6 +488,32 @@ impl SupervisorDriver {
     }
 }
 
+// Tells workers how long to retain the resources of ended attempts.
+
+impl SupervisorDriver {
+    fn note_end(&mut self, tag: &Tag, node: &NodeId) {
+        if !self.core.limits(tag).0.is_empty() {
+            self.undecided.push((tag.clone(), node.clone()));
+        }
+    }
+
+    fn announce_successors(&mut self) {
+        for (tag, node) in std::mem::take(&mut self.undecided) {
+            let backoff = self.core.successor_backoff(now(), &tag, &node);
+            self.retained.extend(backoff.map(|_| (tag.clone(), node.clone())));
+            let sending = task_calls::send_successor(self.service.worker(node), tag, backoff);
+            self.work.push(Box::pin(sending.map(|()| Completion::Nothing)));
+        }
+    }
+
+    /// Withdraws the announcement of each successor that has started, or is no longer wanted.
+    fn free_retained(&mut self) {
+        let is_over =
+            |(tag, node): &mut (Tag, NodeId)| self.core.successor_backoff(now(), tag, node).is_none();
+        self.undecided.extend(self.retained.extract_if(.., is_over));
+    }
+}
+
 // Runs the actions of the supervisor core: starts and stops tasks, records the state of instances, and emits
 // job events.
 
@@ -557,6 +559,7 @@ impl SupervisorDriver {
                 }
             }
         }
+        self.announce_successors();
         while let Some(record) = self.core.poll_job_record() {
             self.claims.put_job_record(&record);
         }
@@ -606,8 +609,8 @@ impl SupervisorDriver {
         }
     }
 
-    /// Stores a spec that was rebased onto the latest version. Only the gossip backend lets an operator's change
-    /// overwrite a version that it was not based on.
+    /// Stores a spec that was rebased onto the latest version. An import or a merge can overwrite a version
+    /// with one that was not based on it.
     fn write_job(&self, spec: JobSpec, revision: u64) -> BoxFuture<'static, Completion> {
         let (records, job) = (self.records.clone(), spec.name.clone());
         let write = Write::new().if_revision(JOBS, job.as_str(), Some(revision));

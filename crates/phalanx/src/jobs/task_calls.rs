@@ -20,6 +20,7 @@ use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::leases;
 use super::records::{instance_name, instance_of};
+use crate::compat::WORKER_STOPPED;
 use crate::data::ObjectLocation;
 
 /// The delay before a failed call about a task is retried.
@@ -27,8 +28,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// How long to wait for the details of a task that did not succeed. Its worker may have to find another control node first.
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(10);
-
-const WORKER_STOPPED: &str = "its worker was told to stop";
 
 /// The timeout for querying a task's health.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,7 +45,7 @@ pub(crate) struct Start {
     pub(crate) class: Class,
     pub(crate) body: bytes::Bytes,
     pub(crate) stop_after: Option<Duration>,
-    /// A revision at which the attempt's record was committed, or `None` without Raft.
+    /// A revision at which the attempt's record was committed, or `None` if the claim on the job is lost.
     pub(crate) fencing_token: Option<u64>,
     /// The job's needs and `tasks-max`.
     pub(crate) limits: (Resources, Option<u32>),
@@ -83,7 +82,7 @@ impl NotStarted {
     }
 }
 
-/// Starts a task on `worker`, after pinning its input object if it has one. On Raft, the start carries a
+/// Starts a task on `worker`, after pinning its input object if it has one. The start carries a
 /// fencing token, the job's secrets, and a lease if the task has `stop-after`.
 pub(crate) async fn start(
     records: &Records,
@@ -171,6 +170,18 @@ pub(crate) async fn send_stop_grace(worker: WorkerHandle, task: TaskId, (grace, 
     }
 }
 
+/// Tells a worker whether and when a successor follows `ended`. Gives up after a few tries, because the worker frees
+/// the retained resources by itself.
+pub(crate) async fn send_successor(worker: WorkerHandle, ended: Tag, backoff: Option<Duration>) {
+    let Ok(ended) = instance_of(&ended) else { return };
+    for _ in 0..10 {
+        if worker.set_successor(ended.clone(), backoff).await.is_ok() {
+            return;
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
 /// Returns the result of a task's last health check, or `None` if there is none or the worker does not
 /// respond.
 pub(crate) async fn health(worker: WorkerHandle, task: &TaskName) -> Option<bool> {
@@ -228,12 +239,7 @@ fn end_of(worker: &NodeInfo, details: TaskDetails, exit_status: Option<TaskEndin
     Some(End { kind, reason, last_lines: details.log })
 }
 
-/// Whether a task ended because its worker is stopping, which means that the worker accepts no new tasks.
-pub(crate) fn ended_by_worker_stop(end: &End) -> bool {
-    end.kind == EndKind::Killed && end.reason == WORKER_STOPPED
-}
-
-/// Whether a worker reports stopped tasks as stopped. Workers older than 0.1.1, which lack the
+/// Whether a worker reports stopped tasks as stopped. Workers of 0.1.0, which lack the
 /// `TaskQuestions` class, report them as succeeded or failed. So every task that ends while such a worker is
 /// stopping counts as stopped, although a few may have ended on their own.
 fn reports_stopped_tasks(worker: &NodeInfo) -> bool {

@@ -57,7 +57,8 @@ async fn wait_for_handovers(peer: &Control, workers: &[Worker]) {
     .await;
 }
 
-async fn follow_cluster(peer_wire: u16) {
+#[tokio::test(flavor = "multi_thread")]
+async fn feed_follows_workers_and_restarts_of_their_host() {
     let (secret, environment) = (Secret::random(), || Environment::real().unwrap().with_meter(Constant));
     let control = |name: &str| {
         let builder = Control::builder("media", &secret).id(name).listen("127.0.0.1:0");
@@ -65,7 +66,7 @@ async fn follow_cluster(peer_wire: u16) {
     };
     let first = control("first").start().await.unwrap();
     let peers = || StaticPeers::new(vec![first.local_addr()]);
-    let second = async || control("second").speaking(peer_wire).discover(peers()).start().await.unwrap();
+    let second = async || control("second").discover(peers()).start().await.unwrap();
     let (mut peer, mut workers, mut follower) = (second().await, Vec::new(), Follower::default());
     let is_ready = |node: &NodeSummary| node.status == NodeStatus::Ready;
     follower.agrees(&first, 2, is_ready).await;
@@ -90,14 +91,4 @@ async fn follow_cluster(peer_wire: u16) {
     follower.agrees(&first, 2, |_| true).await;
     drop(peer);
     follower.agrees(&first, 1, |_| true).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn feed_follows_workers_and_restarts_of_their_host() {
-    follow_cluster(crate::WireRange::SUPPORTED.max).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn feed_lists_a_host_that_has_no_change_log() {
-    follow_cluster(7).await;
 }

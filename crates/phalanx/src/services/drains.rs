@@ -81,9 +81,7 @@ impl DrainTable {
             };
             Ok::<_, RecordError>((write, after))
         };
-        let after = self.0.update(prepare).await?;
-        self.0.persist().await;
-        Ok(after)
+        self.0.update(prepare).await
     }
 
     /// Shows a drained worker as draining if it has restarted and its host has not drained it again yet.

@@ -44,16 +44,12 @@ impl MachineTable {
                 true,
             ))
         };
-        let is_added = self.0.update(prepare).await?;
-        self.0.persist().await;
-        Ok(is_added)
+        self.0.update(prepare).await
     }
 
     /// Removes the record of a machine that no longer exists.
     pub async fn remove(&self, worker: &NodeId) -> Result<(), RecordError> {
-        self.0.commit(Write::new().delete(TABLE, worker.as_str())).await?;
-        self.0.persist().await;
-        Ok(())
+        self.0.commit(Write::new().delete(TABLE, worker.as_str())).await.map(drop)
     }
 }
 

@@ -334,7 +334,7 @@ impl Printer {
                 self.push(stream, b"\n", progress)?;
             }
         }
-        if let Some(ItemFailure { cause, message }) = &result.end.failure {
+        if let Some(ItemFailure { cause, message, .. }) = &result.end.failure {
             let (attempt, worker) = (result.attempt, &result.worker);
             // After an exit, the message only repeats the end of the log.
             let is_new = !message.is_empty() && !matches!(cause, Cause::Exit(_));

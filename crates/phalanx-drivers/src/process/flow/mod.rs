@@ -17,7 +17,7 @@ mod serve;
 use serde::{Deserialize, Serialize};
 
 use super::class::{Exit, Run};
-use crate::options::{RunOptions, compat};
+use crate::options::RunOptions;
 
 pub(super) use outlet::Outlet;
 pub use reader::{Output, OutputError};
@@ -34,12 +34,11 @@ impl Run {
     /// only to its log.
     ///
     /// The setting is stored among the [environment variables](Run::environment) but is not passed to the
-    /// program. Workers of version 0.1.0 and 0.1.1 reject it with
+    /// program. Workers of 0.1.0 reject it with
     /// [`ProcessError::Invalid`](super::ProcessError::Invalid).
     #[must_use]
-    pub fn attached(mut self) -> Self {
-        compat::store(&RunOptions { is_attached: true, ..RunOptions::default() }, &mut self.environment);
-        self
+    pub fn attached(self) -> Self {
+        self.with(&RunOptions { is_attached: true, ..RunOptions::default() })
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use phalanx_jobs::items::ItemFailure;
-use phalanx_jobs::items::artifact::{Artifact, Entry, EntryKind};
+use phalanx_jobs::items::artifact::{Entry, EntryKind};
 use phalanx_jobs::{Signal, TaskContext};
 
 use super::directory::{Directory, Owner};
@@ -15,22 +15,11 @@ use super::site::{create_base, open_base, worker_directory};
 use crate::health::Probe;
 use crate::items::artifacts::{ArtifactCache, Shipment, describe, expand};
 use crate::items::blocking;
-use crate::options::{RunOptions, compat};
+use crate::options::RunOptions;
 use crate::process::class::{Process, ProcessError, Run, Tell};
 use crate::process::policy::{ARTIFACTS_PREFIX, Policy};
 use crate::process::record::Record;
 use crate::process::task_dir;
-
-impl Run {
-    /// Sets the artifacts of a job's program. Older workers refuse the run.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn artifacts(mut self, artifacts: &[Artifact]) -> Self {
-        let options = RunOptions { artifacts: artifacts.to_vec(), ..RunOptions::default() };
-        compat::store(&options, &mut self.environment);
-        self
-    }
-}
 
 /// The artifacts of a worker's programs.
 #[derive(Debug)]

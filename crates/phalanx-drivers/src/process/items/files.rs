@@ -32,7 +32,8 @@ pub(super) async fn append(mut file: File, piece: Bytes) -> Result<File, ItemFai
 
 /// Fails if `bytes` exceed the size of the disk, so that the item does not wait for free space.
 pub(super) fn check_capacity(site: &Site, bytes: u64) -> Result<(), ItemFailure> {
-    let disk = rustix::fs::fstatvfs(&site.directory.0).map_err(disk_failure)?;
+    let disk =
+        rustix::fs::fstatvfs(&site.directory.0).map_err(|error| disk_failure(std::io::Error::from(error)))?;
     match disk.f_blocks.saturating_mul(disk.f_frsize) {
         // Some file systems report no sizes.
         capacity if capacity == 0 || bytes <= capacity => Ok(()),

@@ -42,6 +42,7 @@ use self::supervision::{Remains, Request, Spawn};
 pub(super) use self::supervision::{exec_limited, run as supervise};
 use super::class::{Exit, Limits, ProcessError, Run};
 use super::policy::{Permit, Policy, SEARCH};
+use crate::fault::{Fault, described, reported};
 use crate::items::{
     Capture, Invocation, Template, before_start, blocking, killed_writer, not_started, thread_limits,
 };
@@ -356,8 +357,15 @@ async fn start_slot(
     files::stage_uploads(&site, template, &*run.store, policy.user).await.map_err(before_start)?;
     let resources = policy.rlimits(limits, &site.groups);
     let slot = Slot::start(site, policy, resources, template.command.pool.is_some()).await;
-    slot.map(Box::new)
-        .map_err(|error| not_started(format!("cannot start the item's supervisor process: {error}")))
+    slot.map(Box::new).map_err(|error| {
+        not_started(described(format!("cannot start the item's supervisor process: {error}"), error))
+    })
+}
+
+impl Fault for ProcessError {
+    fn lacks_resources(&self) -> bool {
+        matches!(self, Self::CannotStart(text) | Self::Disk(text) if reported(text).lacks_resources())
+    }
 }
 
 /// Adds the environment variables that a program gets unless its batch sets them.

@@ -54,7 +54,8 @@ pub(super) fn create_base(path: &Path, policy: &Policy) -> io::Result<Directory>
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ => open_base(path, policy),
     };
-    let base = base.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
+    let base =
+        base.map_err(|error| crate::fault::described(format!("{}: {error}", path.display()), error))?;
     if policy.user.is_some() {
         base.0.set_permissions(Permissions::from_mode(0o711))?;
     }

@@ -22,6 +22,7 @@ use super::memory_kills::MemoryKills;
 use super::pool::{Exchange, stray_output};
 use super::site::{Site, reap};
 use super::supervision::{Remains, Report, Request, Setup};
+use crate::fault::reported;
 use crate::items::{Capture, GRACE, blocking, not_started};
 use crate::output::Stream;
 use crate::process::class::Exit;
@@ -165,7 +166,7 @@ impl Slot {
     pub(super) async fn ready(&mut self) -> io::Result<()> {
         match timeout(RESPONSE_TIMEOUT, self.control.next()).await?? {
             Report::Ready => Ok(()),
-            Report::Failed(why) => Err(io::Error::other(why)),
+            Report::Failed(why) => Err(reported(&why)),
             Report::Exited { .. } => Err(ErrorKind::InvalidData.into()),
         }
     }
@@ -431,7 +432,7 @@ impl Attempt<'_> {
 fn outcome(report: io::Result<Report>) -> Result<Outcome, ItemFailure> {
     match report {
         Ok(Report::Exited { exit, remains }) => Ok(Outcome::Exited { exit, remains }),
-        Ok(Report::Failed(why)) => Err(not_started(why)),
+        Ok(Report::Failed(why)) => Err(not_started(reported(&why))),
         Ok(Report::Ready) | Err(_) => Err(ItemFailure::new(
             Cause::WorkerLost,
             "the item's supervisor process died: check the worker's machine",

@@ -142,7 +142,7 @@ impl News {
         }
         match published.news {
             Content::User { name, payload } => {
-                if let Some(refused) = NameConflicts::refused(&name) {
+                if let Some(refused) = crate::compat::refused_boot(&name) {
                     return self.handle_name_conflict(&refused, &payload);
                 }
                 (self.0.events)(published.origin.node, name, payload);

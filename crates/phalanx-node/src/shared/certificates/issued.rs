@@ -193,9 +193,7 @@ impl Certificates {
             let write = write.if_revision(PASSPORTS, name.as_str(), revision);
             Ok((write.if_revision(CREDENTIALS, &id, None).put(CREDENTIALS, &id, value), signed))
         };
-        let signed = self.records.update(write).await?;
-        self.records.persist().await;
-        Ok(signed)
+        self.records.update(write).await
     }
 
     fn has_only_revoked_credentials(&self, name: &NodeId) -> bool {

@@ -76,9 +76,7 @@ impl Certificates {
             let write = write.if_revision(PASSPORTS, name.as_str(), None);
             Ok::<_, CertificateChangeError>((write.put(PASSPORTS, name.as_str(), record.encode()), signed))
         };
-        let signed = self.records.update(write).await?;
-        self.records.persist().await;
-        Ok(signed)
+        self.records.update(write).await
     }
 
     /// Fails if `name` has a credential or was revoked. Returns the invitation that an earlier attempt of the
@@ -98,8 +96,9 @@ impl Certificates {
             _ => "is taken",
         };
         Err(CertificateChangeError::Void(format!(
-            "the name {name} {problem}; choose another with --node, or ask an operator with the admin role to \
-             run `phalanx invite worker {name} --out FILE`"
+            "{}{problem}; choose another with --node, or ask an operator with the admin role to run {}",
+            crate::compat::name_refusal(name),
+            crate::compat::invite_command(phalanx_base::Role::Worker, name, "--out FILE")
         )))
     }
 

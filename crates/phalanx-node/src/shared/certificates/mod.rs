@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
+use phalanx_consensus::internal::StateFault;
 use phalanx_transport::{
     Certificate, CertificateError, CertificateKind, Credential, Permissions, SignedCertificate,
 };
@@ -83,6 +84,17 @@ pub enum CertificateChangeError {
          try again, or connect to another control node"
     )]
     NotCaughtUp,
+}
+
+impl CertificateChangeError {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn state_fault(&self) -> Option<StateFault> {
+        match self {
+            Self::NotWritten(text) => StateFault::in_text(text),
+            _ => None,
+        }
+    }
 }
 
 impl InvalidReason {
@@ -253,9 +265,7 @@ impl Certificates {
             let write = self.prune_records(name.as_str())?.if_revision(PASSPORTS, name.as_str(), revision);
             Ok::<_, CertificateChangeError>((write.put(PASSPORTS, name.as_str(), record.encode()), signed))
         };
-        let signed = self.records.update(write).await?;
-        self.records.persist().await;
-        Ok(signed)
+        self.records.update(write).await
     }
 
     /// Revokes all certificates, invitations and tokens issued to `name`. Each control node closes the

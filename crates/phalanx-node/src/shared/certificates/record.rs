@@ -5,6 +5,8 @@ use phalanx_base::{NodeId, Role};
 use phalanx_transport::{Certificate, CertificateKind};
 use serde::{Deserialize, Serialize};
 
+use crate::compat::{JOIN_TOKEN, REVOKED, invite_command};
+
 /// The format version of a stored record. A released format never changes; a new one gets a new number.
 const FORMAT: u8 = 1;
 
@@ -67,7 +69,7 @@ impl Origin {
 /// The reason why a certificate, invitation or token is not valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidReason {
-    #[error("was revoked")]
+    #[error("{REVOKED}")]
     Revoked,
     #[error("was already used")]
     Used,
@@ -82,15 +84,13 @@ impl InvalidReason {
     pub(crate) fn explain(self, certificate: &Certificate) -> String {
         if certificate.kind == CertificateKind::JoinToken {
             return format!(
-                "the join token {self}; ask an operator with the admin role to run `phalanx invite workers`"
+                "{JOIN_TOKEN}{self}; ask an operator with the admin role to run `phalanx invite workers`"
             );
         }
         let (name, kind, role) = (&certificate.name, kind(certificate), certificate.role);
         let options = if certificate.rights.is_some() { "--role ROLE --out FILE" } else { "--out FILE" };
-        format!(
-            "the {kind} of {name} {self}; ask an operator with the admin role to run `phalanx invite \
-             {role} {name} {options}`"
-        )
+        let command = invite_command(role, name, options);
+        format!("the {kind} of {name} {self}; ask an operator with the admin role to run {command}")
     }
 }
 

@@ -253,13 +253,12 @@ impl CertificateRegistry {
 
     /// Checks that a worker with this name may authenticate with the shared worker key.
     fn check_shared_key(&self, name: &NodeId) -> Result<(), String> {
+        let command = || crate::compat::invite_command(Role::Worker, name, "--out FILE");
         if self.refuses_shared_key {
-            return Err(format!(
-                "only workers with a certificate are admitted; run `phalanx invite worker {name} --out FILE`"
-            ));
+            return Err(format!("only workers with a certificate are admitted; run {}", command()));
         }
         match self.state().records.get(name.as_str()).and_then(shared_key_refused) {
-            Some(why) => Err(format!("{name} {why}; run `phalanx invite worker {name} --out FILE`")),
+            Some(why) => Err(format!("{name} {why}; run {}", command())),
             None => Ok(()),
         }
     }
@@ -402,7 +401,7 @@ fn close(link: &Link, detail: String) {
 impl RecordObserver for CertificateRegistry {
     fn changed(&self, name: &str, value: Option<&Bytes>) {
         let record = value.map(|value| Record::decode(value));
-        // A control node of 0.1.12 writes a revocation only into the certificate record.
+        // Data imported from 0.1.12 has a revocation only in the certificate record.
         let revoked = record.as_ref().filter(|record| record.is_revoked && **record != Record::unreadable());
         let key = revoked.map(|record| key_of_name(name, record.since_unix_ms));
         self.state().set(name, record);

@@ -61,13 +61,8 @@ impl Revocations {
 }
 
 impl Certificates {
-    /// Makes a committed revocation durable, and gossips it.
+    /// Gossips a committed revocation.
     pub(super) async fn publish(&self, key: &str) {
-        self.gossip(key).await;
-        self.records.persist().await;
-    }
-
-    async fn gossip(&self, key: &str) {
         let Ok(name) = Key::new(table(GOSSIPED.0), key) else { return };
         if let Err(error) = self.metadata.set(name, VALUE).await {
             tracing::debug!(key, %error, "cannot gossip a revocation");
@@ -75,13 +70,13 @@ impl Certificates {
     }
 
     /// Keeps the revocations, their gossiped copy and the certificate records consistent, until the node
-    /// stops. They differ after a merge, and while control nodes of 0.1.12 use only the certificate records.
+    /// stops. They differ after a merge, and after an import from 0.1.12.
     pub(crate) async fn reconcile_revocations(self) {
         self.records.wait_settled().await;
         loop {
             sleep(RECONCILE_DELAY).await;
             for key in self.registry.ungossiped() {
-                self.gossip(&key).await;
+                self.publish(&key).await;
             }
             if self.missing_writes().is_none() {
                 self.registry.revocations_changed().await;

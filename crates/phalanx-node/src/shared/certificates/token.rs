@@ -1,11 +1,10 @@
 //! Operators' bearer tokens, for protocols without the certificate handshake, such as HTTP. Control nodes
 //! sign them, and no node stores a token's text.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use phalanx_base::{NodeId, SEAL_BYTES};
+use phalanx_base::{NodeId, SEAL_BYTES, hex};
 use phalanx_transport::{CertificateError, Permissions};
 use serde::{Deserialize, Serialize};
 use tokio::task::unconstrained;
@@ -72,11 +71,7 @@ impl Certificates {
         let seal = self.credential.seal(&self.cluster).map_err(CertificateError::from)?;
         let sealed = seal.seal(&[LABEL, &bytes].concat()).ok_or(CertificateError::NoKey)?;
         bytes.extend_from_slice(&sealed);
-        let mut text = PREFIX.to_owned();
-        for byte in bytes {
-            write!(text, "{byte:02x}").expect("writing to a string cannot fail");
-        }
-        Ok((text, token))
+        Ok((PREFIX.to_owned() + &hex::encode(&bytes), token))
     }
 
     /// Parses a token and verifies that a control node of this cluster signed it. Returns `None` for any
@@ -85,7 +80,7 @@ impl Certificates {
     /// token's secret is retired, so do not cache it across a change of secrets.
     #[must_use]
     pub fn read_token(&self, text: &str) -> Option<OperatorToken> {
-        let bytes = unhex(text.strip_prefix(PREFIX)?)?;
+        let bytes = hex::decode(text.strip_prefix(PREFIX).filter(|digits| digits.len() <= TOKEN_BYTES_MAX)?)?;
         let (fields, sealed) = bytes.split_last_chunk::<SEAL_BYTES>()?;
         let seal = self.credential.seal(&self.cluster).ok()?;
         if !seal.is_sealed(&[LABEL, fields].concat(), sealed) {
@@ -129,14 +124,4 @@ impl Certificates {
     pub async fn wait_ready(&self) -> Result<(), CertificateChangeError> {
         self.registry.wait_known().await.then_some(()).ok_or(CertificateChangeError::NotCaughtUp)
     }
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    if text.len() > TOKEN_BYTES_MAX || !text.is_ascii() {
-        return None;
-    }
-    let pairs = text.as_bytes().as_chunks::<2>();
-    let digit = |letter: u8| char::from(letter).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let byte = |pair: &[u8; 2]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
-    pairs.1.is_empty().then(|| pairs.0.iter().map(byte).collect::<Option<_>>())?
 }

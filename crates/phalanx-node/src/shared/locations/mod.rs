@@ -26,8 +26,7 @@ use crate::runtime::timer::until;
 
 /// The metadata table that records which control node hosts each worker. The record with the greatest
 /// generation and fencing token wins. The host is the node that wrote the record, which the metadata log
-/// already identifies. A record's value is the worker's UDP address. It is empty if the host knows none, or
-/// runs version 0.1.12 or earlier.
+/// already identifies. A record's value is the worker's UDP address. It is empty if the host knows none.
 pub(crate) const TABLE: TableSpec = ("locations", Rule::Greatest);
 
 /// The maximum number of workers that this node no longer hosts and whose location records still have to be

@@ -1,6 +1,4 @@
-//! The backend of a cluster that still has control nodes of 0.1.12 or earlier: the last-writer-wins metadata.
-//!
-//! A write is acknowledged from memory, its conditions see only this node's copy, and its parts replicate one by one.
+//! Reads the records that 0.1.12 and earlier kept in the gossiped metadata, until they are imported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use phalanx_metadata::{Entry, Key};
 
+use super::Records;
 use super::local::LocalCopy;
-use super::table::{Kind, Operation, RecordTable, Write};
-use super::{RecordError, Records};
+use super::table::RecordTable;
 use crate::shared::tables::{Mirror, table as metadata_table};
 
 /// Copies one table of the metadata into the local copy.
@@ -40,35 +38,6 @@ pub(super) fn metadata_key(table: RecordTable, name: &str) -> Key {
 }
 
 impl Records {
-    /// Applies a write to the metadata. The caller holds the lock `gossip_writes`.
-    pub(super) async fn write_gossiped(&self, write: Write) -> Result<u64, RecordError> {
-        for (table, name, revision) in &write.conditions {
-            if self.get(*table, name).map(|record| record.revision) != *revision {
-                return Err(RecordError::Conflict);
-            }
-        }
-        let mut revision = 0;
-        for (table, name, operation) in write.operations {
-            let (names, value) = match operation {
-                Operation::Put(value) => (vec![name], Some(value)),
-                Operation::Delete => (vec![name], None),
-                Operation::DeleteChildren => {
-                    (self.children(table, &name).into_iter().map(|(name, _)| name).collect(), None)
-                }
-            };
-            for name in &names {
-                match (table.kind, value.clone()) {
-                    (Kind::Claims, value) => revision = self.0.local.set_gossiped(table, name, value),
-                    (_, Some(value)) => self.0.metadata.set(metadata_key(table, name), value).await?,
-                    (_, None) => self.0.metadata.remove(metadata_key(table, name)).await?,
-                }
-            }
-        }
-        // The metadata driver updates the local copy before it takes the next request.
-        self.0.metadata.status().await;
-        Ok(revision)
-    }
-
     /// Returns the keys, timestamps and values that the metadata has for `tables`, including deleted objects.
     pub(super) async fn export(&self, tables: &[RecordTable]) -> Vec<(String, u64, Option<Bytes>)> {
         let mut rows = Vec::new();

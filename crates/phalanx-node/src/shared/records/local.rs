@@ -20,11 +20,9 @@ pub trait RecordObserver: Send + Sync {
 /// The place in which a node keeps the records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Backend {
-    /// The node has seen neither a record nor an older control node.
+    /// The node has not seen a record.
     Undecided,
-    /// The gossiped metadata, which older control nodes share.
-    Gossip,
-    /// The node is moving its records to the cluster state. It still reads the metadata, and writes nothing.
+    /// The node reads the gossiped metadata, and writes nothing until it has imported that into the cluster state.
     Importing,
     /// The cluster state. This is final.
     Raft,
@@ -32,7 +30,7 @@ pub(super) enum Backend {
 
 impl Backend {
     fn reads_gossip(self) -> bool {
-        matches!(self, Self::Gossip | Self::Importing)
+        self == Self::Importing
     }
 }
 
@@ -159,29 +157,26 @@ impl LocalCopy {
         observers.push((table, observer));
     }
 
-    /// Changes the backend if it is one of `from`.
-    pub(super) fn switch(&self, from: &[Backend], to: Backend) {
-        self.change(|copies| if from.contains(&copies.backend) { copies.switch(to) } else { Vec::new() });
+    pub(super) fn switch_to_raft(&self) {
+        self.change(|copies| copies.switch(Backend::Raft));
     }
 
-    /// Applies a change to the gossiped metadata, and returns its revision.
-    pub(super) fn set_gossiped(&self, table: RecordTable, name: &str, value: Option<Bytes>) -> u64 {
-        let mut revision = 0;
+    /// Applies a change to the gossiped metadata.
+    pub(super) fn set_gossiped(&self, table: RecordTable, name: &str, value: Option<Bytes>) {
         self.change(|copies| {
             let mut changes = match copies.backend {
-                Backend::Undecided if value.is_some() => copies.switch(Backend::Gossip),
+                Backend::Undecided if value.is_some() => copies.switch(Backend::Importing),
                 Backend::Undecided | Backend::Raft => return Vec::new(),
-                Backend::Gossip | Backend::Importing => Vec::new(),
+                Backend::Importing => Vec::new(),
             };
             copies.gossip_revision += 1;
-            revision = copies.gossip_revision;
+            let revision = copies.gossip_revision;
             let change =
                 (table.name.to_owned(), name.to_owned(), value.map(|value| Record { value, revision }));
             copies.gossip.apply(change.clone());
             changes.push(change);
             changes
         });
-        revision
     }
 
     /// Runs `change`, and announces the changes that it returns.

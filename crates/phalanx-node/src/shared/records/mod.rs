@@ -1,7 +1,7 @@
 //! The durable tables of the services, such as jobs and certificates.
 //!
-//! The records live in the cluster state, and every control node has a [copy](local) of them in memory. Until all
-//! control nodes are [upgraded](upgrade), they live in the [gossiped metadata](gossip) instead.
+//! The records live in the cluster state, and every control node has a [copy](local) of them in memory. Those of
+//! 0.1.12 and earlier are [imported](upgrade) from the [gossiped metadata](gossip).
 
 mod gossip;
 mod local;
@@ -10,19 +10,18 @@ mod table;
 mod upgrade;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use phalanx_base::Spawn;
 use phalanx_consensus::StateError;
-use phalanx_consensus::internal::Consensus;
+use phalanx_consensus::internal::{Consensus, StateFault};
 use phalanx_membership::ClusterView;
-use tokio::sync::{Mutex, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
-use super::metadata::{MetadataHandle, SetError};
+use super::metadata::MetadataHandle;
 use super::sync_state::SyncState;
-use crate::link::gossip::Gossip;
 pub use local::RecordObserver;
 use local::{Backend, LocalCopy};
 pub(crate) use setup::PendingRecords;
@@ -46,15 +45,20 @@ pub enum RecordError {
     /// The cluster state has failed.
     #[error(transparent)]
     State(StateError),
-    /// The gossiped metadata has refused the write.
-    #[error(transparent)]
-    Gossip(#[from] SetError),
     /// The node is moving its records to the cluster state.
-    #[error("this control node is finishing its upgrade; retry, and see `phalanx state` if this persists")]
+    #[error(
+        "the cluster is finishing its upgrade; upgrade or remove all control nodes older than 0.1.13, and retry"
+    )]
     Upgrading,
 }
 
 impl RecordError {
+    /// Returns whether the quorum is missing or the outcome is unknown.
+    #[must_use]
+    pub fn state_fault(&self) -> Option<StateFault> {
+        if let Self::State(error) = self { error.state_fault() } else { None }
+    }
+
     /// Returns whether the write may have taken effect.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
@@ -74,7 +78,7 @@ impl From<StateError> for RecordError {
 /// The condition of a node's copy of the records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RecordsStatus {
-    /// Whether writes go to the cluster state, because no older control node is known.
+    /// False while records of 0.1.12 or earlier await their import. The node can neither catch up nor write then.
     pub is_on_raft: bool,
     /// Whether the node has caught up at some time. Until then, a missing record proves nothing.
     pub is_known: bool,
@@ -93,14 +97,11 @@ struct Inner {
     consensus: Consensus,
     metadata: MetadataHandle,
     view: watch::Receiver<Arc<ClusterView>>,
-    links: Gossip,
     spawn: Arc<dyn Spawn>,
     status: watch::Receiver<RecordsStatus>,
     sync_state: watch::Receiver<SyncState>,
     changes: watch::Receiver<u64>,
-    /// Held during each write to the gossip backend, and while the node leaves that backend.
-    gossip_writes: Mutex<()>,
-    /// Whether the gossip backend may have records that no other node has imported.
+    /// Whether the node has started with gossiped records, which no other node may have imported.
     must_import: AtomicBool,
 }
 
@@ -155,16 +156,7 @@ impl Records {
     pub async fn catch_up(&self) -> Result<(), RecordError> {
         loop {
             let backend = self.backend().await?;
-            let caught_up = match backend {
-                Backend::Gossip => {
-                    self.0.metadata.wait_caught_up().await;
-                    Ok(())
-                }
-                _ => self.0.consensus.catch_up().await,
-            };
-            if backend == Backend::Undecided && caught_up.is_ok() {
-                self.wait_for_links().await;
-            }
+            let caught_up = self.0.consensus.catch_up().await;
             if self.0.local.backend() == backend {
                 return Ok(caught_up?);
             }
@@ -176,9 +168,7 @@ impl Records {
     pub async fn refresh(&self) -> bool {
         let RecordsStatus { has_settled, has_quorum, .. } = *self.0.status.borrow();
         let is_promising = !has_settled || has_quorum || self.0.consensus.local_status().leader.is_some();
-        is_promising
-            && self.timeout(REFRESH_TIMEOUT, self.catch_up()).await == Some(Ok(()))
-            && (self.0.local.backend() != Backend::Gossip || self.0.view.borrow().majority)
+        is_promising && self.timeout(REFRESH_TIMEOUT, self.catch_up()).await == Some(Ok(()))
     }
 
     /// Commits a write, and returns its revision. The local copy then has it, unless this node has just lost its
@@ -187,15 +177,8 @@ impl Records {
     /// # Errors
     /// Returns [`RecordError`] if the write was not committed, or if that is unknown.
     pub async fn commit(&self, write: Write) -> Result<u64, RecordError> {
-        if self.0.local.backend() == Backend::Undecided {
+        if self.backend().await? == Backend::Undecided {
             self.catch_up().await?;
-        }
-        while self.backend().await? == Backend::Gossip {
-            let _writes = self.0.gossip_writes.lock().await;
-            if self.0.local.backend() == Backend::Gossip {
-                self.0.must_import.store(true, Ordering::Relaxed);
-                return self.write_gossiped(write).await;
-            }
         }
         Ok(self.0.consensus.commit(write.into_transaction()).await?)
     }
@@ -221,12 +204,6 @@ impl Records {
                 Err(error) => return Err(error.into()),
             }
         }
-    }
-
-    /// Makes the writes so far survive a restart of this node, and returns whether they do. Only the gossip backend
-    /// needs this.
-    pub async fn persist(&self) -> bool {
-        self.0.local.backend() != Backend::Gossip || self.0.metadata.store().await
     }
 
     /// Runs `work` for at most `limit`, with a timer of the node's own executor.

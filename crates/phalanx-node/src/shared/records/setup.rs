@@ -15,14 +15,12 @@ use super::local::{Backend, LocalCopy, RecordObserver};
 use super::table::{Kind, RecordTable};
 use super::upgrade::{SUPPORT, SWITCHED, SwitchMirror, Upgrade};
 use super::{Inner, RETRY_DELAY, Records, RecordsStatus};
-use crate::link::gossip::Gossip;
 use crate::runtime::store::StoreError;
 use crate::runtime::stored;
 use crate::setup::NodeContext;
 use crate::shared::cluster::control_nodes;
 use crate::shared::formation::Formation;
 use crate::shared::metadata::MetadataHandle;
-use crate::shared::state::STATE_SINCE;
 use crate::shared::sync_state::SyncState;
 use crate::shared::tables::Tables;
 
@@ -31,7 +29,7 @@ pub(crate) struct PendingRecords {
     local: Arc<LocalCopy>,
     /// The backend with which the node has started.
     backend: Backend,
-    /// The tables that the gossip backend holds.
+    /// The tables to import.
     tables: Vec<RecordTable>,
     status: watch::Sender<RecordsStatus>,
     sync_state: watch::Sender<SyncState>,
@@ -41,7 +39,6 @@ pub(crate) struct PendingRecords {
 impl PendingRecords {
     pub(crate) fn new(node: &NodeContext) -> Result<Self, StoreError> {
         let backend = match node.environment.store.read(stored::RECORDS)? {
-            _ if node.endpoint.wire_range().max < STATE_SINCE => Backend::Gossip,
             Some(_) => Backend::Raft,
             None => Backend::Undecided,
         };
@@ -61,24 +58,21 @@ impl PendingRecords {
         consensus: Consensus,
         metadata: MetadataHandle,
         view: watch::Receiver<Arc<ClusterView>>,
-        links: Gossip,
     ) -> Records {
         Records(Arc::new(Inner {
             local: self.local.clone(),
             consensus,
             metadata,
             view,
-            links,
             spawn: node.spawn.clone(),
             status: self.status.subscribe(),
             sync_state: self.sync_state.subscribe(),
             changes: self.changes.subscribe(),
-            gossip_writes: Default::default(),
             must_import: Default::default(),
         }))
     }
 
-    /// Adds a table, and declares it in the metadata unless the node has left the gossip backend.
+    /// Adds a table, and declares it in the metadata unless the node is past the import.
     pub(crate) fn add(&mut self, table: RecordTable, metadata: &mut Tables) {
         if self.backend != Backend::Raft && table.kind != Kind::Claims {
             self.tables.push(table);
@@ -115,13 +109,11 @@ impl PendingRecords {
             Upgrade { records: records.clone(), tables, formation, is_switched, store, store_writer };
         let spawn = node.spawn.clone();
         move || {
-            records.0.must_import.store(local.backend() == Backend::Gossip, Ordering::Relaxed);
+            records.0.must_import.store(local.backend() == Backend::Importing, Ordering::Relaxed);
             if backend == Backend::Raft {
                 spawn.spawn(Box::pin(warn_of_missing_state(records.clone())));
             }
-            if backend != Backend::Gossip {
-                spawn.spawn(Box::pin(async move { _ = upgrade.run().await }));
-            }
+            spawn.spawn(Box::pin(async move { _ = upgrade.run().await }));
             let reporter = Reporter { records, status, sync_state };
             reporter.publish();
             spawn.spawn(Box::pin(async move {

@@ -33,8 +33,7 @@ impl RecordTable {
         Self { name, kind: Kind::Child(self.name) }
     }
 
-    /// Returns a table of claims and locks. A takeover, a recovery, a merge and an upgrade empty it. On the gossip
-    /// backend, each node has its own.
+    /// Returns a table of claims and locks. A takeover, a recovery, a merge and an upgrade empty it.
     #[must_use]
     pub const fn claims(name: &'static str) -> Self {
         Self { name, kind: Kind::Claims }
@@ -67,7 +66,7 @@ pub(super) fn parse_key(key: &str) -> Option<(&str, String)> {
 pub struct Record {
     /// The encoded value.
     pub value: Bytes,
-    /// The revision of the write that stored it. On the gossip backend, it has a meaning only on this node.
+    /// The revision of the write that stored it. Before the import, it has a meaning only on this node.
     pub revision: u64,
 }
 

@@ -1,19 +1,18 @@
 //! Moves a control node's records from the gossiped metadata to the cluster state, once and for good.
 //!
-//! A node uses the gossip backend if it finds records there, or meets an older control node before any record exists.
-//! It then gossips that its current process supports the cluster state. When every control node of the roster has
-//! done so, or another node has already switched, it stops writing, imports its tables, and switches too.
+//! A node that finds records in the metadata only reads them, and gossips that its current process supports the cluster
+//! state. When every control node of the roster has done so, or another node has already switched, it imports its
+//! tables, and switches too.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_base::{Boot, Role};
+use phalanx_base::Boot;
 use phalanx_consensus::StateError;
 use phalanx_consensus::internal::Consensus;
 use phalanx_metadata::Entry;
-use phalanx_transport::{CloseReason, Link};
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
@@ -24,10 +23,8 @@ use super::{RETRY_DELAY, Records};
 use crate::runtime::store::{Store, StoreError};
 use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
-use crate::shared::certificates::CERTIFICATE_INVALID;
 use crate::shared::cluster::control_nodes;
 use crate::shared::formation::Formation;
-use crate::shared::state::STATE_SINCE;
 use crate::shared::tables::Mirror;
 
 /// The gossiped table of the control nodes that support the cluster state, each with its generation.
@@ -38,9 +35,6 @@ pub(super) const SWITCHED: RecordTable = RecordTable::new("upgraded-cluster");
 
 /// The number of the format in which the records are kept.
 const FORMAT: &[u8] = &[2];
-
-/// How long a node without records waits for links to the live control nodes, which show their versions.
-const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The delay before a store whose disk has failed is marked as upgraded again.
 const RAISE_RETRY: Duration = Duration::from_secs(5);
@@ -55,46 +49,6 @@ impl Mirror for SwitchMirror {
 
     fn replaced(&self, entries: &mut dyn Iterator<Item = Entry<'_>>) {
         self.changed("", entries.next());
-    }
-}
-
-impl Records {
-    /// Notes the version of a peer. Closes the link and returns false if it is a control node that cannot share the
-    /// records any more.
-    pub(crate) fn admit(&self, link: &Link) -> bool {
-        if link.peer().role != Role::Control || link.wire() >= STATE_SINCE {
-            return true;
-        }
-        if !self.0.local.summary.borrow().has_raft_records {
-            self.0.local.switch(&[Backend::Undecided], Backend::Gossip);
-        }
-        if self.0.local.backend() == Backend::Gossip {
-            self.0.must_import.store(true, Ordering::Relaxed);
-            return true;
-        }
-        let detail = "this cluster keeps its jobs with Raft, which control nodes before 0.1.13 cannot join; upgrade \
-                      this node";
-        tracing::warn!(peer = %link.peer().boot, "refused a control node that is older than 0.1.13; upgrade it");
-        // Released nodes show the text of this code as a notice, and back off.
-        link.close(CloseReason::Application { code: CERTIFICATE_INVALID, detail: detail.to_owned() });
-        false
-    }
-
-    /// Waits until this node knows the version of each live control node, or a broken link makes that unlikely.
-    pub(super) async fn wait_for_links(&self) {
-        let lacks_link = || {
-            let view = self.0.view.borrow();
-            control_nodes(&view)
-                .1
-                .iter()
-                .any(|node| *node != view.local.node && self.0.links.link(node).is_none())
-        };
-        let linked = async {
-            while lacks_link() {
-                self.timeout(LINK_TIMEOUT / 50, std::future::pending::<()>()).await;
-            }
-        };
-        self.timeout(LINK_TIMEOUT, linked).await;
     }
 }
 
@@ -113,12 +67,9 @@ impl Upgrade {
     pub(super) async fn run(mut self) -> Option<()> {
         let inner = self.records.0.clone();
         let has_own_records = self.wait_until_due().await?;
-        {
-            let _writes = inner.gossip_writes.lock().await;
-            let next = if has_own_records { Backend::Importing } else { Backend::Raft };
-            inner.local.switch(&[Backend::Undecided, Backend::Gossip], next);
+        if !has_own_records {
+            inner.local.switch_to_raft();
         }
-        inner.links.links().iter().for_each(|link| _ = self.records.admit(link));
         let mut raised = self.raise_store_format(has_own_records).await;
         if let Err(error) = &raised {
             tracing::warn!(%error, "cannot mark the store as upgraded, so an older version would accept it; retrying");
@@ -148,9 +99,9 @@ impl Upgrade {
             let current = *summary.borrow_and_update();
             if current.has_raft_records || *self.is_switched.borrow_and_update() {
                 // Any other gossiped records are leftovers that came from nodes that have imported them.
-                return Some(current.backend == Backend::Gossip && inner.must_import.load(Ordering::Relaxed));
+                return Some(inner.must_import.load(Ordering::Relaxed));
             }
-            if current.backend == Backend::Gossip {
+            if current.backend == Backend::Importing {
                 let cluster = view.borrow_and_update().clone();
                 let (me, (known, _)) = (&cluster.local, control_nodes(&cluster));
                 if !self.supports(me) {
@@ -160,8 +111,7 @@ impl Upgrade {
                 }
                 let is_settled = self.formation.borrow_and_update().is_formed()
                     && sync_state.borrow_and_update().has_synced;
-                let has_old_link = inner.links.links().iter().any(|link| link.wire() < STATE_SINCE);
-                if is_settled && !has_old_link && known.iter().all(|boot| self.supports(boot)) {
+                if is_settled && known.iter().all(|boot| self.supports(boot)) {
                     return Some(true);
                 }
             }
@@ -196,7 +146,7 @@ impl Upgrade {
             tracing::warn!(%error, "cannot move the records to the cluster state; retrying");
             sleep(RETRY_DELAY).await;
         }
-        inner.local.switch(&[Backend::Importing], Backend::Raft);
+        inner.local.switch_to_raft();
         tracing::info!(records = rows.len(), "moved this node's records to the cluster state");
     }
 

@@ -60,10 +60,10 @@ async fn restarted_worker_refuses_another_history_until_it_is_kept() {
 async fn owner_forwards_no_call_from_another_history() {
     let secret = Secret::random();
     let (old, _, _directory) = rivals(&secret).await;
-    // An older node has no anchor, so it sends its calls to any owner.
+    // With any other range of wire versions, a node announces no anchors, like one of 0.1.13.
     let builder =
         Control::builder("media", &secret).id("plain").listen("127.0.0.1:0").config(Config::local());
-    let plain = builder.speaking(7).peers(old.local_addr()).start().await.unwrap();
+    let plain = builder.speaking(u16::MAX).peers(old.local_addr()).start().await.unwrap();
     until("the nodes have met", async || old.cluster().borrow().roster.active().count() == 2).await;
     let options = CallOptions { patience: Duration::ZERO, ..CallOptions::default() };
     let responds =

@@ -18,23 +18,32 @@ pub(crate) struct Section {
     known: Vec<&'static str>,
     synonyms: Synonyms,
     errors: Vec<String>,
+    /// The keys of this table that have an error.
+    invalid: Vec<String>,
 }
 
 impl Section {
     /// Creates the reader for the top level of a file.
     pub(crate) fn new(table: Table, synonyms: Synonyms) -> Self {
-        Self { prefix: String::new(), unread: table, known: Vec::new(), synonyms, errors: Vec::new() }
+        Self {
+            prefix: String::new(),
+            unread: table,
+            known: Vec::new(),
+            synonyms,
+            errors: Vec::new(),
+            invalid: Vec::new(),
+        }
     }
 
     /// Records an error for a key.
     pub(crate) fn add_error(&mut self, key: &str, message: impl Display) {
+        self.invalid.push(key.to_owned());
         self.errors.push(format!("{}{key}: {message}", self.prefix));
     }
 
     /// Returns whether an error has already been recorded for a key.
     pub(crate) fn has_error(&self, key: &str) -> bool {
-        let key_prefix = format!("{}{key}: ", self.prefix);
-        self.errors.iter().any(|error| error.starts_with(&key_prefix))
+        self.invalid.iter().any(|invalid| invalid == key)
     }
 
     /// Records that a required key is missing, unless the key already has an error.

@@ -10,7 +10,6 @@ use phalanx_drivers::docker::Docker;
 #[cfg(feature = "process")]
 use phalanx_drivers::process::Process;
 
-use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::artifact::Artifact;
 
 use super::section::Section;
@@ -26,28 +25,23 @@ pub(super) type Work = Box<dyn FnOnce(JobName, Count) -> Result<JobSpec, SpecErr
 pub(super) fn work(section: &mut Section) -> Option<Work> {
     #[cfg(any(feature = "process", feature = "docker"))]
     let health = super::health::health(section);
-    #[cfg(not(any(feature = "process", feature = "docker")))]
-    let health = ();
-    #[cfg(any(feature = "process", feature = "docker"))]
-    let ports = super::ports::read(section, health.as_ref());
-    #[cfg(not(any(feature = "process", feature = "docker")))]
-    let ports = [];
-    let artifacts = super::artifacts::read(section);
-    #[cfg(any(feature = "process", feature = "docker"))]
-    let secrets = super::secrets::read(section);
-    #[cfg(not(any(feature = "process", feature = "docker")))]
-    let secrets = [];
-    let timeout = section.one::<TimeSpan>("timeout").map(Duration::from);
-    if timeout.is_some_and(|timeout| timeout < Duration::from_millis(1)) {
+    let options = Options {
+        #[cfg(any(feature = "process", feature = "docker"))]
+        ports: super::ports::read(section, health.as_ref()),
+        #[cfg(any(feature = "process", feature = "docker"))]
+        health,
+        artifacts: super::artifacts::read(section),
+        #[cfg(any(feature = "process", feature = "docker"))]
+        secrets: super::secrets::read(section),
+        timeout: section.one::<TimeSpan>("timeout").map(Duration::from),
+    };
+    if options.timeout.is_some_and(|timeout| timeout < Duration::from_millis(1)) {
         section.add_error(
             "timeout",
             "use at least 1ms, or remove the key to let tasks run without a time limit",
         );
     }
-    match (
-        process(section, &health, &ports, &secrets, &artifacts, timeout),
-        docker(section, &health, &ports, &secrets, &artifacts, timeout),
-    ) {
+    match (process(section, &options), docker(section, &options)) {
         (Some(work), None) | (None, Some(work)) => Some(work),
         (Some(_), Some(_)) => {
             section.add_error("docker", "give either [docker] or [process], not both");
@@ -63,24 +57,22 @@ pub(super) fn work(section: &mut Section) -> Option<Work> {
     }
 }
 
-#[cfg(any(feature = "process", feature = "docker"))]
-type Health = Option<phalanx_drivers::health::HealthCheck>;
-#[cfg(not(any(feature = "process", feature = "docker")))]
-type Health = ();
-#[cfg(any(feature = "process", feature = "docker"))]
-type Port = phalanx_drivers::ports::PortRequest;
-#[cfg(not(any(feature = "process", feature = "docker")))]
-type Port = ();
+/// The keys that apply to both a process and a container.
+#[cfg_attr(not(any(feature = "process", feature = "docker")), expect(dead_code, reason = "no driver"))]
+struct Options {
+    #[cfg(any(feature = "process", feature = "docker"))]
+    health: Option<phalanx_drivers::health::HealthCheck>,
+    #[cfg(any(feature = "process", feature = "docker"))]
+    ports: Vec<phalanx_drivers::ports::PortRequest>,
+    #[cfg(any(feature = "process", feature = "docker"))]
+    secrets: Vec<phalanx_jobs::internal::SecretRef>,
+    artifacts: Vec<Artifact>,
+    timeout: Option<Duration>,
+}
 
 #[cfg(feature = "process")]
-fn process(
-    section: &mut Section,
-    health: &Health,
-    ports: &[Port],
-    secrets: &[SecretRef],
-    artifacts: &[Artifact],
-    timeout: Option<Duration>,
-) -> Option<Work> {
+fn process(section: &mut Section, options: &Options) -> Option<Work> {
+    let Options { health, ports, secrets, artifacts, timeout } = options;
     let run = section
         .subtable("process", super::process::run)?
         .named_ports(ports)
@@ -89,32 +81,19 @@ fn process(
     if ports.iter().any(|port| port.container_port.is_some()) {
         section.add_error("ports", "only a container has a port of its own: remove the `:` and the number");
     }
-    let run = timeout.into_iter().fold(run, phalanx_drivers::process::Run::timeout);
+    let run = timeout.iter().copied().fold(run, phalanx_drivers::process::Run::timeout);
     let run = health.iter().fold(run, phalanx_drivers::process::Run::health_check);
     Some(Box::new(move |name, count| Jobs::spec::<Process>(name, &run, count)))
 }
 
 #[cfg(not(feature = "process"))]
-fn process(
-    section: &mut Section,
-    _: &Health,
-    _: &[Port],
-    _: &[SecretRef],
-    _: &[Artifact],
-    _: Option<Duration>,
-) -> Option<Work> {
+fn process(section: &mut Section, _: &Options) -> Option<Work> {
     not_built(section, "process")
 }
 
 #[cfg(feature = "docker")]
-fn docker(
-    section: &mut Section,
-    health: &Health,
-    ports: &[Port],
-    secrets: &[SecretRef],
-    artifacts: &[Artifact],
-    timeout: Option<Duration>,
-) -> Option<Work> {
+fn docker(section: &mut Section, options: &Options) -> Option<Work> {
+    let Options { health, ports, secrets, artifacts, timeout } = options;
     let run = section
         .subtable("docker", super::container::run)?
         .named_ports(ports)
@@ -127,7 +106,7 @@ fn docker(
         section
             .add_error("artifacts", "they cannot be copied into a read-only container: remove `read-only`");
     }
-    let run = timeout.into_iter().fold(run, phalanx_drivers::docker::Run::timeout);
+    let run = timeout.iter().copied().fold(run, phalanx_drivers::docker::Run::timeout);
     let checked = health.iter().try_fold(run, phalanx_drivers::docker::Run::health_check);
     let run = checked.inspect_err(|error| section.add_error("health", error)).ok()?;
     let run = phalanx_drivers::docker::Work::Run(Box::new(run));
@@ -135,14 +114,7 @@ fn docker(
 }
 
 #[cfg(not(feature = "docker"))]
-fn docker(
-    section: &mut Section,
-    _: &Health,
-    _: &[Port],
-    _: &[SecretRef],
-    _: &[Artifact],
-    _: Option<Duration>,
-) -> Option<Work> {
+fn docker(section: &mut Section, _: &Options) -> Option<Work> {
     not_built(section, "docker")
 }
 

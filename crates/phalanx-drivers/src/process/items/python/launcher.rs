@@ -224,15 +224,15 @@ impl PythonLauncher {
                     return Box::pin(self.finish(key, interpreter, capture, (output, failure), run)).await;
                 }
                 Response::Unread(_) if is_warm => {}
-                Response::Unread(ItemFailure { cause, message }) => {
+                Response::Unread(ItemFailure { cause, message, .. }) => {
                     let message = format!("Python ended at startup ({cause}): {message}");
                     break ItemFailure::new(Cause::NotStarted, &message);
                 }
                 // The item runs again without that call. Its other calls are not to blame.
-                Response::Crashed(position, ItemFailure { cause, message }) => {
+                Response::Crashed(position, ItemFailure { cause, message, .. }) => {
                     let known = format!("{position}\n");
                     if crashes.iter().any(|crash: &Bytes| crash.starts_with(known.as_bytes())) {
-                        break ItemFailure { cause, message };
+                        break ItemFailure::new(cause, &message);
                     }
                     crashes.push(format!("{known}{cause}\n{message}").into());
                 }

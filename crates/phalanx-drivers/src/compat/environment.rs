@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
-use phalanx_jobs::items::artifact::{self, Artifact};
+use phalanx_jobs::internal::{Extensions, SecretRef, SecretValues};
+use phalanx_jobs::items::artifact::Artifact;
 
-use super::{Environment, RunOptions};
 use crate::health::{HealthCheck, HealthError, Probe};
+use crate::options::{Environment, RunOptions};
 use crate::ports::PortRequest;
 use crate::timeout::milliseconds;
 
@@ -31,13 +32,34 @@ pub(crate) fn store(options: &RunOptions, environment: &mut Environment) {
     let ports: Vec<String> = options.ports.iter().map(PortRequest::to_string).collect();
     let artifacts: Vec<String> = options.artifacts.iter().map(Artifact::to_string).collect();
     let variables = [
-        (artifact::VARIABLE, (!artifacts.is_empty()).then(|| artifacts.join("\n"))),
+        (Artifact::KEY, (!artifacts.is_empty()).then(|| artifacts.join("\n"))),
         (PORTS, (!ports.is_empty()).then(|| ports.join(","))),
         (ATTACHED, options.is_attached.then(String::new)),
         (HEALTH, options.health.as_ref().map(HealthCheck::encode)),
         (TIMEOUT, options.timeout.map(|timeout| milliseconds(timeout).to_string())),
     ];
     environment.extend(variables.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
+}
+
+/// Lists `references` in a run's environment.
+pub(crate) fn store_secrets(references: &[SecretRef], environment: &mut Environment) {
+    if !references.is_empty() {
+        environment.insert(SecretRef::KEY.to_owned(), SecretRef::join(references));
+    }
+}
+
+/// Returns the values that came with a task's start, and removes their references from `environment`.
+pub(crate) fn take_secrets(
+    extensions: &Extensions,
+    environment: &mut Environment,
+) -> Result<SecretValues, String> {
+    let values: SecretValues = extensions.get().map_err(|error| error.to_string())?.unwrap_or_default();
+    if environment.remove(SecretRef::KEY).unwrap_or_default() != SecretRef::join(values.references()) {
+        return Err("the task's secrets did not arrive: only jobs and batches get secrets, and only once all control \
+                    nodes are upgraded"
+            .to_owned());
+    }
+    values.check().map(|()| values)
 }
 
 pub(crate) fn health(environment: &Environment) -> Option<HealthCheck> {
@@ -55,15 +77,15 @@ pub(crate) fn timeout(environment: &Environment) -> Option<Duration> {
 
 /// Removes the options from `environment` and returns them. A timeout or port list that cannot be parsed is left in place, so
 /// that the worker's policy refuses the run.
-pub(super) fn take(environment: &mut Environment) -> Result<RunOptions, HealthError> {
+pub(crate) fn take(environment: &mut Environment) -> Result<RunOptions, HealthError> {
     let ports = ports(environment);
     if !ports.is_empty() {
         environment.remove(PORTS);
     }
-    let artifacts = environment.get(artifact::VARIABLE).and_then(|text| Artifact::parse_list(text));
+    let artifacts = environment.get(Artifact::KEY).and_then(|text| Artifact::parse_list(text));
     Ok(RunOptions {
         secrets: Default::default(),
-        artifacts: artifacts.inspect(|_| drop(environment.remove(artifact::VARIABLE))).unwrap_or_default(),
+        artifacts: artifacts.inspect(|_| drop(environment.remove(Artifact::KEY))).unwrap_or_default(),
         ports,
         is_attached: environment.remove(ATTACHED).is_some(),
         health: environment.remove(HEALTH).map(|text| decode(&text)).transpose()?,
