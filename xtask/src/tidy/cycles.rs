@@ -13,6 +13,10 @@ use super::source::{Source, Sources};
 /// The maximum number of modules in a cycle.
 const MODULES_MAX: usize = 5;
 
+/// The crates whose top-level modules must not form any cycle. A directory counts as one module, so a cycle
+/// through the CLI's `command` would otherwise pass although it ties all commands together.
+const LAYERED: &[&str] = &["crates/phalanx-cli"];
+
 /// The maximum number of re-exports to follow to an item's definition.
 const EXPORTS_MAX: usize = 8;
 
@@ -44,8 +48,15 @@ pub(super) fn check(sources: &Sources) -> Vec<Violation> {
             crates.entry(root).or_default().insert(module_path(inside), (file, paths));
         }
     }
-    let directories = crates.values().flat_map(|modules| edges(modules).into_values());
-    directories.flat_map(|edges| too_large(&edges)).collect()
+    let mut found = Vec::new();
+    for (root, modules) in &crates {
+        for (parent, edges) in edges(modules) {
+            let max = if parent.is_empty() && LAYERED.contains(root) { 0 } else { MODULES_MAX };
+            let large = cycles(&edges).into_iter().filter(|cycle| cycle.len() > max);
+            found.extend(large.filter_map(|cycle| violation(&cycle, &edges, max)));
+        }
+    }
+    found
 }
 
 /// Returns the module path of a file, given its path relative to `src`.
@@ -131,25 +142,20 @@ fn defining_module<'a>(
     ModulePath::new()
 }
 
-fn too_large(edges: &[Edge<'_>]) -> Vec<Violation> {
-    let large = cycles(edges).into_iter().filter(|cycle| cycle.len() > MODULES_MAX);
-    large.filter_map(|cycle| violation(&cycle, edges)).collect()
-}
-
-fn violation(cycle: &BTreeSet<&str>, edges: &[Edge<'_>]) -> Option<Violation> {
+fn violation(cycle: &BTreeSet<&str>, edges: &[Edge<'_>], max: usize) -> Option<Violation> {
     let is_inside = |edge: &&Edge<'_>| cycle.contains(edge.from) && cycle.contains(edge.to);
     let inside: Vec<Edge<'_>> = edges.iter().filter(is_inside).cloned().collect();
     // Rank an edge by the largest cycle that remains without it, and then by its number of uses.
     let cost = |at: &usize| {
         let others = [&inside[..*at], &inside[at + 1..]].concat();
         let left = cycles(&others).iter().map(BTreeSet::len).max().unwrap_or(0);
-        (left.max(MODULES_MAX), inside[*at].uses.len())
+        (left.max(max), inside[*at].uses.len())
     };
     let cheapest = &inside[(0..inside.len()).min_by_key(cost)?];
     let (file, at) = cheapest.uses.first()?;
     let modules: Vec<&str> = cycle.iter().copied().collect();
     let message = format!(
-        "{} modules form a dependency cycle, more than {MODULES_MAX}: {}; the cheapest edge to cut is \
+        "{} modules form a dependency cycle, more than {max}: {}; the cheapest edge to cut is \
          {} → {} (uses: {})",
         modules.len(),
         modules.join(", "),
@@ -224,6 +230,13 @@ mod tests {
         let message = &found[0].message;
         assert!(message.contains("6 modules") && message.contains("a, b, c, d, e, f"), "{message}");
         assert!(message.contains("f → a (uses: 1)"), "{message}");
+    }
+
+    #[test]
+    fn command_must_not_import_the_list_of_commands() {
+        let root = ("crates/phalanx-cli/src/arguments.rs", "use crate::command::man::{A, B};");
+        let command = ("crates/phalanx-cli/src/command/man.rs", "use crate::arguments::Arguments;");
+        assert_eq!(locations(&check(&sources(&[root, command]))), [format!("{}:1", command.0)]);
     }
 
     #[test]

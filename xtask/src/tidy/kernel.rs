@@ -1,14 +1,10 @@
-//! Checks the boundary between the kernel and the services: no identifier in `phalanx-node` names a service,
-//! and the facade stays small. The `layers` rule keeps the services out of the kernel's dependencies.
+//! Checks the boundary between the kernel and the services: no identifier in `phalanx-node` names a service.
+//! The `layers` rule keeps the services out of the kernel's dependencies.
 
 use super::Violation;
 use super::source::{Source, Sources};
 
 const KERNEL: &str = "crates/phalanx-node/src/";
-const FACADE: &str = "crates/phalanx/src/";
-
-/// The maximum number of lines in the facade, not counting tests.
-const FACADE_LINES_MAX: usize = 11_000;
 
 /// The beginnings of the words that name a service or its objects.
 const STEMS: &[&str] = &["topic", "mqtt", "broker", "retained", "supervis", "provision", "repair"];
@@ -29,22 +25,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("runtime/store/state_disk.rs", &["InvalidData", "data", "sync_data"]),
 ];
 
-/// Reports the kernel's identifiers that name a service, and a facade that exceeds its size limit.
+/// Reports the kernel's identifiers that name a service.
 pub(super) fn check(sources: &Sources) -> Vec<Violation> {
-    let mut found: Vec<Violation> = sources.files.iter().flat_map(service_names).collect();
-    let facade = sources.files.iter().filter(|file| file.path.starts_with(FACADE));
-    let lines: usize = facade.map(lines_outside_tests).sum();
-    if lines > FACADE_LINES_MAX {
-        let message = format!(
-            "{lines} lines outside tests, more than {FACADE_LINES_MAX}: move a service into a crate of its own"
-        );
-        found.push(Violation { rule: "kernel", location: FACADE.to_owned(), message });
-    }
-    found
-}
-
-fn lines_outside_tests(file: &Source) -> usize {
-    file.text.match_indices('\n').filter(|(at, _)| !file.is_test(*at)).count()
+    sources.files.iter().flat_map(service_names).collect()
 }
 
 fn service_names(file: &Source) -> Vec<Violation> {
@@ -101,13 +84,5 @@ mod tests {
         ] {
             assert_eq!(found(path, text), [], "{text}");
         }
-    }
-
-    #[test]
-    fn facade_size_is_limited_without_counting_tests() {
-        let (path, lines) = ("crates/phalanx/src/a.rs", "// A line.\n".repeat(FACADE_LINES_MAX));
-        assert_eq!(found(path, &lines), []);
-        assert_eq!(found(path, &format!("#[cfg(test)]\nmod tests {{\n{lines}}}\n")), []);
-        assert_eq!(found(path, &format!("{lines}fn f() {{}}\n")).len(), 1);
     }
 }

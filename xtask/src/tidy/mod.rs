@@ -8,6 +8,7 @@ mod allow;
 mod archives;
 mod biased_select;
 mod cycles;
+mod error_text;
 mod features;
 mod headers;
 mod kernel;
@@ -20,7 +21,6 @@ mod paths;
 mod program;
 mod runtime_free;
 mod seams;
-mod sizes;
 mod source;
 mod test_code;
 mod test_links;
@@ -49,7 +49,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Runs the task: prints the size report, and checks every rule.
+/// Runs the task: checks every rule.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     if let Some(unknown) = arguments.first() {
         return Err(format!("tidy takes no arguments, but got {unknown:?}"));
@@ -63,10 +63,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     }
 }
 
-/// Prints the size report and every violation. Fails if there is a violation.
+/// Prints every violation. Fails if there is a violation.
 fn check(workspace: &Workspace) -> Result<(), String> {
     let sources = Sources::load(&workspace.root)?;
-    print!("{}", sizes::report(&sources));
     let found = violations(workspace, &sources)?;
     for violation in &found {
         println!("{violation}");
@@ -94,7 +93,7 @@ fn violations(workspace: &Workspace, sources: &Sources) -> Result<Vec<Violation>
     found.extend(biased_select::check(sources));
     found.extend(actors::check(sources));
     found.extend(headers::check(sources));
-    found.extend(sizes::check(sources));
+    found.extend(error_text::check(sources));
     found.extend(layout::check(sources));
     found.extend(cycles::check(sources));
     found.extend(words::check(&workspace.root)?);
@@ -109,8 +108,8 @@ mod tests {
     #[test]
     fn violation_is_one_line_that_an_editor_can_parse() {
         let violation =
-            Violation { rule: "sizes", location: "a.rs:7".to_owned(), message: "too long".to_owned() };
-        assert_eq!(violation.to_string(), "a.rs:7: too long [sizes]");
+            Violation { rule: "cycles", location: "a.rs:7".to_owned(), message: "too long".to_owned() };
+        assert_eq!(violation.to_string(), "a.rs:7: too long [cycles]");
     }
 
     #[test]

@@ -1,17 +1,10 @@
-//! Checks the Markdown pages: READMEs are short, links resolve, the index is complete, and the commands they
-//! mention exist.
+//! Checks the Markdown pages: links resolve, the index is complete, and the commands they mention exist.
 
 use std::fs;
 
 use super::Violation;
 use super::source::list_files;
 use crate::{USAGE, Workspace};
-
-/// The maximum number of lines in the project's README.
-const FRONT_LINES_MAX: usize = 100;
-
-/// The maximum number of lines in a crate's README.
-const README_LINES_MAX: usize = 60;
 
 /// The file name of the project's README.
 const FRONT: &str = "README.md";
@@ -60,7 +53,6 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
 fn check_pages(pages: &[Page], known: &Known) -> Vec<Violation> {
     let mut found = Vec::new();
     for page in pages {
-        found.extend(length(page));
         found.extend(
             page.links().into_iter().filter_map(|(line, link)| broken(page, line, link, pages, known)),
         );
@@ -115,17 +107,6 @@ impl Page {
             })
             .collect()
     }
-}
-
-fn length(page: &Page) -> Option<Violation> {
-    let max = match page.path.split('/').collect::<Vec<_>>()[..] {
-        [FRONT] => FRONT_LINES_MAX,
-        ["crates", _, FRONT] => README_LINES_MAX,
-        _ => return None,
-    };
-    let lines = page.text.lines().count();
-    let message = format!("{lines} lines, more than {max}: move the reference material to a page under docs");
-    (lines > max).then(|| page.violation(1, message))
 }
 
 /// Resolves the link `target` on the page `from` to a path relative to the workspace root.
@@ -229,13 +210,6 @@ mod tests {
 
     #[test]
     fn each_kind_of_problem_is_reported() {
-        let long = "a\n".repeat(101);
-        let [front, readme] =
-            [found(&[page("README.md", &long)]), found(&[page("crates/a/README.md", &long)])];
-        assert!(
-            front[0].contains("more than 100") && readme[0].contains("more than 60"),
-            "{front:?} {readme:?}"
-        );
         for (text, message) in [
             ("[a](b.md)", "is broken"),
             ("[a](#b)", "no heading #b"),

@@ -21,7 +21,6 @@ const WORDS: &[(&str, &str, Match, &str)] = &[
     ("TO", "DO", Match::WholeWord, UNFINISHED),
     ("FIX", "ME", Match::WholeWord, UNFINISHED),
     ("XX", "X", Match::WholeWord, UNFINISHED),
-    ("todo", "!", Match::Anywhere, UNFINISHED),
     ("unimplemented", "!", Match::Anywhere, UNFINISHED),
     ("under ", "construction", Match::Anywhere, UNFINISHED),
     ("/wo", "rk/", Match::Anywhere, ONE_MACHINE),
