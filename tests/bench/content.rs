@@ -1,9 +1,6 @@
-//! Incompressible in-memory data for bulk transfers, and a rate limiter for sending it.
-
-use std::time::Duration;
+//! Incompressible in-memory data for bulk transfers.
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until};
 
 /// The size of a chunk, the same as in Phalanx's own transfers.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
@@ -42,26 +39,5 @@ impl Content {
             sent += length as u64;
             Some(buffer.slice(at..at + length))
         })
-    }
-}
-
-/// A rate limiter for a byte stream.
-pub(crate) struct RateLimiter {
-    begin: Instant,
-    bytes_per_second: f64,
-    sent: f64,
-}
-
-impl RateLimiter {
-    /// Creates a limiter whose schedule starts now.
-    pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { begin: Instant::now(), bytes_per_second: bytes_per_second as f64, sent: 0.0 }
-    }
-
-    /// Waits until the next `bytes` bytes may be sent.
-    pub(crate) async fn wait(&mut self, bytes: usize) {
-        let due = self.begin + Duration::from_secs_f64(self.sent / self.bytes_per_second);
-        self.sent += bytes as f64;
-        sleep_until(due).await;
     }
 }

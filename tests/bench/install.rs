@@ -9,7 +9,6 @@ use crate::Failure;
 const PROGRAMS: &[(&str, &str)] = &[
     ("nats-server", "nats-server"),
     ("erl", "erlang-base"),
-    ("serf", "serf"),
     ("mosquitto", "mosquitto"),
     ("rsync", "rsync"),
     ("etcd", "etcd-server"),

@@ -41,8 +41,6 @@ pub(crate) enum Order {
     CallsDuringBulk {
         /// The size of the transfer.
         bytes: u64,
-        /// The rate limit of the transfer.
-        bytes_per_second: u64,
         /// How long to make calls.
         duration_ms: u64,
     },
@@ -89,17 +87,6 @@ pub(crate) enum Order {
     },
     /// Removes the last job and waits until it is gone.
     RemoveJob,
-    /// Makes all members join the first one, and waits until they all see each other.
-    Join,
-    /// Kills one member and waits until all others declare it dead.
-    LoseOne,
-    /// Measures network traffic while the members are idle.
-    Idle {
-        /// How long to measure.
-        duration_ms: u64,
-    },
-    /// Reports the total memory use of the members.
-    Memory,
     /// MQTT publishers send messages to subscribers, at full speed or at a fixed rate.
     Messages {
         /// The number of messages that a publisher sends in one write.
@@ -162,8 +149,8 @@ impl fmt::Display for Order {
             }
             Self::Starts { count } => write!(f, "starts {count}"),
             Self::Bulk { bytes } => write!(f, "bulk {bytes}"),
-            Self::CallsDuringBulk { bytes, bytes_per_second, duration_ms } => {
-                write!(f, "beside {bytes} {bytes_per_second} {duration_ms}")
+            Self::CallsDuringBulk { bytes, duration_ms } => {
+                write!(f, "beside {bytes} {duration_ms}")
             }
             Self::Sweep { workers, duration_ms } => write!(f, "sweep {workers} {duration_ms}"),
             Self::Pages { duration_ms } => write!(f, "pages {duration_ms}"),
@@ -173,10 +160,6 @@ impl fmt::Display for Order {
             Self::Taken { count, by } => write!(f, "taken {count} {by}"),
             Self::Job { count } => write!(f, "job {count}"),
             Self::RemoveJob => f.write_str("remove-job"),
-            Self::Join => f.write_str("meet"),
-            Self::LoseOne => f.write_str("lose-one"),
-            Self::Idle { duration_ms } => write!(f, "rest {duration_ms}"),
-            Self::Memory => f.write_str("memory"),
             Self::Messages { batch, batches, per_second, duration_ms } => {
                 write!(f, "messages {batch} {batches} {per_second} {duration_ms}")
             }
@@ -209,11 +192,9 @@ impl FromStr for Order {
             },
             ["starts", count] => Self::Starts { count: count.parse()? },
             ["bulk", bytes] => Self::Bulk { bytes: bytes.parse()? },
-            ["beside", bytes, bytes_per_second, duration_ms] => Self::CallsDuringBulk {
-                bytes: bytes.parse()?,
-                bytes_per_second: bytes_per_second.parse()?,
-                duration_ms: duration_ms.parse()?,
-            },
+            ["beside", bytes, duration_ms] => {
+                Self::CallsDuringBulk { bytes: bytes.parse()?, duration_ms: duration_ms.parse()? }
+            }
             ["sweep", workers, duration_ms] => {
                 Self::Sweep { workers: workers.parse()?, duration_ms: duration_ms.parse()? }
             }
@@ -224,10 +205,6 @@ impl FromStr for Order {
             ["taken", count, by] => Self::Taken { count: count.parse()?, by: (*by).to_owned() },
             ["job", count] => Self::Job { count: count.parse()? },
             ["remove-job"] => Self::RemoveJob,
-            ["meet"] => Self::Join,
-            ["lose-one"] => Self::LoseOne,
-            ["rest", duration_ms] => Self::Idle { duration_ms: duration_ms.parse()? },
-            ["memory"] => Self::Memory,
             ["messages", batch, batches, per_second, duration_ms] => Self::Messages {
                 batch: batch.parse()?,
                 batches: batches.parse()?,
@@ -256,7 +233,7 @@ pub(crate) struct Measurement {
     pub(crate) calls: f64,
     /// The number of failed calls.
     pub(crate) failed: f64,
-    /// The number of bytes transferred, or the memory use in bytes.
+    /// The number of bytes transferred.
     pub(crate) bytes: f64,
     /// The total elapsed time.
     pub(crate) seconds: f64,

@@ -13,7 +13,7 @@ fn rows() -> Vec<Row> {
     let rounds = [(300.0, 100.0), (100.0, 100.0), (260.0, 130.0)];
     vec![
         Row::compared("calls_64/tonic", "tonic", Unit::CallsPerSecond, Bar::RatioMin(1.5), &rounds),
-        Row::compared("calls_1/quinn", "quinn", Unit::Microseconds, Bar::RatioMax(1.3), &rounds)
+        Row::compared("calls_1/tonic", "tonic", Unit::Microseconds, Bar::RatioMax(1.3), &rounds)
             .with_note("a | in a note"),
         Row::compared("calls_4k/tcp", "tcp", Unit::CallsPerSecond, Bar::Reported, &rounds),
         Row::absolute("tasks", Unit::CyclesPerSecond, Bar::ValueMin(5_000.0), &[5_100.0, 4_000.0, 6_000.0]),
@@ -92,7 +92,7 @@ fn report_renders_as_markdown() {
     | row | Phalanx | baseline | baseline value | unit | ratio | range | target | met | notes |
     |---|--:|---|--:|---|--:|---|--:|---|---|
     | `calls_64/tonic` | 260 | tonic | 100 | calls/s | 2.00 | 1.00–3.00 | ≥ 1.5 × | yes |  |
-    | `calls_1/quinn` | 260 | quinn | 100 | µs | 2.00 | 1.00–3.00 | ≤ 1.3 × | **no** | a / in a note |
+    | `calls_1/tonic` | 260 | tonic | 100 | µs | 2.00 | 1.00–3.00 | ≤ 1.3 × | **no** | a / in a note |
     | `calls_4k/tcp` | 260 | tcp | 100 | calls/s | 2.00 | 1.00–3.00 | none |  |  |
     | `tasks` | 5100 |  | – | cycles/s | – |  | ≥ 5000 | yes |  |
     | `calls_64/nats` | – | nats | – | calls/s | – |  | ≥ 1.5 × | **no** | not installed |
@@ -104,7 +104,7 @@ fn rows_display_as_single_lines() {
     let lines: Vec<String> = rows().iter().map(Row::to_string).collect();
     insta::assert_snapshot!(lines.join("\n"), @"
     calls_64/tonic: 260 calls/s, tonic 100, ratio 2.00, target ≥ 1.5 ×: met
-    calls_1/quinn: 260 µs, quinn 100, ratio 2.00, target ≤ 1.3 ×: MISSED (a | in a note)
+    calls_1/tonic: 260 µs, tonic 100, ratio 2.00, target ≤ 1.3 ×: MISSED (a | in a note)
     calls_4k/tcp: 260 calls/s, tcp 100, ratio 2.00
     tasks: 5100 cycles/s, target ≥ 5000: met
     calls_64/nats: - calls/s, nats -, ratio -, target ≥ 1.5 ×: MISSED (not installed)
@@ -129,20 +129,15 @@ fn values_are_rounded_to_significant_digits() {
     assert_eq!(display(Unit::FilesPerSecond, 1_234.56), "row: 1235 files/s");
     assert_eq!(display(Unit::RecordsPerSecond, 6_636.4), "row: 6636 records/s");
     assert_eq!(display(Unit::MebibytesPerSecond, 12.345), "row: 12.3 MiB/s");
-    assert_eq!(display(Unit::CpuMicrosecondsPerCall, 1.2), "row: 1.20 µs of CPU per call");
     assert_eq!(display(Unit::Milliseconds, 0.01), "row: 0.0100 ms");
     assert_eq!(display(Unit::KilobytesPerWorker, 108.35), "row: 108 kB per worker");
     assert_eq!(display(Unit::KilobytesPerClient, 7.25), "row: 7.25 kB per client");
-    assert_eq!(display(Unit::KilobytesPerMember, 108.35), "row: 108 kB per member");
-    assert_eq!(display(Unit::BytesPerSecondAndMember, 9.0), "row: 9.00 B/s per member");
     assert_eq!(display(Unit::EventsPerSecond, 9.0), "row: 9.00 events/s");
     assert_eq!(display(Unit::MessagesPerSecond, 9.0), "row: 9.00 messages/s");
     let cpu = display(Unit::CpuMicrosecondsPerMessage, 1.2);
     assert_eq!(cpu, "row: 1.20 µs of CPU per message");
     let cpu_of_starts = display(Unit::CpuMicrosecondsPerStart, 1.2);
     assert_eq!(cpu_of_starts, "row: 1.20 µs of CPU per start");
-    let cpu_of_links = display(Unit::CpuMicrosecondsPerLink, 3_449.0);
-    assert_eq!(cpu_of_links, "row: 3449 µs of CPU per connection");
     let cpu_at_rest = display(Unit::CpuMicrosecondsPerSecond, 1.2);
     assert_eq!(cpu_at_rest, "row: 1.20 µs of CPU per second");
     assert_eq!(display(Unit::PercentOfACore, 15.5), "row: 15.5 % of a core");

@@ -5,11 +5,9 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
 use serde_json::Value;
+use test_kit::docker::{Daemon, Engine, IMAGE, archive, image};
 use test_kit::{Agent, CommandOutput, Launcher, Process, eventually};
 use tests::program;
-
-use crate::archive::{IMAGE, archive, image};
-use crate::daemon::Daemon;
 
 /// The name of the only worker.
 const WORKER: &str = "worker-1";
@@ -70,7 +68,7 @@ fn shell<'a>(flags: &[&'a str], script: &'a str) -> Vec<&'a str> {
 
 /// Starts a daemon and the agents, and loads the test image.
 async fn setup() -> (Daemon, Agents) {
-    let daemon = Daemon::start().await;
+    let daemon = Daemon::start(Engine::Docker).await.unwrap();
     let agents = Agents::start(&daemon);
     fs::write(agents.launcher.path("image.tar"), archive(&image("first"), &[IMAGE])).unwrap();
     let loaded = agents.cli(&["docker", "load", WORKER, "image.tar"]).exits_with(0);

@@ -24,7 +24,7 @@ async fn stopping_the_daemon_ends_container_tasks() {
     let next = fixture.shell("true").await;
     let end = soon("the next container is refused", next.finished()).await;
     assert!(matches!(end, Err(TaskError::Failed(DockerError::DaemonAbsent(_)))), "{end:?}");
-    fixture.daemon.launch(&[]).await;
+    fixture.daemon.launch(&[]).await.unwrap();
     assert_eq!(fixture.finish(shell("echo again")).await.last_lines, ["again"]);
     until("leftover containers are removed", async || fixture.daemon.containers().is_empty()).await;
     fixture.shutdown().await;
@@ -40,7 +40,7 @@ async fn task_fails_if_a_killed_daemon_does_not_return() {
     assert!(matches!(end, Err(TaskError::Failed(DockerError::DaemonLost(_)))), "{end:?}");
     let events = fixture.listener.events(container.task().id());
     assert!(events.iter().any(|events| matches!(events, Said::DaemonLost(_))), "{events:?}");
-    fixture.daemon.launch(&[]).await;
+    fixture.daemon.launch(&[]).await.unwrap();
     until("leftover containers are removed", async || fixture.daemon.containers().is_empty()).await;
     fixture.shutdown().await;
 }
@@ -49,14 +49,14 @@ async fn task_fails_if_a_killed_daemon_does_not_return() {
 async fn task_survives_a_daemon_restart_with_live_restore() {
     let mut fixture = Fixture::start().await;
     fixture.daemon.stop().await;
-    fixture.daemon.launch(&["--live-restore"]).await;
+    fixture.daemon.launch(&["--live-restore"]).await.unwrap();
     // The container keeps writing while the daemon is down.
     let script = "trap 'echo after; exit 6' USR1; i=0; while :; do echo $i; i=$((i+1)); sleep 0.05; done";
     let container = fixture.shell(script).await;
     let begun = |events: &[Said]| text(events, Stream::Stdout).starts_with("0\n1\n2\n");
     fixture.listener.wait(container.task().id(), "the container writes output", begun).await;
     fixture.daemon.stop().await;
-    fixture.daemon.launch(&["--live-restore"]).await;
+    fixture.daemon.launch(&["--live-restore"]).await.unwrap();
     let back = |events: &[Said]| events.iter().any(|events| matches!(events, Said::DaemonBack));
     fixture.listener.wait(container.task().id(), "the daemon is back", back).await;
     container.signal(10).await.unwrap();

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use phalanx::{CallError, TaskError};
 use phalanx_drivers::docker::{DockerError, Run, Said};
+use test_kit::docker::IMAGE;
 use tests::{soon, until};
 
-use crate::archive::IMAGE;
 use crate::fixture::{Fixture, IGNORES_SIGTERM, TRAPS_SIGNALS, shell};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,11 +4,9 @@ use phalanx::{EventContext, EventHandler, NodeId, SystemEntropy, TaskId, WorkerH
 use phalanx_drivers::docker::{
     Container, Containers, Docker, Finished, Policy, Run, Said, Stream, load_bytes, run,
 };
+use test_kit::docker::{Daemon, Engine, IMAGE, archive, image};
 use tests::{CLUSTER_NAME, Cluster, soon};
 use tokio::sync::watch;
-
-use crate::archive::{IMAGE, archive, image};
-use crate::daemon::{Daemon, Engine};
 
 /// The name of the worker that runs containers.
 pub(crate) const WORKER: &str = "containers-w";
@@ -119,7 +117,7 @@ impl Fixture {
     }
 
     async fn without_worker_on(engine: Engine) -> Self {
-        let daemon = Daemon::start_as(engine).await;
+        let daemon = Daemon::start(engine).await.unwrap();
         let mut cluster = Cluster::start(&[], &[]).await;
         let listener = Listener::default();
         let control = cluster.control_builder("containers-c").events::<Docker>(listener.clone());

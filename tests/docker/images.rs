@@ -4,9 +4,9 @@ use bytes::Bytes;
 use futures_util::stream;
 use phalanx::TaskError;
 use phalanx_drivers::docker::{DockerError, ImageError, Pull, Run, Said, load, load_bytes, pull};
+use test_kit::docker::{IMAGE, archive, image};
 use tests::soon;
 
-use crate::archive::{IMAGE, archive, image};
 use crate::fixture::{Fixture, shell};
 use crate::registry::Registry;
 

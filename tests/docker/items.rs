@@ -13,8 +13,8 @@ use phalanx_jobs::items::{Cause, Command, ItemRun, WarningKind};
 use tests::CLUSTER_NAME;
 
 use self::batch::{Batch, command, failure, scripts, warning};
-use crate::archive::IMAGE;
 use crate::fixture::Fixture;
+use test_kit::docker::IMAGE;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_items_pass_the_policy_and_exchange_only_regular_files() {

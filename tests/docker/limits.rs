@@ -2,9 +2,9 @@
 
 use phalanx::TaskError;
 use phalanx_drivers::docker::{DockerError, Limits, MountSource};
+use test_kit::docker::Engine;
 use tests::{first, soon, until};
 
-use crate::daemon::Engine;
 use crate::fixture::{Fixture, IGNORES_SIGTERM, shell};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,9 +9,7 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod archive;
 mod commands;
-mod daemon;
 mod daemon_loss;
 mod exits;
 mod fixture;

@@ -5,9 +5,9 @@ use std::process::{Command, Stdio};
 use phalanx::{CallError, TaskError};
 use phalanx_drivers::docker::{Container, DockerError, Orphan, load_bytes, orphans, remove, run};
 use test_kit::Process;
+use test_kit::docker::{IMAGE, archive, image};
 use tests::{first, known_result, soon, until};
 
-use crate::archive::{IMAGE, archive, image};
 use crate::fixture::{Fixture, IGNORES_SIGTERM, WORKER, shell};
 
 /// Starts a worker in a separate process.

@@ -2,9 +2,9 @@
 
 use phalanx::CallError;
 use phalanx_drivers::docker::{DockerError, Exec, Limits, Stream};
+use test_kit::docker::Engine;
 use tests::soon;
 
-use crate::daemon::Engine;
 use crate::fixture::{Fixture, TRAPS_SIGNALS, shell, text};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,9 +2,9 @@
 
 use phalanx::TaskError;
 use phalanx_drivers::docker::{DockerError, ImageError, MountSource, Pull, Run, load_bytes, pull};
+use test_kit::docker::{IMAGE, archive, image};
 use tests::soon;
 
-use crate::archive::{IMAGE, archive, image};
 use crate::fixture::{Fixture, shell};
 
 async fn refusal(fixture: &Fixture, run: Run) -> DockerError {

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::json;
-
-use crate::archive::{Image, sha256};
+use test_kit::docker::{Image, sha256};
 
 const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 

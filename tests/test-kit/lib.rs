@@ -2,6 +2,8 @@
 //! Phalanx crate, so the tests of every crate can use it.
 
 mod agent;
+#[cfg(all(feature = "tokio", unix))]
+pub mod docker;
 mod network;
 mod output;
 mod port;

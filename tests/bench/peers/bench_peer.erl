@@ -58,14 +58,14 @@ run_command(Node, ["calls", Concurrency, Bytes, Duration]) ->
 run_command(Node, ["bulk", Bytes]) ->
     Begin = now_us(),
     Count = list_to_integer(Bytes) div ?MESSAGE_BYTES,
-    send(Node, Count, infinity, Begin),
+    send(Node, Count),
     report([], Count * ?MESSAGE_BYTES, now_us() - Begin);
-run_command(Node, ["beside", Bytes, Rate, Duration]) ->
+run_command(Node, ["beside", Bytes, Duration]) ->
     Begin = now_us(),
     Self = self(),
     Count = list_to_integer(Bytes) div ?MESSAGE_BYTES,
     Sender = spawn_link(fun() ->
-        send(Node, Count, list_to_integer(Rate), Begin),
+        send(Node, Count),
         Self ! {self(), now_us() - Begin}
     end),
     Payload = binary:copy(<<7>>, 64),
@@ -90,21 +90,15 @@ lane(Node, Payload, End, Times) ->
         false -> Times
     end.
 
-%% Sends Count messages at no more than Rate bytes per second, and waits until all are received. The runtime suspends a
+%% Sends Count messages, and waits until all are received. The runtime suspends a
 %% sender that outpaces the connection, so no explicit backpressure is needed.
-send(Node, Count, Rate, Begin) ->
+send(Node, Count) ->
     Sink = spawn(Node, ?MODULE, sink, [0]),
     Payload = binary:copy(<<7>>, ?MESSAGE_BYTES),
-    [begin
-        wait_for(Begin, Sent * ?MESSAGE_BYTES, Rate),
-        Sink ! Payload
-    end || Sent <- lists:seq(0, Count - 1)],
+    [Sink ! Payload || _ <- lists:seq(1, Count)],
     Sink ! {self(), get_count},
     Count = receive {received, Received} -> Received end,
     ok.
-
-wait_for(_, _, infinity) -> ok;
-wait_for(Begin, Bytes, Rate) -> wait_until(Begin + Bytes * 1000000 div Rate).
 
 wait_until(Due) ->
     case Due - now_us() of

@@ -3,22 +3,19 @@
 mod certificate;
 mod erlang;
 mod etcd;
-mod group;
 mod mqtt;
 mod nats;
+mod network;
 mod ours;
 mod pair;
-mod quinn_echo;
-mod quinn_frames;
-mod quinn_streams;
 mod stream_echo;
 mod tcp;
 mod tls;
 mod tonic;
 
 pub(crate) use etcd::Etcd;
-pub(crate) use group::{MEMBERS, Side, is_isolated, without_udp};
 pub(crate) use mqtt::{Broker, Clients, RunningBroker};
+pub(crate) use network::without_udp;
 pub(crate) use ours::{Cluster, Fleet, Runner, Stores, Supervisors, Voters};
 pub(crate) use pair::{Pair, Peer};
 
@@ -32,7 +29,6 @@ pub(crate) async fn run_role(arguments: &[String]) -> Result<(), Failure> {
     let args: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match args.as_slice() {
         ["control", rest @ ..] => ours::control(rest, Config::default(), Callers::Framework).await,
-        ["control-over-udp", rest @ ..] => ours::control(rest, ours::over_udp(), Callers::Framework).await,
         ["control-elsewhere", rest @ ..] => ours::control(rest, Config::default(), Callers::Elsewhere).await,
         ["control-passing", rest @ ..] => ours::control(rest, Config::default(), Callers::Delegating).await,
         ["control-calm", rest @ ..] => ours::control(rest, ours::slow_heartbeats(), Callers::Framework).await,
@@ -48,15 +44,10 @@ pub(crate) async fn run_role(arguments: &[String]) -> Result<(), Failure> {
         ["supervisor", rest @ ..] => ours::supervisor(rest).await,
         ["broker", rest @ ..] => ours::broker(rest).await,
         ["mqtt-clients", rest @ ..] => mqtt::clients(rest).await,
-        ["members"] => group::members().await,
-        ["serf-agents"] => group::agents().await,
         ["tcp-server"] => tcp::serve().await,
         ["tcp-client", address] => tcp::run_client(address).await,
         ["tls-server"] => tls::serve().await,
         ["tls-client", greeting] => tls::run_client(greeting).await,
-        ["quinn-server"] => quinn_echo::serve().await,
-        ["quinn-frames-client", greeting] => quinn_frames::run_client(greeting).await,
-        ["quinn-streams-client", greeting] => quinn_streams::run_client(greeting).await,
         ["tonic-server"] => tonic::serve().await,
         ["tonic-client", greetings @ ..] => tonic::run_client(greetings).await,
         ["etcd-client", addresses] => etcd::run_client(addresses).await,

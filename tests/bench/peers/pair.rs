@@ -16,8 +16,6 @@ const SEVERAL: usize = 3;
 pub(crate) enum Peer {
     /// A Phalanx control node and worker, with callers that `Control::spawn` starts.
     Ours,
-    /// Phalanx without TCP, so that all traffic uses QUIC.
-    OursOverUdp,
     /// A control node and a worker, with callers that are ordinary tokio tasks.
     OursElsewhere,
     /// Phalanx with a request handler that waits for another async task.
@@ -36,10 +34,6 @@ pub(crate) enum Peer {
     Tcp,
     /// TLS over TCP with one connection per caller.
     Tls,
-    /// QUIC with all requests on one stream.
-    Quinn,
-    /// QUIC with one stream per request.
-    QuinnStreams,
     /// gRPC over TLS.
     Tonic,
     /// gRPC with three servers.
@@ -56,8 +50,7 @@ impl fmt::Display for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Ours => "spawn",
-            Self::OursOverUdp
-            | Self::OursDelegating
+            Self::OursDelegating
             | Self::OursForwarded
             | Self::OursSpawnForwarded
             | Self::OursCluster
@@ -66,8 +59,6 @@ impl fmt::Display for Peer {
             Self::OursElsewhere => "elsewhere",
             Self::Tcp => "tcp",
             Self::Tls => "tls",
-            Self::Quinn => "quinn",
-            Self::QuinnStreams => "quinn-streams",
             Self::Tonic | Self::TonicCluster => "tonic",
             Self::Nats | Self::NatsCluster => "nats",
             Self::Erpc => "erpc",
@@ -95,7 +86,6 @@ impl Pair {
         };
         match peer {
             Peer::Ours => Cluster::start(1, None).map(Cluster::into_pair),
-            Peer::OursOverUdp => Cluster::start_as("control-over-udp", 1, None).map(Cluster::into_pair),
             Peer::OursElsewhere => Cluster::start_as("control-elsewhere", 1, None).map(Cluster::into_pair),
             Peer::OursDelegating => Cluster::start_as("control-passing", 1, None).map(Cluster::into_pair),
             Peer::OursForwarded => Cluster::start_as("control-elsewhere", 2, None)?.into_forwarding_pair(),
@@ -105,8 +95,6 @@ impl Pair {
             Peer::OursClientDirect => spread::start(1, Origin::Program),
             Peer::Tcp => start_roles(1, "tcp-server", "tcp-client"),
             Peer::Tls => start_roles(1, "tls-server", "tls-client"),
-            Peer::Quinn => start_roles(1, "quinn-server", "quinn-frames-client"),
-            Peer::QuinnStreams => start_roles(1, "quinn-server", "quinn-streams-client"),
             Peer::Tonic => start_roles(1, "tonic-server", "tonic-client"),
             Peer::TonicCluster => start_roles(SEVERAL, "tonic-server", "tonic-client"),
             Peer::Nats => nats::start(1),

@@ -30,14 +30,10 @@ pub(crate) enum Unit {
     MebibytesPerSecond,
     /// Latency in microseconds. Lower is better, as for all units below.
     Microseconds,
-    /// CPU microseconds per call, for client and server together.
-    CpuMicrosecondsPerCall,
     /// CPU microseconds per program start, including the program itself.
     CpuMicrosecondsPerStart,
     /// CPU microseconds per item of a batch, for all processes together.
     CpuMicrosecondsPerItem,
-    /// CPU microseconds per established link, for both ends together.
-    CpuMicrosecondsPerLink,
     /// CPU microseconds per second and worker.
     CpuMicrosecondsPerSecond,
     /// The broker's CPU microseconds per delivered message.
@@ -50,10 +46,6 @@ pub(crate) enum Unit {
     KilobytesPerWorker,
     /// Kilobytes of memory per MQTT client.
     KilobytesPerClient,
-    /// Kilobytes of memory per member.
-    KilobytesPerMember,
-    /// Bytes of network traffic per second and member.
-    BytesPerSecondAndMember,
     /// CPU use as a percentage of one core.
     PercentOfACore,
 }
@@ -73,16 +65,12 @@ impl fmt::Display for Unit {
             Self::Mebibytes => "MiB",
             Self::MebibytesPerSecond => "MiB/s",
             Self::Microseconds => "µs",
-            Self::CpuMicrosecondsPerCall => "µs of CPU per call",
             Self::CpuMicrosecondsPerStart => "µs of CPU per start",
-            Self::CpuMicrosecondsPerLink => "µs of CPU per connection",
             Self::CpuMicrosecondsPerSecond => "µs of CPU per second",
             Self::CpuMicrosecondsPerMessage => "µs of CPU per message",
             Self::Milliseconds => "ms",
             Self::KilobytesPerWorker => "kB per worker",
             Self::KilobytesPerClient => "kB per client",
-            Self::KilobytesPerMember => "kB per member",
-            Self::BytesPerSecondAndMember => "B/s per member",
             Self::PercentOfACore => "% of a core",
         })
     }

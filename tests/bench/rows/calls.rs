@@ -19,16 +19,7 @@ const SMALL_BYTES: usize = 64;
 
 /// The systems that Phalanx is compared with, plus a variant of Phalanx whose callers run on the
 /// application's own runtime.
-const PEERS: [Peer; 8] = [
-    Peer::Tcp,
-    Peer::Tls,
-    Peer::Quinn,
-    Peer::QuinnStreams,
-    Peer::Tonic,
-    Peer::Nats,
-    Peer::Erpc,
-    Peer::OursElsewhere,
-];
+const PEERS: [Peer; 6] = [Peer::Tcp, Peer::Tls, Peer::Tonic, Peer::Nats, Peer::Erpc, Peer::OursElsewhere];
 
 /// A call workload and the value that its rows report.
 #[derive(Clone, Copy)]
@@ -66,7 +57,7 @@ impl Workload {
         match compare(systems, rounds, &order(WARM_UP_MS), &order(ROUND_MS)) {
             Ok(rounds) => {
                 let row = Row::compared(name, baseline, unit, bar, &per_round(&rounds, figure));
-                if unit == Unit::CpuMicrosecondsPerCall { row } else { with_cpu(row, &rounds) }
+                with_cpu(row, &rounds)
             }
             Err(error) => Row::missing(name, baseline, unit, bar, &error.to_string()),
         }
@@ -90,14 +81,12 @@ pub(super) fn calls_64(arguments: &Arguments) -> Vec<Row> {
         Peer::Erpc => Bar::RatioMin(2.5),
         Peer::Nats => Bar::RatioMin(1.5),
         Peer::Tcp => Bar::RatioMin(1.0),
-        Peer::Quinn => Bar::RatioMin(0.6),
         _ => Bar::Reported,
     })
 }
 
 pub(super) fn calls_1(arguments: &Arguments) -> Vec<Row> {
     LATENCY.rows(arguments, "calls_1", &PEERS, |peer| match peer {
-        Peer::Quinn => Bar::RatioMax(1.15),
         Peer::Erpc => Bar::RatioMax(1.0),
         _ => Bar::Reported,
     })
@@ -112,11 +101,4 @@ pub(super) fn calls_4k(arguments: &Arguments) -> Vec<Row> {
 pub(super) fn handlers(arguments: &Arguments) -> Vec<Row> {
     let systems = (Peer::OursDelegating, Peer::Ours);
     vec![RATE.row("handlers", systems, "at once", Bar::RatioMin(0.7), arguments.rounds)]
-}
-
-/// Measures the CPU time per call, for client and server together.
-pub(super) fn calls_cpu(arguments: &Arguments) -> Vec<Row> {
-    let workload =
-        Workload { unit: Unit::CpuMicrosecondsPerCall, figure: Measurement::cpu_us_per_call, ..RATE };
-    workload.rows(arguments, "calls_cpu", &[Peer::Quinn], |_| Bar::RatioMax(2.0))
 }

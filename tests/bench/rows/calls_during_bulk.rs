@@ -14,52 +14,17 @@ const ROUND_MS: u64 = 6_000;
 /// calls.
 const SOLO_BYTES: u64 = 256 << 20;
 
-/// The rate limit of the bulk transfer that runs during the calls, as a fraction of the rate that it reaches
-/// alone. The actual rate can be lower, because the transfer competes with the calls for CPU. If the actual
-/// fraction is below `PACE_MIN`, the result is invalid.
-const PACE: f64 = 0.9;
+/// The result is invalid if the calls slow the transfer to less than this fraction of the rate that it reaches alone.
 const PACE_MIN: f64 = 0.7;
 
-/// The rate limit of the transfer that runs during the calls.
-#[derive(Debug, Clone, Copy)]
-enum Speed {
-    /// The sender limits the transfer to the fraction [`PACE`] of the rate that it reaches when nothing else
-    /// runs.
-    Paced,
-    /// The sender does not limit the transfer's rate. This is how Erlang nodes send to each other.
-    Unbounded,
-}
-
-impl Speed {
-    /// Returns an order whose transfer is large enough to last the whole round.
-    fn order(self, alone: &Measurement) -> Order {
-        let solo = alone.bytes / alone.seconds;
-        let (fraction, bytes_per_second) = match self {
-            // The rate is positive and far below `u64::MAX`.
-            Self::Paced => (PACE, (PACE * solo) as u64),
-            Self::Unbounded => (1.0, u64::MAX),
-        };
-        let bytes = (fraction * solo * ROUND_MS as f64 / 1e3) as u64;
-        Order::CallsDuringBulk { bytes, bytes_per_second, duration_ms: ROUND_MS }
-    }
-}
-
-/// Measures the latency of small calls during a bulk transfer. Phalanx is compared with plain QUIC, which
-/// uses separate connections for the calls and the transfer, and with Erlang, which uses one connection for
-/// both.
+/// Compares Phalanx with Erlang, which uses one connection for the calls and the transfer.
 pub(super) fn calls_beside_bulk(arguments: &Arguments) -> Vec<Row> {
-    let bars = [
-        (Peer::Quinn, Speed::Paced, Bar::RatioMax(1.5)),
-        (Peer::Erpc, Speed::Unbounded, Bar::RatioMax(0.05)),
-    ];
-    let named = bars.map(|(peer, speed, bar)| (peer, speed, bar, format!("calls_beside_bulk/{peer}")));
-    let wanted = named.into_iter().filter(|(.., name)| arguments.wants(name));
-    wanted.map(|(peer, speed, bar, name)| row(&name, peer, speed, bar, arguments.rounds)).collect()
+    vec![row("calls_beside_bulk/erpc", Peer::Erpc, Bar::RatioMax(0.05), arguments.rounds)]
 }
 
-fn row(name: &str, peer: Peer, speed: Speed, bar: Bar, rounds: usize) -> Row {
+fn row(name: &str, peer: Peer, bar: Bar, rounds: usize) -> Row {
     let (baseline, unit) = (peer.to_string(), Unit::Microseconds);
-    match measure(peer, speed, rounds) {
+    match measure(peer, rounds) {
         Ok(rounds) => {
             let (ours, theirs): (Vec<Round>, Vec<Round>) = rounds.into_iter().unzip();
             let p99_us = |round: &Round| round.with_calls.p99_us;
@@ -98,20 +63,20 @@ impl Round {
         self.with_calls.mebibytes_per_second() / self.alone.mebibytes_per_second()
     }
 
-    fn measure(pair: &mut Pair, speed: Speed) -> Result<Self, Failure> {
+    fn measure(pair: &mut Pair) -> Result<Self, Failure> {
         let alone = pair.measure(&Order::Bulk { bytes: SOLO_BYTES })?;
-        let with_calls = pair.measure(&speed.order(&alone))?;
+        // The transfer must last the whole round.
+        let bytes = (alone.bytes / alone.seconds * ROUND_MS as f64 / 1e3) as u64;
+        let with_calls = pair.measure(&Order::CallsDuringBulk { bytes, duration_ms: ROUND_MS })?;
         Ok(Self { alone, with_calls })
     }
 }
 
-fn measure(peer: Peer, speed: Speed, rounds: usize) -> Result<Vec<(Round, Round)>, Failure> {
+fn measure(peer: Peer, rounds: usize) -> Result<Vec<(Round, Round)>, Failure> {
     let (mut ours, mut theirs) = (Pair::start(Peer::Ours)?, Pair::start(peer)?);
     // Warm up with one transfer.
     for pair in [&mut ours, &mut theirs] {
         pair.measure(&Order::Bulk { bytes: SOLO_BYTES })?;
     }
-    (0..rounds)
-        .map(|_| Ok((Round::measure(&mut ours, speed)?, Round::measure(&mut theirs, speed)?)))
-        .collect()
+    (0..rounds).map(|_| Ok((Round::measure(&mut ours)?, Round::measure(&mut theirs)?))).collect()
 }

@@ -10,14 +10,12 @@ mod files;
 mod fleet;
 mod jobs;
 mod large_fleet;
-mod membership;
 mod mqtt;
 mod mqtt_idle;
 mod no_udp;
 mod pages;
 mod plan;
 mod python;
-mod reattach;
 mod records;
 mod rounds;
 mod routes;
@@ -61,7 +59,6 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "calls_64", measure: calls::calls_64 },
     Group { name: "calls_1", measure: calls::calls_1 },
     Group { name: "calls_4k", measure: calls::calls_4k },
-    Group { name: "calls_cpu", measure: calls::calls_cpu },
     Group { name: "handlers", measure: calls::handlers },
     Group { name: "calls_beside_bulk", measure: calls_during_bulk::calls_beside_bulk },
     Group { name: "bulk_1gib", measure: bulk::bulk_1gib },
@@ -81,7 +78,6 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "supervise_idle", measure: jobs::supervise_idle },
     Group { name: "plan_100k", measure: plan::plan_100k },
     Group { name: "workers_10k", measure: fleet::workers_10k },
-    Group { name: "reattach_cpu", measure: reattach::reattach },
     Group { name: "workers_50k", measure: large_fleet::workers_50k },
     Group { name: "page_10k", measure: pages::page_10k },
     Group { name: "kill_control", measure: fleet::kill_control },
@@ -94,5 +90,4 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "mqtt_across", measure: |arguments| mqtt::ACROSS.measure(arguments) },
     Group { name: "mqtt_durable", measure: |arguments| mqtt::DURABLE.measure(arguments) },
     Group { name: "mqtt_idle", measure: mqtt_idle::mqtt_idle },
-    Group { name: "membership_64", measure: membership::membership_64 },
 ];

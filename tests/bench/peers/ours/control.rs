@@ -18,7 +18,7 @@ use super::class::{Delegated, FILLER, Load, Work};
 use super::{WORKER, control_builder, files, pages, programs, records, stores};
 use crate::Failure;
 use crate::client::{Caller, Client, closed_loop, each_millisecond, reply, serve_orders};
-use crate::content::{Content, RateLimiter};
+use crate::content::Content;
 use crate::order::{Measurement, Order};
 
 /// How long the worker may take to become reachable.
@@ -119,13 +119,10 @@ impl ControlClient {
         Ok(self.worker.start::<Load>(Work::Receive).await?)
     }
 
-    async fn bulk(&self, bytes: u64, pace: Option<RateLimiter>) -> Result<Measurement, Failure> {
+    async fn bulk(&self, bytes: u64) -> Result<Measurement, Failure> {
         let task = self.start_receiver().await?;
         let begin = Instant::now();
-        let receipt = match pace {
-            None => task.send(stream::iter(self.content.chunks(bytes).map(Ok::<_, Infallible>))).await?,
-            Some(pace) => task.send(paced(self.content.chunks(bytes), pace)).await?,
-        };
+        let receipt = task.send(stream::iter(self.content.chunks(bytes).map(Ok::<_, Infallible>))).await?;
         let seconds = begin.elapsed().as_secs_f64();
         task.stop(GRACE).await?;
         if receipt.bytes != bytes {
@@ -136,18 +133,12 @@ impl ControlClient {
 
     /// Measures calls during a bulk transfer. Fails if the worker's status changes meanwhile, for example
     /// because it is disconnected.
-    async fn calls_during_bulk(
-        &self,
-        bytes: u64,
-        bytes_per_second: u64,
-        duration: Duration,
-    ) -> Result<Measurement, Failure> {
+    async fn calls_during_bulk(&self, bytes: u64, duration: Duration) -> Result<Measurement, Failure> {
         self.wait_for_worker().await?;
         let mut events = self.control.subscribe();
         let caller = Requests::new(self, self.worker.clone());
         let me = self.clone();
-        let sending =
-            tokio::spawn(async move { me.bulk(bytes, Some(RateLimiter::new(bytes_per_second))).await });
+        let sending = tokio::spawn(async move { me.bulk(bytes).await });
         let calls = each_millisecond(self, caller, CALL_BYTES, duration).await;
         let bulk = sending.await??;
         while let Some(Some(event)) = events.next().now_or_never() {
@@ -169,18 +160,6 @@ impl ControlClient {
         let cycles = Cycles { worker: self.worker.clone(), tracker: self.tracker.clone(), events, next };
         Ok(closed_loop(self, vec![cycles; concurrency], 0, duration).await)
     }
-}
-
-/// Turns `chunks` into a rate-limited stream.
-fn paced(
-    chunks: impl Iterator<Item = Bytes> + Send,
-    pace: RateLimiter,
-) -> impl stream::Stream<Item = Result<Bytes, Infallible>> + Send {
-    stream::unfold((chunks, pace), |(mut chunks, mut pace)| async move {
-        let chunk = chunks.next()?;
-        pace.wait(chunk.len()).await;
-        Some((Ok(chunk), (chunks, pace)))
-    })
 }
 
 impl Client for ControlClient {
@@ -206,9 +185,9 @@ impl Client for ControlClient {
 
     async fn execute(&self, order: &Order) -> Result<Measurement, Failure> {
         match order {
-            Order::Bulk { bytes } => self.bulk(*bytes, None).await,
-            Order::CallsDuringBulk { bytes, bytes_per_second, duration_ms } => {
-                self.calls_during_bulk(*bytes, *bytes_per_second, Duration::from_millis(*duration_ms)).await
+            Order::Bulk { bytes } => self.bulk(*bytes).await,
+            Order::CallsDuringBulk { bytes, duration_ms } => {
+                self.calls_during_bulk(*bytes, Duration::from_millis(*duration_ms)).await
             }
             Order::Cycles { concurrency, events, duration_ms } => {
                 self.cycles(*concurrency, *events, Duration::from_millis(*duration_ms)).await

@@ -72,7 +72,7 @@ impl Fleet {
     }
 
     /// Starts `count` more workers, kills them, and restarts them with their stored state. Returns the time
-    /// until all are ready again, and the CPU time that the workers and control nodes used.
+    /// until all are ready again.
     pub(crate) fn reattach(&mut self, count: usize) -> Result<Measurement, Failure> {
         let order = Order::Attach { count, from: self.workers };
         let directory = tempfile::tempdir()?;
@@ -81,9 +81,7 @@ impl Fleet {
         first.execute(&order)?;
         drop(first);
         let mut second = self.host(&directory, self.hosts.len())?;
-        let before_us = self.cpu_us() + second.cpu_us();
-        let figures = second.execute(&order)?;
-        Ok(Measurement { cpu_us: self.cpu_us() + second.cpu_us() - before_us, ..figures })
+        second.execute(&order)
     }
 
     /// Kills a control node and returns the seconds until each of its workers has a new owner.

@@ -35,13 +35,6 @@ pub(super) use workers::workers;
 
 use crate::Failure;
 
-/// Returns a control node configuration without TCP listeners, so that transfers must use QUIC.
-pub(super) fn over_udp() -> Config {
-    let mut config = Config::default();
-    (config.endpoint.listen_tls, config.endpoint.listen_websocket) = (false, false);
-    config
-}
-
 /// The factor by which intervals and timeouts are stretched so that one machine can run 50,000 workers.
 const SLOWDOWN: u32 = 5;
 

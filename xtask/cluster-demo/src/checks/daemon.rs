@@ -2,20 +2,16 @@
 //! duration of the demo. In both cases the demo removes its containers and image afterwards.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use bollard::query_parameters::{
     ListContainersOptionsBuilder, RemoveContainerOptionsBuilder, RemoveImageOptionsBuilder,
 };
 use bollard::{API_DEFAULT_VERSION, Docker as Api};
 use phalanx::{Entropy, SystemEntropy};
-use tempfile::TempDir;
-use tokio::time::{interval, timeout};
+use test_kit::docker::{self, BUSYBOX, Engine};
 
-use super::archive;
 use crate::protocol::{DockerAccess, IMAGE};
 
 /// The default socket of the Docker daemon.
@@ -23,8 +19,6 @@ const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 
 /// The timeout of Docker API requests, in seconds.
 const API_TIMEOUT_S: u64 = 60;
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-const START_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The labels that the Docker driver sets on containers.
 const CLUSTER_LABEL: &str = "phalanx.cluster";
@@ -40,7 +34,7 @@ pub(crate) struct Daemon {
     access: DockerAccess,
     archive: PathBuf,
     /// The private daemon, if the demo started one. Dropping it stops the daemon.
-    private: Option<PrivateDaemon>,
+    private: Option<docker::Daemon>,
 }
 
 impl Daemon {
@@ -50,7 +44,10 @@ impl Daemon {
     /// # Errors
     /// Fails if busybox or a daemon is not available, with a message that says what to install.
     pub(crate) async fn find(directory: &Path) -> Result<Self, String> {
-        let image = archive::make(IMAGE)?;
+        fs::metadata(BUSYBOX).map_err(|error| {
+            format!("cannot read {BUSYBOX}: {error}; install the Debian package busybox-static")
+        })?;
+        let image = docker::archive(&docker::image("demo"), &[IMAGE]);
         let archive = directory.join("image.tar");
         fs::write(&archive, image).map_err(|error| format!("cannot write {}: {error}", archive.display()))?;
         let (api, socket, private) = match std::env::var("DOCKER_HOST") {
@@ -67,9 +64,13 @@ impl Daemon {
             }
             Err(_) => match connect(Path::new(DEFAULT_SOCKET)).await {
                 Some(api) => (api, DEFAULT_SOCKET.into(), None),
+                None if !rustix::process::geteuid().is_root() => {
+                    return Err(format!("cannot connect to a Docker daemon at {DEFAULT_SOCKET}: {ADVICE}"));
+                }
                 None => {
-                    let private = PrivateDaemon::start()?;
-                    let (api, private) = private.wait_until_ready().await?;
+                    let private = docker::Daemon::start(Engine::Docker).await?;
+                    let api =
+                        connect(&private.socket()).await.ok_or("the private Docker daemon has stopped")?;
                     (api, private.socket(), Some(private))
                 }
             },
@@ -130,104 +131,4 @@ async fn connect(socket: &Path) -> Option<Api> {
     let api = Api::connect_with_unix(&socket.to_string_lossy(), API_TIMEOUT_S, API_DEFAULT_VERSION).ok()?;
     let api = api.negotiate_version().await.ok()?;
     api.ping().await.ok().map(|_| api)
-}
-
-/// A Docker daemon that the demo started, with networking disabled and its own temporary directory.
-struct PrivateDaemon {
-    directory: TempDir,
-    process: Child,
-}
-
-impl PrivateDaemon {
-    fn start() -> Result<Self, String> {
-        let absent = |error: std::io::Error| {
-            format!("no Docker daemon is running, and starting one failed ({error}): {ADVICE}")
-        };
-        if !rustix::process::geteuid().is_root() {
-            return Err(format!("cannot connect to a Docker daemon at {DEFAULT_SOCKET}: {ADVICE}"));
-        }
-        // Keep the name short, because a socket path is limited to about a hundred bytes.
-        let directory = tempfile::Builder::new().prefix("pd-").tempdir().map_err(absent)?;
-        let path = |name: &str| directory.path().join(name);
-        fs::write(path("daemon.json"), "{}").map_err(absent)?;
-        let log = File::create(path("log")).map_err(absent)?;
-        // With `--pdeathsig`, the kernel stops the daemon when the spawning thread, the demo's main thread,
-        // exits for any reason.
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "TERM", "dockerd", "--bridge=none", "--iptables=false"]);
-        command.args([
-            "--ip6tables=false",
-            "--ip-masq=false",
-            "--storage-driver=vfs",
-            "--shutdown-timeout=1",
-        ]);
-        for (option, name) in [
-            ("--config-file", "daemon.json"),
-            ("--data-root", "data"),
-            ("--exec-root", "exec"),
-            ("--pidfile", "pid"),
-        ] {
-            command.arg(option).arg(path(name));
-        }
-        command.arg(format!("--host=unix://{}", path("docker.sock").display()));
-        command.stdin(Stdio::null()).stdout(log.try_clone().map_err(absent)?).stderr(log);
-        let process = command.spawn().map_err(absent)?;
-        Ok(Self { directory, process })
-    }
-
-    fn socket(&self) -> PathBuf {
-        self.directory.path().join("docker.sock")
-    }
-
-    /// Waits until the daemon accepts API requests.
-    async fn wait_until_ready(mut self) -> Result<(Api, Self), String> {
-        let answered = timeout(START_TIMEOUT, async {
-            let mut ticks = interval(START_INTERVAL);
-            loop {
-                ticks.tick().await;
-                if let Ok(Some(_)) = self.process.try_wait() {
-                    return None;
-                }
-                if let Some(api) = connect(&self.socket()).await {
-                    return Some(api);
-                }
-            }
-        });
-        match answered.await {
-            Ok(Some(api)) => Ok((api, self)),
-            Ok(None) => {
-                Err(format!("the demo's private Docker daemon exited ({}): {ADVICE}", self.last_log_line()))
-            }
-            Err(_) => Err(format!(
-                "the demo's private Docker daemon did not respond in time ({})",
-                self.last_log_line()
-            )),
-        }
-    }
-
-    fn last_log_line(&self) -> String {
-        let log = fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
-        log.lines().last().unwrap_or("its log is empty").to_owned()
-    }
-}
-
-impl Drop for PrivateDaemon {
-    /// Stops the daemon and waits for it to exit. This blocks for about a second, but the demo has finished
-    /// by then.
-    fn drop(&mut self) {
-        if let Some(process) = i32::try_from(self.process.id()).ok().and_then(rustix::process::Pid::from_raw)
-            && let Ok(None) = self.process.try_wait()
-        {
-            let _ = rustix::process::kill_process(process, rustix::process::Signal::TERM);
-            let _ = self.process.wait();
-        }
-        // The daemon leaves a network namespace mounted, which would prevent removing the directory.
-        let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let directory = self.directory.path().to_string_lossy();
-        for mount in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {
-            if mount.starts_with(&*directory) {
-                let _ = Command::new("umount").args(["--lazy", mount]).status();
-            }
-        }
-    }
 }

@@ -7,8 +7,6 @@
 //! The WebAssembly and container scenarios consist of operations. Each worker runs one operation of each kind
 //! at a time. The operations are sent through the control nodes in turn, and the parent checks every outcome.
 
-#[cfg(all(feature = "docker", unix))]
-mod archive;
 mod containers;
 #[cfg(all(feature = "docker", unix))]
 mod daemon;

@@ -7,7 +7,10 @@ use std::process::{Command, Stdio};
 use serde_json::json;
 
 /// The name of the test image.
-pub(crate) const IMAGE: &str = "busybox:test";
+pub const IMAGE: &str = "busybox:test";
+
+/// The executable that [`image`] needs.
+pub const BUSYBOX: &str = "/bin/busybox";
 
 /// The busybox applets that the image links into `/bin`.
 const PROGRAMS: &[&str] = &[
@@ -16,15 +19,17 @@ const PROGRAMS: &[&str] = &[
 ];
 
 /// The layer and configuration of a single-layer image.
-pub(crate) struct Image {
-    pub(crate) layer: Vec<u8>,
-    pub(crate) config: Vec<u8>,
+pub struct Image {
+    /// The files, as a tar archive.
+    pub layer: Vec<u8>,
+    /// The configuration, as JSON.
+    pub config: Vec<u8>,
 }
 
 /// Builds an image with static busybox, links for its applets, and a file `/mark` that contains `mark`.
-pub(crate) fn image(mark: &str) -> Image {
+pub fn image(mark: &str) -> Image {
     let advice = "install the Debian package busybox-static";
-    let busybox = fs::read("/bin/busybox").unwrap_or_else(|error| panic!("/bin/busybox: {error}; {advice}"));
+    let busybox = fs::read(BUSYBOX).unwrap_or_else(|error| panic!("{BUSYBOX}: {error}; {advice}"));
     let mut layer = Tar::default();
     layer.directory("bin/");
     layer.file("bin/busybox", 0o755, &busybox);
@@ -46,7 +51,7 @@ pub(crate) fn image(mark: &str) -> Image {
 }
 
 /// Returns an archive that contains `image`, tagged with `names`.
-pub(crate) fn archive(image: &Image, names: &[&str]) -> Vec<u8> {
+pub fn archive(image: &Image, names: &[&str]) -> Vec<u8> {
     let mut tar = Tar::default();
     let config = format!("{}.json", sha256(&image.config));
     let manifest = json!([{ "Config": config, "RepoTags": names, "Layers": ["layer.tar"] }]);
@@ -57,7 +62,7 @@ pub(crate) fn archive(image: &Image, names: &[&str]) -> Vec<u8> {
 }
 
 /// Returns the SHA-256 hash of `bytes` in hexadecimal.
-pub(crate) fn sha256(bytes: &[u8]) -> String {
+pub fn sha256(bytes: &[u8]) -> String {
     let mut command = Command::new("sha256sum");
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(bytes).unwrap();

@@ -1,4 +1,4 @@
-//! A private Docker or Podman daemon for one test.
+//! A private Docker or Podman daemon for one test or demo.
 
 use std::fs;
 use std::path::PathBuf;
@@ -6,25 +6,28 @@ use std::process::Command;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use test_kit::Process;
-use tests::until;
+
+use crate::process::Process;
+use crate::wait::{poll_async, until};
 
 /// The advice shown if the daemon cannot start.
-const REQUIREMENTS: &str = "these tests start Docker daemons: run them as root with the Debian packages docker.io and \
-     busybox-static installed, or skip the test binary `docker`";
+const REQUIREMENTS: &str = "a private daemon needs root, and the Debian package docker.io or podman";
 
 /// How long the daemon may take to respond or to exit before it is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(40);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum number of attempts to start the daemon.
 const STARTS_MAX: u32 = 3;
 
 /// The container engine that a test runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Engine {
+pub enum Engine {
+    /// Docker without networking.
     Docker,
     /// Docker without the `pids` cgroup controller, so that it cannot limit the number of processes.
     DockerWithoutLimits,
+    /// Podman's Docker-compatible service.
     Podman,
 }
 
@@ -35,47 +38,44 @@ const WITHOUT_LIMITS: &str = "umount /sys/fs/cgroup/pids && exec \"$0\" \"$@\"";
 const PODMAN: &str = "[containers]\ndefault_ulimits = [\"nofile=1024:1024\", \"nproc=1024:1024\"]\n";
 
 /// A running daemon. It is stopped on drop, or by the kernel if the test process dies.
-pub(crate) struct Daemon {
+pub struct Daemon {
     directory: TempDir,
     process: Option<Process>,
     engine: Engine,
 }
 
 impl Daemon {
-    /// Starts a Docker daemon and waits until it responds.
-    pub(crate) async fn start() -> Self {
-        Self::start_as(Engine::Docker).await
-    }
-
     /// Starts a daemon of the given engine and waits until it responds.
-    pub(crate) async fn start_as(engine: Engine) -> Self {
+    pub async fn start(engine: Engine) -> Result<Self, String> {
         // Keep the path short, because a Unix socket path is limited to about 100 bytes.
         let directory = tempfile::Builder::new().prefix("pd-").tempdir_in("/tmp").unwrap();
         let mut daemon = Self { directory, process: None, engine };
         fs::write(daemon.path("daemon.json"), "{}").unwrap();
         fs::write(daemon.path("containers.conf"), PODMAN).unwrap();
-        daemon.launch(&[]).await;
-        daemon
+        daemon.launch(&[]).await?;
+        Ok(daemon)
     }
 
     /// Starts or restarts the daemon with extra `options`, and waits until it responds. Retries if the daemon
     /// exits, as an init system would. A daemon that was killed can fail to restart, because it finds the PID
     /// of a dead containerd and times out waiting for it.
-    pub(crate) async fn launch(&mut self, options: &[&str]) {
-        let mut starts = 1;
-        self.spawn(options);
-        until("the daemon responds", async || {
-            if let Some(status) = self.process.as_mut().unwrap().try_wait().unwrap() {
-                assert!(starts < STARTS_MAX, "the daemon exited ({status}); {REQUIREMENTS}:\n{}", self.log());
-                starts += 1;
-                self.spawn(options);
+    pub async fn launch(&mut self, options: &[&str]) -> Result<(), String> {
+        for _ in 0..STARTS_MAX {
+            let mut process = self.spawn(options)?;
+            let has_started = async || match process.try_wait() {
+                Ok(None) => self.responds().then_some(true),
+                _ => Some(false),
+            };
+            let has_started = poll_async(START_TIMEOUT, "the daemon responds", has_started).await;
+            if has_started != Ok(false) {
+                self.process = Some(process);
+                return has_started.map(drop).map_err(|error| format!("{error}:\n{}", self.log()));
             }
-            self.responds()
-        })
-        .await;
+        }
+        Err(format!("the daemon exited; {REQUIREMENTS}:\n{}", self.log()))
     }
 
-    fn spawn(&mut self, options: &[&str]) {
+    fn spawn(&self, options: &[&str]) -> Result<Process, String> {
         // `--pdeathsig` makes the kernel stop the daemon when the test's thread exits.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]);
@@ -88,7 +88,7 @@ impl Daemon {
             Engine::Podman => self.add_podman_args(&mut command),
         }
         let process = Process::logged(command.args(options), self.path("log"));
-        self.process = Some(process.unwrap_or_else(|error| panic!("{error}; {REQUIREMENTS}")));
+        process.map_err(|error| format!("{error}; {REQUIREMENTS}"))
     }
 
     fn add_podman_args(&self, command: &mut Command) {
@@ -133,7 +133,7 @@ impl Daemon {
     }
 
     /// Returns the path of the daemon's socket.
-    pub(crate) fn socket(&self) -> PathBuf {
+    pub fn socket(&self) -> PathBuf {
         self.path("docker.sock")
     }
 
@@ -142,12 +142,12 @@ impl Daemon {
     }
 
     /// Stops the daemon gracefully with SIGTERM.
-    pub(crate) async fn stop(&mut self) {
+    pub async fn stop(&mut self) {
         self.signal("TERM").await;
     }
 
     /// Kills the daemon with SIGKILL.
-    pub(crate) async fn kill(&mut self) {
+    pub async fn kill(&mut self) {
         self.signal("KILL").await;
     }
 
@@ -158,7 +158,7 @@ impl Daemon {
     }
 
     /// Returns the names of all containers, running or not, according to the `docker` CLI.
-    pub(crate) fn containers(&self) -> Vec<String> {
+    pub fn containers(&self) -> Vec<String> {
         self.docker(&["ps", "--all", "--format", "{{.Names}}"]).lines().map(str::to_owned).collect()
     }
 
@@ -172,7 +172,7 @@ impl Daemon {
     }
 
     /// Runs the `docker` CLI against this daemon, asserts success and returns its stdout.
-    pub(crate) fn docker(&self, arguments: &[&str]) -> String {
+    pub fn docker(&self, arguments: &[&str]) -> String {
         let output =
             self.client(arguments).output().unwrap_or_else(|error| panic!("docker: {error}; {REQUIREMENTS}"));
         assert!(
@@ -184,10 +184,8 @@ impl Daemon {
         );
         String::from_utf8(output.stdout).unwrap()
     }
-}
 
-impl Drop for Daemon {
-    fn drop(&mut self) {
+    fn shut_down(&mut self) {
         let Some(mut process) = self.process.take() else { return };
         // Remove the containers first, because the daemon waits for them during shutdown.
         let listed = self.client(&["ps", "--all", "--quiet"]).output();
@@ -199,7 +197,12 @@ impl Drop for Daemon {
         if let Err(error) = process.signal("TERM").and_then(|()| process.wait_for_exit(TIMEOUT)) {
             eprintln!("killing the daemon: {error}. Its log:\n{}", self.log());
         }
-        drop(process);
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        self.shut_down();
         // The daemon leaves the host's network namespace mounted, which would prevent deleting the directory.
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
         let directory = self.directory.path().to_string_lossy();

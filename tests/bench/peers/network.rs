@@ -1,5 +1,4 @@
-//! A separate network namespace for each side, so that its loopback counters include only its members'
-//! traffic.
+//! A network namespace that drops all UDP.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -35,26 +34,6 @@ fn works(mut command: Command) -> bool {
     quiet.status().is_ok_and(|status| status.success())
 }
 
-/// Returns whether each side gets its own network namespace. Otherwise both use the host's network.
-pub(crate) fn is_isolated() -> bool {
-    UNSHARE_FLAGS.is_some()
-}
-
-/// Returns a command that runs this executable in `role`, in its own network namespace if possible. The
-/// wrappers use `exec`, so the process ID stays the same.
-pub(super) fn role(role: &str) -> Result<Command, Failure> {
-    let this = std::env::current_exe()?;
-    let mut command = match UNSHARE_FLAGS.and_then(|flags| wrapped(flags, LOOPBACK_UP)) {
-        Some(mut command) => {
-            command.arg(this);
-            command
-        }
-        None => Command::new(this),
-    };
-    command.args(["--role", role]);
-    Ok(command)
-}
-
 /// Returns a command that runs `program` in a network namespace that drops all UDP.
 pub(crate) fn without_udp(program: &Path) -> Result<Command, Failure> {
     let flags = UNSHARE_FLAGS
@@ -62,12 +41,4 @@ pub(crate) fn without_udp(program: &Path) -> Result<Command, Failure> {
     let mut command = wrapped(flags, TCP_ONLY).ok_or("`unshare` is not installed")?;
     command.arg(program);
     Ok(command)
-}
-
-/// Returns the bytes that this namespace's loopback interface has received, including headers.
-pub(super) fn received_bytes() -> Result<f64, Failure> {
-    let devices = std::fs::read_to_string("/proc/self/net/dev")?;
-    let loopback = devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:"));
-    let received = loopback.and_then(|counters| counters.split_whitespace().next());
-    Ok(received.ok_or("/proc/self/net/dev lists no loopback interface")?.parse()?)
 }
