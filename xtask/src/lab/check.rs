@@ -20,7 +20,9 @@ pub(super) fn queue(program: &Path, seed: Option<u32>) -> Result<(), String> {
 fn run_script(program: &Path, script: &str, timeout: &str, arguments: &[String]) -> Result<(), String> {
     let lab = Lab::new(&format!("check-{}", std::process::id()));
     let _cleanup = lab.up(program, PROGRAMS, &[])?;
-    let bash = ["setpriv", "--pdeathsig", "TERM", "timeout", timeout, "bash", "-c", script, "lab"];
+    // The prelude is `$0`, so that errors have the script's own line numbers.
+    let (prelude, script) = (include_str!("prelude.sh"), format!("eval \"$0\"; BASH_ARGV0=lab; {script}"));
+    let bash = ["setpriv", "--pdeathsig", "TERM", "timeout", timeout, "bash", "-c", &script, prelude];
     match lab.xtask()?.wrapped(&bash).command(&[]).arg(&lab.directory).args(arguments).status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("the lab check has failed ({status})")),

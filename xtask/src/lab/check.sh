@@ -1,20 +1,9 @@
-# The checks of `cargo xtask lab check`, which starts the lab and selects it with LAB_NAME.
-set -Eeu
-xtask=$1 directory=$2
-trap 'echo "check.sh failed in line $LINENO ${BASH_LINENO[*]}: $BASH_COMMAND" >&2' ERR
+# The checks of `cargo xtask lab check`. prelude.sh runs first.
+timeout=60 interval=0.2
 trap '[ $? = 0 ] || tail -n 15 "$directory"/*/node.log >&2' EXIT
-cd "$directory"
 
-lab() { "$xtask" lab "$@"; }
-on() { lab run "$1" -- "${@:2}"; }
-step() { printf '%3d s  %s\n' $SECONDS "$1"; }
 exits() { local code=0; "${@:2}" > /dev/null 2>&1 || code=$?; [ $code = "$1" ]; }
 prints() { local text; text=$("${@:2}" 2>&1) || true; grep -Eq "$1" <<< "$text" || { echo "$text" >&2; false; }; }
-eventually() {
-    local deadline=$((SECONDS + 60))
-    while ((SECONDS < deadline)); do "$@" 2> /dev/null && return; sleep 0.2; done
-    "$@"
-}
 takes_ms() { local start=${EPOCHREALTIME/[.,]}; "${@:2}"; (((${EPOCHREALTIME/[.,]} - start) / 1000 >= $1)); }
 # Opens a TCP connection from a host to the control node with the given number.
 connects() { on "$1" timeout 1 bash -c ": < /dev/tcp/10.66.0.$2/7000" 2> /dev/null || return 1; }

@@ -1,18 +1,7 @@
-# The sequences of `cargo xtask lab queue`, which starts the lab and selects it with LAB_NAME.
-set -Eeu
-xtask=$1 directory=$2 seeds=${*:3}
-trap 'echo "queue.sh failed in line $LINENO ${BASH_LINENO[*]}: $BASH_COMMAND" >&2' ERR
+# The sequences of `cargo xtask lab queue`. prelude.sh runs first.
+timeout=90 interval=1 seeds=${*:3}
 trap '[ $? = 0 ] || tail -n 30 "$directory"/c?/node.log >&2; rm -f "$directory/adding"' EXIT
-cd "$directory"
 
-lab() { "$xtask" lab "$@"; }
-on() { lab run "$1" -- "${@:2}"; }
-step() { printf '%4d s  %s\n' $SECONDS "$1"; }
-eventually() {
-    local deadline=$((SECONDS + 90))
-    while ((SECONDS < deadline)); do "$@" > /dev/null 2>&1 && return; sleep 1; done
-    "$@"
-}
 # Sets `drawn` to a number below $1. The sequence of $RANDOM depends on the version of bash.
 draw() { random=$(((random * 1103515245 + 12345) % 2147483648)) drawn=$((random / 65536 % $1)); }
 writes() { eventually on "$1" phalanx status --writable; }
