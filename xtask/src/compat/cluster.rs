@@ -111,7 +111,7 @@ impl Cluster<'_> {
 
     pub(super) fn wait_until_ready(&self, nodes: &[Node]) -> Result<(), String> {
         nodes.iter().try_for_each(|node| {
-            self.run_ok(&self.programs.new, node.name, &["status", "--wait", "10s"]).map(drop)
+            self.run_ok(self.programs.get(node.is_new), node.name, &["status", "--wait", "10s"]).map(drop)
         })
     }
 

@@ -6,7 +6,7 @@ use std::{fmt, fs, slice};
 use serde_json::Value;
 use test_kit::{CommandOutput, Launcher};
 
-use super::cluster::{CONTROLS, Cluster, SPARE_CONTROL, WORKERS, control_of_each_version};
+use super::cluster::{CONTROLS, Cluster, SPARE_CONTROL, WORKERS};
 use super::node::{Node, eventually};
 use crate::nemesis::check_voters;
 
@@ -20,7 +20,6 @@ const OPERATORS: [(&str, i32); 2] = [("admitted", 0), ("revoked", 5)];
 /// How the control nodes are upgraded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Plan {
-    Rolling,
     ControlsAtOnce,
     AllAtOnce,
 }
@@ -28,7 +27,6 @@ pub(super) enum Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Rolling => "node by node",
             Self::ControlsAtOnce => "all control nodes at once",
             Self::AllAtOnce => "all nodes at once",
         })
@@ -54,21 +52,14 @@ struct Migration<'a> {
 pub(super) fn run(cluster: &Cluster<'_>, plan: Plan) -> Result<(), String> {
     let mut migration = Migration::start(cluster)?;
     match plan {
-        // A rollback is possible until the last control node is upgraded.
-        Plan::Rolling => {
-            for (index, is_new) in [(0, true), (1, true), (1, false), (1, true), (2, true)] {
-                migration.restart(&CONTROLS[index..=index], is_new)?;
-                migration.change_through_each_version()?;
-            }
-        }
-        Plan::ControlsAtOnce => migration.restart(&CONTROLS, true)?,
-        Plan::AllAtOnce => migration.restart(&[&CONTROLS[..], &WORKERS].concat(), true)?,
+        Plan::ControlsAtOnce => migration.restart(&CONTROLS)?,
+        Plan::AllAtOnce => migration.restart(&[&CONTROLS[..], &WORKERS].concat())?,
     }
     migration.check_switch()?;
     // After this restart, the records can only come from the cluster state.
-    migration.restart(&CONTROLS, true)?;
+    migration.restart(&CONTROLS)?;
     migration.change(CONTROLS[1], false)?;
-    if plan == Plan::Rolling {
+    if plan == Plan::ControlsAtOnce {
         migration.check_store_refusal()?;
         migration.check_node_refusal()?;
     }
@@ -124,7 +115,7 @@ impl<'a> Migration<'a> {
     /// Waits until each control node lists all nodes as ready. A node that has just started is ready by itself.
     fn wait_for_members(&self) -> Result<(), String> {
         CONTROLS.into_iter().try_for_each(|control| {
-            self.expect(&self.cluster.programs.new, control, "node ls", |list| {
+            self.expect(&self.cluster.programs.old, control, "node ls", |list| {
                 rows(&list["nodes"]).filter(|node| node["worker"]["status"] == "ready").count()
                     == self.nodes.len()
             })
@@ -167,18 +158,12 @@ impl<'a> Migration<'a> {
         self.check()
     }
 
-    fn change_through_each_version(&mut self) -> Result<(), String> {
-        let controls: Vec<_> =
-            control_of_each_version(&self.nodes).map(|node| (node.name, node.is_new)).collect();
-        controls.into_iter().try_for_each(|(control, is_new)| self.change(control, is_new))
-    }
-
-    /// Stops all the named nodes, and then starts them with the given version.
-    fn restart(&mut self, names: &[&str], is_new: bool) -> Result<(), String> {
+    /// Stops all the named nodes, and then starts them with the current version.
+    fn restart(&mut self, names: &[&str]) -> Result<(), String> {
         // Control nodes stop first, so that they cannot move the tasks of one worker to the other.
         self.nodes.iter_mut().filter(|node| names.contains(&node.name)).try_for_each(Node::stop)?;
         for node in self.nodes.iter_mut().filter(|node| names.contains(&node.name)) {
-            *node = self.cluster.start(node.name, is_new)?;
+            *node = self.cluster.start(node.name, true)?;
         }
         if names.contains(&WORKERS[0]) {
             // Tasks end with their workers.
@@ -187,15 +172,15 @@ impl<'a> Migration<'a> {
         self.cluster.wait_until_ready(&self.nodes)?;
         self.wait_for_members()?;
         self.check()?;
-        let version = if is_new { "current" } else { "earlier" };
-        println!("    restarted {} with the {version} version: all records are present", names.join(", "));
+        println!("    restarted {} with the current version: all records are present", names.join(", "));
         Ok(())
     }
 
     /// Checks the records on every control node with both CLIs, and that no task has started unexpectedly.
     fn check(&self) -> Result<(), String> {
         for control in CONTROLS {
-            for is_new in [false, true] {
+            // The current CLI does not support the earlier control nodes.
+            for is_new in [false].into_iter().chain(self.nodes[0].is_new.then_some(true)) {
                 self.check_at(self.cluster.programs.get(is_new), control)?;
             }
         }

@@ -1,8 +1,8 @@
 //! `cargo xtask compat REVISION`: checks that an earlier version and the current one work together.
 //!
 //! The task checks four guarantees of a release. Programs written against it compile and run with the
-//! current crates. Its nodes form one cluster with current nodes, whichever role is upgraded first. Either
-//! version's CLI can operate nodes of both versions. An upgrade keeps its jobs and other records.
+//! current crates. Its workers and its CLI work with current control nodes. An upgrade keeps its jobs and other
+//! records. From 0.1.13 on, its control nodes also form one cluster with current nodes of either role.
 
 mod build;
 mod cluster;
@@ -41,13 +41,16 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         None => build::old_program(&source)?,
     };
     let programs = Programs::new(&old, &crate::cargo::build_program(&workspace)?);
-    for order in [Order::ControlsFirst, Order::WorkersFirst] {
+    // A version without this command gossips its records, and its control nodes cannot mix with current ones.
+    let is_rolling = programs.old_has_command("state");
+    let orders =
+        if is_rolling { &[Order::ControlsFirst, Order::WorkersFirst][..] } else { &[Order::ControlsAtOnce] };
+    for &order in orders {
         println!("==> upgrading a cluster from {}, {order}", options.revision);
         with_cluster(&programs, |cluster| upgrade::run(cluster, order))?;
     }
-    // A version with this command already keeps its records in the cluster state.
-    if !programs.old_has_command("state") {
-        for plan in [Plan::Rolling, Plan::ControlsAtOnce, Plan::AllAtOnce] {
+    if !is_rolling {
+        for plan in [Plan::ControlsAtOnce, Plan::AllAtOnce] {
             println!("==> moving the records of {} to the cluster state, {plan}", options.revision);
             with_cluster(&programs, |cluster| migration::run(cluster, plan))?;
         }

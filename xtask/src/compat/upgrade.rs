@@ -29,6 +29,8 @@ arguments = ["100000"]
 pub(super) enum Order {
     ControlsFirst,
     WorkersFirst,
+    /// All control nodes restart together, and then the workers one by one.
+    ControlsAtOnce,
 }
 
 impl fmt::Display for Order {
@@ -36,6 +38,7 @@ impl fmt::Display for Order {
         f.write_str(match self {
             Self::ControlsFirst => "control nodes first",
             Self::WorkersFirst => "workers first",
+            Self::ControlsAtOnce => "all control nodes at once",
         })
     }
 }
@@ -43,7 +46,7 @@ impl fmt::Display for Order {
 impl Order {
     fn nodes(self) -> Vec<&'static str> {
         match self {
-            Self::ControlsFirst => CONTROLS.into_iter().chain(WORKERS).collect(),
+            Self::ControlsFirst | Self::ControlsAtOnce => CONTROLS.into_iter().chain(WORKERS).collect(),
             Self::WorkersFirst => WORKERS.into_iter().chain(CONTROLS).collect(),
         }
     }
@@ -61,11 +64,20 @@ pub(super) fn run(cluster: &Cluster<'_>, order: Order) -> Result<(), String> {
     if cluster.programs.old_has_command("batch") {
         run_batch(&cluster.programs.old, CONTROLS[0], WORKERS[0], &["--name", "early"])?;
     }
-    cluster.check(&nodes)?;
-    for at in 0..nodes.len() {
-        let name = nodes[at].name;
-        nodes[at].stop()?;
-        nodes[at] = cluster.start(name, true)?;
+    let together = if order == Order::ControlsAtOnce {
+        // The current CLI does not support these control nodes.
+        CONTROLS.into_iter().try_for_each(|it| cluster.check_at(&cluster.programs.old, it).map(drop))?;
+        CONTROLS.len()
+    } else {
+        cluster.check(&nodes)?;
+        1
+    };
+    for step in std::iter::once(0..together).chain((together..nodes.len()).map(|at| at..at + 1)) {
+        let name = order.nodes()[step.clone()].join(", ");
+        nodes[step.clone()].iter_mut().try_for_each(Node::stop)?;
+        for node in &mut nodes[step] {
+            *node = cluster.start(node.name, true)?;
+        }
         cluster.wait_until_ready(&nodes)?;
         cluster.wait_for_voters()?;
         let checks = cluster.check(&nodes)?;
