@@ -4,13 +4,13 @@ use std::fmt;
 use std::io;
 use std::process::ExitCode;
 
+use phalanx::CallError;
 #[cfg(any(feature = "process", feature = "docker"))]
 use phalanx::TaskError;
-use phalanx::{CallError, OperatorRole};
 #[cfg(feature = "files")]
 pub(crate) use phalanx_operator::forms::driver_disabled;
 use phalanx_operator::forms::{ApiError, Code};
-use phalanx_operator::{AskError, ConnectError, Denied};
+use phalanx_operator::{AskError, ConnectError};
 
 /// The reason for the CLI's exit code. The numeric codes are stable, because scripts depend on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,15 +32,21 @@ pub(crate) enum Exit {
 }
 
 impl Exit {
+    fn category(self) -> Code {
+        match self {
+            Self::Failed | Self::BrokenPipe | Self::Program(_) => Code::Failed,
+            Self::Usage => Code::Usage,
+            Self::NotFound => Code::NotFound,
+            Self::Unreachable => Code::Unreachable,
+            Self::Denied => Code::Denied,
+        }
+    }
+
     fn number(self) -> u8 {
         match self {
-            Self::Failed => Code::Failed.number(),
-            Self::Usage => Code::Usage.number(),
-            Self::NotFound => Code::NotFound.number(),
-            Self::Unreachable => Code::Unreachable.number(),
-            Self::Denied => Code::Denied.number(),
             Self::BrokenPipe => 0,
             Self::Program(code) => code,
+            exit => exit.category().number(),
         }
     }
 }
@@ -49,21 +55,24 @@ impl Exit {
 #[derive(Debug)]
 pub(crate) struct Failure {
     exit: Exit,
+    /// The `kind` in JSON output. Several categories share an exit code.
+    pub(crate) category: Code,
     message: String,
 }
 
 impl Failure {
     pub(crate) fn new(exit: Exit, message: impl fmt::Display) -> Self {
-        Self { exit, message: message.to_string() }
+        Self { exit, category: exit.category(), message: message.to_string() }
     }
 
     pub(crate) fn failed(message: impl fmt::Display) -> Self {
-        let message = message.to_string();
-        // Several lines report several failures, of which only some may be refusals.
-        match message.contains('\n') || Denied::of(&message).is_none() {
-            true => Self::new(Exit::Failed, message),
-            false => ApiError::failed(message).into(),
-        }
+        Self::new(Exit::Failed, message)
+    }
+
+    /// Returns a general failure that `describe` words around this one. A denial is returned unchanged, because
+    /// only its own remedy helps.
+    pub(crate) fn wrap(self, describe: impl FnOnce(&Self) -> String) -> Self {
+        if self.exit == Exit::Denied { self } else { Self::failed(describe(&self)) }
     }
 
     pub(crate) fn usage(message: impl fmt::Display) -> Self {
@@ -120,62 +129,22 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Rewords a line that reports a missing permission, and returns any other line unchanged. Nodes cannot send
-/// this wording, because released clients parse the original.
-pub(crate) fn reword_denial(line: &str) -> String {
-    let Some(Denied { who, needs, class, .. }) = Denied::of(line) else { return line.to_owned() };
-    // `who` includes any context that precedes the operator's name.
-    let name = who.rsplit(' ').next().unwrap_or_default();
-    let rest = line.rsplit('`').next().unwrap_or_default();
-    let lacks = match &class {
-        Some(class) => match class.strip_prefix("secret:") {
-            Some(secret) => format!("permission to use the secret {secret}"),
-            None => format!("permission to run the job class {class}"),
-        },
-        None => format!("the {needs} role"),
-    };
-    // Without `--classes`, the `run` role allows every class.
-    let (classes, note) = match (needs, class) {
-        (OperatorRole::Run, Some(class)) => {
-            (format!(" --classes {class}"), format!(", adding any other classes that {name} needs"))
-        }
-        (OperatorRole::Run, None) => (" --classes CLASS".to_owned(), String::new()),
-        _ => Default::default(),
-    };
-    format!(
-        "{who} lacks {lacks}; ask an operator with the admin role to run `phalanx invite operator {name} \
-         --role {needs}{classes} --out FILE`{note}{rest}"
-    )
-}
-
 impl From<Code> for Exit {
     fn from(code: Code) -> Self {
-        match code {
-            Code::Failed | Code::NoQuorum => Self::Failed,
-            Code::Usage => Self::Usage,
-            Code::NotFound => Self::NotFound,
-            Code::Unreachable => Self::Unreachable,
-            Code::Denied => Self::Denied,
-        }
+        let specific = [Self::Usage, Self::NotFound, Self::Unreachable, Self::Denied];
+        specific.into_iter().find(|exit| exit.number() == code.number()).unwrap_or(Self::Failed)
     }
 }
 
 impl From<ApiError> for Failure {
     fn from(error: ApiError) -> Self {
-        Self { exit: error.code.into(), message: error.message }
+        Self { exit: error.code.into(), category: error.code, message: error.message }
     }
 }
 
 impl From<Failure> for ApiError {
     fn from(failure: Failure) -> Self {
-        let code = match failure.exit {
-            Exit::Usage => Code::Usage,
-            Exit::NotFound => Code::NotFound,
-            Exit::Unreachable => Code::Unreachable,
-            Exit::Denied => Code::Denied,
-            _ => Code::Failed,
-        };
-        Self { code, message: failure.message }
+        Self { code: failure.category, message: failure.message }
     }
 }
 
@@ -218,14 +187,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn denial_suggests_a_complete_command() {
-        let sent = "w1: ns lacks the right run for the class docker; an operator who may admin can give it: \
-                    `phalanx invite operator ns --role run`";
-        assert_eq!(
-            reword_denial(sent),
-            "w1: ns lacks permission to run the job class docker; ask an operator with the admin role to run \
-             `phalanx invite operator ns --role run --classes docker --out FILE`, adding any other classes \
-             that ns needs"
-        );
+    fn code_survives_a_failure_and_determines_the_exit_code() {
+        for code in
+            [Code::Failed, Code::NoQuorum, Code::Usage, Code::NotFound, Code::Unreachable, Code::Denied]
+        {
+            let failure = Failure::from(ApiError::new(code, "any text"));
+            assert_eq!(failure.exit.number(), code.number());
+            assert_eq!(ApiError::from(failure).code, code);
+        }
     }
 }

@@ -212,7 +212,7 @@ struct BookmarkFile(PathBuf);
 
 impl BookmarkFile {
     fn new(logins: &Path, login: &Login) -> Self {
-        let key: String = login.passport().key[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        let key = phalanx_base::hex::encode(&login.passport().key[..8]);
         Self(logins.with_file_name("bookmarks").join(key))
     }
 

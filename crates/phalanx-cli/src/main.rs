@@ -9,6 +9,7 @@ mod output;
 mod agent;
 mod arguments;
 mod command;
+mod compat;
 mod config;
 mod credential;
 mod dev_sockets;
@@ -54,7 +55,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             for line in failure.to_string().lines() {
-                errln!("phalanx: {}", escape::line(&exit::reword_denial(line)));
+                errln!("phalanx: {}", escape::line(&compat::reword_denial(line)));
             }
             failure.code()
         }

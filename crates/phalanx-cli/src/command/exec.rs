@@ -124,6 +124,6 @@ async fn until_exit(
             Err(failure) => Err(abandon(program, failure, &hint).await),
         },
         failure = forward_signals(program, interrupts) => Err(failure),
-        failure = input => Err(Failure::failed(format!("the program did not receive all of its input: {failure}; {hint}"))),
+        failure = input => Err(failure.wrap(|why| format!("the program did not receive all of its input: {why}; {hint}"))),
     }
 }

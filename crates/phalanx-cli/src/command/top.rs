@@ -8,11 +8,11 @@ use clap::Args;
 use phalanx::{NodeId, NodeStatus, Usage};
 use phalanx_operator::api::nodes::{LastSeen, UsageView};
 use phalanx_operator::forms::{self, ResourcesView, TimeSpan};
-use phalanx_operator::{MissingNode, Node, Nodes};
+use phalanx_operator::{AskError, MissingNode, Node, Nodes};
 use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::node::{last_task_count, warn_outdated};
+use super::node::last_task_count;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, Table, print_json_while_read, print_page};
 use crate::target::Target;
@@ -49,23 +49,14 @@ impl Arguments {
         let is_live = stdout().is_terminal() && self.format.output == Format::Table;
         let mut remaining = self.limit.unwrap_or(if is_live { u64::MAX } else { 1 });
         let mut client = self.target.connect().await?;
-        let (mut is_outdated, mut calls) = (false, None);
+        let mut calls = None;
         let mut ticks = interval(self.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while remaining > 0 {
             remaining -= 1;
             ticks.tick().await;
             let nodes = client.nodes().await?;
-            let missing = if is_outdated { Some(Vec::new()) } else { client.missing().await? };
-            let missing = match missing {
-                Some(missing) => still_missing(&nodes, missing),
-                None => {
-                    // An older node closes the connection after a request that it does not know.
-                    (client, is_outdated) = (client.another().await?, true);
-                    warn_outdated(client.status().await?.node.node.as_str());
-                    Vec::new()
-                }
-            };
+            let missing = still_missing(&nodes, client.missing().await?.ok_or(AskError::Unexpected)?);
             if calls.is_none() {
                 calls = client.calls().await.ok();
             }

@@ -69,6 +69,11 @@ fn files_and_directories_are_copied_in_both_directions() {
     assert!(denied.err.contains("does not allow write access"), "{denied:?}");
     let out = cluster.cli(&["cp", "a.bin", "worker-1:box/../out"]).exits_with(1);
     assert!(out.err.contains("invalid path"), "{out:?}");
+    let absent = cluster.cli(&["cp", "a.bin", "worker-1:absent/a", "-o", "json"]).exits_with(3);
+    assert!(
+        absent.out.contains(r#""code": 3"#) && absent.out.contains(r#""kind": "not-found""#),
+        "{absent:?}"
+    );
     for wrong in [["a.bin", "b.bin"], ["worker-1:box/a", "worker-1:box/b"], ["absent", "worker-1:box/"]] {
         cluster.cli(&["cp", wrong[0], wrong[1]]).exits_with(2);
     }

@@ -28,8 +28,9 @@ from ._cluster_errors import (
     UnschedulableError,
     exit_error,
 )
+from ._compat import refusal_error
 from ._program import find_program
-from ._serialization import Buffer, refusal_error
+from ._serialization import Buffer
 
 logger = logging.getLogger("phalanx")
 

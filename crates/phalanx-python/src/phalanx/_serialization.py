@@ -24,12 +24,12 @@ from typing import Any
 import cloudpickle  # type: ignore[import-not-found, import-untyped, unused-ignore]
 
 from . import _unpickler, _wire
+from ._compat import refusal_error
 from ._errors import (
     InterpreterCrashError,
     ItemTimeoutError,
     MemoryLimitError,
     MissingModuleError,
-    PythonVersionError,
     RemoteTraceback,
     SerializationError,
     UntrustedResultError,
@@ -345,7 +345,10 @@ _SIGNAL_HINTS = {
 
 
 def _item_error(cause: str, message: str, log: str, worker: str) -> BaseException:
-    """Returns the exception for a failure that the interpreter could not report itself."""
+    """Returns the exception for a failure that the interpreter could not report itself.
+
+    `cause` is a stable code, the same as in the JSON output of `phalanx batch`.
+    """
     error: BaseException
     kind, _, number = cause.rpartition(" ")
     if kind == "signal":
@@ -370,16 +373,6 @@ def _item_error(cause: str, message: str, log: str, worker: str) -> BaseExceptio
     else:
         error = refusal_error(f"{worker}: {message}") or WorkerError(f"{cause} on {worker}: {message}")
     return _with_traceback(error, log, worker)
-
-
-def refusal_error(message: str) -> PythonVersionError | None:
-    """Returns the exception for a worker's refusal of a batch, if the version of Python is the reason."""
-    if found := re.search(r"runs Python (\S+), but the client runs Python ([\d.]*\d)", message):
-        return PythonVersionError(
-            f"{message}. Pickled functions work only in the same minor version: use Python {found[1]} here, "
-            f"or set drivers.python.interpreter to Python {found[2]} on the workers"
-        )
-    return None
 
 
 # Parts of what `faulthandler` writes: a frame of the main loop, and the stack at a timeout.

@@ -18,6 +18,7 @@ use super::progress::Progress;
 use super::source::{Source, Walk, unreadable};
 use super::warnings::{self, Warnings};
 use crate::command::interrupts::Interrupts;
+use crate::compat::remote_failure;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, plural};
 
@@ -88,8 +89,8 @@ async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool
         return Err(Failure::usage(format!("{} is not a regular file", path.display())));
     }
     let content = store_file(store, &File::open(path).map_err(unreadable)?).await;
-    let content =
-        content.map_err(|error| Failure::failed(format!("cannot upload {}: {error}", path.display())))?;
+    let content = content
+        .map_err(|error| remote_failure(&format!("cannot upload {}", path.display()), &error.to_string()))?;
     Ok((content, metadata.permissions().mode() & 0o100 != 0))
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::Args;
 use phalanx::{NodeId, Reason};
 use phalanx_drivers::files::{FanOut, FilesClient, FilesClientError, FilesError, Receipt};
-use phalanx_operator::forms::{code_of, reason_told};
+use phalanx_operator::forms::{Code, code_of, reason_told};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -192,7 +192,7 @@ fn report(copied: &[CopyResult], format: Format) -> Result<(), Failure> {
         .iter()
         .filter_map(|copied| {
             let error = copied.outcome.as_ref().err()?;
-            Some((format!("{}: {}", copied.node, error_message(error)), exit(error)))
+            Some((format!("{}: {}", copied.node, error_message(error)), code(error).into()))
         })
         .collect();
     // Use the generic exit code if the workers failed for different reasons.
@@ -205,15 +205,15 @@ fn report(copied: &[CopyResult], format: Format) -> Result<(), Failure> {
     Err(Failure::new(exit, lines.join("\n")))
 }
 
-/// Returns the exit code for a failed copy.
-fn exit(error: &FilesClientError) -> Exit {
+/// Returns the category of a failed copy.
+fn code(error: &FilesClientError) -> Code {
     match error {
         FilesClientError::Worker(FilesError::NotFound { .. } | FilesError::NoSuchRoot { .. }) => {
-            Exit::NotFound
+            Code::NotFound
         }
-        FilesClientError::Call(reason) => code_of(reason).into(),
-        FilesClientError::GaveUp { .. } => Exit::Unreachable,
-        _ => Exit::Failed,
+        FilesClientError::Call(reason) => code_of(reason),
+        FilesClientError::GaveUp { .. } => Code::Unreachable,
+        _ => Code::Failed,
     }
 }
 
@@ -237,7 +237,7 @@ fn error_message(error: &FilesClientError) -> String {
 }
 
 fn hash(receipt: &Receipt) -> String {
-    receipt.blake3.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    phalanx_base::hex::encode(receipt.blake3.as_ref())
 }
 
 fn summary(copied: &CopyResult) -> Option<String> {
@@ -259,10 +259,13 @@ fn summary(copied: &CopyResult) -> Option<String> {
 }
 
 fn view(copied: &CopyResult) -> Value {
+    let kind = copied.outcome.as_ref().err().map(code);
     let mut view = json!({
         "node": copied.node.as_str(),
         "seconds": copied.elapsed.as_secs_f64(),
         "error": copied.outcome.as_ref().err().map(ToString::to_string),
+        "code": kind.map(Code::number),
+        "kind": kind,
     });
     if let Ok(receipt) = &copied.outcome {
         let more = json!({

@@ -6,6 +6,7 @@ use phalanx_data::SetName;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::data::{AcknowledgeLostIndex, ScrubData, ScrubReport, WorkerScrub};
 
+use crate::compat::remote_failure;
 use crate::exit::Failure;
 use crate::output::{FormatArguments, Table, print_table};
 use crate::size::Size;
@@ -51,7 +52,7 @@ impl Scrub {
         }
         match workers.into_iter().find(|worker| worker.error.is_some()) {
             Some(WorkerScrub { set, node, error: Some(error), .. }) => {
-                Err(Failure::failed(format!("cannot verify {set} on {node}: {error}")))
+                Err(remote_failure(&format!("cannot verify {set} on {node}"), &error))
             }
             _ => Ok(()),
         }

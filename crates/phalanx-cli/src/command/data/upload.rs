@@ -89,10 +89,12 @@ impl Put {
         match failed.len() {
             0 => Ok(()),
             1 => Err(failed.remove(0).1.into()),
-            count => Err(Failure::failed(format!(
-                "{count} files were not uploaded: run the command again; the first error was for {}: {}",
-                failed[0].0, failed[0].1
-            ))),
+            count => {
+                let (name, error) = failed.remove(0);
+                let summary = format!("{count} files were not uploaded: run the command again");
+                Err(Failure::from(error)
+                    .wrap(|why| format!("{summary}; the first error was for {name}: {why}")))
+            }
         }
     }
 

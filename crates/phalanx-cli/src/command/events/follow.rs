@@ -12,9 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use phalanx::NodeId;
 use phalanx_operator::forms::{ReorderBuffer, Window};
-use phalanx_operator::{
-    Calls, Client, EventKind, EventPage, EventsAsked, Failure as Refusal, FailureKind, Told,
-};
+use phalanx_operator::{Calls, Client, EventKind, EventPage, EventsAsked, Failure as Refusal, Told};
 use tokio::time::{Instant, interval, sleep};
 
 use super::EventPrinter;
@@ -30,9 +28,6 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Backoff before retrying a node that did not respond.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
-
-/// Backoff before retrying a node that is too old to support the request.
-const UPGRADE_BACKOFF: Duration = Duration::from_secs(60);
 
 /// How long to keep trying to reconnect to the node that the CLI was connected to, for example while that
 /// node restarts.
@@ -217,7 +212,7 @@ impl Follower {
             }
             Err(refusal) => {
                 warn_unreachable(&mut self.unreachable, &node, &refusal.message);
-                if refusal.kind == FailureKind::NotUnderstood { UPGRADE_BACKOFF } else { RETRY_BACKOFF }
+                RETRY_BACKOFF
             }
         };
         // A node that is no longer a member is polled again when it rejoins.

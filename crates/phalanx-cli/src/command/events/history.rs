@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use phalanx::{Boot, NodeId};
 use phalanx_operator::forms::{Merge, Window};
-use phalanx_operator::{Calls, Client, EventStream, EventsAsked, Liveness, Part, Status, Told, ToldEvent};
+use phalanx_operator::{
+    AskError, Calls, Client, EventStream, EventsAsked, Liveness, Part, Status, Told, ToldEvent,
+};
 
 use crate::exit::{Exit, Failure};
 
@@ -189,7 +191,8 @@ impl EventSource {
             },
             Some(after) => EventsAsked { after, ..EventsAsked::default() },
         };
-        let page = calls.events_of(&self.boot.node, request).await.map_err(Failure::failed)?;
+        let page = calls.events_of(&self.boot.node, request).await;
+        let page = page.map_err(|error| Failure::from(AskError::Failed(error)).wrap(Failure::to_string))?;
         (self.boot, self.after) = (page.node, Some(page.through));
         Ok((page.events, !page.more))
     }

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use zeroize::Zeroizing;
 
 use super::file::{PRIVATE, StagedFile};
+use crate::compat::{as_denial, is_name_taken};
 use crate::exit::{Exit, Failure};
 use crate::login::read_text;
 
@@ -74,8 +75,8 @@ pub(super) async fn redeem(token: &Login, name: &NodeId, key_file: &Path) -> Res
     loop {
         let mut client = Client::connect_as(token, &[]).await.map_err(explain)?;
         match client.redeem_join_token(token, name.clone(), key.clone()).await.map_err(as_denial) {
-            Err(failure) if attempt < ATTEMPTS && is_transient(&failure) => sleep(BACKOFF).await,
-            Err(failure) if failure.to_string().contains(&format!("the name {name} ")) => {
+            Err(failure) if attempt < ATTEMPTS && failure.is_unreachable() => sleep(BACKOFF).await,
+            Err(failure) if is_name_taken(&failure, name) => {
                 return Err(failure.with_hint(&format!(
                     "if this machine had the name before, pass the file from `phalanx invite worker {name} --out \
                      FILE` to --join"
@@ -112,21 +113,6 @@ pub(super) async fn rejoin(kept: Login, token: &Login, file: &Path, socket: &Pat
     StagedFile::new(file, text.as_bytes(), PRIVATE)?.replace()
 }
 
-/// Reports a refused token as a denial. The node refuses it by closing the connection, which otherwise means that
-/// the node is unreachable.
-fn as_denial(error: impl Into<Failure>) -> Failure {
-    let failure = error.into();
-    let message = failure.to_string();
-    match message.find("the join token ") {
-        Some(at) => Failure::new(Exit::Denied, message[at..].split(" (code ").next().unwrap_or_default()),
-        None => failure,
-    }
-}
-
-fn is_transient(failure: &Failure) -> bool {
-    failure.is_unreachable() || failure.to_string().contains(&phalanx::StateError::Unknown.to_string())
-}
-
 fn explain(error: ConnectError) -> Failure {
     if let ConnectError::Network(OperatorError::Connect(phalanx::ConnectError::Dial {
         error: DialError::WrongSecret,
@@ -134,7 +120,7 @@ fn explain(error: ConnectError) -> Failure {
     })) = error
     {
         let message = "the node at the token's address does not accept the token: it belongs to another cluster, \
-             its secret was replaced, or it runs version 0.1.12 or older; run `phalanx invite workers` again";
+             or its secret was replaced; run `phalanx invite workers` again";
         return Failure::new(Exit::Denied, message);
     }
     match as_denial(error) {

@@ -9,6 +9,7 @@ use phalanx_operator::api::cluster::GetStatus;
 use phalanx_operator::api::{Context, Notice};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::compat::needs_invitation;
 use crate::exit::{Exit, Failure};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,10 +54,4 @@ pub(super) async fn wait_until_ready(socket: &Path) -> Result<Context, Failure> 
             errln!("phalanx: {text}");
         }
     }))
-}
-
-/// Returns whether a notice says that the worker's credential is revoked, used, replaced or expired. A control
-/// node reports the reason only as text.
-fn needs_invitation(notice: &str) -> bool {
-    notice.contains("was revoked") || notice.contains("`phalanx invite worker ")
 }

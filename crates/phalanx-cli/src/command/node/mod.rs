@@ -4,8 +4,7 @@ mod drain;
 mod label;
 
 use clap::{Args, Subcommand};
-use phalanx::{JobClass, NodeId, Selector};
-use phalanx_jobs::OperatorQuestions;
+use phalanx::{NodeId, Selector};
 use phalanx_operator::api::Text;
 use phalanx_operator::api::nodes::{
     DescribeNode, ForgetNode, InstanceView, ListNodes, NodeDescription, NodeStatusChange, NodeView,
@@ -103,7 +102,6 @@ fn print_status(NodeStatusChange { node, status }: &NodeStatusChange) -> Result<
 
 async fn list(selector: Option<Selector>, target: &Target, format: FormatArguments) -> Result<(), Failure> {
     let list = target.invoke(ListNodes { r#where: selector.map(Text), ..ListNodes::default() }).await?;
-    list.nodes.iter().filter(|node| is_outdated(node)).for_each(|node| warn_outdated(&node.node));
     format.print(&list, |list| print_table(&table(&list.nodes)))?;
     match list.silent.join(", ").as_str() {
         "" => Ok(()),
@@ -111,19 +109,6 @@ async fn list(selector: Option<Selector>, target: &Target, format: FormatArgumen
             "these control nodes did not respond, so their workers are not listed: {names}"
         ))),
     }
-}
-
-/// Returns whether a node is a control node that does not support forwarded operator requests, such as one of
-/// version 0.1.0.
-fn is_outdated(node: &NodeView) -> bool {
-    let is_operator_class = |class: &String| class.split('/').next() == Some(OperatorQuestions::NAME);
-    node.control.is_some()
-        && node.worker.as_ref().is_some_and(|worker| !worker.classes.iter().any(is_operator_class))
-}
-
-/// Warns that a control node is too old to report its missing workers.
-pub(super) fn warn_outdated(node: &str) {
-    errln!("phalanx: {node} runs an older version that does not report missing workers");
 }
 
 fn table(nodes: &[NodeView]) -> Table {
@@ -281,17 +266,6 @@ mod tests {
     #[test]
     fn a_node_is_described() {
         insta::assert_snapshot!(description(&described(samples::details(), None), None));
-    }
-
-    #[test]
-    fn older_control_node_is_detected_by_its_classes() {
-        let mut nodes = listed(&["control-1"], &[]);
-        assert!(
-            is_outdated(&nodes[0]) && !is_outdated(&nodes[1]),
-            "only control nodes need the operator class"
-        );
-        nodes[0].worker.iter_mut().for_each(|worker| worker.classes.push("phalanx.operator/1".into()));
-        assert!(!is_outdated(&nodes[0]));
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(crate) async fn attach(worker: &WorkerHandle, request: Run) -> Result<Attach
         },
     };
     match end {
-        // A worker of version 0.1.0 or 0.1.1 rejects an attached run without starting it, so retry
+        // A worker of version 0.1.0 rejects an attached run without starting it, so retry
         // unattached. If the request is invalid for another reason, the worker rejects it again.
         Some(Err(TaskError::Failed(ProcessError::Invalid(_)))) => {
             let program = start(worker, request, |warning| errln!("phalanx: {warning}")).await?;
@@ -98,7 +98,7 @@ async fn truncation_error(program: &Program, received: u64) -> Failure {
         )),
         Err(error) if received == 0 => error.into(),
         Err(error) => {
-            Failure::failed(format!("the output ends after {received} bytes: {}", Failure::from(error)))
+            Failure::from(error).wrap(|why| format!("the output ends after {received} bytes: {why}"))
         }
     })
 }

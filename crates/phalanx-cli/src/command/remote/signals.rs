@@ -66,7 +66,7 @@ pub(crate) async fn abandon(program: &impl Interruptible, failure: Failure, hint
     if failure.is_program_exit() {
         return failure;
     }
-    Failure::failed(format!("{failure}; {hint}"))
+    failure.wrap(|failure| format!("{failure}; {hint}"))
 }
 
 /// Returns the failure with which the CLI exits when the user interrupts it.

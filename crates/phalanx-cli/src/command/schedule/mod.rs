@@ -10,6 +10,7 @@ use phalanx_operator::api::schedules::{
 };
 
 use super::batch::{Definition, ScheduleArguments, Warnings, apply_schedule};
+use crate::compat::remote_failure;
 use crate::exit::Failure;
 use crate::output::{FormatArguments, escape, print, print_table};
 use crate::target::Target;
@@ -103,7 +104,7 @@ impl Command {
                 let run = target.invoke(RunSchedule { name }).await?;
                 let Some(batch) = &run.batch else {
                     let reason = run.reason.unwrap_or(run.outcome);
-                    return Err(Failure::failed(format!("the run did not start: {reason}")));
+                    return Err(remote_failure("the run did not start", &reason));
                 };
                 format.print(&run, |_| {
                     errln!("started a run; follow it with `phalanx batch wait {}`", escape::line(batch));

@@ -237,7 +237,10 @@ impl Printer {
             match &event {
                 LogEvent::Output(chunk) => add(&mut view, json!(TaskLogEvent::chunk(chunk))),
                 LogEvent::Gap(gap) => add(&mut view, json!(TaskLogEvent::gap(*gap, &Why::Dropped))),
-                LogEvent::Failed(message) => add(&mut view, json!({"error": message.to_string()})),
+                LogEvent::Failed(failure) => {
+                    let (error, kind) = (failure.to_string(), failure.category);
+                    add(&mut view, json!({"error": error, "code": kind.number(), "kind": kind}));
+                }
                 LogEvent::End => return Ok(()),
             }
             return print_json_while_read(&view);
