@@ -226,16 +226,28 @@ impl Ledger {
     /// Reserves `needs` for a batch item, or returns `None` if they do not fit now.
     #[must_use]
     pub fn reserve(&self, needs: &Resources) -> Option<Reservation> {
-        self.take(needs, false)
+        self.take(&mut self.state(), needs, false)
     }
 
-    /// Reserves `needs` for a task, which may also use held resources.
-    pub(crate) fn reserve_for_task(&self, needs: &Resources) -> Option<Reservation> {
-        self.take(needs, true)
-    }
-
-    fn take(&self, needs: &Resources, is_task: bool) -> Option<Reservation> {
+    /// Reserves `needs` for a task, which may also use held resources and those of its `predecessor`. A success
+    /// empties that reservation in the same step, so that no batch item can come in between.
+    pub(crate) fn reserve_for_task(
+        &self,
+        needs: &Resources,
+        predecessor: Option<&mut Reservation>,
+    ) -> Option<Reservation> {
         let mut state = self.state();
+        let Some(predecessor) = predecessor else { return self.take(&mut state, needs, true) };
+        state.apply(&predecessor.shares, true, |used, amount| *used -= amount);
+        let reservation = self.take(&mut state, needs, true);
+        match reservation {
+            Some(_) => predecessor.shares.clear(),
+            None => state.apply(&predecessor.shares, true, |used, amount| *used += amount),
+        }
+        reservation
+    }
+
+    fn take(&self, state: &mut State, needs: &Resources, is_task: bool) -> Option<Reservation> {
         let mut all = Vec::new();
         for (name, need) in nonzero(needs) {
             let pool = state.pools.get(name)?;
@@ -250,13 +262,19 @@ impl Ledger {
         Some(Reservation { ledger: self.clone(), shares: all, is_task })
     }
 
+    /// Returns whether `needs` would fit if no batch item ran.
+    pub(crate) fn fits_without_items(&self, needs: &Resources) -> bool {
+        let state = self.state();
+        nonzero(needs).all(|(name, need)| {
+            state.pools.get(name).is_some_and(|pool| pool.allocate(&pool.used_by_tasks, need).is_some())
+        })
+    }
+
     /// Keeps batch items from taking what a refused task needs, until [`end_hold`](Self::end_hold). Returns
     /// `false`, and holds nothing new, if another task's needs are held or if other tasks are in the way.
     pub(crate) fn hold(&self, needs: &Resources) -> bool {
+        let fits_without_items = self.fits_without_items(needs);
         let mut state = self.state();
-        let fits_without_items = nonzero(needs).all(|(name, need)| {
-            state.pools.get(name).is_some_and(|pool| pool.allocate(&pool.used_by_tasks, need).is_some())
-        });
         let is_held = fits_without_items && (state.held.is_empty() || state.held == *needs);
         if is_held {
             state.held = needs.clone();
@@ -318,6 +336,19 @@ impl State {
 }
 
 impl Reservation {
+    /// Returns what must be free besides this reservation for `needs` to fit. A fraction of a device does not count
+    /// toward a larger need, because the rest might become free on another device.
+    pub(crate) fn shortfall(&self, needs: &Resources) -> Resources {
+        let state = self.ledger.state();
+        nonzero(needs).fold(Resources::new(), |all, (name, need)| {
+            let shares = self.shares.iter().filter(|(own, _)| own == name).flat_map(|(_, shares)| shares);
+            let own: u64 = shares.map(|(_, amount)| amount).sum();
+            let is_split = state.pools.get(name).is_some_and(|pool| pool.devices.len() > 1);
+            let usable = if is_split { own - own % DEVICE } else { own };
+            if need > own { all.with_thousandths(name, need - usable) } else { all }
+        })
+    }
+
     /// Returns the environment variables that name the reserved devices, such as `CUDA_VISIBLE_DEVICES`.
     #[must_use]
     pub fn environment(&self) -> Vec<(String, String)> {
@@ -390,46 +421,54 @@ mod tests {
         items.truncate(1);
         assert!(ledger.reserve(&one).is_none());
         items.clear();
-        let (item, task) = (ledger.reserve(&one), ledger.reserve_for_task(&two));
+        let (item, task) = (ledger.reserve(&one), ledger.reserve_for_task(&two, None));
         assert!(item.is_some() && task.is_some());
         ledger.end_hold();
         assert!(!ledger.hold(&two), "items are not the obstacle");
     }
 
-    proptest! {
-        #[test]
-        fn nothing_is_overbooked_or_leaked(
-            steps in prop::collection::vec((0..5_u64, 0..9_u64, any::<bool>(), 0..12_usize), 0..60),
-        ) {
-            let total = resources("cores=2,gpu=3");
-            let (ledger, mut taken) = (Ledger::new(total.clone()), Vec::<(Reservation, u64, u64)>::new());
-            for (cores, gpu, is_task, dropped) in steps {
-                let (cores, gpu) = (cores * 250, gpu * 250);
-                let needs = Resources::new().with_thousandths("cores", cores).with_thousandths("gpu", gpu);
-                let before = ledger.free();
-                match ledger.take(&needs, is_task) {
-                    Some(reservation) => taken.push((reservation, cores, gpu)),
-                    None => prop_assert!(ledger.free() == before && (gpu > 0 || before.fits(&needs) == 0)),
-                }
-                if dropped < taken.len() {
-                    taken.remove(dropped);
-                }
-                let mut devices = BTreeMap::<String, u64>::new();
-                for (reservation, _, gpu) in taken.iter().filter(|(_, _, gpu)| *gpu > 0) {
-                    let mut left = *gpu;
-                    for id in gpus(reservation).split(',') {
-                        *devices.entry(id.to_owned()).or_default() += left.min(DEVICE);
-                        left -= left.min(DEVICE);
-                    }
-                    prop_assert_eq!(left, 0);
-                }
-                let cores: u64 = taken.iter().map(|(_, cores, _)| cores).sum();
-                prop_assert!(cores <= 2_000 && devices.values().all(|used| *used <= DEVICE));
-                let used = Resources::new().with_thousandths("cores", cores);
-                prop_assert_eq!(ledger.usage().used, used.with_thousandths("gpu", devices.values().sum()));
-            }
-            taken.clear();
-            prop_assert_eq!(ledger.free(), total);
-        }
+    #[test]
+    fn shortfall_counts_only_whole_devices() {
+        let own = Ledger::new(resources("cores=4,gpu=3")).reserve(&resources("cores=1.5,gpu=1.5")).unwrap();
+        assert_eq!(own.shortfall(&resources("cores=2,gpu=2")), resources("cores=0.5,gpu=1"));
+        assert!(own.shortfall(&resources("cores=1,gpu=1.5")).is_empty());
     }
+
+    proptest! {
+            #[test]
+            fn nothing_is_overbooked_or_leaked(
+                steps in prop::collection::vec((0..5_u64, 0..9_u64, any::<bool>(), 0..12_usize), 0..60),
+            ) {
+                let total = resources("cores=2,gpu=3");
+                let (ledger, mut taken) = (Ledger::new(total.clone()), Vec::<(Reservation, u64, u64)>::new());
+                for (cores, gpu, is_task, dropped) in steps {
+                    let (cores, gpu) = (cores * 250, gpu * 250);
+                    let needs = Resources::new().with_thousandths("cores", cores).with_thousandths("gpu", gpu);
+                    let before = ledger.free();
+                    let reservation = ledger.take(&mut ledger.state(), &needs, is_task);
+    match reservation {
+                        Some(reservation) => taken.push((reservation, cores, gpu)),
+                        None => prop_assert!(ledger.free() == before && (gpu > 0 || before.fits(&needs) == 0)),
+                    }
+                    if dropped < taken.len() {
+                        taken.remove(dropped);
+                    }
+                    let mut devices = BTreeMap::<String, u64>::new();
+                    for (reservation, _, gpu) in taken.iter().filter(|(_, _, gpu)| *gpu > 0) {
+                        let mut left = *gpu;
+                        for id in gpus(reservation).split(',') {
+                            *devices.entry(id.to_owned()).or_default() += left.min(DEVICE);
+                            left -= left.min(DEVICE);
+                        }
+                        prop_assert_eq!(left, 0);
+                    }
+                    let cores: u64 = taken.iter().map(|(_, cores, _)| cores).sum();
+                    prop_assert!(cores <= 2_000 && devices.values().all(|used| *used <= DEVICE));
+                    let used = Resources::new().with_thousandths("cores", cores);
+                    prop_assert_eq!(ledger.usage().used, used.with_thousandths("gpu", devices.values().sum()));
+                }
+                taken.clear();
+                prop_assert_eq!(ledger.free(), total);
+            }
+        }
 }

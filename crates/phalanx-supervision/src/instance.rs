@@ -89,6 +89,8 @@ pub(crate) struct Instance {
     /// The number of consecutive refused starts. `avoided` is the worker to avoid for the next start.
     pub(crate) refusals: u32,
     pub(crate) avoided: Option<NodeId>,
+    /// Whether a start has gone to the worker of the last run since that run began.
+    pub(crate) has_tried_last_worker: bool,
     /// The earliest time at which the instance is retried if a worker has free capacity, even if its backoff
     /// has not ended. Set only if the last worker tried was full.
     pub(crate) capacity_retry_from: Option<Instant>,
@@ -142,6 +144,7 @@ impl Instance {
             wait_until: None,
             refusals: 0,
             avoided: None,
+            has_tried_last_worker: false,
             capacity_retry_from: None,
             failures: Failures::default(),
             is_behind: false,
@@ -179,6 +182,10 @@ impl Instance {
 
     pub(crate) fn node(&self) -> Option<&NodeId> {
         self.record.place.as_ref().map(|place| &place.node)
+    }
+
+    pub(crate) fn last_worker(&self) -> Option<&NodeId> {
+        self.record.last_run()?.node.as_ref()
     }
 
     /// Returns whether the previous supervisor may have started an attempt whose record has not arrived yet.
@@ -236,6 +243,7 @@ impl Instance {
             (self.refusals, self.avoided, self.unresolved_since_listing, self.is_behind) =
                 (0, None, None, false);
             (self.record.replaces_lost, self.wait_until) = (false, None);
+            self.has_tried_last_worker = false;
         }
         self.is_verified &= !to.is_terminal() || to == InstanceState::Succeeded;
         let (tag, node) = (self.record.tag(), self.node().cloned());

@@ -10,7 +10,7 @@ use crate::end::{End, StartFailure, StartFailureKind};
 use crate::event::{Events, JobEvent};
 use crate::health::{HealthQueries, HealthQuestion};
 use crate::instance::Context;
-use crate::job::Job;
+use crate::job::{Desired, Job};
 use crate::job_record::JobRecord;
 use crate::job_view::JobView;
 use crate::name::{InstanceName, JobName, Tag};
@@ -516,6 +516,24 @@ impl Supervisor {
         let Some(job) = self.jobs.get(&tag.job) else { return Default::default() };
         let spec = job.instances.get(&tag.instance).map_or(&job.spec, |instance| job.spec_of(instance));
         (spec.requirements.needed(), spec.requirements.tasks_max)
+    }
+
+    /// Returns the remaining backoff of the attempt that follows `ended`, or `None` if no attempt can use the
+    /// resources that `node` retains for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn successor_backoff(&self, now: Instant, ended: &Tag, node: &NodeId) -> Option<Duration> {
+        let job = self.jobs.get(&ended.job)?;
+        let instance = job.instances.get(&ended.instance)?;
+        let is_coming = match instance.state().is_terminal() {
+            true => instance.record.has_successor(&job.spec),
+            false => !instance.has_task(),
+        };
+        let is_awaited = is_coming
+            && instance.record.last_run()?.attempt == ended.attempt
+            && job.desired(&ended.instance, &self.nodes) == Desired::Run
+            && self.nodes.node(node).is_none_or(|node| job.placement_of(instance).matches(node));
+        is_awaited.then(|| instance.wait_until.unwrap_or(now).saturating_duration_since(now))
     }
 
     /// Like [`handle_full_worker`](Self::handle_full_worker), but assumes that the refusal came from the

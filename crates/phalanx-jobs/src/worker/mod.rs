@@ -351,7 +351,7 @@ impl WorkerCore {
     /// later attempt that was waiting.
     pub fn handle_task_end(&mut self, now: Instant, task: &TaskId, end: TaskEnd) {
         let Some(waiting) = self.tasks.end(now, task, end.clone()) else { return };
-        self.accounts.release(task);
+        self.accounts.release(now, task);
         // A task that is not pending may still have a `RunTask` in the queue, which needs the list.
         if self.pending_starts.remove(task).is_some() {
             self.start_extensions.remove(task);

@@ -115,7 +115,8 @@ fn place_each(
             continue;
         }
         let is_current = job.stable_for(instance).is_none();
-        if is_unplaceable && is_current || slots == 0 {
+        let retainer = retainer(job, instance, pass);
+        if is_unplaceable && is_current && retainer.is_none() || slots == 0 {
             waiting.instances += usize::from(is_unplaceable);
             if let Some(instance) = job.instances.get_mut(name) {
                 instance.visit.is_queued = true;
@@ -123,7 +124,7 @@ fn place_each(
             continue;
         }
         job.placements += 1;
-        match choose(job, name, instance, pass, &counts) {
+        match retainer.map_or_else(|| choose(job, name, instance, pass, &counts), Ok) {
             Ok(node) => {
                 slots -= 1;
                 *counts.entry(node.clone()).or_default() += 1;
@@ -153,6 +154,17 @@ fn suspension(job: &Job, instance: &Instance, pass: &Pass<'_>) -> Option<Reason>
 fn missing_capacity(job: &Job, pass: &Pass<'_>) -> Option<Obstacle> {
     let occupied = || job.placement.occupied(job.refusals.lacks_ports);
     job.placement.full(pass.nodes).or_else(|| (!job.refusals.is_empty()).then(occupied))
+}
+
+/// Returns the worker that retains the resources of the instance's last run, if workers are refusing the job and that
+/// one may be tried. Its refusal of another instance says nothing about this one.
+fn retainer(job: &Job, instance: &Instance, pass: &Pass<'_>) -> Option<NodeId> {
+    let node = instance.last_worker().filter(|_| !job.refusals.is_empty())?;
+    let is_due =
+        !instance.has_tried_last_worker || job.refusals.contains(node) && job.refusals.allows(pass.now, node);
+    let has_needs = || !job.spec_of(instance).requirements.needed().is_empty();
+    (is_due && has_needs() && job.placement_of(instance).check(pass.nodes.node(node)?).is_ok())
+        .then(|| node.clone())
 }
 
 /// Chooses the worker for an instance, or returns the reason why there is none.
@@ -194,6 +206,7 @@ fn begin(job: &mut Job, name: &InstanceName, node: NodeId, pass: &mut Pass<'_>) 
     let Some(instance) = job.instances.get_mut(name) else { return };
     pass.nodes.count_sent(&node);
     job.refusals.count_start(pass.now, &node);
+    instance.has_tried_last_worker |= instance.last_worker() == Some(&node);
     instance.change.take_if(|change| *change == Change::Update);
     instance.is_verified &= instance.record.task_version == version;
     instance.record.clear_no_capacity();

@@ -237,6 +237,24 @@ fn a_worker_that_holds_resources_is_retried_before_its_hold_expires() {
 }
 
 #[test]
+fn a_successor_returns_to_the_worker_that_retains_its_resources() {
+    let mut world = World::new(1, (0..20).map(|number| if number == 7 { (1, 0.9) } else { (0, 0.1) }));
+    world.supervisors[0].handle_job(world.now, needing_a_gpu(1), []).unwrap();
+    world.run_for(45);
+    world.refused.clear();
+    let node: NodeId = "w7".parse().unwrap();
+    for (kind, restarts) in [(EndKind::Failed, true), (EndKind::Succeeded, false)] {
+        let tag = world.workers.get_mut(&node).unwrap().tasks.pop().unwrap();
+        world.supervisors[0].handle_ended(world.now, &tag, &node, End::new(kind));
+        world.settle();
+        let backoff = |world: &World| world.supervisors[0].successor_backoff(world.now, &tag, &node);
+        assert_eq!(backoff(&world).map(|backoff| backoff.as_secs()), restarts.then_some(1));
+        world.run_for(4);
+        assert_eq!((world.running(), world.refused["job-000"], backoff(&world)), (restarts.into(), 1, None));
+    }
+}
+
+#[test]
 fn a_hundred_jobs_share_two_empty_workers() {
     for supervisors in 1..=3 {
         let mut world = World::new(supervisors, [(64, 0.12), (64, 0.13)]);
