@@ -37,7 +37,7 @@ impl Service for ScheduleService {
                 continue;
             };
             *counts.entry(record.state().as_str()).or_default() += 1;
-            for problem in record.problems(timetable.as_ref(), now) {
+            for problem in record.problems(timetable.as_ref(), now, true) {
                 families.count(PROBLEM, &[name, problem.kind.as_str()], 1);
             }
             let totals = record.totals;

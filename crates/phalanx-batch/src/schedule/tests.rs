@@ -60,7 +60,11 @@ impl Subject {
     }
 
     fn problems(&self, time: i64) -> Vec<Kind> {
-        self.record.problems(Ok(&self.timetable), START + time).iter().map(|problem| problem.kind).collect()
+        self.record
+            .problems(Ok(&self.timetable), START + time, true)
+            .iter()
+            .map(|problem| problem.kind)
+            .collect()
     }
 }
 
@@ -98,6 +102,19 @@ fn overlap_policies_account_for_every_tick() {
     assert_eq!(run(OverlapPolicy::Skip), [(Succeeded, 1), (Skipped, 19)]);
     assert_eq!(run(OverlapPolicy::Wait), [(Succeeded, 1), (Skipped, 18), (Running, 1)]);
     assert_eq!(run(OverlapPolicy::Allow)[15..], [(Succeeded, 1), (Skipped, 4)]);
+}
+
+#[test]
+fn run_is_reported_from_its_first_skipped_tick_until_it_ends() {
+    let mut subject = Subject::new(hourly());
+    let reported = |subject: &Subject, time| subject.record.clone().status(START + time, 0, false).problems;
+    subject.at(HOUR);
+    assert!(reported(&subject, 2 * HOUR - 1).is_empty());
+    subject.at(2 * HOUR);
+    assert_eq!(reported(&subject, 2 * HOUR)[0].message, "run run has not finished, so 1 tick was skipped");
+    assert_eq!(subject.problems(2 * HOUR), [], "one tick raises no alert");
+    subject.finish(2 * HOUR + 9, Succeeded);
+    assert!(reported(&subject, 2 * HOUR + 9).is_empty());
 }
 
 #[test]
