@@ -6,7 +6,7 @@ use phalanx_base::fields::Extensible;
 use phalanx_jobs::items::ItemWarning;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{EXAMPLES_MAX, Spec, Totals};
+use crate::model::{Activity, EXAMPLES_MAX, Spec, Totals};
 
 /// Makes an attempt fail if it has a warning.
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,6 +54,32 @@ impl Spec {
     }
 }
 
+/// The scheduler's estimate for a batch whose items are too long for a steady rate of results. `None` is unknown.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SecondsLeft(pub(crate) Option<u64>);
+
+impl Extension for SecondsLeft {
+    const TAG: u16 = 1;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extensible for Activity {
+    const KIND: u8 = 8;
+    const TAGS: &'static [u16] = &[SecondsLeft::TAG];
+}
+
+impl Activity {
+    /// Estimates the time until the batch's `remaining` items have results.
+    #[must_use]
+    pub fn seconds_left(&self, remaining: u64) -> Option<u64> {
+        match self.fields.get() {
+            Ok(Some(SecondsLeft(seconds))) => seconds,
+            _ => (self.items_per_second > 0.0)
+                .then(|| (remaining as f64 / self.items_per_second).ceil() as u64),
+        }
+    }
+}
+
 /// The items that have one kind of warning.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WarningGroup {
@@ -75,7 +101,7 @@ impl Extension for WarningGroups {
 
 impl Extensible for Totals {
     const KIND: u8 = 5;
-    const TAGS: &'static [u16] = &[WarningGroups::TAG];
+    const TAGS: &'static [u16] = &[WarningGroups::TAG, crate::statistics::Statistics::TAG];
 }
 
 impl Totals {

@@ -169,8 +169,12 @@ pub(crate) fn split_attempt(tag: &str) -> Option<(&str, &str, &str)> {
 /// Returns the width of the terminal on standard output. Returns `None` for files and pipes, which get
 /// untruncated tables.
 pub(crate) fn terminal_width() -> Option<usize> {
-    let output = io::stdout();
-    let size = output.is_terminal().then(|| tcgetwinsize(&output).ok()).flatten()?;
+    width_of(io::stdout())
+}
+
+/// Returns the width of `output`, if it is a terminal.
+pub(crate) fn width_of(output: impl std::os::fd::AsFd) -> Option<usize> {
+    let size = tcgetwinsize(output).ok()?;
     // Some terminals report a width of 0.
     Some(usize::from(size.ws_col)).filter(|columns| *columns > 0)
 }

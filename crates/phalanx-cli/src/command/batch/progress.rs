@@ -12,9 +12,9 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::Connection;
-use super::views::{counts, step_lines};
+use super::views::{brief_counts, step_labels};
 use crate::exit::Failure;
-use crate::output::{Format, escape};
+use crate::output::{Format, escape, width_of};
 
 /// The interval between two updates.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
@@ -24,6 +24,25 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long items must wait without any result before the reason is shown.
 const STALL_TIME: Duration = Duration::from_secs(3);
+
+/// The limit on the columns of the bar and its text.
+const WIDTH_MAX: usize = 80;
+
+/// Joins as many of the first `parts` as fit into `width` columns.
+fn fit(mut parts: Vec<String>, width: usize) -> String {
+    while parts.len() > 1 && parts.join(", ").len() > width {
+        parts.pop();
+    }
+    escape::truncate(&parts.join(", "), width).into_owned()
+}
+
+/// Returns the template and the text of a line of at most `width` columns. A narrow line has no bar.
+fn layout(parts: Vec<String>, width: usize) -> (String, String) {
+    match width.saturating_sub(65) {
+        0..5 => ("{msg}".to_owned(), fit(parts, width)),
+        bar => (format!("[{{bar:{bar}}}] {{msg}}"), fit(parts, width - bar - "[] ".len())),
+    }
+}
 
 /// The start of the current wait, and the number of results at that time.
 #[derive(Default)]
@@ -59,6 +78,20 @@ impl Progress {
             self.bar.set_style(style);
         }
         self.bar.set_message(escape::line(message).into_owned());
+    }
+
+    /// Shows the bar, a line for each step, and the whole `reason` for waiting, which the terminal wraps.
+    fn draw(&self, batch: &BatchView, reason: &str) {
+        let width = width_of(io::stderr()).map_or(WIDTH_MAX, |width| width.min(WIDTH_MAX));
+        let steps = step_labels(batch).map(|(label, step)| {
+            let counts = fit(brief_counts(step), width.saturating_sub(label.len()));
+            escape::truncate(&(label + &counts), width).into_owned()
+        });
+        let lines: Vec<_> =
+            steps.chain((!reason.is_empty()).then(|| escape::line(reason).into_owned())).collect();
+        self.bar.set_prefix(lines.join("\n"));
+        let (template, text) = layout(brief_counts(batch), width);
+        self.show(&(template + if lines.is_empty() { "" } else { "\n{prefix}" }), &text);
     }
 
     /// Replaces the bar with one line of text.
@@ -107,12 +140,7 @@ impl Progress {
             let reason = stall.filter(Instant::now(), results, wait_reason(&batch));
             self.bar.set_length(status.items.max(1));
             self.bar.set_position(results);
-            let mut lines = step_lines(&batch);
-            lines.extend((!reason.is_empty()).then(|| escape::line(&reason).into_owned()));
-            self.bar.set_prefix(lines.join("\n"));
-            let template =
-                if lines.is_empty() { "[{bar:20}] {wide_msg}" } else { "[{bar:20}] {wide_msg}\n{prefix}" };
-            self.show(template, &counts(&batch));
+            self.draw(&batch, &reason);
             report(if batch.running.unwrap_or(0) == 0 { reason } else { String::new() });
             if status.state.is_finished() {
                 sleep(INTERVAL).await;
@@ -132,7 +160,7 @@ fn wait_reason(batch: &BatchView) -> String {
         "paused" => format!("paused: continue with `phalanx batch resume {}`", batch.name),
         "waiting" => "waiting: earlier steps of the pipeline have not finished".to_owned(),
         "submitting" => "waiting: the batch is still being submitted".to_owned(),
-        _ if batch.waiting.is_empty() => String::new(),
+        _ if batch.waiting.is_empty() || batch.running > Some(0) && !batch.stalled => String::new(),
         _ => format!("waiting: {}", batch.waiting.join(" ")),
     }
 }
@@ -140,6 +168,16 @@ fn wait_reason(batch: &BatchView) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn line_drops_the_least_important_parts_to_fit() {
+        let parts = ["500000/1000000 succeeded", "1000 failed", "ETA 12m30s", "1600 running", "666.6/s"];
+        for (width, template, shown) in [(80, "[{bar:15}] {msg}", 3), (66, "{msg}", 4), (40, "{msg}", 2)] {
+            let line = layout(parts.map(str::to_owned).into(), width);
+            assert_eq!(line, (template.to_owned(), parts[..shown].join(", ")));
+        }
+        assert_eq!(layout(parts.map(str::to_owned).into(), 8).1, "500000/…");
+    }
 
     #[test]
     fn reason_is_shown_only_after_a_wait_without_progress() {

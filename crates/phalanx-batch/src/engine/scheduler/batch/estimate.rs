@@ -1,0 +1,128 @@
+//! Estimates the time that a batch of long items has left.
+//!
+//! Long items end in waves, between which the rate of results decays. So the estimate instead lets each running item
+//! reach the mean run time, and gives the waiting items to the slots in the order in which these become free.
+
+use tokio::time::Instant;
+
+use super::{Batch, Post};
+use crate::engine::protocol::RUNNING_MAX;
+use crate::model::Totals;
+use crate::options::SecondsLeft;
+
+/// The mean run time in seconds below which the rate of results predicts better, because it includes the overhead.
+const LONG_ITEM: f64 = 2.0;
+
+/// The run time of the ended attempts, and the number of items that they have finished.
+#[derive(Default)]
+pub(super) struct RunTimes {
+    seconds: f64,
+    items: f64,
+}
+
+impl RunTimes {
+    pub(super) fn new(totals: &Totals, round: u32) -> Self {
+        match round {
+            0 => Self {
+                seconds: totals.busy_us as f64 / 1e6,
+                items: (totals.succeeded + totals.failed) as f64,
+            },
+            // The totals have the run time of the failures of earlier rounds, but not their number.
+            _ => Self::default(),
+        }
+    }
+
+    pub(super) fn add(&mut self, duration_us: u64, is_final: bool) {
+        self.seconds += duration_us as f64 / 1e6;
+        self.items += f64::from(is_final);
+    }
+
+    /// `ages` has the seconds that the item in each slot has run. Returns `None` unless the items are known to be long.
+    fn seconds_left(&self, ages: &[f64], waiting: u64) -> Option<SecondsLeft> {
+        let (slots, elapsed) = (ages.len() as u64, ages.iter().sum::<f64>());
+        // The shortest items end first, so the running ones may already prove the mean to be higher.
+        let mean = (self.seconds / self.items).max((self.seconds + elapsed) / (self.items + slots as f64));
+        if self.items == 0.0 || mean < LONG_ITEM {
+            return None;
+        }
+        let mut free_in: Vec<f64> = ages.iter().map(|age| (mean - age).max(0.0)).collect();
+        free_in.sort_unstable_by(f64::total_cmp);
+        let seconds = slots.checked_sub(1).map(|last| {
+            let last = last.saturating_add(waiting);
+            (free_in[(last % slots) as usize] + (last / slots) as f64 * mean).ceil() as u64
+        });
+        Some(SecondsLeft(seconds.filter(|seconds| *seconds > 0)))
+    }
+}
+
+impl Post {
+    pub(super) fn note_running(&mut self, now: Instant) {
+        self.running_since.retain(|index, _| self.running.contains(*index));
+        for index in self.running.iter().flatten().take(RUNNING_MAX) {
+            self.running_since.entry(index).or_insert(now);
+        }
+    }
+}
+
+impl Batch {
+    pub(super) fn seconds_left(&self, now: Instant) -> Option<SecondsLeft> {
+        // Workers hardly prefetch long items, so a held item that does not run yet has a slot too.
+        let mut ages = Vec::new();
+        for post in self.posts.values().filter(|post| !post.is_silent) {
+            let age = |index| post.running_since.get(&index).map_or(0.0, |at| (now - *at).as_secs_f64());
+            ages.extend(post.held.iter().flatten().take(RUNNING_MAX).map(age));
+        }
+        let waiting = (self.pool.len() + self.held).saturating_sub(ages.len() as u64);
+        self.run_times.seconds_left(&ages, waiting)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs items of the given seconds. Returns the estimated and the true time left for each second that has an estimate.
+    fn timeline(slots: usize, durations: impl Iterator<Item = u64>) -> Vec<(u64, u64)> {
+        let (mut free_at, mut runs) = (vec![0; slots], Vec::new());
+        for duration in durations {
+            let slot = free_at.iter_mut().min().unwrap();
+            runs.push(*slot..*slot + duration);
+            *slot += duration;
+        }
+        let end = free_at.into_iter().max().unwrap();
+        let estimate = |now| {
+            let mut times = RunTimes::default();
+            runs.iter()
+                .filter(|run| run.end <= now)
+                .for_each(|run| times.add((run.end - run.start) * 1_000_000, true));
+            let ages: Vec<_> =
+                runs.iter().filter(|run| run.contains(&now)).map(|run| (now - run.start) as f64).collect();
+            let waiting = runs.iter().filter(|run| run.start > now).count();
+            Some((times.seconds_left(&ages, waiting as u64)?.0?, end - now))
+        };
+        (0..end).filter_map(estimate).collect()
+    }
+
+    #[test]
+    fn estimate_counts_down_between_waves() {
+        for (slots, items, after_first_wave) in [(4, 16, 360), (4, 13, 360), (1, 3, 240)] {
+            let exact: Vec<_> = (1..=after_first_wave).rev().map(|left| (left, left)).collect();
+            assert_eq!(timeline(slots, std::iter::repeat_n(120, items)), exact);
+        }
+    }
+
+    #[test]
+    fn estimate_is_close_for_uneven_items() {
+        for (estimate, left) in &timeline(8, (0..100).map(|index| 60 + index * 47 % 121))[240..] {
+            assert!(estimate.abs_diff(*left) <= 60 + left / 10, "{estimate} instead of {left}");
+        }
+    }
+
+    #[test]
+    fn short_items_use_the_rate_and_overdue_or_idle_batches_have_no_estimate() {
+        assert_eq!(timeline(2, std::iter::repeat_n(1, 20)), []);
+        let times = RunTimes { seconds: 1_200.0, items: 10.0 };
+        assert_eq!(times.seconds_left(&[900.0], 0).unwrap().0, None);
+        assert_eq!(times.seconds_left(&[], 5).unwrap().0, None);
+    }
+}
