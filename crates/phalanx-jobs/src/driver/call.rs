@@ -1,10 +1,12 @@
 //! A call to any worker: its entry point into the cluster, and its retry loop. Each attempt finds the control
 //! node that hosts the worker and passes the call to the worker's proxy there.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::Stream as ChunkStream;
+use futures_util::future::BoxFuture;
 use phalanx_base::{Generation, NodeId, TraceParent};
 use tokio::sync::mpsc::error::{SendError, TrySendError};
 use tokio::sync::{mpsc, oneshot};
@@ -13,6 +15,7 @@ use tokio::time::{timeout, timeout_at};
 use super::control::ControlService;
 use super::fetch::Fetch;
 use super::gateway::Gateway;
+use super::gateway_guard::{Authorizer, TaskUse, report_outcome};
 use super::peers::{self, DEADLINE_GRACE, ExtendedForward};
 use super::reply::Reply;
 use super::{now, shard};
@@ -27,17 +30,63 @@ use crate::wire::{CallId, Forward, ForwardCancel, Receipt, TaskId, Verb};
 pub(super) enum EntryPoint {
     /// Calls enter at this control node.
     Control(ControlService),
+    /// Calls enter at this control node on behalf of a user, whose guard authorizes each of them.
+    Guarded(Arc<Guarded>),
     /// Calls enter through a gateway, because this process is not a control node.
     Gateway(Gateway),
     /// Wraps another entry point. Calls go through that entry point, and become part of the given trace.
     InTrace(Box<(TraceParent, EntryPoint)>),
 }
 
+pub(super) struct Guarded {
+    pub(super) service: ControlService,
+    pub(super) authorizer: Authorizer,
+}
+
+impl Guarded {
+    /// Makes a call if the guard allows it. The future is boxed because the authorizer can make a call itself.
+    fn call_in<'a>(
+        &'a self,
+        worker: &'a NodeId,
+        verb: &'a Verb,
+        bound: Option<Generation>,
+        attempts: &'a mut Attempts,
+    ) -> BoxFuture<'a, CallResult> {
+        Box::pin(async move {
+            let ended = match self.authorizer.begin(&self.service, worker, verb).await {
+                Ok(ended) => ended,
+                Err(reason) => {
+                    let outcome = Outcome::NotExecuted(reason);
+                    return CallResult { id: self.service.new_id(), generation: None, outcome };
+                }
+            };
+            let mut result = self.service.call_in(worker, verb, bound, attempts).await;
+            report_outcome(ended, &result.outcome);
+            self.authorizer.redact(verb, &mut result.outcome);
+            result
+        })
+    }
+
+    async fn transfer<T>(
+        &self,
+        worker: &NodeId,
+        task: &TaskId,
+        how: TaskUse,
+        transfer: impl Future<Output = Result<T, TransferError>>,
+    ) -> Result<T, TransferError> {
+        let ended = self.authorizer.begin_with(&self.service, worker, task, how).await;
+        let ended = ended.map_err(TransferError::Refused)?;
+        let result = transfer.await;
+        ended(result.is_ok());
+        result
+    }
+}
+
 impl EntryPoint {
     /// Returns whether the entry point is disconnected and accepts no more calls.
     pub(super) fn is_lost(&self) -> bool {
         match self {
-            Self::Control(_) => false,
+            Self::Control(_) | Self::Guarded(_) => false,
             Self::Gateway(gateway) => gateway.is_lost(),
             Self::InTrace(traced) => traced.1.is_lost(),
         }
@@ -46,6 +95,7 @@ impl EntryPoint {
     pub(super) fn new_id(&self) -> CallId {
         match self {
             Self::Control(service) => service.new_id(),
+            Self::Guarded(guarded) => guarded.service.new_id(),
             Self::Gateway(gateway) => gateway.new_id(),
             Self::InTrace(traced) => traced.1.new_id(),
         }
@@ -81,6 +131,7 @@ impl EntryPoint {
     ) -> CallResult {
         match self {
             Self::Control(service) => service.call_in(worker, verb, bound, attempts).await,
+            Self::Guarded(guarded) => guarded.call_in(worker, verb, bound, attempts).await,
             // Boxed to keep the future small for calls made directly on a control node.
             Self::Gateway(gateway) => {
                 attempts.trace.begin(None, worker, verb);
@@ -109,6 +160,10 @@ impl EntryPoint {
     ) -> Result<Receipt, TransferError> {
         match self {
             Self::Control(service) => service.send(worker, generation, task, options, chunks).await,
+            Self::Guarded(guarded) => {
+                let send = guarded.service.send(worker, generation, task, options, chunks);
+                Box::pin(guarded.transfer(worker, task, TaskUse::Send, send)).await
+            }
             // The gateway's control node applies its own retry timeout.
             Self::Gateway(gateway) => gateway.send(worker, generation, task, chunks).await,
             Self::InTrace(traced) => Box::pin(traced.1.send(worker, generation, task, options, chunks)).await,
@@ -126,6 +181,10 @@ impl EntryPoint {
     ) -> Result<Fetch, TransferError> {
         match self {
             Self::Control(service) => service.fetch(worker, generation, task, options, note).await,
+            Self::Guarded(guarded) => {
+                let fetch = guarded.service.fetch(worker, generation, task, options, note);
+                Box::pin(guarded.transfer(worker, task, TaskUse::Fetch, fetch)).await
+            }
             Self::Gateway(gateway) => gateway.fetch(worker, generation, task, note).await,
             Self::InTrace(traced) => Box::pin(traced.1.fetch(worker, generation, task, options, note)).await,
         }

@@ -1,14 +1,15 @@
 //! The handle through which an application calls a worker.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::{Generation, NodeId, Resources, TraceParent};
 
-use super::call::CallResult;
-use super::call::EntryPoint;
+use super::call::{CallResult, EntryPoint, Guarded};
 use super::control::ControlService;
 use super::gateway::Gateway;
+use super::gateway_guard::{Authorizer, GatewayGuard};
 use super::now;
 use super::operation_error::OperationError;
 use super::task_handle::TaskHandle;
@@ -60,6 +61,14 @@ impl ControlService {
     #[must_use]
     pub fn worker(&self, worker: NodeId) -> WorkerHandle {
         WorkerHandle::new(EntryPoint::Control(self.clone()), worker)
+    }
+
+    /// Like [`worker`](Self::worker), but permits only the calls and transfers that `guard` allows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn guarded_worker(&self, worker: NodeId, guard: Arc<dyn GatewayGuard>) -> WorkerHandle {
+        let guarded = Guarded { service: self.clone(), authorizer: Authorizer::new(guard) };
+        WorkerHandle::new(EntryPoint::Guarded(Arc::new(guarded)), worker)
     }
 }
 

@@ -244,6 +244,13 @@ impl Control {
         self.node.control().service.serve_gateway_guarded(stream, guard).await;
     }
 
+    /// Like [`worker`](Self::worker), but permits only the calls and transfers that `guard` allows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn guarded_worker(&self, id: NodeId, guard: Arc<dyn GatewayGuard>) -> WorkerHandle {
+        self.node.control().service.guarded_worker(id, guard)
+    }
+
     /// Returns a handle for issuing and revoking the cluster's certificates.
     #[must_use]
     pub fn certificates(&self) -> Certificates {
@@ -429,7 +436,7 @@ impl Control {
     /// Returns the exit status of a task for display: its state, its program's exit code or signal, and the
     /// reason. It is kept for the last 16,384 tasks that were reported by
     /// [`ClusterEvent::TaskStopped`](crate::ClusterEvent::TaskStopped). Returns `None` for other tasks, and
-    /// for workers older than 0.1.2.
+    /// for workers of 0.1.0.
     #[must_use]
     pub fn task_ending(&self, worker: &NodeId, task: &TaskId) -> Option<TaskEnding> {
         self.node.control().service.task_ending(worker, task)
