@@ -172,14 +172,6 @@ impl Target {
         Ok(in_trace(self.connect().await?.bulk_calls().await?))
     }
 
-    /// Connects to a control node, and returns both a client for queries and a handle for calling workers.
-    #[cfg(feature = "docker")]
-    pub(crate) async fn client_and_calls(&self) -> Result<(Client, Calls), Failure> {
-        let client = self.connect().await?;
-        let calls = in_trace(client.calls().await?);
-        Ok((client, calls))
-    }
-
     /// Connects to the local agent. Uses a login if there is no agent, or if the agent cannot serve the command
     /// and the login is for the agent's cluster.
     async fn connect_agent_or_login(&self) -> Result<Client, Failure> {
@@ -316,7 +308,7 @@ pub(crate) fn other_clusters() -> BTreeSet<String> {
 }
 
 /// Prints a warning the first time that a node reports stale records.
-fn warn_stale() {
+pub(crate) fn warn_stale() {
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
         errln!(

@@ -54,7 +54,7 @@ impl BatchClient {
         let route =
             Arc::new(tokio::sync::Mutex::new(Route { target: target.clone(), number: 0, peers: None }));
         let backend: Arc<dyn Backend> = match target {
-            Target::InProcess(service, caller) => Arc::new(service.batches(caller)),
+            Target::InProcess(service) => service.clone(),
             _ => Arc::new(Remote {
                 route: route.clone(),
                 failed: AtomicU64::new(0),

@@ -3,25 +3,24 @@
 //! The operation [`OPEN`] switches a connection to these requests, which are binary and may be as large as a reply.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use phalanx::{BatchError, BatchErrorKind, OperatorRole, Schedule, WireRange};
+use phalanx::{BatchError, BatchErrorKind, OperatorRole, Schedule};
 use phalanx_batch::internal::{
     ArtifactRequest, Backend, Change, Identity, Principal, Request, Response, ScheduleRequest,
 };
 use tokio::time::timeout;
 
-use crate::audit::AuditLog;
+use crate::audit::AuditResult;
 use crate::batch_wire::{GREETING, Peer, VERSION};
 use crate::caller::Caller;
 use crate::channel::Channel;
-use crate::handler::control_only;
 use crate::limits::REPLY_BYTES_MAX;
-use crate::message::{ReplyV2, RequestV2};
+use crate::message::ReplyV2;
 use crate::permissions::{READ, Requirement};
-use crate::{Operated, wire};
+use crate::service::Service;
+use crate::wire;
 
 /// The name of the operation that switches a connection to requests about batches.
 pub(crate) const OPEN: &str = "open_batches";
@@ -55,21 +54,6 @@ impl Principal for Caller {
     }
 }
 
-/// Serves, authorizes and audits the requests of one operator.
-#[derive(Clone)]
-pub(crate) struct BatchService {
-    pub(crate) node: Operated,
-    pub(crate) audit: AuditLog,
-    pub(crate) caller: Arc<Caller>,
-}
-
-/// Returns the client's abilities if `message` is the operation [`OPEN`], and `node` knows it.
-pub(crate) fn open_request(node: &Operated, message: &[u8]) -> Option<Peer> {
-    let Ok(RequestV2::Operation(envelope)) = RequestV2::decode(message) else { return None };
-    (node.wire_max() >= WireRange::SUPPORTED.max && envelope.name == OPEN)
-        .then(|| Peer::from_greeting(envelope.parameters.as_bytes()))
-}
-
 /// Returns the action and object of a change for the audit log. A chunk or a renewal only serves an audited request.
 fn audit_action(request: &Request) -> Option<(&'static str, String)> {
     let (action, id) = match request {
@@ -90,9 +74,10 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
         Request::Change(id, Change::Cancel) => ("cancel_batch", id),
         Request::Change(id, Change::Retry(_)) => ("retry_batch", id),
         Request::Change(id, Change::Remove) => ("remove_batch", id),
+        Request::RetryItems { id, .. } => ("retry_batch_items", id),
         Request::CancelItems { id, .. } => ("cancel_batch_items", id),
         Request::Artifact { hash, request: ArtifactRequest::Begin, .. } => {
-            return Some(("upload_artifact", hash.iter().map(|byte| format!("{byte:02x}")).collect()));
+            return Some(("upload_artifact", phalanx_base::hex::encode(hash)));
         }
         Request::Schedule(request) => return schedule_audit_action(request),
         // Every request is named, because one without an action needs only the role `read`.
@@ -102,6 +87,10 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
         | Request::GetChunk(..)
         | Request::Renew(_)
         | Request::Running(_)
+        | Request::RunningItems(..)
+        | Request::WorkerItems(_)
+        | Request::Output { .. }
+        | Request::Stopped(..)
         | Request::InputRequests(_)
         | Request::List(_)
         | Request::Find(_)
@@ -126,9 +115,9 @@ fn schedule_audit_action(request: &ScheduleRequest) -> Option<(&'static str, Str
     })
 }
 
-impl BatchService {
+impl Service {
     /// Confirms the switch, and answers requests until the operator disconnects or is idle for too long.
-    pub(crate) async fn serve(self, channel: &mut Channel, peer: Peer) -> io::Result<()> {
+    pub(crate) async fn serve_batches(&self, channel: &mut Channel, peer: Peer) -> io::Result<()> {
         channel.allow_large_requests();
         channel.deliver(ReplyV2::Output(GREETING.into()).encode()).await?;
         while let Some(bytes) = timeout(IDLE_TIMEOUT, channel.receive()).await.map_err(io::Error::other)?? {
@@ -150,16 +139,12 @@ impl BatchService {
 
     async fn forward(&self, request: Request, required: &Requirement) -> Result<Response, BatchError> {
         self.caller.check(required).map_err(|failure| BatchError::new(BatchErrorKind::Denied, failure))?;
-        match &self.node {
-            Operated::Control(control) => control.batch_backend(self.caller.clone()).call(request).await,
-            Operated::Worker { worker, .. } => {
-                Err(BatchError::new(BatchErrorKind::Unsupported, control_only(worker)))
-            }
-        }
+        let control = self.control().map_err(|error| BatchError::new(BatchErrorKind::Unsupported, error))?;
+        control.batch_backend(self.caller.clone()).call(request).await
     }
 
     /// Makes an audited change. If its outcome is unknown, so is its audit entry.
-    async fn change(
+    async fn change_batch(
         self,
         request: Request,
         action: &'static str,
@@ -173,7 +158,7 @@ impl BatchService {
         };
         match result.as_ref().map_err(BatchError::kind) {
             Err(BatchErrorKind::Unavailable) => {}
-            Err(BatchErrorKind::Denied) => entry.deny(),
+            Err(BatchErrorKind::Denied) => entry.record(AuditResult::Denied),
             outcome => entry.end(outcome.is_ok()),
         }
         self.node.operator_counts().note(action, result.is_ok());
@@ -181,12 +166,12 @@ impl BatchService {
     }
 }
 
-impl Backend for BatchService {
+impl Backend for Service {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, BatchError>> {
         Box::pin(async move {
             if let Some((action, object)) = audit_action(&request) {
                 // The change completes even if the operator disconnects.
-                let changed = tokio::spawn(self.clone().change(request, action, object)).await;
+                let changed = tokio::spawn(self.clone().change_batch(request, action, object)).await;
                 let interrupted = "the change was interrupted; its outcome is unknown";
                 return changed.map_err(|_| BatchError::new(BatchErrorKind::Unavailable, interrupted))?;
             }

@@ -3,18 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use phalanx::{Certificate, CertificateKind, JobSpec, NodeId, OperatorRole, Permissions};
+use phalanx::{Certificate, CertificateKind, JobSpec, OperatorRole, Permissions};
 use phalanx_jobs::internal::SecretRef;
-use phalanx_jobs::{Ended, GatewayGuard, GatewayUse, TaskUse};
 use phalanx_node::internal::Trust;
 
-use crate::audit::{AuditEvent, AuditLog};
+use crate::audit::AuditEvent;
 use crate::channel::Channel;
-use crate::denied::Denied;
-use crate::permissions::{
-    AnyRequest, Requirement, forwarded_request, gateway_requirement, is_optional, may_use,
-};
-use crate::{Failure, FailureKind, Operated, Reply, Request, Visitor};
+use crate::compat::Denied;
+use crate::error::{ApiError, Code};
+use crate::permissions::{Requirement, may_use};
+use crate::{JobDetails, Operated, Visitor};
 
 /// The audit name of every operator who authenticated with the cluster's secret.
 const SECRET: &str = "secret";
@@ -51,6 +49,11 @@ impl Caller {
             is_internal: false,
             is_recorded: false,
         }
+    }
+
+    /// Returns the caller of the requests that another control node has authorized, audited and forwarded.
+    pub(crate) fn forwarding_node() -> Self {
+        Self { is_recorded: true, ..Self::new(String::new(), String::new(), None) }
     }
 
     pub(crate) fn from_channel(channel: &Channel) -> Self {
@@ -107,7 +110,7 @@ impl Caller {
         AuditEvent { who: self.who.clone(), from: self.from.clone(), action, object, is_call }
     }
 
-    pub(crate) fn check_class(&self, class: &str) -> Result<(), Failure> {
+    pub(crate) fn check_class(&self, class: &str) -> Result<(), ApiError> {
         match self.permissions() {
             Some(permissions) if !may_use(permissions, class) => {
                 Err(self.denied(OperatorRole::Run, Some(class)))
@@ -117,13 +120,13 @@ impl Caller {
     }
 
     /// Checks the permission to create or change a job with this spec: that for its class, and for each of its secrets.
-    pub(crate) fn check_job(&self, spec: &JobSpec) -> Result<(), Failure> {
+    pub(crate) fn check_job(&self, spec: &JobSpec) -> Result<(), ApiError> {
         self.check_class(&spec.class.name)?;
         SecretRef::in_body(&spec.body).iter().try_for_each(|secret| self.check_class(&secret.permission()))
     }
 
     /// Checks the permission to read anything that a task of this job class has written.
-    pub(crate) fn check_output(&self, class: &str) -> Result<(), Failure> {
+    pub(crate) fn check_output(&self, class: &str) -> Result<(), ApiError> {
         match self.permissions() {
             Some(permissions) if permissions.right() == OperatorRole::Read => {
                 Err(self.denied(OperatorRole::Logs, None))
@@ -134,23 +137,23 @@ impl Caller {
     }
 
     /// Refuses a change if the caller's login has followed another history of the cluster state than this node's.
-    pub(crate) fn check_history(&self, action: &str) -> Result<(), Failure> {
+    pub(crate) fn check_history(&self, action: &str) -> Result<(), ApiError> {
         if self.trust.holds() || self.is_recorded || HISTORY_ACTIONS.contains(&action) {
             return Ok(());
         }
         let message = "nothing was changed: this control node has another history of the cluster state than your \
              login has seen; connect to another node, or, if this history is the right one, run `phalanx state \
              keep` or log in again";
-        Err(Failure::new(FailureKind::Refused, message))
+        Err(ApiError::failed(message))
     }
 
-    fn denied(&self, required: OperatorRole, class: Option<&str>) -> Failure {
-        Failure::new(FailureKind::Refused, Denied::new(&self.who, required, class).to_string())
+    fn denied(&self, required: OperatorRole, class: Option<&str>) -> ApiError {
+        ApiError::new(Code::Denied, Denied::new(&self.who, required, class))
     }
 
     /// Checks that the caller has the permission `required`. Skips any check for which a job's class would
     /// have to be looked up.
-    pub(crate) fn check(&self, required: &Requirement) -> Result<(), Failure> {
+    pub(crate) fn check(&self, required: &Requirement) -> Result<(), ApiError> {
         let is_invited =
             self.certificate().is_some_and(|certificate| certificate.kind != CertificateKind::Passport);
         match required {
@@ -158,12 +161,12 @@ impl Caller {
             Requirement::Invitation => {
                 let message = "cannot log in without an invitation: create one with `phalanx invite operator NAME \
                      --role ROLE --out FILE`";
-                Err(Failure::new(FailureKind::Refused, message))
+                Err(ApiError::new(Code::Denied, message))
             }
             _ if is_invited => {
                 let message =
                     "an invitation can only be exchanged for a certificate: pass its file to `phalanx login`";
-                Err(Failure::new(FailureKind::Refused, message))
+                Err(ApiError::failed(message))
             }
             Requirement::Role(role) => match self.permissions() {
                 Some(permissions) if permissions.right() < *role => Err(self.denied(*role, None)),
@@ -176,10 +179,7 @@ impl Caller {
     }
 
     /// Checks that the caller has the permission `required`.
-    ///
-    /// # Errors
-    /// Returns a [`Failure`] if not. If a permission is missing, its message is that of [`Denied`].
-    pub(crate) async fn authorize(&self, node: &Operated, required: &Requirement) -> Result<(), Failure> {
+    pub(crate) async fn authorize(&self, node: &Operated, required: &Requirement) -> Result<(), ApiError> {
         self.check(required)?;
         let (Requirement::Job(name) | Requirement::JobAndClass(name, _), Operated::Control(control)) =
             (required, node)
@@ -193,21 +193,16 @@ impl Caller {
         }
     }
 
-    /// Applies [`redact_spec`](Self::redact_spec) to the job in `reply`, if it has one, and removes the output
-    /// that the caller may not read.
-    pub(crate) fn redact(&self, mut reply: Reply) -> Reply {
-        if let Reply::Job(job) = &mut reply {
-            self.redact_spec(&mut job.spec);
-            // An attempt of an earlier task version may have run another class.
-            let (version, may_read) =
-                (job.spec.task_version, self.check_output(&job.spec.class.name).is_ok());
-            if self.permissions().is_some_and(|permissions| !permissions.may_read_all_logs()) {
-                let attempts = job.instances.iter_mut().flat_map(|record| &mut record.ended);
-                let hidden = attempts.filter(|ended| !may_read || ended.task_version != version);
-                hidden.for_each(|ended| ended.last_lines.clear());
-            }
+    /// Applies [`redact_spec`](Self::redact_spec) to a job, and removes the output that the caller may not read.
+    pub(crate) fn redact(&self, job: &mut JobDetails) {
+        self.redact_spec(&mut job.spec);
+        // An attempt of an earlier task version may have run another class.
+        let (version, may_read) = (job.spec.task_version, self.check_output(&job.spec.class.name).is_ok());
+        if self.permissions().is_some_and(|permissions| !permissions.may_read_all_logs()) {
+            let attempts = job.instances.iter_mut().flat_map(|record| &mut record.ended);
+            let hidden = attempts.filter(|ended| !may_read || ended.task_version != version);
+            hidden.for_each(|ended| ended.last_lines.clear());
         }
-        reply
     }
 
     /// Removes a job's body unless the caller may run the job's class. A body may contain passwords.
@@ -215,92 +210,5 @@ impl Caller {
         if self.check_class(&spec.class.name).is_err() {
             spec.body = Bytes::new();
         }
-    }
-}
-
-impl AnyRequest {
-    /// Returns the action and its object, as recorded in the audit log. Returns `None` for a read-only
-    /// request. Also returns `None` for `Calls`, because each call that follows it is audited separately.
-    pub(crate) fn audit_action(&self) -> Option<(&'static str, String)> {
-        match self {
-            Self::V1(request) => {
-                let action = request.action()?;
-                let object = match request {
-                    Request::Join(addresses) => {
-                        addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
-                    }
-                    Request::Remove(node) | Request::Forget(node) | Request::SetLabels { node, .. } => {
-                        node.to_string()
-                    }
-                    Request::Publish { name, .. } => name.clone(),
-                    Request::ApplyJob(spec) => spec.name.to_string(),
-                    Request::RemoveJob(name) => name.to_string(),
-                    _ => String::new(),
-                };
-                Some((action, object))
-            }
-            Self::V2(request) => request.action(),
-        }
-    }
-}
-
-/// Authorizes and audits each call that an operator makes through the gateway.
-pub(crate) struct CallGuard {
-    pub(crate) caller: Caller,
-    pub(crate) audit: AuditLog,
-}
-
-impl GatewayGuard for CallGuard {
-    fn wants_classes(&self) -> bool {
-        self.caller.permissions().and_then(Permissions::classes).is_some()
-    }
-
-    fn may_read_logs(&self, class: &str) -> bool {
-        self.caller.check_output(class).is_ok()
-    }
-
-    fn begin(&self, worker: &NodeId, call: &GatewayUse<'_>) -> Result<Ended, String> {
-        let required = gateway_requirement(call);
-        let authorized = self.caller.check(&required);
-        if let (Err(failure), true) = (&authorized, is_optional(call)) {
-            return Err(failure.message.clone());
-        }
-        let forwarded_action = forwarded_request(call).map(|request| request.audit_action());
-        // Read-only calls are not audited.
-        let is_read_only = required == Requirement::Role(OperatorRole::Read)
-            || forwarded_action == Some(None)
-            || is_optional(call);
-        if authorized.is_ok() && (is_read_only || self.caller.is_recorded) {
-            return Ok(Box::new(|_| {}));
-        }
-        let (action, object) = forwarded_action.flatten().unwrap_or_else(|| describe_call(worker, call));
-        let event = self.caller.audit_event(action, object, true);
-        if let Err(failure) = authorized.and_then(|()| self.caller.check_history(action)) {
-            self.audit.record_denied(&event);
-            return Err(failure.message);
-        }
-        let pending = self.audit.begin(event)?;
-        Ok(Box::new(|is_success| pending.end(is_success)))
-    }
-}
-
-/// Returns the action and object of a call for the audit log.
-fn describe_call(worker: &NodeId, call: &GatewayUse<'_>) -> (&'static str, String) {
-    match call {
-        GatewayUse::Request { class, .. } => ("call", format!("{worker} {class}")),
-        GatewayUse::Start { class, .. } => ("start_task", format!("{worker} {class}")),
-        GatewayUse::Task { task, how, .. } => {
-            let action = match how {
-                TaskUse::Command => "command_task",
-                TaskUse::Output => "await_task",
-                TaskUse::Stop => "stop_task",
-                TaskUse::Kill => "kill_task",
-                TaskUse::Send => "send_to_task",
-                TaskUse::Fetch => "fetch_from_task",
-                _ => "use_task",
-            };
-            (action, format!("{worker} {task}"))
-        }
-        _ => ("call", worker.to_string()),
     }
 }

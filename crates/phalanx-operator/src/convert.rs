@@ -8,7 +8,9 @@ use phalanx_base::RosterState;
 
 use crate::{EventKind, Liveness, MemberState, TaskTold, ToldEvent};
 
-pub(crate) fn class(class: &ClassId) -> String {
+/// Formats a job class as `name/version`.
+#[cfg_attr(not(feature = "json"), expect(unreachable_pub, reason = "only the operations export it"))]
+pub fn class(class: &ClassId) -> String {
     format!("{}/{}", class.name, class.version)
 }
 

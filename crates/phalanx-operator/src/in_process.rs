@@ -1,24 +1,27 @@
 //! In-process access for operators that the embedding application has authenticated, for example over HTTP.
 //! Their requests are authorized and audited like all others.
 
-#[cfg(feature = "json")]
 use std::sync::Arc;
 
 use phalanx::Control;
+use tokio_util::sync::CancellationToken;
 
 #[cfg(feature = "json")]
 use crate::api::{Context, State};
 use crate::audit::AuditLog;
 use crate::caller::Caller;
 use crate::client::Target;
-use crate::service::{Operations, Service};
+use crate::connection::Operations;
+use crate::service::Service;
 use crate::{Client, ConnectError, Operated, Visitor};
 
 /// An entry point to this process's node, for operators that the application has authenticated itself. Cheap
 /// to clone. The node keeps running while any clone exists.
 #[derive(Clone)]
 pub struct Door {
-    pub(crate) service: Service,
+    node: Operated,
+    audit: AuditLog,
+    leave: Option<CancellationToken>,
     #[cfg(feature = "json")]
     state: Arc<State>,
 }
@@ -28,12 +31,15 @@ impl Door {
     /// [`Server::door`](crate::Server::door) for one that allows them.
     #[must_use]
     pub fn new(node: impl Into<Operated>) -> Self {
-        Self::from_service(Service::new(node.into(), AuditLog::default(), None))
+        Self::with(node.into(), AuditLog::default(), None)
     }
 
-    pub(crate) fn from_service(service: Service) -> Self {
+    pub(crate) fn with(node: Operated, audit: AuditLog, leave: Option<CancellationToken>) -> Self {
+        audit.report_to(node.operator_counts());
         Self {
-            service,
+            node,
+            audit,
+            leave,
             #[cfg(feature = "json")]
             state: Arc::default(),
         }
@@ -42,7 +48,7 @@ impl Door {
     /// Returns the node that this entry point serves.
     #[must_use]
     pub fn node(&self) -> &Operated {
-        &self.service.node
+        &self.node
     }
 
     /// Returns a client that acts as the given user. Must be called within a tokio runtime.
@@ -62,7 +68,12 @@ impl Door {
     }
 
     fn target(&self, user: &Visitor) -> Target {
-        Target::InProcess(Box::new(self.service.clone()), Caller::from_user(user))
+        Target::InProcess(Arc::new(self.service(Caller::from_user(user))))
+    }
+
+    pub(crate) fn service(&self, caller: Caller) -> Service {
+        let Self { node, audit, leave, .. } = self.clone();
+        Service { node, audit, leave, caller: Arc::new(caller) }
     }
 
     pub(crate) fn operations(&self) -> Option<Box<dyn Operations>> {

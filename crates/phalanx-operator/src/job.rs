@@ -1,12 +1,9 @@
 //! The protocol types for job lists and job details.
 
-use phalanx::{
-    Attempt, InstanceName, InstanceRecord, InstanceState, Job, JobChangeError, JobName, JobSpec, JobState,
-};
+use phalanx::{Attempt, InstanceName, InstanceRecord, InstanceState, Job, JobName, JobSpec, JobState};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::PAGE_BYTES_MAX;
-use crate::{Failure, FailureKind};
 
 /// The summary of a job in a job list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,16 +37,6 @@ pub struct JobDetails {
 
 fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
-}
-
-/// Returns the failure that an operator receives for a rejected job change.
-pub(crate) fn change_failure(error: &JobChangeError) -> Failure {
-    match error {
-        JobChangeError::NotFound(_) => {
-            Failure::new(FailureKind::NotFound, format!("{error}: list the jobs with `phalanx job ls`"))
-        }
-        _ => Failure::new(FailureKind::Refused, error.to_string()),
-    }
 }
 
 /// Returns the job's state according to its records alone, ignoring any rolling update. The request handler

@@ -71,29 +71,6 @@ pub enum Request {
     },
 }
 
-impl Request {
-    /// Returns the action's name for metrics and the audit log, or `None` if the request is read-only.
-    pub(crate) fn action(&self) -> Option<&'static str> {
-        match self {
-            Self::Join(_) => Some("join"),
-            Self::Leave => Some("leave"),
-            Self::Remove(_) => Some("remove"),
-            Self::Forget(_) => Some("forget"),
-            Self::Publish { .. } => Some("publish"),
-            Self::ApplyJob(_) => Some("apply_job"),
-            Self::RemoveJob(_) => Some("remove_job"),
-            Self::SetLabels { .. } => Some("set_labels"),
-            Self::Status
-            | Self::Nodes
-            | Self::Node(_)
-            | Self::Events { .. }
-            | Self::Calls
-            | Self::Jobs
-            | Self::Job(_) => None,
-        }
-    }
-}
-
 /// A node's reply to a [`Request`]. The variant order is the wire format: only append variants, and never
 /// remove one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,8 +125,8 @@ impl Reply {
 
 /// A request that version 2 of the protocol adds to [`Request`].
 ///
-/// The variant order is the wire format: only append variants, and never change an existing one. The variant
-/// names appear in the audit log. A node rejects a request that it does not know with
+/// The variant order is the wire format: only append variants, and never change an existing one.
+/// A node rejects a request that it does not know with
 /// [`FailureKind::NotUnderstood`] and closes the connection, so a fallback request needs a new connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RequestV2 {
@@ -194,50 +171,6 @@ pub(crate) struct Envelope {
     pub(crate) trace: Option<String>,
     /// The body, if the operation takes one.
     pub(crate) body: Bytes,
-}
-
-impl RequestV2 {
-    /// Returns the action and object for the audit log, or `None` if the request is read-only.
-    pub(crate) fn action(&self) -> Option<(&'static str, String)> {
-        let (action, object) = match self {
-            Self::Calls { .. }
-            | Self::Notices
-            | Self::Events(_)
-            | Self::Missing { .. }
-            | Self::Audit(_)
-            | Self::Operation(_)
-            | Self::Topics(
-                TopicRequest::Subscribe(_) | TopicRequest::Status { .. } | TopicRequest::Retained { .. },
-            )
-            | Self::Mqtt(
-                MqttRequest::Clients { .. } | MqttRequest::Sessions { .. } | MqttRequest::Rules { .. },
-            )
-            | Self::Passports(CertificateRequest::List { .. }) => return None,
-            Self::Topics(TopicRequest::Publish(publication)) => {
-                ("publish_topic", publication.topic.to_string())
-            }
-            Self::Mqtt(MqttRequest::Kick(client)) => ("kick_client", client.clone()),
-            Self::Mqtt(MqttRequest::Password(client)) => ("show_password", client.clone()),
-            Self::Mqtt(MqttRequest::UserPassword(user)) => ("show_user_password", user.clone()),
-            Self::Mqtt(MqttRequest::Allow(rule)) => ("allow_topics", rule.to_string()),
-            Self::Mqtt(MqttRequest::Revoke(rule)) => ("revoke_topics", rule.to_string()),
-            Self::Passports(CertificateRequest::Invite { name, permissions, .. }) => {
-                ("invite", format!("{name} {permissions}"))
-            }
-            Self::Passports(CertificateRequest::InviteWorker { name, .. }) => {
-                ("invite", format!("{name} worker"))
-            }
-            Self::Passports(CertificateRequest::InviteWorkers { .. }) => ("invite", "workers".to_owned()),
-            Self::Passports(CertificateRequest::Join { name, .. }) => ("invite", format!("{name} worker")),
-            Self::Passports(CertificateRequest::Enrol { .. }) => ("login", String::new()),
-            Self::Tokens(TokenRequest::Own { .. }) => ("create_token", String::new()),
-            Self::Tokens(TokenRequest::ForOperator { name, permissions, .. }) => {
-                ("create_token", format!("{name} {permissions}"))
-            }
-            Self::Passports(CertificateRequest::Revoke(name)) => ("revoke", name.to_string()),
-        };
-        Some((action, object))
-    }
 }
 
 /// A node's successful reply to a [`RequestV2`]. Failures are sent as [`Reply::Failed`]. The variant order is

@@ -59,14 +59,6 @@ pub(crate) enum MqttReply {
     Sessions(Vec<(MqttClient, bool)>),
 }
 
-impl MqttRequest {
-    /// Returns whether a control node may forward this request to another one. That is allowed for listing
-    /// and disconnecting clients, because those must run on the node that has the client.
-    pub(crate) fn is_forwardable(&self) -> bool {
-        matches!(self, Self::Clients { .. } | Self::Sessions { .. } | Self::Kick(_))
-    }
-}
-
 /// An MQTT client of a control node. It is either connected, or has a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -210,6 +202,14 @@ impl WireRule {
         };
         let (publish, subscribe) = (rule.action() != Action::Subscribe, rule.action() != Action::Publish);
         Some(Self { who, publish, subscribe, filter: rule.filter().to_owned() })
+    }
+
+    /// Describes a rule for the audit log.
+    pub(crate) fn subject(rule: &Rule) -> String {
+        let allowing = Rule::new(rule.who().clone(), rule.action(), rule.filter()).ok();
+        let text =
+            allowing.and_then(|it| Self::from_rule(&it)).map_or(rule.filter().into(), |it| it.to_string());
+        if rule.is_denial() { format!("deny {text}") } else { text }
     }
 
     pub(crate) fn to_rule(&self) -> Result<Rule, TopicError> {

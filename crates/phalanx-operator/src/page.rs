@@ -1,6 +1,6 @@
 //! Pagination of lists that may not fit in one message.
 
-use std::iter::Peekable;
+use std::iter::{Peekable, successors};
 
 use postcard::ser_flavors::Size;
 use serde::Serialize;
@@ -24,6 +24,13 @@ pub(crate) fn next_page<T: Serialize>(list: &mut Peekable<impl Iterator<Item = T
         items.push(item);
     }
     Page { items, more: list.peek().is_some() }
+}
+
+/// Splits a list into at least one reply. `reply` takes a page's items, and whether more follow.
+pub(crate) fn pages<T: Serialize, R>(list: Vec<T>, reply: impl Fn(Vec<T>, bool) -> R) -> Vec<R> {
+    let mut list = list.into_iter().peekable();
+    let pages = successors(Some(next_page(&mut list)), |last| last.more.then(|| next_page(&mut list)));
+    pages.map(|page| reply(page.items, page.more)).collect()
 }
 
 /// Returns the encoded size of a value in bytes, without allocating a buffer.

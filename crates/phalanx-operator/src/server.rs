@@ -14,7 +14,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::audit::AuditLog;
 use crate::caller::Caller;
 use crate::channel::Channel;
-use crate::service::Service;
 use crate::{Door, FailureKind, Operated, Reply, Socket, forwarded};
 
 /// The maximum number of concurrent operator connections: enough for people and scripts with a few transfers
@@ -51,7 +50,7 @@ impl Server {
     #[must_use = "dropping the server stops it"]
     pub fn start_audited(node: impl Into<Operated>, socket: Option<Socket>, audit: AuditLog) -> Self {
         let (stop, leave) = (CancellationToken::new(), CancellationToken::new());
-        let door = Door::from_service(Service::new(node.into(), audit, Some(leave.clone())));
+        let door = Door::with(node.into(), audit, Some(leave.clone()));
         let serving = door.clone();
         let (stopped, panicked) = (stop.clone(), CancellationToken::new());
         let on_panic = panicked.clone();
@@ -94,18 +93,14 @@ impl Server {
 impl Door {
     async fn listen(self, socket: Option<Socket>) {
         // Accept certificate holders too, because `admit` checks the permissions for each request.
-        let mut network = self.service.node.operators().map(OperatorListener::with_passports);
+        let mut network = self.node().operators().map(OperatorListener::with_passports);
         let mut connections = JoinSet::new();
         // Dropping the set aborts the task when this function ends.
         let mut forwarding = JoinSet::new();
         #[cfg(feature = "json")]
         forwarding.spawn(crate::api::nodes::drain::resume_drains(self.clone()));
         if let Some(operators) = network.clone() {
-            forwarding.spawn(forwarded::serve(
-                self.service.node.clone(),
-                self.service.audit.clone(),
-                operators,
-            ));
+            forwarding.spawn(forwarded::serve(self.service(Caller::forwarding_node()), operators));
         }
         loop {
             tokio::select! {
@@ -136,7 +131,7 @@ impl Door {
     async fn spawn_connection(&self, mut channel: Channel, connections: &mut JoinSet<()>) {
         if connections.len() < CONNECTIONS_MAX {
             let caller = Caller::from_channel(&channel);
-            connections.spawn(self.service.clone().serve_as(caller, channel, self.operations()));
+            connections.spawn(self.service(caller).serve(channel, self.operations()));
             return;
         }
         let text = format!(

@@ -51,14 +51,6 @@ pub(crate) enum TopicReply {
     Retained(Vec<ToldMessage>),
 }
 
-impl TopicRequest {
-    /// Returns whether another control node may forward this request, which must be read-only and have a
-    /// single reply.
-    pub(crate) fn is_forwardable(&self) -> bool {
-        matches!(self, Self::Status { .. } | Self::Retained { .. })
-    }
-}
-
 /// A message that an operator publishes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -87,7 +87,7 @@ fn operation(route: &Route, request: &Value, generator: &mut SchemaGenerator) ->
 
 /// Describes the permission that the router checks before it runs the route.
 fn permission(route: &Route) -> String {
-    let class = match (route.class, route.spec.role) {
+    let class = match (route.spec.class, route.spec.role) {
         (Some(class), _) => format!(", for the job class `{class}`"),
         (None, OperatorRole::Run) => ", for each job class that the request uses".to_owned(),
         (None, _) => String::new(),

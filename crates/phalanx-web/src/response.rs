@@ -16,22 +16,6 @@ const TOTAL_COUNT: &str = "total-count";
 /// The response header that is set when too few replicas responded to rule out a newer write.
 pub(crate) const STALE: HeaderName = HeaderName::from_static("phalanx-stale");
 
-/// The failures that the request itself causes, by a phrase of their message. Nodes and workers report them only
-/// as text, and their exit code is released, so only the status tells them from a conflict.
-const REQUEST_FAULTS: [(&str, StatusCode); 11] = [
-    ("instances exceed the limit of", StatusCode::BAD_REQUEST),
-    ("invalid program request: ", StatusCode::BAD_REQUEST),
-    ("invalid key length ", StatusCode::BAD_REQUEST),
-    ("invalid topic filter ", StatusCode::BAD_REQUEST),
-    ("bytes, but must have 1 to ", StatusCode::BAD_REQUEST),
-    ("is not a Phalanx snapshot", StatusCode::BAD_REQUEST),
-    ("the snapshot is truncated", StatusCode::BAD_REQUEST),
-    ("the snapshot is corrupt", StatusCode::BAD_REQUEST),
-    ("the transfer of the snapshot has expired", StatusCode::NOT_FOUND),
-    ("but the broadcast limit is ", StatusCode::PAYLOAD_TOO_LARGE),
-    ("but the worker's limit is ", StatusCode::PAYLOAD_TOO_LARGE),
-];
-
 /// The position of a response in a longer list.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Page {
@@ -47,6 +31,9 @@ pub(crate) struct ErrorBody {
     pub(crate) error: String,
     /// The exit code of the equivalent CLI command.
     pub(crate) code: u8,
+    /// The category of the error, such as denied, no-quorum or unknown-outcome. Later versions may add others.
+    #[schemars(with = "String")]
+    pub(crate) kind: Code,
 }
 
 pub(crate) fn json_response(value: &impl Serialize) -> Response {
@@ -70,20 +57,13 @@ pub(crate) fn page_response(query: &Query, body: &impl Serialize, page: Page) ->
 }
 
 pub(crate) fn error_response(error: &ApiError) -> Response {
-    let status = match error.code {
-        Code::Usage => StatusCode::BAD_REQUEST,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::Denied => StatusCode::FORBIDDEN,
-        Code::Unreachable | Code::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
-        Code::Failed => StatusCode::CONFLICT,
-    };
-    let is_vague = matches!(error.code, Code::Failed | Code::Unreachable);
-    let fault = REQUEST_FAULTS.iter().find(|(phrase, _)| is_vague && error.message.contains(phrase));
-    error_with_status(fault.map_or(status, |(_, status)| *status), error.code, &error.message)
+    let status = StatusCode::from_u16(error.code.http_status()).unwrap_or(StatusCode::CONFLICT);
+    error_with_status(status, error.code, &error.message)
 }
 
 pub(crate) fn error_with_status(status: StatusCode, code: Code, message: &str) -> Response {
-    let mut response = json_response(&ErrorBody { error: message.to_owned(), code: code.number() });
+    let mut response =
+        json_response(&ErrorBody { error: message.to_owned(), code: code.number(), kind: code });
     *response.status_mut() = status;
     response
 }

@@ -23,8 +23,6 @@ const JSON_BYTES_MAX: usize = 1 << 20;
 pub(crate) trait Endpoint: DeserializeOwned + JsonSchema + Send + 'static {
     const SPEC: Spec;
     const MEDIA: Media;
-    /// The job class that the operator must be allowed to run, if it is the same for every request.
-    const CLASS: Option<&'static str> = None;
     /// The JSON response, or the data of one server-sent event.
     type Response: JsonSchema;
 
@@ -53,7 +51,6 @@ pub(crate) enum Handler {
 pub(crate) struct Route {
     pub(crate) spec: Spec,
     pub(crate) media: Media,
-    pub(crate) class: Option<&'static str>,
     pub(crate) schemas: Schemas,
     pub(crate) handler: Handler,
 }
@@ -63,7 +60,6 @@ impl Route {
         Self {
             spec: E::SPEC,
             media: E::MEDIA,
-            class: E::CLASS,
             schemas: Schemas::of::<E, E::Response>(),
             handler: Handler::Endpoint(|request, parameters| {
                 Box::pin(async move { parse::<E>(parameters)?.respond(request).await })
@@ -92,7 +88,6 @@ pub(crate) static ROUTES: LazyLock<Vec<(Route, Value)>> = LazyLock::new(|| {
     let route = |entry: &'static Entry| Route {
         spec: entry.spec,
         media: Media::Json,
-        class: None,
         schemas: entry.schemas,
         handler: Handler::Operation(entry),
     };

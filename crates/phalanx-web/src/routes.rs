@@ -155,7 +155,7 @@ async fn run(
     }
     let query = Query::new(query)?;
     let cx = shared.connector.context(&session.user).await?.with_cache_age(CACHE_AGE);
-    cx.authorize(&route.spec, route.class, &query.subject())?;
+    cx.authorize(&route.spec, &query.subject())?;
     let in_query = if route.spec.input == Input::Json { &Value::Null } else { schema };
     let mut parameters = query.to_json(&route.spec, in_query)?;
     let (parts, body) = request.into_parts();

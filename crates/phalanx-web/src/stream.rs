@@ -42,7 +42,7 @@ impl Message {
     pub(crate) fn error(error: &ApiError) -> Self {
         Self::with_event(
             "error",
-            json!(ErrorBody { error: error.message.clone(), code: error.code.number() }),
+            json!(ErrorBody { error: error.message.clone(), code: error.code.number(), kind: error.code }),
         )
     }
 

@@ -20,7 +20,7 @@ pub(crate) struct Arguments {
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         // The rules of this version diagnose the cluster, even if its nodes are older.
-        let facts = gather(self.target.local().connect().await?).await?;
+        let facts = gather(&self.target.local().context().await?).await?;
         let findings = FindingView::all(&facts);
         self.format.print(&findings, |findings| print(&text(findings, &facts)))?;
         let is_dev =

@@ -9,20 +9,21 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::drains::Drains;
 use super::operation::{ErasedOperation, ErasedResult, Spec};
 use super::snapshot::NodeCache;
 use super::staged_chunks::StagedChunks;
-use super::{ApiOperation, Requirement, Snapshot, envelope};
+use super::{ApiOperation, Snapshot, envelope};
 use crate::batch_client::BatchClient;
+use crate::batch_service::IDLE_TIMEOUT;
 use crate::caller::Caller;
 use crate::client::Target;
 use crate::forms::{ApiError, Code};
-use crate::handler::control_only;
-use crate::quorum::{RecordAccess, is_outcome_unknown};
+use crate::quorum::RecordAccess;
 use crate::service::Service;
-use crate::{Calls, Client, Operated};
+use crate::{Calls, Client};
 
 /// The state that outlives one operation. Dropping it ends the drains that are running.
 #[derive(Default)]
@@ -62,12 +63,10 @@ pub enum Notice {
 #[derive(Clone)]
 pub struct Context {
     target: Target,
-    /// An open connection that no request has used yet.
-    idle: Arc<Mutex<Option<Client>>>,
+    /// An open connection that no request uses, and since when.
+    idle: Arc<Mutex<Option<(Client, Instant)>>>,
     batches: Arc<OnceLock<BatchClient>>,
     pub(super) state: Arc<State>,
-    /// The node that has authorized the running operation, if it runs in the node.
-    node: Option<Operated>,
     cache_age: Duration,
     pub(super) trace: Option<TraceParent>,
     body: Bytes,
@@ -80,7 +79,7 @@ impl Context {
     #[must_use]
     pub fn new(client: Client, state: Arc<State>) -> Self {
         let target = client.target.clone();
-        Self { idle: Arc::new(Mutex::new(Some(client))), ..Self::of(target, state) }
+        Self { idle: Arc::new(Mutex::new(Some((client, Instant::now())))), ..Self::of(target, state) }
     }
 
     pub(crate) fn of(target: Target, state: Arc<State>) -> Self {
@@ -89,7 +88,6 @@ impl Context {
             idle: Arc::default(),
             batches: Arc::default(),
             state,
-            node: None,
             cache_age: Duration::ZERO,
             trace: None,
             body: Bytes::new(),
@@ -121,24 +119,22 @@ impl Context {
         Self { notices: Arc::new(receive), ..self }
     }
 
-    /// Checks that the operator has the role of `spec` and may run `class`, so that a server can refuse a request
+    /// Checks that the operator has the role or the class of `spec`, so that a server can refuse a request
     /// before it reads the body. A node in another process is not asked.
     ///
     /// # Errors
     /// Returns [`Code::Denied`], which is audited with `subject`.
-    pub fn authorize(&self, spec: &Spec, class: Option<&str>, subject: &str) -> Result<(), ApiError> {
-        let Target::InProcess(service, caller) = &self.target else { return Ok(()) };
-        let required = class.map_or(Requirement::Role(spec.role), |class| Requirement::Class(class.into()));
-        caller.check(&required).map_err(|failure| {
-            service.audit.record_denied(&match spec.is_change() && !spec.action.is_empty() {
+    pub fn authorize(&self, spec: &Spec, subject: &str) -> Result<(), ApiError> {
+        let Some(Service { caller, audit, .. }) = self.service() else { return Ok(()) };
+        caller.check(&spec.requirement()).inspect_err(|_| {
+            audit.record_denied(&match spec.is_change() && !spec.action.is_empty() {
                 true => caller.audit_event(spec.action, subject.to_owned(), false),
                 false => caller.audit_event("ask", spec.name.to_owned(), false),
             });
-            failure.into()
         })
     }
 
-    /// Invokes an operation. If the node is too old to know it, runs it here on top of the released requests.
+    /// Invokes an operation. If the node does not know it, runs it here on top of the released requests.
     ///
     /// # Errors
     /// Returns the operation's error, or the reason why it was refused or its outcome is unknown.
@@ -157,9 +153,7 @@ impl Context {
     async fn dispatch(&self, operation: Box<dyn ErasedOperation>) -> ErasedResult {
         let spec = operation.spec();
         let result = match &self.target {
-            Target::InProcess(service, caller) if spec.runs_in_node => {
-                self.run_in_node(service, caller, operation).await
-            }
+            Target::InProcess(service) if spec.runs_in_node => self.run_in_node(service, operation).await,
             _ => {
                 let parameters = operation.parameters().map_err(ApiError::usage)?;
                 match envelope::send(self, &spec, parameters).await? {
@@ -177,84 +171,77 @@ impl Context {
 
     /// Authorizes an operation and runs it. A change is audited and counted, and completes even if the
     /// operator disconnects.
-    async fn run_in_node(
-        &self,
-        service: &Service,
-        caller: &Caller,
-        operation: Box<dyn ErasedOperation>,
-    ) -> ErasedResult {
+    async fn run_in_node(&self, service: &Service, operation: Box<dyn ErasedOperation>) -> ErasedResult {
         let spec = operation.spec();
         let (required, access) = (operation.requirement(), operation.record_access());
-        let change = operation.audited_change();
-        let admission =
-            service.admit_change(caller, &required, access, change, || spec.name.to_owned()).await?;
+        let (action, object) = operation.audited_change().unzip();
+        let admission = service.admit(action.unwrap_or(spec.name), object, &required, access).await?;
         if admission.is_stale {
             self.notify(Notice::Stale);
         }
-        let cx = self.inside(service, caller, spec.is_change());
-        let Some(entry) = admission.entry else { return operation.run_erased(&cx).await };
-        let counts = service.node.operator_counts();
-        let running = tokio::spawn(async move {
-            let result = operation.run_erased(&cx).await;
-            if !result.as_ref().is_err_and(|error| is_outcome_unknown(&error.message)) {
-                entry.end(result.is_ok());
-            }
-            counts.note(spec.action, result.is_ok());
-            result
-        });
+        // The operation's requests and calls are still limited to the caller's permissions.
+        let mut caller = Caller::clone(&service.caller);
+        (caller.is_internal, caller.is_recorded) = (true, spec.is_change());
+        let service = Arc::new(Service { caller: Arc::new(caller), ..service.clone() });
+        let cx = Self { target: Target::InProcess(service.clone()), batches: Arc::default(), ..self.clone() };
+        if admission.entry.is_none() {
+            return operation.run_erased(&cx).await;
+        }
+        let running =
+            tokio::spawn(async move { service.finish(admission.entry, operation.run_erased(&cx).await) });
         let interrupted = "the operation was interrupted; its outcome is unknown";
-        running.await.map_err(|_| ApiError::new(Code::Unreachable, interrupted))?
+        running.await.map_err(|_| ApiError::new(Code::UnknownOutcome, interrupted))?
     }
 
-    /// Returns the context of an authorized operation. Its requests are still limited to the caller's
-    /// permissions.
-    fn inside(&self, service: &Service, caller: &Caller, is_recorded: bool) -> Self {
-        let (service, mut caller) = (service.clone(), caller.clone());
-        (caller.is_internal, caller.is_recorded) = (true, is_recorded);
-        let node = Some(service.node.clone());
-        Self {
-            target: Target::InProcess(Box::new(service), caller),
-            idle: Arc::default(),
-            batches: Arc::default(),
-            node,
-            ..self.clone()
-        }
+    /// Returns a context for work on the side, which sends no notices and does not keep the [`State`] alive.
+    pub(crate) fn detached(&self) -> Self {
+        Self { idle: self.idle.clone(), ..Self::of(self.target.clone(), Arc::default()) }
+    }
+
+    /// Returns the node's typed functions, if the node is in this process.
+    pub(super) fn service(&self) -> Option<&Service> {
+        if let Target::InProcess(service) = &self.target { Some(service) } else { None }
     }
 
     /// Returns whether the running operation runs in the node, and not in the caller's process.
     pub(super) fn is_in_node(&self) -> bool {
-        self.node.is_some()
+        self.in_node().is_ok()
+    }
+
+    /// Like [`service`](Self::service), but fails unless the node has authorized the running operation.
+    pub(super) fn in_node(&self) -> Result<&Service, ApiError> {
+        let message = "this node is too old for the request: upgrade it, or connect to an upgraded one";
+        self.service()
+            .filter(|it| it.caller.is_internal)
+            .ok_or_else(|| ApiError::new(Code::Unsupported, message))
     }
 
     /// Returns the control node that runs the operation. Only the operation's own permission guards its use.
     pub(super) fn control(&self) -> Result<&Control, ApiError> {
-        match &self.node {
-            Some(Operated::Control(control)) => Ok(control),
-            Some(Operated::Worker { worker, .. }) => Err(control_only(worker).into()),
-            None => Err(ApiError::failed(
-                "this node is too old for the request: upgrade it, or connect to an upgraded one",
-            )),
-        }
+        self.in_node()?.control()
     }
 
     /// Like [`control`](Self::control), with the operator on whose behalf the operation runs.
     pub(super) fn control_and_caller(&self) -> Result<(&Control, &Caller), ApiError> {
-        match (self.control()?, &self.target) {
-            (control, Target::InProcess(_, caller)) => Ok((control, caller)),
-            _ => Err(ApiError::failed("internal error: the operation does not run in the node")),
-        }
+        Ok((self.control()?, &self.in_node()?.caller))
     }
 
-    /// Returns a connection for the released requests.
+    /// Returns a connection to a node in another process.
     ///
     /// # Errors
-    /// Fails if the node is unreachable.
+    /// Fails if the node is unreachable, or is in this process.
     pub async fn client(&self) -> Result<Client, ApiError> {
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).take();
         match idle {
-            Some(client) => Ok(client),
-            None => Ok(Client::connect(self.target.clone()).await?),
+            _ if self.service().is_some() => Err(ApiError::failed("a node cannot connect to itself")),
+            Some((client, since)) if since.elapsed() < IDLE_TIMEOUT / 2 => Ok(client),
+            _ => Ok(Client::connect(self.target.clone()).await?),
         }
+    }
+
+    /// Keeps a connection for the next request.
+    pub(super) fn reuse(&self, client: Client) {
+        *self.idle.lock().unwrap_or_else(PoisonError::into_inner) = Some((client, Instant::now()));
     }
 
     /// Returns a handle for calling workers.
@@ -297,7 +284,7 @@ impl Context {
         self.body.clone()
     }
 
-    pub(super) fn notify(&self, notice: Notice) {
+    pub(crate) fn notify(&self, notice: Notice) {
         (self.notices)(notice);
     }
 

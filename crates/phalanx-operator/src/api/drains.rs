@@ -5,16 +5,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use phalanx::NodeId;
-use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Notice;
-use crate::forms::leaving::Listener;
 use crate::forms::{ApiError, Code};
 
-/// The maximum number of drains and stops that run at once. Each holds four file descriptors.
+/// The maximum number of drains and stops that run at once.
 const RUNNING_MAX: usize = 256;
 
 /// Once more than `RUNNING_MAX` drains and stops are recorded, outcomes older than this are discarded.
@@ -35,17 +33,16 @@ pub(super) struct Progress {
     pub(super) outcome: Option<(Instant, Result<(), ApiError>)>,
 }
 
-impl Listener for watch::Sender<Progress> {
-    fn hear(&mut self, json: &Value, lines: &[String], is_last: bool) -> Result<(), ApiError> {
-        let report = Notice::Progress { json: json.clone(), lines: lines.to_vec(), is_last };
-        if self.borrow().reports.back() != Some(&report) {
-            self.send_modify(|progress| {
+/// Returns a receiver of notices that adds each new report to `progress`.
+pub(super) fn record(progress: watch::Sender<Progress>) -> impl Fn(Notice) {
+    move |report| {
+        if progress.borrow().reports.back() != Some(&report) {
+            progress.send_modify(|progress| {
                 progress.reports.push_back(report);
                 progress.reports.drain(..progress.reports.len().saturating_sub(REPORTS_MAX));
                 progress.count += 1;
             });
         }
-        Ok(())
     }
 }
 

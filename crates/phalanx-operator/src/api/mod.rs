@@ -24,6 +24,7 @@ pub mod nodes;
 mod operation;
 #[cfg(test)]
 mod quorum_tests;
+mod requests;
 #[cfg(all(test, feature = "process"))]
 mod role_tests;
 pub mod schedules;
@@ -52,6 +53,7 @@ const UNROUTED: &[Entry] = &[
     Entry::of::<state::GetStateMetrics>(),
     Entry::of::<state::ListStateLosses>(),
     Entry::of::<jobs::WriteJob>(),
+    Entry::of::<jobs::WaitForJob>(),
     Entry::of::<vault::CheckJobSecrets>(),
     Entry::of::<mqtt::WriteMqttAccounts>(),
     Entry::of::<mqtt::WriteTopicRules>(),

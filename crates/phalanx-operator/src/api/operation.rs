@@ -7,7 +7,7 @@ use phalanx::OperatorRole;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 use serde_path_to_error::Segment;
 
 use super::{Context, Requirement};
@@ -28,12 +28,12 @@ pub trait ApiOperation: Serialize + DeserializeOwned + JsonSchema + Send + 'stat
 
     /// Returns the permission that the node requires, which may depend on the parameters.
     fn permission(&self) -> Requirement {
-        Requirement::Role(Self::SPEC.role)
+        Self::SPEC.requirement()
     }
 
     /// Returns the object of a change, for the audit log. It must contain no secret.
     fn subject(&self) -> String {
-        String::new()
+        Self::SPEC.subject.and_then(|key| Some(json!(self)[key].as_str()?.to_owned())).unwrap_or_default()
     }
 
     /// Returns whether the operation reads or changes durable records, and so waits for consensus.
@@ -96,6 +96,9 @@ pub struct Spec {
     /// The action of a change in the audit log and the metrics.
     pub(super) action: &'static str,
     pub(super) runs_in_node: bool,
+    pub(super) subject: Option<&'static str>,
+    /// The job class that the operator must be allowed to run, if it is the same for every request.
+    pub class: Option<&'static str>,
 }
 
 impl Spec {
@@ -111,6 +114,8 @@ impl Spec {
             issues_credential: false,
             action: name,
             runs_in_node: true,
+            subject: None,
+            class: None,
         }
     }
 
@@ -124,6 +129,21 @@ impl Spec {
     #[must_use]
     pub const fn post(name: &'static str, path: &'static str, role: OperatorRole) -> Self {
         Self::new(name, Method::Post, path, role)
+    }
+
+    /// Names the parameter that is the object of the change in the audit log.
+    pub(super) const fn about(self, parameter: &'static str) -> Self {
+        Self { subject: Some(parameter), ..self }
+    }
+
+    /// Requires the permission to run a job class, in place of the role `run`.
+    #[must_use]
+    pub const fn for_class(self, class: &'static str) -> Self {
+        Self { class: Some(class), ..self }
+    }
+
+    pub(super) fn requirement(&self) -> Requirement {
+        self.class.map_or(Requirement::Role(self.role), |class| Requirement::Class(class.to_owned()))
     }
 
     /// Keeps the action under which a released version audits and counts the change.

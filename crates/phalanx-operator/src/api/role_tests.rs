@@ -4,12 +4,12 @@
 
 use phalanx::OperatorRole::{Admin, Logs, Read, Run};
 use phalanx::{Config, Control, JobHandler, Nothing, Permissions, Secret, TaskContext, job_class};
-use phalanx::{Copies, DataServer, ReplicaStoreConfig, SystemWallClock, WallClock};
+use phalanx::{Copies, DataServer, ReplicaStoreConfig, SystemWallClock, TransferError, WallClock};
 use phalanx_drivers::process::{self, Policy, Process, Programs, Supervisor};
 use serde_json::{Value, json};
 
 use super::{Context, Entry, UNROUTED, operations};
-use crate::forms::{ApiError, Code, shown};
+use crate::forms::{ApiError, Code, TaskName, code_of, shown};
 use crate::{Door, Visitor};
 
 /// The operations by the roles that may invoke them (`+`) or are denied (`-`). The columns are `read`, `logs`, `run`
@@ -24,16 +24,17 @@ const ACCESS: &[(&str, &str)] = &[
          describe_schedule list_data get_data_set_health list_orphaned_sets list_topics list_topic_rules
          list_mqtt_clients describe_mqtt_client list_mqtt_accounts list_mqtt_revocations get_identity
          list_secrets refresh_records get_state_metrics list_state_losses check_job_secrets
-         list_schedules_with_lost_files",
+         wait_for_job
+         list_schedules_with_lost_files list_batch_items get_resources",
     ),
-    ("-+-+++", "list_batch_results get_batch_logs"),
+    ("-+-+++", "list_batch_results get_batch_logs get_batch_live_output"),
     (
         "---+++",
         "apply_job scale_job stop_job start_job restart_job roll_back_job stop_task kill_task run_task
          signal_task write_task_input submit_batch add_batch_items close_batch retry_batch pause_batch
          resume_batch cancel_batch apply_schedule run_schedule pause_schedule resume_schedule list_containers
          get_container_stats run_container exec_in_container list_images pull_image write_job remove_job
-         remove_batch remove_schedule remove_container",
+         remove_batch remove_schedule remove_container cancel_batch_items retry_batch_items",
     ),
     (
         "----++",
@@ -116,6 +117,7 @@ impl Fixture {
         let mut parameters = match entry.spec.name {
             "submit_batch" => json!({"name": "web", "command": ["true"], "items": [["1"]]}),
             "apply_schedule" => json!({"name": "web", "command": ["true"], "every": "24h"}),
+            "cancel_batch_items" | "retry_batch_items" => json!({"item": [1]}),
             "add_batch_items" => json!({"items": [["2"]]}),
             "list_object_versions" => json!({"name": "web/a"}),
             "create_data_set" => json!({"replicas": 1}),
@@ -143,6 +145,7 @@ impl Fixture {
                 _ => json!("web"),
             });
         }
+        assert!(entry.spec.subject.is_none_or(|key| parameters[key].is_string()), "{:?}", entry.spec);
         let job =
             |program| format!("name = 'web'\ncount = 1\nwhere = 'absent'\n[process]\nprogram = '{program}'");
         let body = match entry.spec.name {
@@ -197,6 +200,20 @@ async fn responses_omit_what_a_role_may_not_read() {
                 *expected,
                 "{name}"
             );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfers_need_the_class_of_their_task() {
+    let fixture = Fixture::start().await;
+    let (node, task) = fixture.container.parse::<TaskName>().unwrap().whole().unwrap();
+    for (cx, expected) in fixture.roles.iter().zip("---+++".chars()) {
+        let task = cx.calls().await.unwrap().worker(&node).task::<Container>(&task).await.unwrap();
+        for error in [task.send_bytes("a").await.err(), task.fetch("").await.err()] {
+            let is_denied =
+                matches!(&error, Some(TransferError::Refused(why)) if code_of(why) == Code::Denied);
+            assert_eq!(is_denied, expected == '-', "{error:?}");
         }
     }
 }

@@ -25,10 +25,8 @@ pub struct Snapshot {
 
 impl Snapshot {
     async fn fetch(cx: &Context) -> Result<Arc<Self>, ApiError> {
-        let mut client = cx.client().await?;
-        let (nodes, status) = (client.nodes().await?, client.status().await?);
-        // An older node closes the connection on this request, in which case no missing workers are listed.
-        let missing = client.missing().await?.unwrap_or_default();
+        let (nodes, status) = (cx.nodes().await?, cx.status().await?);
+        let missing = cx.missing().await?;
         Ok(Arc::new(Self { status, nodes, missing }))
     }
 

@@ -21,7 +21,8 @@ impl From<VaultError> for ApiError {
         let code = match error {
             VaultError::Invalid(_) => Code::Usage,
             VaultError::NotFound(_) => Code::NotFound,
-            VaultError::Full | VaultError::Unsupported | VaultError::Record(_) => Code::Failed,
+            VaultError::Full => Code::Failed,
+            VaultError::Record(error) => return error.into(),
         };
         Self::new(code, error)
     }
@@ -161,7 +162,7 @@ impl ApiOperation for CheckJobSecrets {
     type Response = Option<String>;
 
     async fn run(self, cx: &Context) -> Result<Option<String>, ApiError> {
-        // An older node has no vault.
+        // No released request reads the vault.
         let Ok(control) = cx.control() else { return Ok(None) };
         let job = control.jobs().job(&self.name).await;
         Ok(job.and_then(|job| control.vault().resolve_job(&job.spec.body).err()))

@@ -90,18 +90,24 @@ fn one() -> u32 {
     1
 }
 
-/// Formats the first part of an audit log line. This part stays the same when the line is updated later.
-pub(super) fn head(unix_ms: u64, event: &AuditEvent, is_shared: bool) -> String {
+/// Formats milliseconds since the Unix epoch as an RFC 3339 time in UTC.
+#[cfg_attr(not(feature = "json"), expect(unreachable_pub, reason = "only the operations export it"))]
+pub fn time(unix_ms: u64) -> String {
     // Cap the time at the end of the year 9999. The formatter supports no later year, and such a clock is
     // wrong anyway.
     const YEAR_9999_MS: u64 = 253_402_300_799_000;
     let moment = UNIX_EPOCH + Duration::from_millis(unix_ms.min(YEAR_9999_MS));
+    humantime::format_rfc3339_millis(moment).to_string()
+}
+
+/// Formats the first part of an audit log line. This part stays the same when the line is updated later.
+pub(super) fn head(unix_ms: u64, event: &AuditEvent, is_shared: bool) -> String {
     let object = &event.object[..event.object.floor_char_boundary(OBJECT_BYTES_MAX)];
     let object = if is_shared { serde_json::Value::Null } else { object.into() };
     let text = |text: &str| serde_json::Value::from(text);
     format!(
         "{{\"time\":\"{}\",\"who\":{},\"from\":{},\"action\":{},\"object\":{object}",
-        humantime::format_rfc3339_millis(moment),
+        time(unix_ms),
         text(&event.who),
         text(&event.from),
         text(event.action),

@@ -3,7 +3,7 @@
 //! `entry` defines the line format, `rate_limit` decides which events share a line, and `files` stores the
 //! lines. Each event also goes to the application's log, under the target `phalanx::audit`.
 
-mod entry;
+pub(crate) mod entry;
 mod files;
 mod rate_limit;
 
@@ -55,7 +55,7 @@ struct Line {
 
 /// An audited operation in progress. If it is dropped before `end` is called, its result stays `unknown`.
 pub(crate) struct PendingEntry {
-    event: AuditEvent,
+    pub(crate) event: AuditEvent,
     line: Arc<Mutex<Line>>,
 }
 
@@ -221,12 +221,7 @@ impl PendingEntry {
         self.record(if is_success { AuditResult::Done } else { AuditResult::Failed });
     }
 
-    /// Records that the operation was denied after it had begun.
-    pub(crate) fn deny(self) {
-        self.record(AuditResult::Denied);
-    }
-
-    fn record(self, result: AuditResult) {
+    pub(crate) fn record(self, result: AuditResult) {
         let mut line = self.line.lock().unwrap_or_else(PoisonError::into_inner);
         // Most calls share a line that already has their result.
         if result > line.result {

@@ -24,9 +24,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// that.
 const CACHE_TTL: Duration = Duration::from_secs(5);
 
-/// The first wire version whose nodes understand a [`SetRequest`].
-const SET_REQUESTS_WIRE: u16 = 8;
-
 impl Calls {
     /// Returns a handle to the objects of a set. Their bytes are relayed through the gateway node.
     #[must_use]
@@ -100,15 +97,9 @@ impl Calls {
     /// # Errors
     /// See [`data_sets`](Self::data_sets).
     pub async fn data_set_health(&self, set: &SetName) -> Result<SetHealth, Failure> {
-        match self.request_sets(SetRequest::Health(set.clone())).await {
-            Ok(SetReply::Health(health)) => Ok(health),
-            Ok(reply) => check_reply(set, reply).and(Err(unexpected())),
-            Err(error) if error.kind == FailureKind::NotUnderstood => {
-                let shards = self.data_set_status(set).await?;
-                let policy = self.data_sets().await?.into_iter().find(|(name, _)| name == set);
-                Ok(SetHealth::from_status(policy.map(|(_, policy)| policy).unwrap_or_default(), shards))
-            }
-            Err(error) => Err(error),
+        match self.request_sets(SetRequest::Health(set.clone())).await? {
+            SetReply::Health(health) => Ok(health),
+            reply => check_reply(set, reply).and(Err(unexpected())),
         }
     }
 
@@ -224,33 +215,22 @@ impl Calls {
     }
 
     async fn query_sets(&self, query: SetQuestion) -> Result<SetAnswer, Failure> {
-        SetAnswer::decode(&self.call_data(query.encode(), "0.1.6").await?).ok_or_else(unexpected)
+        SetAnswer::decode(&self.call_data(query.encode()).await?).ok_or_else(unexpected)
     }
 
     async fn request_sets(&self, request: SetRequest) -> Result<SetReply, Failure> {
-        // The gateway of an earlier release would demand the admin role for a request that it does not know.
-        if self.wire < SET_REQUESTS_WIRE {
-            return Err(self.unsupported("0.1.13"));
-        }
-        SetReply::decode(&self.call_data(request.encode(), "0.1.13").await?).ok_or_else(unexpected)
+        SetReply::decode(&self.call_data(request.encode()).await?).ok_or_else(unexpected)
     }
 
-    fn unsupported(&self, since: &str) -> Failure {
-        let node = &self.node;
-        let text =
-            format!("{node} does not support this request: use a control node of version {since} or later");
-        Failure::new(FailureKind::NotUnderstood, text)
-    }
-
-    /// Sends an encoded data request to the gateway node. `since` is the first version that supports the
-    /// request, for the error message.
-    async fn call_data(&self, message: Bytes, since: &str) -> Result<Bytes, Failure> {
+    /// Sends an encoded data request to the gateway node.
+    async fn call_data(&self, message: Bytes) -> Result<Bytes, Failure> {
         let options = CallOptions { deadline: REPLY_TIMEOUT, idempotent: true, ..CallOptions::default() };
         let response = self.worker(&self.node).with(options).request::<DataQuestions>(message).await;
         match response {
             Ok(response) => Ok(response),
             Err(error) if matches!(error.reason(), Some(Reason::NoSuchClass | Reason::NotSupported)) => {
-                Err(self.unsupported(since))
+                let text = format!("{} does not support this request: upgrade it", self.node);
+                Err(Failure::new(FailureKind::NotUnderstood, text))
             }
             Err(error) => {
                 let refusal = error.reason().and_then(Reason::gateway_refusal).map(str::to_owned);

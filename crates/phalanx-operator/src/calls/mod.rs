@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use phalanx::{
-    Boot, CallOptions, Entropy, Generation, NodeId, Reason, Role, Spawn, SystemEntropy, WireRange,
+    Boot, CallOptions, Control, Entropy, Generation, NodeId, Reason, Role, Spawn, SystemEntropy, WireRange,
     WorkerHandle,
 };
 use phalanx_base::{Lane, TraceParent, Work};
@@ -19,8 +19,9 @@ use phalanx_jobs::{Carrier, CarrierLost, FrameSource, Gateway, LinkNumber, Opera
 use crate::client::{AskError, Target};
 use crate::message::{ReplyV2, RequestV2};
 use crate::mqtt::{MqttReply, MqttRequest};
+use crate::service::Service;
 use crate::topics::{TopicReply, TopicRequest};
-use crate::{Client, EventPage, EventsAsked, Failure, FailureKind, MqttClient, NodeTopics, Reply, Request};
+use crate::{Client, EventPage, EventsAsked, Failure, FailureKind, MqttClient, NodeTopics, Reply};
 
 /// The timeout for a request to another control node, in addition to any long-poll time.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,16 +36,33 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// every call fails, and you must create a new `Calls`.
 #[derive(Clone)]
 pub struct Calls {
-    gateway: Gateway,
+    route: Route,
     /// The control node that acts as the gateway.
     node: NodeId,
     wire: u16,
     trace: Option<TraceParent>,
 }
 
+#[derive(Clone)]
+enum Route {
+    Gateway(Gateway),
+    /// The control node is in this process, and the service guards each call.
+    Local(Box<Control>, Arc<Service>),
+}
+
 impl Calls {
     /// Connects to the target's gateway, which `transfers` must lead to as well. Must be called within a tokio runtime.
     pub(crate) async fn start(target: Target, transfers: Target) -> Result<Self, AskError> {
+        if let Target::InProcess(service) = &target {
+            let control = service.read("calls").await.and_then(Service::control).map_err(Failure::from)?;
+            let route = Route::Local(Box::new(control.clone()), service.clone());
+            return Ok(Self {
+                route,
+                node: control.id().clone(),
+                wire: service.node.wire_max(),
+                trace: None,
+            });
+        }
         let FrameConnection { stream, node, wire } = open(&target, WireRange::SUPPORTED.max).await?;
         let gateway_node = node.node.clone();
         let carrier =
@@ -54,19 +72,18 @@ impl Calls {
             node: NodeId::from_bits(SystemEntropy::new().bits128()),
             generation: Generation::from_u64(1),
         };
-        Ok(Self {
-            gateway: Gateway::start(me, Arc::new(carrier), &CurrentRuntime),
-            node: gateway_node,
-            wire,
-            trace: None,
-        })
+        let route = Route::Gateway(Gateway::start(me, Arc::new(carrier), &CurrentRuntime));
+        Ok(Self { route, node: gateway_node, wire, trace: None })
     }
 
     /// Returns a handle to the named worker, whichever control node hosts it. Performs no I/O: if the name is
     /// unknown, calls on the handle fail.
     #[must_use]
     pub fn worker(&self, worker: impl Borrow<NodeId>) -> WorkerHandle {
-        let worker = self.gateway.worker(worker.borrow().clone());
+        let worker = match &self.route {
+            Route::Gateway(gateway) => gateway.worker(worker.borrow().clone()),
+            Route::Local(control, guard) => control.guarded_worker(worker.borrow().clone(), guard.clone()),
+        };
         match self.trace {
             None => worker,
             Some(trace) => worker.in_trace(trace),
@@ -83,7 +100,7 @@ impl Calls {
     /// Returns whether the connection to the gateway is lost, after which every call fails.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.gateway.is_lost()
+        matches!(&self.route, Route::Gateway(gateway) if gateway.is_lost())
     }
 
     /// Returns one page of the events of any control node. With [`EventsAsked::wait_ms`], waits for a new
@@ -138,7 +155,7 @@ impl Calls {
     }
 }
 
-fn unexpected() -> Failure {
+pub(crate) fn unexpected() -> Failure {
     Failure::new(FailureKind::NotUnderstood, AskError::Unexpected.to_string())
 }
 
@@ -152,23 +169,11 @@ struct FrameConnection {
 
 /// Opens a connection for gateway frames, offering wire versions up to `wire`.
 ///
-/// The local socket has no handshake, so the `Calls` request negotiates the version. If the node rejects the
-/// version 2 request, this falls back to version 1.
+/// The local socket has no handshake, so the `Calls` request negotiates the version.
 async fn open(target: &Target, wire: u16) -> Result<FrameConnection, AskError> {
-    if wire >= 2 {
-        let mut client = connect(target).await?;
-        match client.request_v2(&RequestV2::Calls { wire }).await {
-            Ok(ReplyV2::Calls { node, wire }) => {
-                return Ok(FrameConnection { stream: client.into_frames(), node, wire });
-            }
-            Ok(_) => return Err(AskError::Unexpected),
-            Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => {}
-            Err(error) => return Err(error),
-        }
-    }
     let mut client = connect(target).await?;
-    match client.request(Request::Calls).await? {
-        Reply::Calls(node) => Ok(FrameConnection { stream: client.into_frames(), node, wire: 1 }),
+    match client.request_v2(&RequestV2::Calls { wire }).await? {
+        ReplyV2::Calls { node, wire } => Ok(FrameConnection { stream: client.into_frames(), node, wire }),
         _ => Err(AskError::Unexpected),
     }
 }
@@ -309,7 +314,11 @@ impl Calls {
         }
     }
 
-    async fn request_mqtt(&self, node: &NodeId, request: MqttRequest) -> Result<MqttReply, Failure> {
+    pub(crate) async fn request_mqtt(
+        &self,
+        node: &NodeId,
+        request: MqttRequest,
+    ) -> Result<MqttReply, Failure> {
         match self.request_node(node, &RequestV2::Mqtt(request), 0).await? {
             ReplyV2::Mqtt(reply) => Ok(reply),
             _ => Err(unexpected()),

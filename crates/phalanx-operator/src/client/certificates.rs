@@ -8,10 +8,11 @@ use phalanx::{
 };
 
 use super::dial::Identity;
-use crate::audit::{AuditPage, AuditQuery};
+use super::milliseconds;
+use crate::audit::AuditQuery;
 use crate::certificates::{CertificateReply, CertificateRequest, Invited, OperatorPassport};
 use crate::message::{ReplyV2, RequestV2};
-use crate::{AskError, AuditEntry, Client, ConnectError, Failure, FailureKind};
+use crate::{AskError, AuditEntry, Client, ConnectError, Failure};
 
 impl Client {
     /// Connects with a login to the first control node at `addresses` that responds. If `addresses` is empty,
@@ -40,7 +41,7 @@ impl Client {
     /// these permissions. It is a secret until it is used, so give it only to that person.
     ///
     /// # Errors
-    /// Returns an [`AskError`] if the request fails. The failure's kind is [`FailureKind::NotUnderstood`] if
+    /// Returns an [`AskError`] if the request fails. The failure's kind is `NotUnderstood` if
     /// the node is older than 0.1.6.
     pub async fn invite(
         &mut self,
@@ -50,7 +51,7 @@ impl Client {
     ) -> Result<Login, AskError> {
         let (key, lifetime_ms) = (CertificateKey::generate(&SystemEntropy::new()), milliseconds(life));
         let request = CertificateRequest::Invite { name, permissions, key: key.public(), lifetime_ms };
-        self.request_invitation(request, key).await
+        self.request_certificates(request).await?.into_invitation(key)
     }
 
     /// Creates an invitation that the named worker can exchange once for a certificate for its own key. It is
@@ -58,24 +59,12 @@ impl Client {
     /// no longer admits a worker of this name.
     ///
     /// # Errors
-    /// Returns an [`AskError`] if the request fails. The failure's kind is [`FailureKind::NotUnderstood`] if
+    /// Returns an [`AskError`] if the request fails. The failure's kind is `NotUnderstood` if
     /// the node is older than 0.1.8.
     pub async fn invite_worker(&mut self, name: NodeId, life: Duration) -> Result<Login, AskError> {
         let (key, lifetime_ms) = (CertificateKey::generate(&SystemEntropy::new()), milliseconds(life));
         let request = CertificateRequest::InviteWorker { name, key: key.public(), lifetime_ms };
-        self.request_invitation(request, key).await
-    }
-
-    /// Creates a join token, which admits at most `count` new workers, or any number if that is `None`.
-    #[cfg(any(test, feature = "json"))]
-    pub(crate) async fn invite_workers(
-        &mut self,
-        life: Duration,
-        count: Option<u32>,
-    ) -> Result<Login, AskError> {
-        let (key, lifetime_ms) = (CertificateKey::generate(&SystemEntropy::new()), milliseconds(life));
-        let request = CertificateRequest::InviteWorkers { key: key.public(), lifetime_ms, count };
-        self.request_invitation(request, key).await
+        self.request_certificates(request).await?.into_invitation(key)
     }
 
     /// Exchanges the join token that this client connected with for an invitation of the new worker `name`.
@@ -91,19 +80,6 @@ impl Client {
         key: CertificateKey,
     ) -> Result<Login, AskError> {
         self.exchange(CertificateRequest::Join { name, key: key.public() }, token, key).await
-    }
-
-    async fn request_invitation(
-        &mut self,
-        request: CertificateRequest,
-        key: CertificateKey,
-    ) -> Result<Login, AskError> {
-        let CertificateReply::Invited(contents) = self.request_certificates(request).await? else {
-            return Err(AskError::Unexpected);
-        };
-        let Invited { signed, cluster, control_public, addresses } = contents;
-        let signed = SignedCertificate::from_bytes(&signed).ok_or(AskError::Unexpected)?;
-        Login::new(&cluster, control_public, signed, key, addresses).map_err(|_| AskError::Unexpected)
     }
 
     /// Exchanges the invitation that this client connected with for a certificate. The private key is
@@ -155,25 +131,27 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn revoke(&mut self, name: NodeId) -> Result<(), AskError> {
-        match self.request_certificates(CertificateRequest::Revoke(name)).await? {
-            CertificateReply::Done => Ok(()),
-            _ => Err(AskError::Unexpected),
-        }
+        let reply = self.request_certificates(CertificateRequest::Revoke(name)).await?;
+        unpack!(reply, CertificateReply::Done => ())
     }
 
-    async fn request_certificates(
+    pub(crate) async fn request_certificates(
         &mut self,
         request: CertificateRequest,
     ) -> Result<CertificateReply, AskError> {
-        match self.request_v2(&RequestV2::Passports(request)).await? {
-            ReplyV2::Passports(reply) => Ok(reply),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request_v2(&RequestV2::Passports(request)).await?, ReplyV2::Passports(reply) => reply)
     }
 }
 
-fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+impl CertificateReply {
+    /// Completes an invitation with the private key, which the node never sees.
+    pub(crate) fn into_invitation(self, key: CertificateKey) -> Result<Login, AskError> {
+        let Self::Invited(Invited { signed, cluster, control_public, addresses }) = self else {
+            return Err(AskError::Unexpected);
+        };
+        let signed = SignedCertificate::from_bytes(&signed).ok_or(AskError::Unexpected)?;
+        Login::new(&cluster, control_public, signed, key, addresses).map_err(|_| AskError::Unexpected)
+    }
 }
 
 impl crate::Calls {
@@ -181,7 +159,7 @@ impl crate::Calls {
     /// onwards. `who` limits them to one operator.
     ///
     /// # Errors
-    /// Returns a [`Failure`]. Its kind is [`FailureKind::NotUnderstood`] if that node is too old to have an
+    /// Returns a [`Failure`]. Its kind is `NotUnderstood` if that node is too old to have an
     /// audit log.
     pub async fn audit_of(
         &self,
@@ -189,19 +167,27 @@ impl crate::Calls {
         since_unix_ms: u64,
         who: Option<&str>,
     ) -> Result<Vec<AuditEntry>, Failure> {
-        let mut request = AuditQuery { since_unix_ms, who: who.map(str::to_owned), after: None };
+        let query = AuditQuery { since_unix_ms, who: who.map(str::to_owned), after: None };
+        self.read_audit(node, query, |_| {}).await
+    }
+
+    /// Reads to the end of a node's audit log. `prune` may drop entries after each page.
+    pub(crate) async fn read_audit(
+        &self,
+        node: &NodeId,
+        mut query: AuditQuery,
+        mut prune: impl FnMut(&mut Vec<AuditEntry>),
+    ) -> Result<Vec<AuditEntry>, Failure> {
         let mut all = Vec::new();
         loop {
-            let reply = self.request_node(node, &RequestV2::Audit(request.clone()), 0).await?;
-            let ReplyV2::Audit(AuditPage { entries, next, .. }) = reply else {
-                let message = AskError::Unexpected.to_string();
-                return Err(Failure::new(FailureKind::NotUnderstood, message));
-            };
-            all.extend(entries);
-            if next.is_none() || next <= request.after {
+            let reply = self.request_node(node, &RequestV2::Audit(query.clone()), 0).await?;
+            let ReplyV2::Audit(page) = reply else { return Err(crate::calls::unexpected()) };
+            all.extend(page.entries);
+            prune(&mut all);
+            if page.next <= query.after {
                 return Ok(all);
             }
-            request.after = next;
+            query.after = page.next;
         }
     }
 }

@@ -27,10 +27,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails or the job does not exist.
     pub async fn job(&mut self, name: JobName) -> Result<JobDetails, AskError> {
-        match self.request(Request::Job(name)).await? {
-            Reply::Job(details) => Ok(*details),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request(Request::Job(name)).await?, Reply::Job(details) => *details)
     }
 
     /// Creates a job, or updates the job of the same name. Returns the stored spec, with its new version.
@@ -42,10 +39,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn apply_job(&mut self, spec: JobSpec) -> Result<JobSpec, AskError> {
-        match self.request(Request::ApplyJob(Box::new(spec))).await? {
-            Reply::Applied(spec) => Ok(*spec),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request(Request::ApplyJob(Box::new(spec))).await?, Reply::Applied(spec) => *spec)
     }
 
     /// Stops a job's tasks and removes the job.

@@ -1,5 +1,12 @@
 //! The operator's side of the protocol: connects to a node, sends requests and receives replies.
 
+/// Returns the value in a reply of the expected variant, and an error for any other reply.
+macro_rules! unpack {
+    ($reply:expr, $variant:pat => $value:expr) => {
+        if let $variant = $reply { Ok($value) } else { Err(AskError::Unexpected) }
+    };
+}
+
 mod certificates;
 mod dial;
 mod error;
@@ -25,7 +32,6 @@ use self::error::connect_error;
 pub use self::error::{AskError, ConnectError};
 pub use self::events::{EventStream, Told};
 pub use self::topics::MessageStream;
-use crate::caller::Caller;
 use crate::channel::Channel;
 use crate::message::{ReplyV2, RequestV2};
 use crate::service::Service;
@@ -54,7 +60,7 @@ pub(crate) enum Target {
     /// A network link, which stays open as long as this value exists, and the way to open another.
     Network(Operator, Arc<Dial>),
     /// A node in this process, and the user to act as.
-    InProcess(Box<Service>, Caller),
+    InProcess(Arc<Service>),
 }
 
 impl Client {
@@ -115,7 +121,13 @@ impl Client {
                 })?;
                 Channel::Network(Box::new(stream))
             }
-            Target::InProcess(service, caller) => service.open(caller).map_err(ConnectError::Lost)?,
+            // Only `Door::client` leads here. Operations call the service directly.
+            Target::InProcess(service) => {
+                let (near, far) = UnixStream::pair().map_err(ConnectError::Lost)?;
+                // The task ends when the connection closes.
+                drop(tokio::spawn(Service::clone(service).serve(Channel::node_end(far), None)));
+                Channel::operator_end(near)
+            }
         };
         Ok(Self { channel, target })
     }
@@ -159,10 +171,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn status(&mut self) -> Result<Status, AskError> {
-        match self.request(Request::Status).await? {
-            Reply::Status(status) => Ok(*status),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request(Request::Status).await?, Reply::Status(status) => *status)
     }
 
     /// Returns the node's current notices for operators. Usually there are none.
@@ -187,10 +196,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn leave(&mut self) -> Result<(), AskError> {
-        match self.request(Request::Leave).await? {
-            Reply::Leaving => Ok(()),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request(Request::Leave).await?, Reply::Leaving => ())
     }
 
     /// Waits until the node closes the connection, as it does after leaving the cluster.
@@ -207,10 +213,7 @@ impl Client {
     }
 
     async fn execute(&mut self, request: Request) -> Result<(), AskError> {
-        match self.request(request).await? {
-            Reply::Done => Ok(()),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request(request).await?, Reply::Done => ())
     }
 
     pub(crate) async fn request(&mut self, request: Request) -> Result<Reply, AskError> {
@@ -279,6 +282,10 @@ impl Client {
     fn refusal_or(&self, error: AskError) -> AskError {
         self.refusal().map_or(error, |why| AskError::Failed(Failure::new(FailureKind::Refused, why)))
     }
+}
+
+pub(crate) fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn decode_reply(bytes: &[u8]) -> Result<Reply, AskError> {

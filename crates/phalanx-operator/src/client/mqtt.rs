@@ -24,10 +24,7 @@ impl Client {
     }
 
     async fn password(&mut self, request: MqttRequest) -> Result<String, AskError> {
-        match self.request_mqtt(request).await? {
-            MqttReply::Password(password) => Ok(password.0),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request_mqtt(request).await?, MqttReply::Password(password) => password.0)
     }
 
     /// Returns the rules that grant MQTT clients access to topics other than their own.
@@ -57,10 +54,7 @@ impl Client {
     /// Returns an [`AskError`] if the request fails.
     pub async fn allow_topics(&mut self, rule: &Rule) -> Result<(), AskError> {
         let rule = WireRule::from_rule(rule).ok_or(AskError::Unexpected)?;
-        match self.request_mqtt(MqttRequest::Allow(rule)).await? {
-            MqttReply::Done => Ok(()),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request_mqtt(MqttRequest::Allow(rule)).await?, MqttReply::Done => ())
     }
 
     /// Removes a topic access rule from all control nodes. Returns whether the rule existed.
@@ -69,16 +63,10 @@ impl Client {
     /// Returns an [`AskError`] if the request fails.
     pub async fn revoke_topics(&mut self, rule: &Rule) -> Result<bool, AskError> {
         let rule = WireRule::from_rule(rule).ok_or(AskError::Unexpected)?;
-        match self.request_mqtt(MqttRequest::Revoke(rule)).await? {
-            MqttReply::Removed(existed) => Ok(existed),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request_mqtt(MqttRequest::Revoke(rule)).await?, MqttReply::Removed(existed) => existed)
     }
 
     async fn request_mqtt(&mut self, request: MqttRequest) -> Result<MqttReply, AskError> {
-        match self.request_v2(&RequestV2::Mqtt(request)).await? {
-            ReplyV2::Mqtt(reply) => Ok(reply),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request_v2(&RequestV2::Mqtt(request)).await?, ReplyV2::Mqtt(reply) => reply)
     }
 }

@@ -1,11 +1,8 @@
 //! Client requests that read and change the nodes of a cluster.
 
 use phalanx::{Address, Labels, NodeId};
-use tokio::time::timeout;
 
-use super::{REPLY_TIMEOUT, Target};
 use crate::message::{ReplyV2, RequestV2};
-use crate::page::Page;
 use crate::{AskError, Client, FailureKind, Joined, MissingNode, NodeDetails, Nodes, Reply, Request};
 
 impl Client {
@@ -14,11 +11,6 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn nodes(&mut self) -> Result<Nodes, AskError> {
-        if let Target::InProcess(service, caller) = &self.target {
-            return Ok(timeout(REPLY_TIMEOUT, service.nodes(caller))
-                .await
-                .map_err(|_| AskError::TimedOut)??);
-        }
         let mut all = Nodes::default();
         let mut reply = self.request(Request::Nodes).await?;
         loop {
@@ -39,10 +31,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails or the node does not exist.
     pub async fn node(&mut self, node: NodeId) -> Result<NodeDetails, AskError> {
-        match self.request(Request::Node(node)).await? {
-            Reply::Node(details) => Ok(*details),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request(Request::Node(node)).await?, Reply::Node(details) => *details)
     }
 
     /// Makes the node connect to the nodes at these addresses, bypassing discovery. Returns the outcome for
@@ -51,10 +40,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn join(&mut self, addresses: Vec<Address>) -> Result<Vec<Joined>, AskError> {
-        match self.request(Request::Join(addresses)).await? {
-            Reply::Joined(joined) => Ok(joined),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request(Request::Join(addresses)).await?, Reply::Joined(joined) => joined)
     }
 
     /// Removes another control node from the cluster, for example one that has failed permanently.
@@ -94,17 +80,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn missing(&mut self) -> Result<Option<Vec<MissingNode>>, AskError> {
-        let (mut all, mut after) = (Vec::new(), None);
-        loop {
-            let Some(Page { items: workers, more }) = self.missing_page(None, after).await? else {
-                return Ok(None);
-            };
-            after = workers.last().map(|last| last.node.clone());
-            all.extend(workers);
-            if !more || after.is_none() {
-                return Ok(Some(all));
-            }
-        }
+        self.list_missing(None).await
     }
 
     /// Returns the last known state of a missing worker, or `None` if the worker is not missing. Like
@@ -114,19 +90,21 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn missing_node(&mut self, node: NodeId) -> Result<Option<MissingNode>, AskError> {
-        Ok(self.missing_page(Some(node), None).await?.and_then(|page| page.items.into_iter().next()))
+        Ok(self.list_missing(Some(node)).await?.and_then(|mut all| all.pop()))
     }
 
-    async fn missing_page(
-        &mut self,
-        worker: Option<NodeId>,
-        after: Option<NodeId>,
-    ) -> Result<Option<Page<MissingNode>>, AskError> {
-        match self.request_v2(&RequestV2::Missing { worker, after }).await {
-            Ok(ReplyV2::Missing { workers, more }) => Ok(Some(Page { items: workers, more })),
-            Ok(_) => Err(AskError::Unexpected),
-            Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => Ok(None),
-            Err(error) => Err(error),
+    async fn list_missing(&mut self, only: Option<NodeId>) -> Result<Option<Vec<MissingNode>>, AskError> {
+        let mut all: Vec<MissingNode> = Vec::new();
+        loop {
+            let after = all.last().map(|last| last.node.clone());
+            match self.request_v2(&RequestV2::Missing { worker: only.clone(), after }).await {
+                Ok(ReplyV2::Missing { workers, more: true }) if !workers.is_empty() => all.extend(workers),
+                Ok(ReplyV2::Missing { workers, .. }) => return Ok(Some([all, workers].concat())),
+                Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => {
+                    return Ok(None);
+                }
+                other => return other.and(Err(AskError::Unexpected)),
+            }
         }
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use phalanx::{NodeId, OperatorToken, Permissions};
 
+use super::milliseconds;
 use crate::message::{ReplyV2, RequestV2};
 use crate::tokens::{TokenReply, TokenRequest};
 use crate::{AskError, Client};
@@ -37,14 +38,11 @@ impl Client {
             .await
     }
 
-    async fn request_token(&mut self, request: TokenRequest) -> Result<(String, OperatorToken), AskError> {
-        match self.request_v2(&RequestV2::Tokens(request)).await? {
-            ReplyV2::Tokens(TokenReply::Created { text, token }) => Ok((text, token)),
-            _ => Err(AskError::Unexpected),
-        }
+    pub(crate) async fn request_token(
+        &mut self,
+        request: TokenRequest,
+    ) -> Result<(String, OperatorToken), AskError> {
+        let reply = self.request_v2(&RequestV2::Tokens(request)).await?;
+        unpack!(reply, ReplyV2::Tokens(TokenReply::Created { text, token }) => (text, token))
     }
-}
-
-fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

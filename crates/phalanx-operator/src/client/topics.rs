@@ -36,10 +36,7 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn publish_on_topic(&mut self, publication: Publication) -> Result<(), AskError> {
-        match self.request_topics(TopicRequest::Publish(publication)).await? {
-            TopicReply::Done => Ok(()),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request_topics(TopicRequest::Publish(publication)).await?, TopicReply::Done => ())
     }
 
     /// Subscribes to the topics that match any of the filters. The stream has their retained messages, and
@@ -49,10 +46,8 @@ impl Client {
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn messages(mut self, filters: Vec<Filter>) -> Result<MessageStream, AskError> {
-        match self.request_topics(TopicRequest::Subscribe(filters)).await? {
-            TopicReply::Done => Ok(MessageStream { client: self }),
-            _ => Err(AskError::Unexpected),
-        }
+        let reply = self.request_topics(TopicRequest::Subscribe(filters)).await?;
+        unpack!(reply, TopicReply::Done => MessageStream { client: self })
     }
 
     /// Returns one page of the retained messages that match `filter`, sorted by topic and starting after the
@@ -65,16 +60,11 @@ impl Client {
         filter: Filter,
         after: Option<TopicName>,
     ) -> Result<Vec<ToldMessage>, AskError> {
-        match self.request_topics(TopicRequest::Retained { filter, after }).await? {
-            TopicReply::Retained(messages) => Ok(messages),
-            _ => Err(AskError::Unexpected),
-        }
+        let reply = self.request_topics(TopicRequest::Retained { filter, after }).await?;
+        unpack!(reply, TopicReply::Retained(messages) => messages)
     }
 
     async fn request_topics(&mut self, request: TopicRequest) -> Result<TopicReply, AskError> {
-        match self.request_v2(&RequestV2::Topics(request)).await? {
-            ReplyV2::Topics(reply) => Ok(reply),
-            _ => Err(AskError::Unexpected),
-        }
+        unpack!(self.request_v2(&RequestV2::Topics(request)).await?, ReplyV2::Topics(reply) => reply)
     }
 }

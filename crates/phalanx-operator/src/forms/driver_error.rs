@@ -3,6 +3,8 @@
 use std::fmt::{Debug, Display};
 
 use phalanx::{CallError, Reason, TaskError};
+#[cfg(feature = "process")]
+use phalanx_drivers::process::ProcessError;
 
 use super::{ApiError, code_of};
 
@@ -34,8 +36,11 @@ impl ApiError {
 }
 
 #[cfg(feature = "process")]
-impl From<CallError<phalanx_drivers::process::ProcessError>> for ApiError {
-    fn from(error: CallError<phalanx_drivers::process::ProcessError>) -> Self {
-        Self::of_driver_call(&error, "drivers.process.programs", ToString::to_string)
+impl From<CallError<ProcessError>> for ApiError {
+    fn from(error: CallError<ProcessError>) -> Self {
+        match &error {
+            CallError::Failed(error @ ProcessError::Invalid(_)) => Self::new(super::Code::Invalid, error),
+            _ => Self::of_driver_call(&error, "drivers.process.programs", ToString::to_string),
+        }
     }
 }

@@ -1,87 +1,14 @@
-//! The error type of the CLI and the HTTP API: a code for scripts and a message for people.
-
-use std::fmt;
+//! Assigns a [`Code`] to the errors of connections, calls and data sets.
 
 use phalanx::{CallError, Nothing, OperatorError, Reason};
 use phalanx_data::DataError;
 use phalanx_transport::{CloseReason, DialError};
-use serde::{Deserialize, Serialize};
 
 use super::Size;
-use crate::quorum::{is_outcome_unknown, lacks_quorum};
-use crate::{AskError, ConnectError, Denied, Failure, FailureKind};
-
-/// The category of an [`ApiError`]. Scripts rely on the corresponding exit codes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Code {
-    /// The request is invalid, so nothing was attempted.
-    Usage,
-    /// The requested item does not exist.
-    NotFound,
-    /// A node that the operation needs is unreachable or busy. The outcome of a change may be unknown.
-    Unreachable,
-    /// The operator is not authenticated, or lacks the permission.
-    Denied,
-    /// The change was refused because the cluster state has no quorum. Nothing has changed.
-    NoQuorum,
-    /// The operation failed. A category that only a later version knows also counts as this one.
-    #[serde(other)]
-    Failed,
-}
-
-impl Code {
-    /// Returns the exit code of the `phalanx` CLI for this category.
-    #[must_use]
-    pub fn number(self) -> u8 {
-        match self {
-            Self::Failed | Self::NoQuorum => 1,
-            Self::Usage => 2,
-            Self::NotFound => 3,
-            Self::Unreachable => 4,
-            Self::Denied => 5,
-        }
-    }
-}
-
-/// An error of a CLI command or an HTTP API request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ApiError {
-    /// The category of the error.
-    pub code: Code,
-    /// A human-readable description of the problem and its remedy.
-    pub message: String,
-}
+pub use crate::error::{ApiError, Code};
+use crate::{AskError, ConnectError, Denied};
 
 impl ApiError {
-    /// Creates an error from its category and message. [`Code::Failed`] is refined if the message includes an
-    /// error of the cluster state, which the released error types carry only as text.
-    ///
-    /// A failure whose cause is a missing permission becomes just that refusal. The text around it would mislead:
-    /// a client that every replica refuses concludes that the replicas are lost.
-    pub fn new(code: Code, message: impl fmt::Display) -> Self {
-        let message = message.to_string();
-        if let (Code::Failed | Code::Unreachable, Some(denied)) = (code, Denied::quoted_in(&message)) {
-            return Self { code: Code::Denied, message: denied.to_string() };
-        }
-        let code = match code {
-            Code::Failed if is_outcome_unknown(&message) => Code::Unreachable,
-            Code::Failed if lacks_quorum(&message) => Code::NoQuorum,
-            code => code,
-        };
-        Self { code, message }
-    }
-
-    /// Creates an error with [`Code::Failed`], for an operation that failed.
-    pub fn failed(message: impl fmt::Display) -> Self {
-        Self::new(Code::Failed, message)
-    }
-
-    /// Creates an error with [`Code::Usage`], for an invalid request.
-    pub fn usage(message: impl fmt::Display) -> Self {
-        Self::new(Code::Usage, message)
-    }
-
     /// Converts a call error. `describe` formats an error of the job class's own type.
     pub fn of_call<E>(error: &CallError<E>, describe: impl FnOnce(&E) -> String) -> Self {
         match error {
@@ -93,19 +20,13 @@ impl ApiError {
                 Self::new(code_of(reason), format!("the call was not executed: {}", told(reason)))
             }
             CallError::Unknown(reason) => {
-                Self::new(code_of(reason), format!("the outcome is unknown: {}", told(reason)))
+                let code =
+                    if code_of(reason).is_transient() { Code::UnknownOutcome } else { code_of(reason) };
+                Self::new(code, format!("the outcome is unknown: {}", told(reason)))
             }
         }
     }
 }
-
-impl fmt::Display for ApiError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for ApiError {}
 
 impl From<ConnectError> for ApiError {
     fn from(error: ConnectError) -> Self {
@@ -122,27 +43,14 @@ impl From<ConnectError> for ApiError {
     }
 }
 
-/// Returns a [`Code::Denied`] error if the connection failed because the node rejected or does not support
-/// the certificate.
+/// Returns a [`Code::Denied`] error if the connection failed because the node rejected the certificate.
 fn certificate_error(error: &ConnectError) -> Option<ApiError> {
     let why = match error {
         ConnectError::Lost(error) => error.to_string(),
-        ConnectError::Network(OperatorError::Connect(phalanx::ConnectError::Dial { socket, error })) => {
-            match error {
-                DialError::Refused(CloseReason::Application { detail, .. }) => detail.clone(),
-                // The version ranges overlap, so the dial can only have failed because the node does not
-                // support certificates.
-                DialError::Version { ours, theirs } if ours.common(*theirs).is_some() => {
-                    let problem = "is older than 0.1.6 and does not support certificates: upgrade it, or connect \
-                         to another one";
-                    return Some(ApiError::new(
-                        Code::Denied,
-                        format!("the control node at {socket} {problem}"),
-                    ));
-                }
-                _ => return None,
-            }
-        }
+        ConnectError::Network(OperatorError::Connect(phalanx::ConnectError::Dial {
+            error: DialError::Refused(CloseReason::Application { detail, .. }),
+            ..
+        })) => detail.clone(),
         _ => return None,
     };
     Denied::is_told_by(&why).then(|| ApiError::new(Code::Denied, why))
@@ -164,23 +72,12 @@ fn network_error_code(error: &OperatorError) -> Code {
 
 impl From<AskError> for ApiError {
     fn from(error: AskError) -> Self {
-        let code = match &error {
-            AskError::Failed(failure) => match failure.kind {
-                FailureKind::NotFound => Code::NotFound,
-                FailureKind::Busy => Code::Unreachable,
-                _ if Denied::is_told_by(&failure.message) => Code::Denied,
-                FailureKind::Refused | FailureKind::ControlOnly | FailureKind::NotUnderstood => Code::Failed,
-            },
-            AskError::Broken(_) | AskError::Closed | AskError::TimedOut => Code::Unreachable,
+        let code = match error {
+            AskError::Failed(failure) => return failure.into(),
+            AskError::Broken(_) | AskError::Closed | AskError::TimedOut => Code::UnknownOutcome,
             AskError::Wire(_) | AskError::Unexpected => Code::Failed,
         };
         Self::new(code, error)
-    }
-}
-
-impl From<Failure> for ApiError {
-    fn from(failure: Failure) -> Self {
-        AskError::Failed(failure).into()
     }
 }
 
@@ -192,6 +89,10 @@ impl From<CallError<Nothing>> for ApiError {
 
 impl From<DataError> for ApiError {
     fn from(error: DataError) -> Self {
+        // Report only the denial: a client that every replica refuses would conclude that the replicas are lost.
+        if let Some(denied) = crate::compat::denial_in(&error) {
+            return Self::new(Code::Denied, denied);
+        }
         let code = match &error {
             DataError::NotFound(_) | DataError::NoSet(_) => Code::NotFound,
             DataError::Name(_) => Code::Usage,
@@ -246,7 +147,14 @@ mod tests {
     #[test]
     fn refusal_by_every_replica_is_not_reported_as_data_loss() {
         let denied = Denied::new("anna b", phalanx::OperatorRole::Run, Some("driver.data")).to_string();
-        let error = ApiError::failed(format!("too few replicas answer (w1: {denied}; w2: {denied}); retry"));
+        let silent =
+            vec![phalanx_data::Refusal { worker: "w1".parse().unwrap(), why: format!("refused: {denied}") }];
+        let error = ApiError::from(DataError::NotFoundYet {
+            name: phalanx_data::ObjectName::new("a").unwrap(),
+            silent,
+        });
+        assert_eq!(ApiError::from(DataError::SourceChanged(denied.clone())).code, Code::Failed);
+        assert_eq!(ApiError::of_call(&CallError::Failed(&denied), ToString::to_string).code, Code::Failed);
         assert_eq!(error, ApiError { code: Code::Denied, message: denied });
     }
 

@@ -31,13 +31,13 @@ mod task_row;
 mod wait_reason;
 mod workers;
 
-use std::time::{Duration, UNIX_EPOCH};
-
-use phalanx::{ClassId, NodeStatus};
+use phalanx::NodeStatus;
 use serde_json::Value;
 
 pub use phalanx_base::{TimeSpan, TimeSpanError};
 
+pub use crate::audit::entry::time;
+pub use crate::convert::class;
 pub use dedup::Deduplicator;
 pub use driver_error::driver_disabled;
 pub use error::{ApiError, Code, code_of, told as reason_told};
@@ -68,21 +68,13 @@ pub use task_lookup::{ASKED_AT_ONCE_MAX, WorkerTasks, asked, find, query_workers
 pub use task_name::instance_name;
 pub use task_name::{TaskName, TaskNameError, shown};
 pub use task_row::Row;
+pub(crate) use wait_reason::pause_reason;
 pub use wait_reason::{Waits, reason, reasons};
 pub use workers::{Workers, class_of};
 
 /// Formats a node status as a single hyphenated word, such as `not-connected`.
 pub fn word(status: NodeStatus) -> String {
     status.to_string().replace(' ', "-")
-}
-
-/// Formats milliseconds since the Unix epoch as an RFC 3339 time in UTC.
-pub fn time(unix_ms: u64) -> String {
-    // Cap the time at the end of the year 9999. The formatter supports no later year, and such a clock is
-    // wrong anyway.
-    const YEAR_9999_MS: u64 = 253_402_300_799_000;
-    let moment = UNIX_EPOCH + Duration::from_millis(unix_ms.min(YEAR_9999_MS));
-    humantime::format_rfc3339_millis(moment).to_string()
 }
 
 /// Merges the keys of the JSON object `more` into the JSON object `value`.
@@ -94,13 +86,5 @@ pub fn add(value: &mut Value, more: Value) {
 
 /// Returns `bytes` in hexadecimal, or `None` if they are valid UTF-8.
 pub fn hex(bytes: &[u8]) -> Option<String> {
-    match std::str::from_utf8(bytes) {
-        Ok(_) => None,
-        Err(_) => Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect()),
-    }
-}
-
-/// Formats a job class as `name/version`.
-pub fn class(class: &ClassId) -> String {
-    format!("{}/{}", class.name, class.version)
+    std::str::from_utf8(bytes).is_err().then(|| phalanx_base::hex::encode(bytes))
 }

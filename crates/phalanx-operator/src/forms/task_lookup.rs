@@ -12,7 +12,8 @@ use phalanx::{CallOptions, NodeId, OperationError, TaskId, TaskNote, WorkerHandl
 use super::error::{ApiError, Code};
 use super::task_name::{Fit, TaskName, shown};
 use super::task_row::Row;
-use crate::{Calls, Client, Nodes};
+use crate::api::Context;
+use crate::{Calls, Nodes};
 
 /// The maximum number of workers that are queried concurrently. It covers thousands of workers in a few
 /// seconds without loading the nodes.
@@ -103,14 +104,14 @@ pub fn unlisted(nodes: &Nodes) -> Vec<(NodeId, String)> {
 }
 
 /// Resolves a task name to a single task and its worker.
-pub async fn find(client: &mut Client, calls: &Calls, name: &TaskName) -> Result<(NodeId, TaskId), ApiError> {
+pub async fn find(cx: &Context, calls: &Calls, name: &TaskName) -> Result<(NodeId, TaskId), ApiError> {
     if let Some(resolved) = name.whole() {
         return Ok(resolved);
     }
     let (workers, mut unreachable) = match &name.worker {
         Some(worker) => (vec![worker.clone()], Vec::new()),
         None => {
-            let nodes = client.nodes().await?;
+            let nodes = cx.nodes().await?;
             let workers = nodes.nodes.iter().filter(|node| node.status.runs_requests());
             (workers.map(|node| node.node.clone()).collect(), unlisted(&nodes))
         }

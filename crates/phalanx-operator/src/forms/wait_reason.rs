@@ -1,17 +1,16 @@
 //! Explains why a job is not running as specified.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use phalanx::{Count, InstanceRecord, InstanceState, JobName, JobSpec, LostPolicy, NodeId, Requirements};
 use phalanx_jobs::internal::SecretRef;
 
 use super::error::{ApiError, Code};
 use super::workers::Workers;
-use crate::api::jobs::{GetJobUpdate, JobUpdate};
+use crate::api::jobs::GetJobUpdate;
 use crate::api::vault::CheckJobSecrets;
 use crate::api::{Context, Text};
-use crate::{AskError, Client, FailureKind, JobDetails, JobLine};
+use crate::{JobDetails, JobLine};
 
 /// The reason why each job is not running as specified, by job name.
 pub type Waits = BTreeMap<JobName, String>;
@@ -21,14 +20,14 @@ pub type Waits = BTreeMap<JobName, String>;
 const REASONS_MAX: usize = 50;
 
 /// Explains what a job is waiting for, or why it has failed. Returns `None` if nothing is wrong.
-pub async fn reason(client: &mut Client, details: &JobDetails) -> Result<Option<String>, ApiError> {
-    explain(client, details, &mut None).await
+pub async fn reason(cx: &Context, details: &JobDetails) -> Result<Option<String>, ApiError> {
+    explain(cx, details, &mut None).await
 }
 
 /// Returns the reason why each of `jobs` is not running as specified. Skips jobs that are placed, complete or
 /// stopped, and examines at most 50 of the others.
 pub async fn reasons(
-    client: &mut Client,
+    cx: &Context,
     jobs: impl IntoIterator<Item = &JobLine>,
 ) -> Result<BTreeMap<JobName, String>, ApiError> {
     let is_unsettled = |job: &&JobLine| !matches!(job.status.as_str(), "placed" | "complete" | "stopped");
@@ -36,18 +35,15 @@ pub async fn reasons(
         jobs.into_iter().filter(is_unsettled).take(REASONS_MAX).map(|job| job.name.clone()).collect();
     let (mut reasons, mut workers) = (BTreeMap::new(), None);
     for name in names {
-        let details = match client.job(name.clone()).await {
-            Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => continue,
-            result => result?,
-        };
-        reasons.extend(explain(client, &details, &mut workers).await?.map(|why| (name, why)));
+        let Some(details) = cx.find_job(&name).await? else { continue };
+        reasons.extend(explain(cx, &details, &mut workers).await?.map(|why| (name, why)));
     }
     Ok(reasons)
 }
 
 /// Fetches the worker list into `workers` only if the explanation needs it.
 async fn explain(
-    client: &mut Client,
+    cx: &Context,
     details: &JobDetails,
     workers: &mut Option<Workers>,
 ) -> Result<Option<String>, ApiError> {
@@ -56,16 +52,8 @@ async fn explain(
             "this control node has no majority, so it does not know which tasks are running".to_owned(),
         ));
     }
-    if details.status == "paused" {
-        // Only a node that has this operation reports the status `paused`.
-        let cx = Context::new(client.another().await?, Arc::default());
-        match Box::pin(cx.invoke(GetJobUpdate { name: Text(details.spec.name.clone()) })).await {
-            Ok(JobUpdate { pause_reason: Some(reason), .. }) => {
-                return Ok(Some(format!("the update is paused: {reason}")));
-            }
-            Err(error) if error.code == Code::NotFound => return Ok(None),
-            other => drop(other?),
-        }
+    if let Some(reason) = pause_reason(cx, details).await? {
+        return Ok(Some(format!("the update is paused: {reason}")));
     }
     let unknown = details.instances.iter().find(|record| record.state == InstanceState::Unknown);
     let unknown = unknown.and_then(|record| record.place.as_ref());
@@ -73,18 +61,29 @@ async fn explain(
     let may_use_secrets =
         super::is_redacted(&details.spec) || !SecretRef::in_body(&details.spec.body).is_empty();
     if details.status == "updating" && may_use_secrets && !needs_worker(details) {
-        let cx = Context::new(client.another().await?, Arc::default());
+        let cx = cx.detached();
         causes.extend(Box::pin(cx.invoke(CheckJobSecrets { name: Text(details.spec.name.clone()) })).await?);
     }
     if unknown.is_some() || needs_worker(details) {
         let workers = match workers {
             Some(workers) => workers,
-            None => workers.insert(Workers::new(client.nodes().await?)),
+            None => workers.insert(Workers::new(cx.nodes().await?)),
         };
         causes.extend(unknown.map(|place| unreachable(details, &place.node, workers)));
         causes.extend(needs_worker(details).then(|| unplaced(details, workers)));
     }
     Ok((!causes.is_empty()).then(|| causes.join("; ")))
+}
+
+/// Returns why a job's update is paused, if it is.
+pub(crate) async fn pause_reason(cx: &Context, details: &JobDetails) -> Result<Option<String>, ApiError> {
+    if details.status != "paused" {
+        return Ok(None);
+    }
+    match Box::pin(cx.detached().invoke(GetJobUpdate { name: Text(details.spec.name.clone()) })).await {
+        Err(error) if error.code == Code::NotFound => Ok(None),
+        update => Ok(update?.pause_reason),
+    }
 }
 
 /// Describes the instances that have failed and will not restart.

@@ -4,52 +4,71 @@ use std::time::Duration;
 
 use phalanx::{Control, NodeId, SignedCertificate};
 
-use super::control_only;
 use super::status::members;
+use crate::Liveness;
 use crate::caller::Caller;
 use crate::certificates::{CertificateReply, CertificateRequest, Invited, OperatorPassport};
+use crate::error::ApiError;
 use crate::page::{Page, next_page};
-use crate::{Failure, FailureKind, Liveness, Operated};
+use crate::permissions::ADMIN;
+use crate::permissions::Requirement::Invitation;
+use crate::quorum::RecordAccess;
+use crate::service::Service;
 
 /// The maximum number of control node addresses in an invitation.
 const ADDRESSES_MAX: usize = 16;
 
-impl Operated {
-    pub(crate) async fn handle_certificates(
+impl Service {
+    pub(crate) async fn request_certificates(
         &self,
         request: CertificateRequest,
-        caller: &Caller,
-    ) -> Result<CertificateReply, Failure> {
-        let control = match self {
-            Self::Control(control) => control,
-            Self::Worker { worker, .. } => return Err(control_only(worker)),
+    ) -> Result<CertificateReply, ApiError> {
+        let (action, object, required) = match &request {
+            CertificateRequest::Invite { name, permissions, .. } => {
+                ("invite", Some(format!("{name} {permissions}")), ADMIN)
+            }
+            CertificateRequest::InviteWorker { name, .. } => {
+                ("invite", Some(format!("{name} worker")), ADMIN)
+            }
+            CertificateRequest::InviteWorkers { .. } => ("invite", Some("workers".to_owned()), ADMIN),
+            CertificateRequest::Join { name, .. } => ("invite", Some(format!("{name} worker")), Invitation),
+            CertificateRequest::Enrol { .. } => ("login", Some(String::new()), Invitation),
+            CertificateRequest::Revoke(name) => ("revoke", Some(name.to_string()), ADMIN),
+            CertificateRequest::List { .. } => ("passports", None, ADMIN),
         };
+        let access = if object.is_some() { RecordAccess::Write } else { RecordAccess::Read };
+        let admission = self.admit(action, object, &required, access).await?;
+        self.finish(admission.entry, self.handle_certificates(request).await)
+    }
+
+    async fn handle_certificates(&self, request: CertificateRequest) -> Result<CertificateReply, ApiError> {
+        let (control, caller) = (self.control()?, &self.caller);
         let certificates = control.certificates();
         match request {
             CertificateRequest::Invite { name, permissions, key, lifetime_ms } => {
                 let life = Duration::from_millis(lifetime_ms);
                 let signed =
                     certificates.issue_invitation(&name, Some(permissions), key, life, caller.who()).await;
-                Ok(invitation_reply(control, &signed.map_err(|error| refused(&error))?))
+                Ok(invitation_reply(control, &signed?))
             }
             CertificateRequest::InviteWorker { name, key, lifetime_ms } => {
                 let life = Duration::from_millis(lifetime_ms);
                 let signed = certificates.issue_invitation(&name, None, key, life, caller.who()).await;
-                Ok(invitation_reply(control, &signed.map_err(|error| refused(&error))?))
+                Ok(invitation_reply(control, &signed?))
             }
             CertificateRequest::InviteWorkers { key, lifetime_ms, count } => {
                 let life = Duration::from_millis(lifetime_ms);
                 let signed = certificates.issue_join_token(key, life, count, caller.who()).await;
-                Ok(invitation_reply(control, &signed.map_err(|error| refused(&error))?))
+                Ok(invitation_reply(control, &signed?))
             }
             CertificateRequest::Join { name, key } => join(control, caller, &name, key).await,
             CertificateRequest::Enrol { key } => {
                 let Some(invitation) = caller.certificate() else {
-                    return Err(refused(
+                    return Err(ApiError::failed(
                         "cannot issue a certificate: the caller did not present an invitation",
                     ));
                 };
-                let signed = certificates.enrol(invitation, key).await.map_err(|error| refused(&error))?;
+                let signed = certificates.enrol(invitation, key).await?;
                 Ok(CertificateReply::Enrolled(signed.as_bytes().to_vec()))
             }
             CertificateRequest::List { after } => {
@@ -60,7 +79,7 @@ impl Operated {
                 Ok(CertificateReply::List { certificates, more })
             }
             CertificateRequest::Revoke(name) => {
-                certificates.revoke(&name).await.map_err(|error| refused(&error))?;
+                certificates.revoke(&name).await?;
                 Ok(CertificateReply::Done)
             }
         }
@@ -73,17 +92,18 @@ async fn join(
     caller: &Caller,
     name: &NodeId,
     key: [u8; 32],
-) -> Result<CertificateReply, Failure> {
-    let token = caller.certificate().ok_or_else(|| refused("the caller did not present a join token"))?;
+) -> Result<CertificateReply, ApiError> {
+    let token =
+        caller.certificate().ok_or_else(|| ApiError::failed("the caller did not present a join token"))?;
     // Control nodes, and workers that use the shared key, have no certificate record to protect their names.
     let is_control = control.cluster().borrow().members.iter().any(|member| member.boot.node == *name);
     if is_control || control.location_of(name).is_some() || control.missing_worker(name).is_some() {
-        return Err(refused(&format!(
+        return Err(ApiError::failed(format!(
             "the name {name} is taken by another node; choose another with --node"
         )));
     }
     let signed = control.certificates().redeem_join_token(token, name, key).await;
-    Ok(CertificateReply::Enrolled(signed.map_err(|error| refused(&error))?.as_bytes().to_vec()))
+    Ok(CertificateReply::Enrolled(signed?.as_bytes().to_vec()))
 }
 
 fn invitation_reply(control: &Control, signed: &SignedCertificate) -> CertificateReply {
@@ -93,10 +113,6 @@ fn invitation_reply(control: &Control, signed: &SignedCertificate) -> Certificat
         control_public: control.certificates().control_public(),
         addresses: addresses(control),
     })
-}
-
-fn refused(error: &(impl ToString + ?Sized)) -> Failure {
-    Failure::new(FailureKind::Refused, error.to_string())
 }
 
 /// Returns the addresses of the live control nodes. Takes one address from each node in turn, so that the

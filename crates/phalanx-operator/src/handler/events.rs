@@ -3,22 +3,33 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use phalanx::ClusterEvents;
+use phalanx::{ClusterEvent, ClusterEvents, NumberedEvent, SystemWallClock, WallClock};
 use tokio::time::timeout;
 
 use crate::limits::PAGE_BYTES_MAX;
 use crate::page::encoded_bytes;
 use crate::poll_now::poll_now;
-use crate::{EventKind, EventPage, EventsAsked, Operated, ToldEvent};
+use crate::{EventKind, EventPage, EventsAsked, Operated, ToldEvent, convert};
 
 /// The longest time that a request waits for a new event.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 impl Operated {
-    /// Returns the page of events that the query selects. `unix_ms` is the node's time when the request
-    /// arrived.
-    pub(crate) async fn event_page(&self, query: EventsAsked, unix_ms: u64) -> EventPage {
-        let mut page = Page::new(query, unix_ms);
+    /// Converts an event to its protocol form. A task-stopped event includes the exit status that the worker
+    /// reported.
+    pub(crate) fn convert_event(&self, event: NumberedEvent) -> ToldEvent {
+        let exit_status = match (self, &event.event) {
+            (Self::Control(control), ClusterEvent::TaskStopped { worker, task, .. }) => {
+                control.task_ending(worker, task)
+            }
+            _ => None,
+        };
+        convert::event(event, exit_status)
+    }
+
+    /// Returns the page of events that the query selects.
+    pub(crate) async fn event_page(&self, query: EventsAsked) -> EventPage {
+        let mut page = Page::new(query, SystemWallClock.unix_ms());
         let mut events = self.subscribe(Some(query.after));
         page.drain_ready(self, &mut events).await;
         if page.events.is_empty() && query.wait_ms > 0 {

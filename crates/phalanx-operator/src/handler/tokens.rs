@@ -2,57 +2,52 @@
 
 use std::time::Duration;
 
-use phalanx::{NodeId, Permissions};
+use phalanx::{NodeId, OperatorToken, Permissions};
 
-use super::control_only;
 use crate::caller::Caller;
-use crate::permissions::may_use;
-use crate::tokens::{TokenReply, TokenRequest};
-use crate::{Failure, FailureKind, Operated};
+use crate::error::ApiError;
+use crate::permissions::{ADMIN, READ, may_use};
+use crate::quorum::RecordAccess;
+use crate::service::Service;
+use crate::tokens::TokenRequest;
 
-impl Operated {
-    pub(crate) async fn handle_tokens(
+impl Service {
+    pub(crate) async fn request_token(
         &self,
         request: TokenRequest,
-        caller: &Caller,
-    ) -> Result<TokenReply, Failure> {
-        let control = match self {
-            Self::Control(control) => control,
-            Self::Worker { worker, .. } => return Err(control_only(worker)),
-        };
-        let (name, permissions, life_ms) = match request {
-            TokenRequest::ForOperator { name, permissions, lifetime_ms } => (name, permissions, lifetime_ms),
+    ) -> Result<(String, OperatorToken), ApiError> {
+        let (object, required, holder, lifetime_ms) = match request {
+            TokenRequest::ForOperator { name, permissions, lifetime_ms } => {
+                (format!("{name} {permissions}"), ADMIN, Ok((name, permissions)), lifetime_ms)
+            }
             TokenRequest::Own { permissions, lifetime_ms } => {
-                let (name, own) = identity(caller)?;
-                (
-                    name,
-                    permissions.map_or(Ok(own.clone()), |permissions| check_within(permissions, own))?,
-                    lifetime_ms,
-                )
+                let holder = identity(&self.caller).and_then(|(name, own)| {
+                    Ok((name, permissions.map_or(Ok(own.clone()), |it| check_within(it, own))?))
+                });
+                (String::new(), READ, holder, lifetime_ms)
             }
         };
-        let life = Duration::from_millis(life_ms);
-        let created = control.certificates().issue_token(&name, permissions, life, caller.who()).await;
-        created
-            .map(|(text, token)| TokenReply::Created { text, token })
-            .map_err(|error| refused(error.to_string()))
+        let work = async {
+            let (certificates, (name, permissions)) = (self.control()?.certificates(), holder?);
+            let life = Duration::from_millis(lifetime_ms);
+            Ok(certificates.issue_token(&name, permissions, life, self.caller.who()).await?)
+        };
+        self.change("create_token", object, &required, RecordAccess::Write, work).await
     }
 }
 
-fn refused(message: impl Into<String>) -> Failure {
-    Failure::new(FailureKind::Refused, message)
-}
-
 /// Returns the caller's name and permissions. Fails for a caller that has no login.
-fn identity(caller: &Caller) -> Result<(NodeId, &Permissions), Failure> {
+fn identity(caller: &Caller) -> Result<(NodeId, &Permissions), ApiError> {
     let identity = NodeId::new(caller.who()).ok().zip(caller.permissions());
     identity.ok_or_else(|| {
-        refused("cannot create a token for you, because you have no login: name an operator and give a role")
+        ApiError::failed(
+            "cannot create a token for you, because you have no login: name an operator and give a role",
+        )
     })
 }
 
 /// Returns `requested` unless it exceeds `own`. A token cannot grant more than its creator's permissions.
-fn check_within(requested: Permissions, own: &Permissions) -> Result<Permissions, Failure> {
+fn check_within(requested: Permissions, own: &Permissions) -> Result<Permissions, ApiError> {
     let has_classes = match (requested.classes(), own.classes()) {
         _ if requested.may_read_all_logs() && !own.may_read_all_logs() => false,
         (Some(requested), _) => requested.iter().all(|entry| may_use(own, entry)),
@@ -62,7 +57,7 @@ fn check_within(requested: Permissions, own: &Permissions) -> Result<Permissions
     };
     match requested.right() <= own.right() && has_classes {
         true => Ok(requested),
-        false => Err(refused(format!(
+        false => Err(ApiError::failed(format!(
             "a token cannot exceed your own permissions: you have `{own}`, and requested `{requested}`"
         ))),
     }

@@ -4,42 +4,58 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
-use phalanx::{Control, Topic, TopicsStatus};
-use phalanx_topics::Filter;
+use phalanx::{Control, Topic, TopicSubscribeError, TopicsStatus};
+use phalanx_jobs::TopicQuestions;
+use phalanx_topics::{Filter, TopicName};
 
-use super::control_only;
+use crate::error::{ApiError, Code};
 use crate::page::{Page, next_page};
+use crate::permissions::class;
+use crate::quorum::RecordAccess;
+use crate::service::Service;
 use crate::topics::{Publication, ToldMessage, TopicReply, TopicRequest};
-use crate::{Failure, FailureKind, Operated};
 
-impl Operated {
-    pub(super) async fn handle_topics(&self, request: TopicRequest) -> Result<TopicReply, Failure> {
-        let control = match self {
-            Self::Control(control) => control,
-            Self::Worker { worker, .. } => return Err(control_only(worker)),
-        };
+impl Service {
+    pub(crate) async fn publish_on_topic(&self, publication: Publication) -> Result<(), ApiError> {
+        let topic = publication.topic.clone();
+        let work = async { publish(self.control()?, publication).await };
+        self.change("publish_topic", topic, &class::<TopicQuestions>(), RecordAccess::None, work).await
+    }
+
+    pub(crate) async fn retained(
+        &self,
+        filter: Filter,
+        after: Option<TopicName>,
+    ) -> Result<Vec<ToldMessage>, ApiError> {
+        self.admit("topics", None, &class::<TopicQuestions>(), RecordAccess::None).await?;
+        let page = self.control()?.topics().retained(filter.as_str(), after.as_ref()).await?;
+        Ok(page.iter().map(ToldMessage::from).collect())
+    }
+
+    pub(crate) async fn request_topics(&self, request: TopicRequest) -> Result<TopicReply, ApiError> {
         match request {
-            TopicRequest::Publish(publication) => publish(control, publication).await,
-            TopicRequest::Status { after } => Ok(status(&control.topics().status().await, after)),
-            TopicRequest::Retained { filter, after } => {
-                let page = control
-                    .topics()
-                    .retained(filter.as_str(), after.as_ref())
-                    .await
-                    .map_err(|error| refused(&error))?;
-                Ok(TopicReply::Retained(page.iter().map(ToldMessage::from).collect()))
+            TopicRequest::Publish(it) => self.publish_on_topic(it).await.map(|()| TopicReply::Done),
+            TopicRequest::Status { after } => {
+                Ok(status(&self.read("topics").await?.control()?.topics().status().await, after))
             }
-            // A subscription streams its replies, so `Subscription` serves it instead.
-            TopicRequest::Subscribe(_) => Err(refused("a subscription needs a dedicated connection")),
+            TopicRequest::Retained { filter, after } => {
+                self.retained(filter, after).await.map(TopicReply::Retained)
+            }
+            TopicRequest::Subscribe(_) => {
+                Err(ApiError::failed("a subscription needs a dedicated connection"))
+            }
         }
     }
 }
 
-fn refused(error: &(impl ToString + ?Sized)) -> Failure {
-    Failure::new(FailureKind::Refused, error.to_string())
+impl From<TopicSubscribeError> for ApiError {
+    fn from(error: TopicSubscribeError) -> Self {
+        let is_invalid = matches!(error, TopicSubscribeError::Filter { .. });
+        Self::new(if is_invalid { Code::Invalid } else { Code::Failed }, error)
+    }
 }
 
-async fn publish(control: &Control, publication: Publication) -> Result<TopicReply, Failure> {
+async fn publish(control: &Control, publication: Publication) -> Result<(), ApiError> {
     let Publication { topic, payload, qos, is_retained, expires_after_ms } = publication;
     let mut message =
         control.topics().publish(topic.as_str(), &Topic::bytes("#").at(topic.to_string()), &payload);
@@ -50,8 +66,7 @@ async fn publish(control: &Control, publication: Publication) -> Result<TopicRep
     if let Some(expires_after_ms) = expires_after_ms {
         message = message.expires_after(Duration::from_millis(expires_after_ms));
     }
-    message.await.map_err(|error| refused(&error))?;
-    Ok(TopicReply::Done)
+    message.await.map_err(ApiError::failed)
 }
 
 fn status(status: &TopicsStatus, after: Option<Filter>) -> TopicReply {

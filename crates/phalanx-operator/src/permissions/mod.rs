@@ -1,8 +1,4 @@
-//! The permissions of the released requests and of gateway calls, on the Unix socket and the network alike.
-//! A typed operation declares its own permission.
-//!
-//! The matches on this crate's requests have no wildcard, so a new request does not compile until it has a
-//! permission.
+//! Permissions, and those that calls to workers require. A request or an operation declares its own.
 
 use bytes::Bytes;
 use phalanx::{JobClass, JobName, OperatorRole, Permissions};
@@ -13,13 +9,9 @@ use phalanx_jobs::{
     TaskQuestion, TaskQuestions, TopicQuestions,
 };
 
-use crate::Request;
-use crate::certificates::CertificateRequest;
 use crate::message::RequestV2;
 use crate::mqtt::MqttRequest;
-use crate::tokens::TokenRequest;
 use crate::topics::TopicRequest;
-use crate::wire::WireError;
 
 /// The name prefix of the built-in job classes. A built-in class that this module does not list is internal
 /// to nodes, and requires the `admin` role.
@@ -56,7 +48,7 @@ pub enum Requirement {
 }
 
 pub(crate) const READ: Requirement = Requirement::Role(OperatorRole::Read);
-const ADMIN: Requirement = Requirement::Role(OperatorRole::Admin);
+pub(crate) const ADMIN: Requirement = Requirement::Role(OperatorRole::Admin);
 
 /// Returns whether `permissions` cover a job class, or the entry `secret:NAME` of a class list.
 ///
@@ -70,93 +62,21 @@ pub(crate) fn may_use(permissions: &Permissions, entry: &str) -> bool {
     listed.any(|it| it.strip_suffix('*').map_or(it == entry, |prefix| entry.starts_with(prefix)))
 }
 
-fn class<C: JobClass>() -> Requirement {
+pub(crate) fn class<C: JobClass>() -> Requirement {
     Requirement::Class(C::NAME.to_owned())
 }
 
-/// A request of either protocol version.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum AnyRequest {
-    V1(Request),
-    V2(RequestV2),
-}
-
-impl AnyRequest {
-    pub(crate) fn decode(message: &[u8]) -> Result<Self, WireError> {
-        match RequestV2::decode(message) {
-            Err(WireError::Version { .. }) => Request::decode(message).map(Self::V1),
-            result => result.map(Self::V2),
-        }
-    }
-
-    /// Returns the request's variant name in lowercase, for the audit log.
-    pub(crate) fn subject(&self) -> String {
-        let text = match self {
-            Self::V1(request) => format!("{request:?}"),
-            Self::V2(request) => format!("{request:?}"),
-        };
-        text.chars().take_while(|c| c.is_alphanumeric()).collect::<String>().to_lowercase()
-    }
-
-    pub(crate) fn requirement(&self) -> Requirement {
-        match self {
-            Self::V1(request) => v1_requirement(request),
-            Self::V2(request) => v2_requirement(request),
-        }
-    }
-}
-
-fn v1_requirement(request: &Request) -> Requirement {
+/// Returns the permission to have a request forwarded to another control node, or `None` if it cannot be forwarded.
+pub(crate) fn forwarding_requirement(request: &RequestV2) -> Option<Requirement> {
     match request {
-        // `Calls` needs only `read`, because each call is authorized individually.
-        Request::Status | Request::Nodes | Request::Node(_) | Request::Events { .. } | Request::Calls => READ,
-        Request::Jobs | Request::Job(_) => READ,
-        Request::ApplyJob(spec) => Requirement::JobAndClass(spec.name.clone(), spec.class.name.clone()),
-        Request::RemoveJob(name) => Requirement::Job(name.clone()),
-        Request::Join(_)
-        | Request::Leave
-        | Request::Remove(_)
-        | Request::Forget(_)
-        | Request::Publish { .. }
-        | Request::SetLabels { .. } => ADMIN,
-    }
-}
-
-fn v2_requirement(request: &RequestV2) -> Requirement {
-    match request {
-        RequestV2::Calls { .. } | RequestV2::Notices | RequestV2::Events(_) | RequestV2::Missing { .. } => {
-            READ
-        }
-        RequestV2::Topics(request) => match request {
-            TopicRequest::Status { .. } => READ,
-            TopicRequest::Publish(_) | TopicRequest::Subscribe(_) | TopicRequest::Retained { .. } => {
-                class::<TopicQuestions>()
-            }
-        },
-        RequestV2::Mqtt(request) => match request {
-            MqttRequest::Clients { .. } | MqttRequest::Sessions { .. } | MqttRequest::Rules { .. } => READ,
-            MqttRequest::Kick(_)
-            | MqttRequest::Password(_)
-            | MqttRequest::UserPassword(_)
-            | MqttRequest::Allow(_)
-            | MqttRequest::Revoke(_) => ADMIN,
-        },
-        RequestV2::Passports(request) => match request {
-            CertificateRequest::Enrol { .. } | CertificateRequest::Join { .. } => Requirement::Invitation,
-            CertificateRequest::Invite { .. }
-            | CertificateRequest::InviteWorker { .. }
-            | CertificateRequest::InviteWorkers { .. }
-            | CertificateRequest::List { .. }
-            | CertificateRequest::Revoke(_) => ADMIN,
-        },
-        RequestV2::Audit(_) => ADMIN,
-        // A known operation is authorized by its own declaration. Any other only gets `NotUnderstood`.
-        RequestV2::Operation(_) => READ,
-        RequestV2::Tokens(request) => match request {
-            // The handler limits the token to the caller's own permissions.
-            TokenRequest::Own { .. } => READ,
-            TokenRequest::ForOperator { .. } => ADMIN,
-        },
+        RequestV2::Notices
+        | RequestV2::Events(_)
+        | RequestV2::Missing { .. }
+        | RequestV2::Topics(TopicRequest::Status { .. })
+        | RequestV2::Mqtt(MqttRequest::Clients { .. } | MqttRequest::Sessions { .. }) => Some(READ),
+        RequestV2::Topics(TopicRequest::Retained { .. }) => Some(class::<TopicQuestions>()),
+        RequestV2::Mqtt(MqttRequest::Kick(_)) | RequestV2::Audit(_) => Some(ADMIN),
+        _ => None,
     }
 }
 
@@ -182,10 +102,10 @@ pub(crate) fn is_optional(request: &GatewayUse<'_>) -> bool {
 }
 
 /// Returns the operator request that a call forwards to another control node, if it carries one.
-pub(crate) fn forwarded_request(request: &GatewayUse<'_>) -> Option<AnyRequest> {
+pub(crate) fn forwarded_request(request: &GatewayUse<'_>) -> Option<RequestV2> {
     match request {
         GatewayUse::Request { class: OperatorQuestions::NAME, body, .. } => {
-            AnyRequest::decode(&postcard::from_bytes::<Bytes>(body).ok()?).ok()
+            RequestV2::decode(&postcard::from_bytes::<Bytes>(body).ok()?).ok()
         }
         _ => None,
     }
@@ -205,9 +125,9 @@ fn call_requirement(class: &str, body: &Bytes) -> Requirement {
             postcard::from_bytes(body).ok().map(|request| task_query_requirement(&request))
         }
         MetricsQuestions::NAME | HealthQuestions::NAME => Some(READ),
-        OperatorQuestions::NAME => message()
-            .and_then(|message| AnyRequest::decode(&message).ok())
-            .map(|request| request.requirement()),
+        OperatorQuestions::NAME => {
+            message().and_then(|message| forwarding_requirement(&RequestV2::decode(&message).ok()?))
+        }
         DataQuestions::NAME => message().and_then(|message| match SetQuestion::decode(&message) {
             Some(request) => Some(set_query_requirement(&request)),
             None => SetRequest::decode(&message).map(|request| set_request_requirement(&request)),

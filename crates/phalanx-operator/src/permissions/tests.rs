@@ -10,8 +10,70 @@ use phalanx_topics::{Filter, TopicName};
 
 use super::*;
 use crate::audit::AuditQuery;
+use crate::certificates::CertificateRequest;
 use crate::message::Envelope;
-use crate::{AskError, Client, Denied, EventsAsked, Failure, Publication, Server};
+use crate::tokens::TokenRequest;
+use crate::{AskError, Client, Denied, EventsAsked, Failure, Publication, Request, Server};
+
+#[derive(Debug)]
+enum AnyRequest {
+    V1(Request),
+    V2(RequestV2),
+}
+
+fn v1_requirement(request: &Request) -> Requirement {
+    match request {
+        // `Calls` needs only `read`, because each call is authorized individually.
+        Request::Status | Request::Nodes | Request::Node(_) | Request::Events { .. } | Request::Calls => READ,
+        Request::Jobs | Request::Job(_) => READ,
+        Request::ApplyJob(spec) => Requirement::JobAndClass(spec.name.clone(), spec.class.name.clone()),
+        Request::RemoveJob(name) => Requirement::Job(name.clone()),
+        Request::Join(_)
+        | Request::Leave
+        | Request::Remove(_)
+        | Request::Forget(_)
+        | Request::Publish { .. }
+        | Request::SetLabels { .. } => ADMIN,
+    }
+}
+
+fn v2_requirement(request: &RequestV2) -> Requirement {
+    match request {
+        RequestV2::Calls { .. } | RequestV2::Notices | RequestV2::Events(_) | RequestV2::Missing { .. } => {
+            READ
+        }
+        RequestV2::Topics(request) => match request {
+            TopicRequest::Status { .. } => READ,
+            TopicRequest::Publish(_) | TopicRequest::Subscribe(_) | TopicRequest::Retained { .. } => {
+                class::<TopicQuestions>()
+            }
+        },
+        RequestV2::Mqtt(request) => match request {
+            MqttRequest::Clients { .. } | MqttRequest::Sessions { .. } | MqttRequest::Rules { .. } => READ,
+            MqttRequest::Kick(_)
+            | MqttRequest::Password(_)
+            | MqttRequest::UserPassword(_)
+            | MqttRequest::Allow(_)
+            | MqttRequest::Revoke(_) => ADMIN,
+        },
+        RequestV2::Passports(request) => match request {
+            CertificateRequest::Enrol { .. } | CertificateRequest::Join { .. } => Requirement::Invitation,
+            CertificateRequest::Invite { .. }
+            | CertificateRequest::InviteWorker { .. }
+            | CertificateRequest::InviteWorkers { .. }
+            | CertificateRequest::List { .. }
+            | CertificateRequest::Revoke(_) => ADMIN,
+        },
+        RequestV2::Audit(_) => ADMIN,
+        // A known operation is authorized by its own declaration. Any other only gets `NotUnderstood`.
+        RequestV2::Operation(_) => READ,
+        RequestV2::Tokens(request) => match request {
+            // The handler limits the token to the caller's own permissions.
+            TokenRequest::Own { .. } => READ,
+            TokenRequest::ForOperator { .. } => ADMIN,
+        },
+    }
+}
 
 fn node() -> NodeId {
     NodeId::new("w").unwrap()
@@ -184,7 +246,12 @@ async fn read_only_operator_is_denied_every_other_request() {
 async fn check_only_reads(login: &Login) {
     let mut refused = 0;
     for request in all() {
-        let (required, text) = (request.requirement(), format!("{request:?}"));
+        let text = format!("{request:?}");
+        let (required, forwarded) = match &request {
+            AnyRequest::V1(request) => (v1_requirement(request), None),
+            AnyRequest::V2(request) => (v2_requirement(request), forwarding_requirement(request)),
+        };
+        assert!(forwarded.is_none_or(|forwarded| forwarded == required), "{text}");
         let mut client = Client::connect_as(login, &[]).await.unwrap();
         let failure = refusal(&mut client, request).await;
         let denied = failure.as_ref().and_then(|failure| Denied::of(&failure.message));
@@ -206,7 +273,12 @@ async fn join_token_is_refused_everything_but_a_new_worker() {
     let cluster = Cluster::start().await;
     let admin = cluster.login("admin", Permissions::new(OperatorRole::Admin)).await;
     let mut admin = Client::connect_as(&admin, &[]).await.unwrap();
-    let token = admin.invite_workers(Duration::from_secs(600), None).await.unwrap();
+    let token = {
+        let key = phalanx::CertificateKey::generate(&SystemEntropy::new());
+        let request =
+            CertificateRequest::InviteWorkers { key: key.public(), lifetime_ms: 600_000, count: None };
+        admin.request_certificates(request).await.unwrap().into_invitation(key).unwrap()
+    };
     let is_join = |request: &AnyRequest| {
         matches!(request, AnyRequest::V2(RequestV2::Passports(CertificateRequest::Join { .. })))
     };

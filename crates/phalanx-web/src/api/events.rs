@@ -11,7 +11,7 @@ use phalanx::{NodeId, SystemWallClock, WallClock};
 use phalanx_operator::api::topics::{down_controls, live_controls};
 use phalanx_operator::api::{Context, Spec, Text};
 use phalanx_operator::forms::{ApiError, Deduplicator, EventView, ReorderBuffer, Since};
-use phalanx_operator::{Calls, Client, EventPage, EventsAsked, Failure, FailureKind};
+use phalanx_operator::{Calls, EventPage, EventsAsked, Failure, FailureKind};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::time::{Instant, interval, sleep};
@@ -65,7 +65,7 @@ type PollResult = (NodeId, Result<EventPage, Failure>);
 
 /// The state of one event stream, which polls every control node from its own cursor.
 struct EventFollower {
-    client: Client,
+    cx: Context,
     calls: Calls,
     /// If set, only this node's events are streamed, starting after this event number.
     single_node: Option<(NodeId, u64)>,
@@ -86,9 +86,9 @@ struct EventFollower {
 
 impl EventFollower {
     async fn new(cx: &Context, request: StreamEvents) -> Result<Self, ApiError> {
-        let (mut client, calls) = (cx.client().await?, cx.calls().await?);
+        let calls = cx.calls().await?;
         let (within, single_node) = match request.since.map(|since| since.0) {
-            Some(Since::Number(number)) => (Duration::ZERO, Some((client.status().await?.node.node, number))),
+            Some(Since::Number(number)) => (Duration::ZERO, Some((cx.status().await?.node.node, number))),
             Some(Since::Span(span)) => (span, None),
             Some(Since::Time(unix_ms)) => {
                 (Duration::from_millis(SystemWallClock.unix_ms().saturating_sub(unix_ms)), None)
@@ -96,7 +96,7 @@ impl EventFollower {
             None => (Duration::ZERO, None),
         };
         let mut follower = Self {
-            client,
+            cx: cx.clone(),
             calls,
             after: single_node.iter().cloned().collect(),
             single_node,
@@ -119,7 +119,7 @@ impl EventFollower {
 
     /// Refreshes the list of control nodes, and starts polling those that have no poll in flight.
     async fn refresh_members(&mut self) -> Result<(), ApiError> {
-        let status = self.client.status().await?;
+        let status = self.cx.status().await?;
         let down = if self.single_node.is_none() { down_controls(&status) } else { Vec::new() };
         self.members = match &self.single_node {
             Some((node, _)) => BTreeSet::from([node.clone()]),

@@ -31,7 +31,7 @@ impl Endpoint for StreamMessages {
     async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
         let filters = self.filter.into_iter().map(|filter| filter.0).collect();
         let stream = unfold(subscribe(&request.cx, filters).await?, |mut messages| async move {
-            let message = messages.next().await.ok()??;
+            let message = messages.next().await?.ok()?;
             Some((Message::new(MessageView::from(&message)), messages))
         });
         request.stream(stream.boxed())

@@ -30,9 +30,8 @@ pub(super) struct DownloadObject {
 }
 
 impl Endpoint for DownloadObject {
-    const SPEC: Spec = Spec::new("download_object", Method::Get, "data/object", Run);
+    const SPEC: Spec = Spec::new("download_object", Method::Get, "data/object", Run).for_class(Copies::NAME);
     const MEDIA: Media = Media::Download;
-    const CLASS: Option<&'static str> = Some(Copies::NAME);
     type Response = ();
 
     async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
@@ -50,10 +49,10 @@ pub(super) struct UploadObject {
 }
 
 impl Endpoint for UploadObject {
-    const SPEC: Spec =
-        Spec::new("upload_object", Method::Put, "data", Run).with_body(DataSet::STREAM_BUFFER_BYTES);
+    const SPEC: Spec = Spec::new("upload_object", Method::Put, "data", Run)
+        .with_body(DataSet::STREAM_BUFFER_BYTES)
+        .for_class(Copies::NAME);
     const MEDIA: Media = Media::Upload;
-    const CLASS: Option<&'static str> = Some(Copies::NAME);
     type Response = StoredObject;
 
     async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {
@@ -76,9 +75,8 @@ pub(super) struct RemoveObject {
 }
 
 impl Endpoint for RemoveObject {
-    const SPEC: Spec = Spec::new("remove_object", Method::Delete, "data", Run);
+    const SPEC: Spec = Spec::new("remove_object", Method::Delete, "data", Run).for_class(Copies::NAME);
     const MEDIA: Media = Media::Json;
-    const CLASS: Option<&'static str> = Some(Copies::NAME);
     type Response = RemovedObjects;
 
     async fn respond(self, request: ApiRequest) -> Result<Response, ApiError> {

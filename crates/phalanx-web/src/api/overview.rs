@@ -66,11 +66,10 @@ impl Endpoint for GetOverview {
         let (snapshot, now) = sample(&request).await?;
         let refresh =
             with_notices(request.cx.clone(), |cx| async move { cx.invoke(RefreshRecords {}).await });
-        let mut client = request.cx.client().await?;
-        let ((refreshed, notices), jobs) = futures_util::future::join(refresh, client.jobs()).await;
+        let ((refreshed, notices), jobs) = futures_util::future::join(refresh, request.cx.jobs()).await;
         // A blocked node refuses to list jobs, but the page must still show the reason.
         let is_blocked = refreshed.as_ref().is_err_and(|error| error.code == Code::NoQuorum);
-        let jobs = if is_blocked { Vec::new() } else { refreshed.and(jobs.map_err(ApiError::from))? };
+        let jobs = if is_blocked { Vec::new() } else { refreshed.and(jobs)? };
         let control = |member: &Member| ControlSummary {
             node: member.node.node.to_string(),
             liveness: member.liveness.as_str(),

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use phalanx::{Control, Entropy, NodeId, NodeSummary, OperatorRole, Permissions, SystemEntropy};
 use phalanx_operator::forms::ApiError;
-use phalanx_operator::forms::leaving::{DrainKind, Leaving, Listener};
+use phalanx_operator::forms::leaving::{DrainKind, Leaving};
 use phalanx_operator::{Door, Visitor};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -271,19 +271,9 @@ impl Provisioner {
 
 /// Creates the operation that drains a worker. `phalanx node drain` uses the same operation, so the same
 /// safety checks apply.
-async fn drain_operation(control: &Control, worker: &NodeId) -> Result<Leaving<Quiet>, ApiError> {
-    let client =
-        Door::new(control).client(Visitor::new("provision", Permissions::new(OperatorRole::Admin))).await?;
-    Ok(Leaving::new(client, worker, Quiet).await?.with_kind(DrainKind::ScaleDown))
-}
-
-/// A drain listener that ignores progress reports.
-struct Quiet;
-
-impl Listener for Quiet {
-    fn hear(&mut self, _: &Value, _: &[String], _: bool) -> Result<(), ApiError> {
-        Ok(())
-    }
+async fn drain_operation(control: &Control, worker: &NodeId) -> Result<Leaving, ApiError> {
+    let cx = Door::new(control).context(&Visitor::new("provision", Permissions::new(OperatorRole::Admin)));
+    Ok(Leaving::new(cx, worker).await?.with_kind(DrainKind::ScaleDown))
 }
 
 /// Generates a random name for a new worker.

@@ -77,7 +77,7 @@ impl Arguments {
         // Create the file first, so that a bad path fails before the slow collection.
         let mut file =
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.file).map_err(failed)?;
-        let facts = gather(self.target.local().connect().await?).await?;
+        let facts = gather(&self.target.local().context().await?).await?;
         let mut client = self.target.local().connect().await?;
         let archive = bundle(&mut client, &facts).await?;
         file.write_all(&archive).map_err(failed)?;

@@ -34,8 +34,9 @@ pub(super) struct Logs {
 
 impl Logs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (mut client, calls) = self.target.client_and_calls().await?;
-        let (node, task) = find(&mut client, &calls, &self.task).await?;
+        let cx = self.target.context().await?;
+        let calls = cx.calls().await?;
+        let (node, task) = find(&cx, &calls, &self.task).await?;
         let mut writer = Writer::new(self.format.output, self.raw.raw);
         let state = pump(&calls.worker(&node), &task, self.since, self.follow, &mut writer).await?;
         writer.finish()?;

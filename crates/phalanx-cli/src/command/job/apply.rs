@@ -1,18 +1,15 @@
 //! `phalanx job apply`: creates or updates a job from a job file.
 
-use std::time::Duration;
-
 use clap::Args;
 use phalanx::JobSpec;
 use phalanx_operator::api::Context;
-use phalanx_operator::api::Text;
-use phalanx_operator::api::jobs::{ApplyJob, DiffJob, GetJobHistory, JobVersion};
+use phalanx_operator::api::jobs::{ApplyJob, DiffJob, JobGoal, JobVersion};
 use phalanx_operator::forms::TimeSpan;
 
 use super::artifact::upload;
 use super::diff::print_diff;
-use super::poll::{is_same_task, until_settled};
 use super::read::FileArgument;
+use super::wait::wait_for;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print_json_line};
 use crate::target::Target;
@@ -84,27 +81,7 @@ impl Wait {
         format: Format,
     ) -> Result<(), Failure> {
         let Some(limit) = self.wait else { return Ok(()) };
-        let (mut client, name, limit) = (cx.client().await?, &applied.name, Duration::from(limit));
-        let started = tokio::time::Instant::now();
-        let settled = until_settled(&mut client, applied, limit, format).await;
-        if settled.is_ok() || !applied.requirements.auto_reverts() {
-            return settled;
-        }
-        let Ok(current) = client.job(name.clone()).await.map(|details| details.spec) else { return settled };
-        let history = cx.invoke(GetJobHistory { name: Text(name.clone()) }).await.unwrap_or_default();
-        let entry = history.into_iter().find(|entry| entry.version == current.version);
-        let Some(why) =
-            entry.and_then(|entry| entry.revert_reason).filter(|_| !is_same_task(applied, &current))
-        else {
-            return settled;
-        };
-        let left = limit.saturating_sub(tokio::time::Instant::now() - started);
-        let outcome = match until_settled(&mut client, &current, left, format).await {
-            Ok(()) => "is running".to_owned(),
-            Err(_) => format!("is not running yet: see `phalanx job describe {name}`"),
-        };
-        let (why, version) = (why.split_once(": ").map_or(&*why, |(_, cause)| cause), current.version);
-        Err(Failure::failed(format!("the update of {name} was reverted: {why}; version {version} {outcome}")))
+        wait_for(cx, &applied.name, JobGoal::Settled(Box::new(applied.clone())), Some(limit), format).await
     }
 }
 

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx::{JobName, JobSpec};
-use phalanx_operator::api::jobs::{JobVersion, RemoveJob, RestartJob, ScaleJob, StartJob, StopJob};
+use phalanx_operator::api::jobs::{JobGoal, JobVersion, RemoveJob, RestartJob, ScaleJob, StartJob, StopJob};
 use phalanx_operator::api::{ApiOperation, Text};
 use phalanx_operator::forms::TimeSpan;
 use tokio::time::timeout;
 
 use super::apply::{Wait, print_version};
-use super::poll::until_gone;
+use super::wait::wait_for;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, print_json_line};
 use crate::target::Target;
@@ -91,7 +91,7 @@ impl Change {
             return print_version(&cx.invoke(operation).await?, format);
         }
         // Read the spec first, so that the wait notices every later change by another command.
-        let read = async || Ok::<_, Failure>(cx.client().await?.job(job.clone()).await?.spec);
+        let read = async || Ok::<_, Failure>(cx.job(job.clone()).await?.spec);
         let before = timeout(READ_TIMEOUT, read()).await.ok().transpose()?;
         print_version(&cx.invoke(operation).await?, format)?;
         let spec = match before {
@@ -132,7 +132,7 @@ impl Remove {
         let cx = self.target.context().await?;
         let mut removed = cx.invoke(RemoveJob { name: Text(self.job.clone()) }).await?;
         if let Some(limit) = self.wait {
-            until_gone(&mut cx.client().await?, &self.job, Duration::from(limit)).await?;
+            wait_for(&cx, &self.job, JobGoal::Gone, Some(limit), self.format.output).await?;
             removed.gone = true;
         }
         match self.format.output {

@@ -10,10 +10,8 @@ mod init;
 mod list;
 #[cfg(any(feature = "process", feature = "docker"))]
 mod logs;
-mod poll;
 mod read;
 mod show;
-mod stability;
 mod validate;
 mod wait;
 

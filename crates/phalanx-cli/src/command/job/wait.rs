@@ -1,15 +1,14 @@
 //! `phalanx job wait`: waits for a job to finish.
 
-use std::time::Duration;
-
 use clap::Args;
 use phalanx::JobName;
+use phalanx_operator::api::jobs::{JobGoal, WaitForJob};
+use phalanx_operator::api::{Context, Notice, Text};
 use phalanx_operator::forms::TimeSpan;
 
-use super::poll::until_ended;
 use crate::exit::Failure;
-use crate::output::FormatArguments;
-use crate::target::Target;
+use crate::output::{Format, FormatArguments, errors, print_json_line};
+use crate::target::{Target, warn_stale};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -31,7 +30,33 @@ pub(crate) struct Wait {
 
 impl Wait {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let mut client = self.target.connect_for_records().await?;
-        until_ended(&mut client, &self.job, self.timeout.map(Duration::from), self.format.output).await
+        let cx = self.target.context().await?;
+        wait_for(&cx, &self.job, JobGoal::Ended, self.timeout, self.format.output).await
+    }
+}
+
+/// Waits until a job reaches `goal`, and prints its progress.
+pub(super) async fn wait_for(
+    cx: &Context,
+    job: &JobName,
+    goal: JobGoal,
+    timeout: Option<TimeSpan>,
+    format: Format,
+) -> Result<(), Failure> {
+    let (sender, mut output_errors) = tokio::sync::mpsc::channel(1);
+    let cx = cx.clone().with_notices(move |notice| match (notice, format) {
+        (Notice::Progress { json, .. }, Format::Json) => {
+            drop(print_json_line(&json).map_err(|it| sender.try_send(it)))
+        }
+        (Notice::Progress { lines, is_last, .. }, _) => errors::print_progress(&lines.concat(), is_last),
+        (Notice::Warning(text), _) => errln!("{text}"),
+        (Notice::Stale, _) => warn_stale(),
+        (Notice::Page { .. }, _) => {}
+    });
+    let wait = WaitForJob { name: Text(job.clone()), goal, timeout: timeout.map(Text) };
+    tokio::select! {
+        biased;
+        Some(failure) = output_errors.recv() => Err(failure),
+        verdict = cx.invoke(wait) => verdict.map_err(Failure::from).and(output_errors.try_recv().map_or(Ok(()), Err)),
     }
 }

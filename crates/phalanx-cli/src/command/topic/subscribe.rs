@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use clap::Args;
+use futures_util::TryStreamExt;
 use phalanx_operator::api::topics::{MessageView, subscribe};
 use phalanx_topics::Filter;
 
@@ -38,7 +39,7 @@ impl Subscribe {
         let mut messages = subscribe(&self.target.context().await?, self.filters).await?;
         let mut remaining = self.limit.map(NonZeroU64::get);
         while remaining != Some(0) {
-            let Some(message) = messages.next().await? else {
+            let Some(message) = messages.try_next().await? else {
                 return Err(Failure::new(Exit::Unreachable, "the node has shut down"));
             };
             if message.missed > 0 {

@@ -94,7 +94,8 @@ fn responses_match_the_cli_json_output() {
     }
     let wrong = site.get("v1/node?name=worker-9");
     let output = cluster.cli(&["node", "describe", "worker-9"]);
-    let expected = json!({"error": output.err.trim().trim_start_matches("phalanx: "), "code": output.code});
+    let error = output.err.trim().trim_start_matches("phalanx: ");
+    let expected = json!({"error": error, "code": output.code, "kind": "not-found"});
     assert_eq!(wrong.json_with(404), expected);
     for (path, text) in [
         ("v1/nodes?wehre=a", "takes after, limit, owner, status, where"),

@@ -11,8 +11,7 @@ use crate::api::topics::controls::{Responses, down_controls, sort_and_limit};
 use crate::api::{ApiOperation, Context, Method, Notice, Spec, Text};
 use crate::audit::AuditQuery;
 use crate::forms::{ApiError, Since, time};
-use crate::message::{ReplyV2, RequestV2};
-use crate::{AskError, AuditEntry, Calls, Failure, FailureKind};
+use crate::{AuditEntry, Calls, FailureKind};
 
 const SINCE_DEFAULT: Since = Since::Span(Duration::from_secs(24 * 60 * 60));
 
@@ -64,10 +63,17 @@ impl ApiOperation for ListAuditEntries {
         let since =
             since.ok_or_else(|| ApiError::usage("since: expected a duration such as 1d, or a time"))?;
         let since_unix_ms = self.after.map_or(since, |after| after.saturating_add(1));
-        let query = AuditQuery { since_unix_ms, who: self.who, after: None };
-        let down = down_controls(&cx.client().await?.status().await?);
-        let responses =
-            Responses::query(cx, |calls, node| oldest(calls, node, query.clone(), self.limit)).await?;
+        let query = &AuditQuery { since_unix_ms, who: self.who, after: None };
+        let down = down_controls(&cx.status().await?);
+        // Read each log to its end, because it is not sorted by time if the node's clock has jumped back.
+        let oldest = |calls: Calls, node: NodeId| async move {
+            let mut has_more = false;
+            let entries = calls.read_audit(&node, query.clone(), |all: &mut Vec<AuditEntry>| {
+                has_more |= self.limit.is_some() && sort_and_limit(all, self.limit, |it| &it.unix_ms);
+            });
+            Ok((entries.await?, has_more))
+        };
+        let responses = Responses::query(cx, oldest).await?;
         let (mut entries, mut silent, mut has_more) = (Vec::new(), Vec::new(), false);
         let is_queried = |node: &NodeId| {
             responses.received.iter().any(|(queried, _)| queried == node)
@@ -79,7 +85,7 @@ impl ApiOperation for ListAuditEntries {
         }
         for (node, failure) in responses.failed {
             if failure.kind == FailureKind::NotUnderstood {
-                cx.warn(format!("{node} runs version 0.1.5 or older, which has no audit log"));
+                cx.warn(format!("{node} does not serve operators, so it has no audit log"));
             } else {
                 cx.warn(format!("cannot read the audit log of {node}: {failure}"));
                 silent.push(node.to_string());
@@ -98,28 +104,5 @@ impl ApiOperation for ListAuditEntries {
             AuditEntryView { time: time(unix_ms), node, who, from, action, object, count, result }
         });
         Ok(AuditEntryList { entries: entries.collect(), silent })
-    }
-}
-
-/// Returns a node's `limit` oldest matching entries, and whether it has more. Reads to the end of the log,
-/// which is not sorted by time if the node's clock has jumped back.
-async fn oldest(
-    calls: Calls,
-    node: NodeId,
-    mut query: AuditQuery,
-    limit: Option<usize>,
-) -> Result<(Vec<AuditEntry>, bool), Failure> {
-    let (mut entries, mut has_more) = (Vec::<AuditEntry>::new(), false);
-    loop {
-        let ReplyV2::Audit(page) = calls.request_node(&node, &RequestV2::Audit(query.clone()), 0).await?
-        else {
-            return Err(Failure::new(FailureKind::NotUnderstood, AskError::Unexpected.to_string()));
-        };
-        entries.extend(page.entries);
-        has_more |= limit.is_some() && sort_and_limit(&mut entries, limit, |entry| &entry.unix_ms);
-        if page.next <= query.after {
-            return Ok((entries, has_more));
-        }
-        query.after = page.next;
     }
 }

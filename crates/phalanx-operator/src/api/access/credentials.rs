@@ -7,7 +7,7 @@ use phalanx::{Control, CredentialState, CredentialStatus, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{CERTIFICATES_UNSUPPORTED, explain, fingerprint, role_and_classes};
+use super::{fingerprint, role_and_classes};
 use crate::api::{ApiOperation, Context, Method, Spec, Text};
 use crate::forms::{ApiError, Code, time};
 
@@ -108,8 +108,7 @@ impl ApiOperation for RevokeToken {
 
     async fn run(self, cx: &Context) -> Result<CredentialView, ApiError> {
         let certificates = cx.control()?.certificates();
-        let exists =
-            self.is_id() && certificates.revoke_credential(&self.id).await.map_err(ApiError::failed)?;
+        let exists = self.is_id() && certificates.revoke_credential(&self.id).await?;
         let revoked = certificates.credentials().into_iter().find(|it| exists && it.id == self.id);
         let absent = "no token or invitation has this ID: see `phalanx token ls --all`";
         revoked.as_ref().map(CredentialView::new).ok_or_else(|| ApiError::new(Code::NotFound, absent))
@@ -236,8 +235,8 @@ impl ApiOperation for RevokeAccess {
         let (credentials, remaining) = if cx.is_in_node() || self.issued {
             self.revoke(cx.control()?).await?
         } else {
-            explain(cx.client().await?.revoke(self.name.0.clone()).await, CERTIFICATES_UNSUPPORTED)?;
-            cx.warn("this control node is too old to check the name: compare it with `phalanx certificates`");
+            cx.client().await?.revoke(self.name.0.clone()).await?;
+            cx.warn("this control node cannot check the name: compare it with `phalanx certificates`");
             Default::default()
         };
         if self.issued
@@ -290,7 +289,7 @@ impl RevokeAccess {
         }
         let own = all.into_iter().filter(|held| held.holder == *name && held.is_valid);
         let mut revoked: Vec<_> = own.map(|held| held.what).collect();
-        certificates.revoke(name).await.map_err(ApiError::failed)?;
+        certificates.revoke(name).await?;
         // Repeat, because a holder can issue more until it is revoked.
         loop {
             let issued = issued_by(control, name);
@@ -302,11 +301,8 @@ impl RevokeAccess {
                     Some(id) => certificates.revoke_credential(id).await.map(drop),
                     None => certificates.revoke(&holder).await,
                 };
-                result.map_err(|error| {
-                    ApiError::failed(format!(
-                        "revoked {name}, but not all that it issued: {error}; try again"
-                    ))
-                })?;
+                let context = format!("revoked {name}, but not all that it issued, so try again");
+                result.map_err(|error| ApiError::caused(context, error))?;
                 revoked.push(what);
             }
         }

@@ -7,8 +7,10 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use phalanx::OperatorRole::Admin;
-use phalanx::{Address, Certificates, Login, NodeId, OperatorRole, OperatorToken, Permissions, Role};
-use phalanx::{CertificateKind, CertificateStatus, SystemWallClock, WallClock};
+use phalanx::{Address, Certificates, NodeId, OperatorRole, Permissions, Role};
+use phalanx::{
+    CertificateKey, CertificateKind, CertificateStatus, SystemEntropy, SystemWallClock, WallClock,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +19,11 @@ pub use self::credentials::{
     CredentialName, CredentialView, ListTokens, RevokeAccess, RevokeToken, RevokedName,
 };
 use super::{ApiOperation, Context, Entry, Method, Spec, Text};
+use crate::OperatorPassport;
+use crate::certificates::CertificateRequest;
+use crate::client::milliseconds;
 use crate::forms::{ApiError, TimeSpan, time};
-use crate::{AskError, FailureKind, OperatorPassport};
+use crate::tokens::TokenRequest;
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<InviteOperator>(),
@@ -36,27 +41,10 @@ pub(super) const OPERATIONS: &[Entry] = &[
 const INVITATION_LIFETIME_DEFAULT: TimeSpan = TimeSpan(Duration::from_secs(15 * 60));
 const TOKEN_LIFETIME_DEFAULT: TimeSpan = TimeSpan(Duration::from_secs(12 * 60 * 60));
 
-const CERTIFICATES_UNSUPPORTED: &str = "this control node runs version 0.1.5 or older, which does not support \
-     certificates: connect to an upgraded one";
-const JOIN_TOKENS_UNSUPPORTED: &str = "this control node runs version 0.1.12 or older, which does not support \
-     join tokens: connect to an upgraded one, or use `phalanx invite worker`";
-const TOKENS_UNSUPPORTED: &str =
-    "this control node runs an older version that does not support tokens: connect to an upgraded one";
-
-/// Converts a request's error, with the message `unsupported` if the node is too old for the request.
-fn explain<T>(result: Result<T, AskError>, unsupported: &str) -> Result<T, ApiError> {
-    match result {
-        Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => {
-            Err(ApiError::failed(unsupported))
-        }
-        result => Ok(result?),
-    }
-}
-
 /// Returns the short form of the public key of a cluster secret.
 #[must_use]
 pub fn fingerprint(public: &[u8; 32]) -> String {
-    public[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    phalanx_base::hex::encode(&public[..8])
 }
 
 /// Returns the permissions of a role, limited to `classes` unless that is empty.
@@ -102,7 +90,16 @@ pub struct InvitationView {
 }
 
 impl InvitationView {
-    fn new(cx: &Context, mut invitation: Login, reach: Vec<Text<Address>>) -> Self {
+    /// Generates a key, and has it signed. `request` takes the public key and the lifetime in milliseconds.
+    async fn issue(
+        cx: &Context,
+        within: Option<Text<TimeSpan>>,
+        reach: Vec<Text<Address>>,
+        request: impl FnOnce([u8; 32], u64) -> CertificateRequest,
+    ) -> Result<Self, ApiError> {
+        let key = CertificateKey::generate(&SystemEntropy::new());
+        let request = request(key.public(), milliseconds(invitation_lifetime(within)?));
+        let mut invitation = cx.request_certificates(request).await?.into_invitation(key)?;
         if !reach.is_empty() {
             invitation = invitation.reached_at(reach.into_iter().map(|address| address.0).collect());
         }
@@ -116,7 +113,7 @@ impl InvitationView {
         let rights = certificate.rights.as_ref().filter(|_| certificate.kind != CertificateKind::JoinToken);
         let (may, classes) = role_and_classes(rights);
         let (name, until) = (certificate.name.to_string(), time(certificate.until_unix_ms));
-        Self { invitation: invitation.expose(), name, may, classes, until }
+        Ok(Self { invitation: invitation.expose(), name, may, classes, until })
     }
 }
 
@@ -150,10 +147,9 @@ impl ApiOperation for InviteOperator {
     type Response = InvitationView;
 
     async fn run(self, cx: &Context) -> Result<InvitationView, ApiError> {
-        let (permissions, lifetime) =
-            (permissions(*self.role, &self.classes)?, invitation_lifetime(self.within)?);
-        let invitation = cx.client().await?.invite(self.name.0, permissions, lifetime).await;
-        Ok(InvitationView::new(cx, explain(invitation, CERTIFICATES_UNSUPPORTED)?, self.reach))
+        let (name, permissions) = (self.name.0, permissions(*self.role, &self.classes)?);
+        let request = |key, lifetime_ms| CertificateRequest::Invite { name, permissions, key, lifetime_ms };
+        InvitationView::issue(cx, self.within, self.reach, request).await
     }
 }
 
@@ -175,9 +171,9 @@ impl ApiOperation for InviteWorker {
     type Response = InvitationView;
 
     async fn run(self, cx: &Context) -> Result<InvitationView, ApiError> {
-        let lifetime = invitation_lifetime(self.within)?;
-        let invitation = cx.client().await?.invite_worker(self.name.0, lifetime).await;
-        Ok(InvitationView::new(cx, explain(invitation, CERTIFICATES_UNSUPPORTED)?, self.reach))
+        let request =
+            |key, lifetime_ms| CertificateRequest::InviteWorker { name: self.name.0, key, lifetime_ms };
+        InvitationView::issue(cx, self.within, self.reach, request).await
     }
 }
 
@@ -199,9 +195,9 @@ impl ApiOperation for InviteWorkers {
     type Response = InvitationView;
 
     async fn run(self, cx: &Context) -> Result<InvitationView, ApiError> {
-        let lifetime = invitation_lifetime(self.within)?;
-        let token = cx.client().await?.invite_workers(lifetime, self.count.map(NonZeroU32::get)).await;
-        Ok(InvitationView::new(cx, explain(token, JOIN_TOKENS_UNSUPPORTED)?, self.reach))
+        let count = self.count.map(NonZeroU32::get);
+        let request = |key, lifetime_ms| CertificateRequest::InviteWorkers { key, lifetime_ms, count };
+        InvitationView::issue(cx, self.within, self.reach, request).await
     }
 }
 
@@ -275,8 +271,7 @@ impl ApiOperation for ListCertificates {
 
     async fn run(self, cx: &Context) -> Result<Vec<CertificateView>, ApiError> {
         if !cx.is_in_node() {
-            let certificates = explain(cx.client().await?.passports().await, CERTIFICATES_UNSUPPORTED)?;
-            return Ok(certificates.iter().map(CertificateView::new).collect());
+            return Ok(cx.client().await?.passports().await?.iter().map(CertificateView::new).collect());
         }
         Ok(cx.control()?.certificates().list().into_iter().map(CertificateView::detailed).collect())
     }
@@ -344,17 +339,19 @@ pub struct TokenView {
     pub until: String,
 }
 
-fn token_view(created: Result<(String, OperatorToken), AskError>) -> Result<TokenView, ApiError> {
-    let (token, claims) = explain(created, TOKENS_UNSUPPORTED)?;
-    let (may, classes) = role_and_classes(Some(&claims.rights));
-    let (name, until) = (claims.name.to_string(), time(claims.until_unix_ms));
-    Ok(TokenView { token, name, may: may.unwrap_or_default(), classes, until })
-}
-
-fn warn_if_shortened(cx: &Context, lifetime: Duration) {
+/// Has a token issued. `request` takes the lifetime in milliseconds.
+async fn issue_token(
+    cx: &Context,
+    lifetime: Duration,
+    request: impl FnOnce(u64) -> TokenRequest,
+) -> Result<TokenView, ApiError> {
     if lifetime > Certificates::TOKEN_LIFE_MAX {
         cx.warn(format!("a token is valid for at most 30d, so {} is shortened to 30d", TimeSpan(lifetime)));
     }
+    let (token, claims) = cx.request_token(request(milliseconds(lifetime))).await?;
+    let (may, classes) = role_and_classes(Some(&claims.rights));
+    let (name, until) = (claims.name.to_string(), time(claims.until_unix_ms));
+    Ok(TokenView { token, name, may: may.unwrap_or_default(), classes, until })
 }
 
 impl ApiOperation for CreateToken {
@@ -370,8 +367,8 @@ impl ApiOperation for CreateToken {
     async fn run(self, cx: &Context) -> Result<TokenView, ApiError> {
         let permissions = permissions(*self.role, &self.classes)?;
         let lifetime = self.within.map_or(TOKEN_LIFETIME_DEFAULT, |within| within.0);
-        warn_if_shortened(cx, *lifetime);
-        token_view(cx.client().await?.make_token_of(self.name.0, permissions, *lifetime).await)
+        let request = |lifetime_ms| TokenRequest::ForOperator { name: self.name.0, permissions, lifetime_ms };
+        issue_token(cx, *lifetime, request).await
     }
 }
 
@@ -386,6 +383,5 @@ pub async fn create_own_token(
     permissions: Option<Permissions>,
     lifetime: Duration,
 ) -> Result<TokenView, ApiError> {
-    warn_if_shortened(cx, lifetime);
-    token_view(cx.client().await?.make_token(permissions, lifetime).await)
+    issue_token(cx, lifetime, |lifetime_ms| TokenRequest::Own { permissions, lifetime_ms }).await
 }

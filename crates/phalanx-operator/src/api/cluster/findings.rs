@@ -1,7 +1,6 @@
 //! Diagnoses a cluster from the facts that its nodes report.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -16,11 +15,12 @@ use crate::api::batches::{ListBatches, stalled_batches};
 use crate::api::jobs::{JobSummary, ListJobs};
 use crate::api::schedules::{ListSchedules, ListSchedulesWithLostFiles};
 use crate::api::state::{CheckState, ClusterStateView, GetStateMetrics, ListStateLosses};
+use crate::api::topics::live_controls;
 use crate::api::vault::ListSecrets;
 use crate::api::{ApiOperation, Context, Spec};
 use crate::doctor::may_be_electing;
 use crate::forms::ApiError;
-use crate::{Calls, Client, Facts, Finding, JobFacts, JobLine, Liveness, Node, Part, examine};
+use crate::{Calls, Facts, Finding, JobFacts, JobLine, Node, Part, examine};
 
 /// The maximum number of workers whose metrics are collected: enough to reveal a problem that affects all of
 /// them.
@@ -58,7 +58,7 @@ impl ApiOperation for ListFindings {
     type Response = Vec<FindingView>;
 
     async fn run(self, cx: &Context) -> Result<Vec<FindingView>, ApiError> {
-        Ok(FindingView::all(&gather(cx.client().await?).await?))
+        Ok(FindingView::all(&gather(cx).await?))
     }
 }
 
@@ -79,16 +79,13 @@ impl FindingView {
 
 /// Collects diagnostic facts from the connected node, and through it from the other nodes. Facts that an
 /// older node cannot provide are omitted.
-pub async fn gather(mut client: Client) -> Result<Facts, ApiError> {
-    let mut facts = Facts::default();
-    let status = client.status().await?;
-    if let Part::Control(control) = &status.part {
-        let is_live = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
-        let members = control.members.iter().filter(|member| is_live(member.liveness));
-        let controls: BTreeSet<NodeId> = members.map(|member| member.node.node.clone()).collect();
-        let nodes = client.nodes().await?.nodes;
-        collect_metrics(&mut facts, &client.calls().await?, &controls, &nodes).await;
-        let cx = Context::new(client.another().await?, Arc::default());
+pub async fn gather(cx: &Context) -> Result<Facts, ApiError> {
+    let (cx, mut facts) = (cx.detached(), Facts::default());
+    let status = cx.status().await?;
+    if let Part::Control(_) = &status.part {
+        let controls = BTreeSet::from_iter(live_controls(status.clone()));
+        let nodes = cx.nodes().await?.nodes;
+        collect_metrics(&mut facts, &cx.calls().await?, &controls, &nodes).await;
         // A call to the connected node passes through its owner, and so fails if the links are too slow.
         if facts.silent.contains(&status.node.node) {
             let own = query(&cx, GetStateMetrics {}).await.and_then(|it| serde_json::from_value(it).ok());
@@ -110,12 +107,10 @@ pub async fn gather(mut client: Client) -> Result<Facts, ApiError> {
         if !view.gossip_backend && view.cluster_state.is_some_and(has_all_jobs) {
             facts.orphaned_tasks = orphaned_tasks(&cx, &facts, &nodes).await?;
         }
-        // An older node closes the connection on this request.
-        facts.missing = client.missing().await?.unwrap_or_default();
-        client = client.another().await?;
+        facts.missing = cx.missing().await?;
     }
     facts.status = Some(status);
-    facts.notices = client.notices().await?;
+    facts.notices = cx.notices().await?;
     Ok(facts)
 }
 
@@ -200,8 +195,7 @@ async fn collect_metrics(facts: &mut Facts, calls: &Calls, controls: &BTreeSet<N
         }
     }
     wait_for_election(facts, calls, controls).await;
-    // Ignore failures: an older node does not support this request, and other findings cover a node that does
-    // not respond.
+    // Ignore failures: other findings cover a node that does not respond.
     if let Ok(Ok(orphans)) = tokio::time::timeout(QUERY_TIMEOUT, calls.orphaned_data_sets()).await {
         facts.orphaned_sets = orphans.into_iter().map(|orphan| orphan.set).collect();
     }

@@ -58,7 +58,7 @@ impl ApiOperation for JoinCluster {
 
     async fn run(self, cx: &Context) -> Result<Vec<JoinOutcome>, ApiError> {
         let addresses = self.address.into_iter().map(|address| address.0).collect();
-        let outcomes = cx.client().await?.join(addresses).await?.into_iter().map(|joined| JoinOutcome {
+        let outcomes = cx.join(addresses).await?.into_iter().map(|joined| JoinOutcome {
             address: joined.address.to_string(),
             node: joined.outcome.as_ref().ok().map(ToString::to_string),
             error: joined.outcome.err(),
@@ -87,8 +87,12 @@ impl ApiOperation for LeaveCluster {
     type Response = LeftNode;
 
     async fn run(self, cx: &Context) -> Result<LeftNode, ApiError> {
+        let node = cx.status().await?.node.node.to_string();
+        if let Some(service) = cx.service() {
+            service.leave().await?.cancel();
+            return Ok(LeftNode { node, left: true });
+        }
         let mut client = cx.client().await?;
-        let node = client.status().await?.node.node.to_string();
         client.leave().await?;
         if self.wait {
             let lines = vec![format!("{node} is leaving")];
@@ -116,15 +120,12 @@ pub struct RemovedNode {
 }
 
 impl ApiOperation for RemoveControlNode {
-    const SPEC: Spec = Spec::post("remove_control_node", "cluster/remove", Admin).audited_as("remove");
+    const SPEC: Spec =
+        Spec::post("remove_control_node", "cluster/remove", Admin).audited_as("remove").about("name");
     type Response = RemovedNode;
 
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
-
     async fn run(self, cx: &Context) -> Result<RemovedNode, ApiError> {
-        cx.client().await?.remove(self.name.0.clone()).await?;
+        cx.remove(self.name.0.clone()).await?;
         Ok(RemovedNode { node: self.name.to_string(), removed: true })
     }
 }
@@ -148,7 +149,7 @@ impl ApiOperation for Broadcast {
     type Response = BroadcastMessage;
 
     async fn run(self, cx: &Context) -> Result<BroadcastMessage, ApiError> {
-        cx.client().await?.publish(&self.name, cx.body()).await?;
+        cx.publish(&self.name, cx.body()).await?;
         Ok(BroadcastMessage { name: self.name, payload_bytes: cx.body().len() })
     }
 }

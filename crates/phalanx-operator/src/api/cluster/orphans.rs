@@ -129,8 +129,8 @@ mod tests {
         );
 
         // The first list of jobs may lack one that has just been created.
-        let facts = Facts { jobs: Vec::new(), ..gather(cx.client().await.unwrap()).await.unwrap() };
-        let nodes = cx.client().await.unwrap().nodes().await.unwrap().nodes;
+        let facts = Facts { jobs: Vec::new(), ..gather(&cx).await.unwrap() };
+        let nodes = cx.nodes().await.unwrap().nodes;
         let found = orphaned_tasks(&cx, &facts, &nodes).await.unwrap();
         assert_eq!(found, [(name, "gone".to_owned())].into());
     }

@@ -18,8 +18,7 @@ impl ApiOperation for GetStatus {
     type Response = StatusView;
 
     async fn run(self, cx: &Context) -> Result<StatusView, ApiError> {
-        let mut client = cx.client().await?;
-        let status = client.status().await?;
+        let status = cx.status().await?;
         let cluster_state = cx.control().ok().map(ClusterStateView::local);
         let gossip_backend = cx.control().is_ok_and(|control| {
             let records = control.records().status();
@@ -27,7 +26,7 @@ impl ApiOperation for GetStatus {
             // A node that is still starting has not learned the versions of the others.
             status.ready && records.has_settled && !records.is_on_raft
         });
-        Ok(StatusView { cluster_state, gossip_backend, ..StatusView::new(&status, &client.notices().await?) })
+        Ok(StatusView { cluster_state, gossip_backend, ..StatusView::new(&status, &cx.notices().await?) })
     }
 }
 
@@ -64,7 +63,7 @@ pub struct StatusView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_state: Option<ClusterStateView>,
     /// Present and true while a control node runs an older version, or this node has not finished its switch to
-    /// Raft. Changes of jobs and other records are then gossiped, and not yet durable on a quorum.
+    /// Raft. Changes of jobs and other records are then refused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub gossip_backend: bool,
     #[serde(flatten)]

@@ -6,9 +6,6 @@ mod recovery;
 mod sets;
 mod views;
 
-use phalanx::JobClass;
-use phalanx_data::Copies;
-
 pub use self::objects::{DataRow, ListData, ListObjectVersions, RemoveObjects, RemovedObjects};
 pub use self::path::DataPath;
 pub use self::recovery::{
@@ -18,7 +15,7 @@ pub use self::sets::{
     CreateDataSet, DataSetSetting, GetDataSetHealth, MoveDataSet, RemoveDataSet, parse_rank,
 };
 pub use self::views::{DataSetHealth, DataSetView, ObjectView, OrphanedSetView, StoredObject};
-use super::{Entry, Requirement};
+use super::Entry;
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListData>(),
@@ -34,8 +31,3 @@ pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<AdoptDataSet>(),
     Entry::of::<AcceptDataLoss>(),
 ];
-
-/// Returns the permission to change sets, and to read and write objects.
-fn data_permission() -> Requirement {
-    Requirement::Class(Copies::NAME.to_owned())
-}

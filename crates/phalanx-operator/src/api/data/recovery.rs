@@ -8,9 +8,9 @@ use phalanx_data::{Copies, SetName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{OrphanedSetView, data_permission};
-use crate::Denied;
-use crate::api::{ApiOperation, Context, Requirement, Spec, Text};
+use super::OrphanedSetView;
+use crate::api::{ApiOperation, Context, Spec, Text};
+use crate::compat::from_text;
 use crate::forms::{ApiError, Code};
 
 /// Verify every replica of every object against its hash.
@@ -55,16 +55,16 @@ impl ApiOperation for ScrubData {
         };
         let mut report = ScrubReport::default();
         for set in sets {
-            let Some(workers) = calls.data(set.clone()).scrub().await.map_err(ApiError::failed)? else {
+            let Some(workers) = calls.data(set.clone()).scrub().await.map_err(from_text)? else {
                 if self.set.is_none() {
                     continue;
                 }
                 let message = format!("set {set} not found: run `phalanx data ls` to list the sets");
                 return Err(ApiError::new(Code::NotFound, message));
             };
-            let mut errors = workers.values().filter_map(|scrubbed| scrubbed.error.as_ref());
-            if let Some(denial) = errors.find(|error| Denied::is_told_by(error)) {
-                return Err(ApiError::new(Code::Denied, denial));
+            let mut errors = workers.values().filter_map(|scrubbed| scrubbed.error.clone()).map(from_text);
+            if let Some(denial) = errors.find(|error| error.code == Code::Denied) {
+                return Err(denial);
             }
             if calls.data_set_health(&set).await?.unavailable().next().is_some() {
                 report.unavailable.push(set.to_string());
@@ -98,16 +98,9 @@ pub struct AcknowledgedIndexLoss {
 }
 
 impl ApiOperation for AcknowledgeLostIndex {
-    const SPEC: Spec = Spec::post("acknowledge_lost_index", "data/acknowledge", Run);
+    const SPEC: Spec =
+        Spec::post("acknowledge_lost_index", "data/acknowledge", Run).about("node").for_class(Copies::NAME);
     type Response = AcknowledgedIndexLoss;
-
-    fn permission(&self) -> Requirement {
-        data_permission()
-    }
-
-    fn subject(&self) -> String {
-        self.node.to_string()
-    }
 
     async fn run(self, cx: &Context) -> Result<AcknowledgedIndexLoss, ApiError> {
         cx.calls().await?.acknowledge_lost_data_index(&self.node).await?;
@@ -134,7 +127,7 @@ impl ApiOperation for ListOrphanedSets {
     async fn run(self, cx: &Context) -> Result<OrphanedSetList, ApiError> {
         let (sets, silent) = cx.calls().await?.survey_orphans().await?;
         let stores_data = |class: &String| class.split('/').next() == Some(Copies::NAME);
-        let missing = cx.client().await?.missing().await?.unwrap_or_default().into_iter();
+        let missing = cx.missing().await?.into_iter();
         let missing = missing.filter(|worker| worker.classes.iter().any(stores_data)).map(|it| it.node);
         let silent: BTreeSet<String> = silent.into_iter().chain(missing).map(|it| it.to_string()).collect();
         let silent = Vec::from_iter(silent);
@@ -169,16 +162,8 @@ pub struct AdoptedDataSet {
 }
 
 impl ApiOperation for AdoptDataSet {
-    const SPEC: Spec = Spec::post("adopt_data_set", "data/adopt", Run);
+    const SPEC: Spec = Spec::post("adopt_data_set", "data/adopt", Run).about("set").for_class(Copies::NAME);
     type Response = AdoptedDataSet;
-
-    fn permission(&self) -> Requirement {
-        data_permission()
-    }
-
-    fn subject(&self) -> String {
-        self.set.to_string()
-    }
 
     async fn run(self, cx: &Context) -> Result<AdoptedDataSet, ApiError> {
         let found = cx.calls().await?.adopt_data_set(&self.set, self.force).await?.map(Into::into);
@@ -202,16 +187,9 @@ pub struct AcceptedDataLoss {
 }
 
 impl ApiOperation for AcceptDataLoss {
-    const SPEC: Spec = Spec::post("accept_data_loss", "data/accept-loss", Run);
+    const SPEC: Spec =
+        Spec::post("accept_data_loss", "data/accept-loss", Run).about("set").for_class(Copies::NAME);
     type Response = AcceptedDataLoss;
-
-    fn permission(&self) -> Requirement {
-        data_permission()
-    }
-
-    fn subject(&self) -> String {
-        self.set.to_string()
-    }
 
     async fn run(self, cx: &Context) -> Result<AcceptedDataLoss, ApiError> {
         let shards = cx.calls().await?.accept_data_loss(&self.set).await?;

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use phalanx::OperatorRole::Run;
-use phalanx::{Metric, NodeId, Selector, SetChangeError};
-use phalanx_data::{Policy, SetName};
+use phalanx::{JobClass, Metric, NodeId, Selector, SetChangeError};
+use phalanx_data::{Copies, Policy, SetName};
 use phalanx_placement::LabelPath;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{DataSetHealth, DataSetView, data_permission};
+use super::{DataSetHealth, DataSetView};
 use crate::Calls;
-use crate::api::{ApiOperation, Context, Method, Requirement, Spec, Text};
+use crate::api::{ApiOperation, Context, Method, Spec, Text};
 use crate::forms::{ApiError, TimeSpan};
 
 /// Interval between checks of a move's progress.
@@ -55,16 +55,9 @@ pub enum DataSetSetting {
 }
 
 impl ApiOperation for CreateDataSet {
-    const SPEC: Spec = Spec::new("create_data_set", Method::Put, "data/set", Run);
+    const SPEC: Spec =
+        Spec::new("create_data_set", Method::Put, "data/set", Run).about("set").for_class(Copies::NAME);
     type Response = DataSetView;
-
-    fn permission(&self) -> Requirement {
-        data_permission()
-    }
-
-    fn subject(&self) -> String {
-        self.set.to_string()
-    }
 
     async fn run(self, cx: &Context) -> Result<DataSetView, ApiError> {
         if let (true, Ok(control)) = (self.change, cx.control()) {
@@ -75,7 +68,7 @@ impl ApiOperation for CreateDataSet {
                 let policy = self.applied_to(current.unwrap_or_default());
                 policy.map_err(|error| SetChangeError::NotWritten(error.message))
             };
-            let policy = sets.change(&self.set, change).await.map_err(ApiError::failed)?;
+            let policy = sets.change(&self.set, change).await?;
             return Ok(DataSetView::new(&self.set, &policy));
         }
         let calls = cx.calls().await?;
@@ -139,16 +132,9 @@ pub struct RemovedDataSet {
 }
 
 impl ApiOperation for RemoveDataSet {
-    const SPEC: Spec = Spec::new("remove_data_set", Method::Delete, "data/set", Run);
+    const SPEC: Spec =
+        Spec::new("remove_data_set", Method::Delete, "data/set", Run).about("set").for_class(Copies::NAME);
     type Response = RemovedDataSet;
-
-    fn permission(&self) -> Requirement {
-        data_permission()
-    }
-
-    fn subject(&self) -> String {
-        self.set.to_string()
-    }
 
     async fn run(self, cx: &Context) -> Result<RemovedDataSet, ApiError> {
         cx.calls().await?.remove_data_set(&self.set).await?;

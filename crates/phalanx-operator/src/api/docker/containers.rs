@@ -202,7 +202,7 @@ impl ApiOperation for ExecInContainer {
 
     async fn run(self, cx: &Context) -> Result<ContainerExecOutput, ApiError> {
         let calls = cx.calls().await?;
-        let (node, task) = find(&mut cx.client().await?, &calls, &self.task).await?;
+        let (node, task) = find(cx, &calls, &self.task).await?;
         let deadline = self.timeout.map_or(EXEC_TIMEOUT, |Text(timeout)| timeout.0);
         let worker = calls.worker(&node).with(CallOptions { deadline, ..CallOptions::default() });
         let container = Container::of(&worker, worker.task::<Docker>(&task).await?);

@@ -118,7 +118,7 @@ async fn query(
 ) -> Result<ContainerList<(NodeId, Listed)>, ApiError> {
     let mut found = ContainerList::new(Vec::new());
     if workers.is_empty() {
-        let nodes = cx.client().await?.nodes().await?;
+        let nodes = cx.nodes().await?;
         for node in &nodes.silent {
             found.add_unreachable(node, &ApiError::failed("cannot list its workers"));
         }
@@ -185,9 +185,8 @@ impl ApiOperation for GetContainerStats {
             );
             (usage.silent, usage.error) = (silent, error);
         } else {
-            let mut client = cx.client().await?;
             for name in &self.task {
-                tasks.push(find(&mut client, &calls, name).await?);
+                tasks.push(find(cx, &calls, name).await?);
             }
         }
         let queries = stream::iter(tasks).map(|(node, task)| {

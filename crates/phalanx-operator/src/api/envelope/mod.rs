@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use phalanx::WireRange;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{Context, Input, Notice, Spec, State, UNROUTED, operations};
-use crate::caller::Caller;
 use crate::channel::Channel;
 use crate::client::Target;
+use crate::compat::OperationError;
+use crate::connection::Operations;
 use crate::forms::ApiError;
 use crate::limits::PAGE_BYTES_MAX;
 use crate::message::{Envelope, ReplyV2, RequestV2};
-use crate::service::{Operations, Service};
+use crate::service::Service;
 use crate::{AskError, FailureKind};
 
 /// The interval of keep-alives while an operation runs. A client waits a minute for each chunk.
@@ -40,7 +40,7 @@ enum Line {
     /// A [`Notice`], which a client skips if it does not know its kind.
     Notice(Value),
     Response(Value),
-    Error(ApiError),
+    Error(OperationError),
 }
 
 /// Has the node run an operation. Returns `None` if the operation must run in this process instead.
@@ -77,7 +77,7 @@ pub(super) async fn send(
                     serde_json::from_value(notice).into_iter().for_each(|it| cx.notify(it))
                 }
                 Line::Response(response) => return Ok(Some(response)),
-                Line::Error(error) => return Err(error),
+                Line::Error(error) => return Err(error.into()),
             }
         }
         reply = client.receive_reply_v2().await?;
@@ -93,33 +93,28 @@ impl Operations for Arc<State> {
     fn serve<'a>(
         &'a self,
         service: &'a Service,
-        caller: &'a Caller,
-        message: &'a [u8],
+        envelope: &'a Envelope,
         channel: &'a mut Channel,
     ) -> BoxFuture<'a, io::Result<bool>> {
-        Box::pin(serve(self, service, caller, message, channel))
+        Box::pin(serve(self, service, envelope, channel))
     }
 }
 
 async fn serve(
     state: &Arc<State>,
     service: &Service,
-    caller: &Caller,
-    message: &[u8],
+    envelope: &Envelope,
     channel: &mut Channel,
 ) -> io::Result<bool> {
-    let Ok(RequestV2::Operation(envelope)) = RequestV2::decode(message) else { return Ok(false) };
     let entry = operations()
         .chain(UNROUTED)
         .find(|entry| entry.spec.name == envelope.name && entry.spec.runs_in_node);
-    let Some(entry) = entry.filter(|_| service.node.wire_max() >= WireRange::SUPPORTED.max) else {
-        return Ok(false);
-    };
+    let Some(entry) = entry else { return Ok(false) };
     let (sender, mut notices) = mpsc::channel::<Notice>(NOTICES_MAX);
-    let target = Target::InProcess(Box::new(service.clone()), caller.clone());
+    let target = Target::InProcess(Arc::new(service.clone()));
     let cx = Context::of(target, state.clone())
-        .with_trace(envelope.trace.and_then(|trace| trace.parse().ok()))
-        .with_body(envelope.body)
+        .with_trace(envelope.trace.as_ref().and_then(|trace| trace.parse().ok()))
+        .with_body(envelope.body.clone())
         .with_notices(move |notice| drop(sender.try_send(notice)));
     let mut running = std::pin::pin!(async {
         (entry.invoke)(cx, serde_json::from_str(&envelope.parameters).map_err(ApiError::usage)?).await
@@ -137,7 +132,7 @@ async fn serve(
     while let Ok(notice) = notices.try_recv() {
         write(channel, &Line::Notice(serde_json::to_value(notice)?)).await?;
     }
-    write(channel, &result.map_or_else(Line::Error, Line::Response)).await?;
+    write(channel, &result.map_or_else(|error| Line::Error(error.into()), Line::Response)).await?;
     Ok(true)
 }
 

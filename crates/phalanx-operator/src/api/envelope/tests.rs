@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use phalanx::{Config, Control, MetricsFormat, OperatorRole, Permissions, Secret};
+use phalanx::{Config, Control, MetricsFormat, OperatorRole, Permissions, Secret, WireRange};
 use serde_json::json;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Operations that create, change and remove jobs.
 
 use phalanx::OperatorRole::Run;
-use phalanx::{Control, Count, JobName, JobSpec};
+use phalanx::{Count, JobName, JobSpec};
 use phalanx_base::fields;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -10,8 +10,7 @@ use super::file::{FILE_BYTES_MAX, spec_in_body};
 use super::{check_version, not_found};
 use crate::api::{ApiOperation, Context, Method, Requirement, Spec, Text};
 use crate::forms::ApiError;
-use crate::job::change_failure;
-use crate::{Failure, FailureKind, JobDetails, REQUEST_BYTES_MAX};
+use crate::{JobDetails, REQUEST_BYTES_MAX};
 
 /// The versions of a job after a change.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -39,11 +38,10 @@ impl From<JobSpec> for JobVersion {
 pub(super) async fn edit_in_node(
     cx: &Context,
     name: &JobName,
-    mut edit: impl FnMut(Option<&JobSpec>) -> Result<JobSpec, Failure> + Send,
+    mut edit: impl FnMut(Option<&JobSpec>) -> Result<JobSpec, ApiError> + Send,
 ) -> Result<JobVersion, ApiError> {
-    let (control, caller) = cx.control_and_caller()?;
     let mut replaced = None;
-    let edited = caller.edit_job(control, name, |current| {
+    let edited = cx.in_node()?.edit_job(name, |current| {
         replaced = current.map(|spec| spec.version);
         edit(current)
     });
@@ -51,11 +49,11 @@ pub(super) async fn edit_in_node(
     Ok(JobVersion { unchanged: replaced == Some(spec.version), ..spec.into() })
 }
 
-/// Modifies an existing job. With a node older than 0.1.13, this can overwrite a concurrent change.
+/// Modifies an existing job. A node without operations refuses the write after a concurrent change.
 async fn modify(
     cx: &Context,
     name: &JobName,
-    change: impl Fn(JobSpec) -> Result<JobSpec, Failure> + Send + Sync,
+    change: impl Fn(JobSpec) -> Result<JobSpec, ApiError> + Send + Sync,
 ) -> Result<JobVersion, ApiError> {
     if cx.is_in_node() {
         return edit_in_node(cx, name, |current| change(current.ok_or_else(|| not_found(name))?.clone()))
@@ -100,15 +98,12 @@ impl ApiOperation for WriteJob {
     const SPEC: Spec = Spec::new("write_job", Method::Put, "job", Run)
         .audited_as("apply_job")
         .with_body(REQUEST_BYTES_MAX)
-        .in_node();
+        .in_node()
+        .about("name");
     type Response = JobVersion;
 
     fn permission(&self) -> Requirement {
         Requirement::JobAndClass(self.name.0.clone(), self.class.clone())
-    }
-
-    fn subject(&self) -> String {
-        self.name.to_string()
     }
 
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
@@ -134,25 +129,18 @@ pub struct ScaleJob {
 }
 
 impl ApiOperation for ScaleJob {
-    const SPEC: Spec = Spec::post("scale_job", "job/scale", Run).audited_as("apply_job");
+    const SPEC: Spec = Spec::post("scale_job", "job/scale", Run).audited_as("apply_job").about("name");
     type Response = JobVersion;
 
     fn permission(&self) -> Requirement {
         Requirement::Job(self.name.0.clone())
     }
 
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
-
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
         modify(cx, &self.name, |spec| {
             if spec.count == Count::PerNode {
                 let problem = "it is a per-node job; apply it with a numeric count instead";
-                return Err(Failure::new(
-                    FailureKind::Refused,
-                    format!("cannot scale {}: {problem}", spec.name),
-                ));
+                return Err(ApiError::failed(format!("cannot scale {}: {problem}", spec.name)));
             }
             Ok(JobSpec { count: Count::Exactly(self.to), ..spec })
         })
@@ -169,15 +157,11 @@ pub struct StopJob {
 }
 
 impl ApiOperation for StopJob {
-    const SPEC: Spec = Spec::post("stop_job", "job/stop", Run).audited_as("apply_job");
+    const SPEC: Spec = Spec::post("stop_job", "job/stop", Run).audited_as("apply_job").about("name");
     type Response = JobVersion;
 
     fn permission(&self) -> Requirement {
         Requirement::Job(self.name.0.clone())
-    }
-
-    fn subject(&self) -> String {
-        self.name.to_string()
     }
 
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
@@ -194,23 +178,18 @@ pub struct StartJob {
 }
 
 impl ApiOperation for StartJob {
-    const SPEC: Spec = Spec::post("start_job", "job/start", Run).audited_as("apply_job");
+    const SPEC: Spec = Spec::post("start_job", "job/start", Run).audited_as("apply_job").about("name");
     type Response = JobVersion;
 
     fn permission(&self) -> Requirement {
         Requirement::Job(self.name.0.clone())
     }
 
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
-
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
-        let JobDetails { spec, instances, more, .. } = cx.client().await?.job(self.name.0).await?;
+        let JobDetails { spec, instances, more, .. } = cx.job(self.name.0).await?;
         let may_have_failed = more > 0 || instances.iter().any(|record| record.has_failed(&spec));
         if may_have_failed && !spec.stopped {
-            let retried = restarting_node(cx)?.jobs().retry(&spec.name).await;
-            return Ok(retried.map_err(|error| change_failure(&error))?.into());
+            return Ok(cx.control()?.jobs().retry(&spec.name).await?.into());
         }
         modify(cx, &spec.name, |spec| Ok(JobSpec { stopped: false, ..spec })).await
     }
@@ -225,32 +204,16 @@ pub struct RestartJob {
 }
 
 impl ApiOperation for RestartJob {
-    const SPEC: Spec = Spec::post("restart_job", "job/restart", Run);
+    const SPEC: Spec = Spec::post("restart_job", "job/restart", Run).about("name");
     type Response = JobVersion;
 
     fn permission(&self) -> Requirement {
         Requirement::Job(self.name.0.clone())
     }
 
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
-
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
-        let restarted = restarting_node(cx)?.jobs().restart(&self.name).await;
-        Ok(restarted.map_err(|error| change_failure(&error))?.into())
+        Ok(cx.control()?.jobs().restart(&self.name).await?.into())
     }
-}
-
-/// Like [`Context::control`], but the error for a node older than 0.1.13 names the workaround.
-fn restarting_node(cx: &Context) -> Result<&Control, ApiError> {
-    if cx.is_in_node() {
-        return cx.control();
-    }
-    Err(ApiError::failed(
-        "this control node cannot restart or retry instances: upgrade it, or use `phalanx job stop` and then \
-         `phalanx job start`",
-    ))
 }
 
 /// Stop a job's tasks and remove the job.
@@ -269,19 +232,15 @@ pub struct RemovedJob {
 }
 
 impl ApiOperation for RemoveJob {
-    const SPEC: Spec = Spec::new("remove_job", Method::Delete, "job", Run);
+    const SPEC: Spec = Spec::new("remove_job", Method::Delete, "job", Run).about("name");
     type Response = RemovedJob;
 
     fn permission(&self) -> Requirement {
         Requirement::Job(self.name.0.clone())
     }
 
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
-
     async fn run(self, cx: &Context) -> Result<RemovedJob, ApiError> {
-        cx.client().await?.remove_job(self.name.0.clone()).await?;
+        cx.remove_job(self.name.0.clone()).await?;
         Ok(RemovedJob { name: self.name.to_string(), gone: false })
     }
 }

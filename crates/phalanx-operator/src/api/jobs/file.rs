@@ -11,7 +11,6 @@ use super::check_version;
 use super::toml_file::{file_table, locate_errors};
 use crate::api::{ApiOperation, Context, Spec, Text};
 use crate::forms::{ApiError, Size, file_of, is_redacted, job_of};
-use crate::{AskError, FailureKind};
 
 /// The size limit of a job file. The cluster would reject a larger job anyway.
 pub const FILE_BYTES_MAX: usize = 64 << 10;
@@ -78,7 +77,7 @@ impl ApiOperation for ShowJob {
     type Response = JobDefinition;
 
     async fn run(self, cx: &Context) -> Result<JobDefinition, ApiError> {
-        let spec = cx.client().await?.job(self.name.0).await?.spec;
+        let spec = cx.job(self.name.0).await?.spec;
         let file = file_of(&spec);
         Ok(JobDefinition {
             name: spec.name.to_string(),
@@ -132,10 +131,7 @@ impl ApiOperation for DiffJob {
 
     async fn run(self, cx: &Context) -> Result<JobDiff, ApiError> {
         let new = spec_in_body(cx)?;
-        let current = match cx.client().await?.job(new.name.clone()).await {
-            Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => None,
-            details => Some(details?),
-        };
+        let current = cx.find_job(&new.name).await?;
         let spec = current.as_ref().map(|job| &job.spec);
         check_version(&new.name, spec, self.if_version)?;
         let mut diff = JobDiff::new(spec, new);

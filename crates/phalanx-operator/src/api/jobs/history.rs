@@ -9,8 +9,7 @@ use super::changes::{JobVersion, edit_in_node};
 use super::views::JobCount;
 use super::{is_same_definition, not_found};
 use crate::api::{ApiOperation, Context, Requirement, Spec, Text};
-use crate::forms::{ApiError, file_of, program, time};
-use crate::{Failure, FailureKind};
+use crate::forms::{ApiError, Code, file_of, program, time};
 
 /// List the last ten versions of a job, newest first.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -48,7 +47,7 @@ impl ApiOperation for GetJobHistory {
         let (control, caller) = cx.control_and_caller()?;
         let versions = control.jobs().history(&self.name);
         if versions.is_empty() {
-            return Err(not_found(&self.name).into());
+            return Err(not_found(&self.name));
         }
         let entries = versions.iter().enumerate().map(|(index, version)| {
             let previous = versions.get(index + 1).map(|previous| &previous.spec);
@@ -95,15 +94,11 @@ pub struct RollBackJob {
 }
 
 impl ApiOperation for RollBackJob {
-    const SPEC: Spec = Spec::post("roll_back_job", "job/rollback", Run);
+    const SPEC: Spec = Spec::post("roll_back_job", "job/rollback", Run).about("name");
     type Response = JobVersion;
 
     fn permission(&self) -> Requirement {
         Requirement::Job(self.name.0.clone())
-    }
-
-    fn subject(&self) -> String {
-        self.name.to_string()
     }
 
     async fn run(self, cx: &Context) -> Result<JobVersion, ApiError> {
@@ -123,7 +118,7 @@ impl ApiOperation for RollBackJob {
             let spec = spec.ok_or_else(|| {
                 let wanted = self.to.map_or("earlier definition".to_owned(), |to| format!("version {to}"));
                 let message = format!("job {name} has no {wanted}: see `phalanx job history {name}`");
-                Failure::new(FailureKind::NotFound, message)
+                ApiError::new(Code::NotFound, message)
             })?;
             restored = Some(spec.version);
             Ok(spec)

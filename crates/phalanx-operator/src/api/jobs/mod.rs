@@ -4,8 +4,10 @@ mod changes;
 mod file;
 mod history;
 mod json_file;
+mod stability;
 mod toml_file;
 mod views;
+mod wait;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,10 +26,10 @@ pub use self::history::{GetJobHistory, JobHistoryEntry, RollBackJob};
 pub use self::toml_file::toml_table;
 pub(super) use self::toml_file::{file_table, locate_errors};
 pub use self::views::{HealthCheckView, JobCount, JobDescription, JobInstance, JobSummary, RunTimes};
+pub use self::wait::{JobGoal, WaitForJob};
 use super::{ApiOperation, Context, Entry, Notice, Spec, Text};
 use crate::forms::{ApiError, reason, reasons};
-use crate::job::change_failure;
-use crate::{Calls, Failure, FailureKind, JobDetails, JobLine};
+use crate::{Calls, JobDetails, JobLine};
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListJobs>(),
@@ -51,8 +53,8 @@ const QUERIES_MAX: usize = 64;
 /// The timeout for querying one worker, so that an unreachable one does not delay the result.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn not_found(name: &JobName) -> Failure {
-    change_failure(&JobChangeError::NotFound(name.clone()))
+fn not_found(name: &JobName) -> ApiError {
+    JobChangeError::NotFound(name.clone()).into()
 }
 
 /// The reason for the status `unknown` in a stale read.
@@ -80,7 +82,7 @@ fn is_same_definition(a: &JobSpec, b: &JobSpec) -> bool {
 }
 
 /// Checks the condition `if_version`, in which 0 stands for a job that does not exist.
-fn check_version(name: &JobName, current: Option<&JobSpec>, expected: Option<u64>) -> Result<(), Failure> {
+fn check_version(name: &JobName, current: Option<&JobSpec>, expected: Option<u64>) -> Result<(), ApiError> {
     let problem = match (current.map_or(0, |spec| spec.version), expected) {
         (_, None) => return Ok(()),
         (version, Some(expected)) if version == expected => return Ok(()),
@@ -90,7 +92,7 @@ fn check_version(name: &JobName, current: Option<&JobSpec>, expected: Option<u64
             format!("is at version {version}, not {expected}; see `phalanx job history {name}`")
         }
     };
-    Err(Failure::new(FailureKind::Refused, format!("nothing was changed: job {name} {problem}")))
+    Err(ApiError::failed(format!("nothing was changed: job {name} {problem}")))
 }
 
 /// List the jobs of the cluster, sorted by name.
@@ -120,8 +122,7 @@ impl ApiOperation for ListJobs {
 
     async fn run(self, cx: &Context) -> Result<Vec<JobSummary>, ApiError> {
         let is_stale = !self.stale && refresh_or_mark_stale(cx).await;
-        let mut client = cx.client().await?;
-        let mut jobs = client.jobs().await?;
+        let mut jobs = cx.jobs().await?;
         let is_unknown = |job: &JobLine| is_stale && depends_on_tasks(&job.status);
         jobs.iter_mut().filter(|job| is_unknown(job)).for_each(|job| job.status = "unknown".to_owned());
         jobs.retain(|job| {
@@ -135,7 +136,7 @@ impl ApiOperation for ListJobs {
         let next = jobs.last().filter(|_| has_more).map(|last| last.name.to_string());
         cx.notify(Notice::Page { total, next });
         let (unknown, known): (Vec<&JobLine>, Vec<&JobLine>) = jobs.iter().partition(|job| is_unknown(job));
-        let mut waits = reasons(&mut client, known).await?;
+        let mut waits = reasons(cx, known).await?;
         waits.extend(unknown.into_iter().map(|job| (job.name.clone(), STALE_REASON.to_owned())));
         Ok(jobs.iter().map(|job: &JobLine| JobSummary::new(job, waits.remove(&job.name))).collect())
     }
@@ -159,13 +160,12 @@ impl ApiOperation for DescribeJob {
 
     async fn run(self, cx: &Context) -> Result<JobDescription, ApiError> {
         let is_stale = refresh_or_mark_stale(cx).await;
-        let mut client = cx.client().await?;
-        let mut details = client.job(self.name.0).await?;
+        let mut details = cx.job(self.name.0).await?;
         let waits = if is_stale && depends_on_tasks(&details.status) {
             details.status = "unknown".to_owned();
             Some(STALE_REASON.to_owned())
         } else {
-            reason(&mut client, &details).await?
+            reason(cx, &details).await?
         };
         if details.instances.iter().any(|record| !record.ended.is_empty()) {
             cx.warn_if_output_hidden(&details.spec.class.name);
@@ -220,8 +220,7 @@ impl ApiOperation for GetJobUpdate {
 
     async fn run(self, cx: &Context) -> Result<JobUpdate, ApiError> {
         let jobs = cx.control()?.jobs();
-        let job = jobs.job(&self.name).await;
-        let job = job.ok_or_else(|| not_found(&self.name))?;
+        let job = jobs.job(&self.name).await.ok_or_else(|| not_found(&self.name))?;
         Ok(match jobs.update_state(&job).await {
             Some(UpdateState::Paused { reason }) => {
                 JobUpdate { in_progress: true, pause_reason: Some(reason) }

@@ -62,7 +62,8 @@ async fn released_read_and_apply_does_not_overwrite_a_concurrent_change() {
     let control = start(WireRange::SUPPORTED.max).await;
     let cx = context(&control, OperatorRole::Run);
     apply(&cx, "a", None).await.unwrap();
-    let mut client = cx.client().await.unwrap();
+    let mut client =
+        Door::new(&control).client(Visitor::new("anna", Permissions::new(OperatorRole::Run))).await.unwrap();
     let scaled = |spec| JobSpec { count: Count::Exactly(5), ..spec };
 
     let outdated = client.job(web().0).await.unwrap().spec;
@@ -117,7 +118,8 @@ async fn unknown_optional_field_survives_changes_and_a_critical_one_is_refused()
     let control = start(WireRange::SUPPORTED.max).await;
     let (cx, jobs, name) = (context(&control, OperatorRole::Run), control.jobs(), web().0);
     apply(&cx, "a", None).await.unwrap();
-    let mut client = cx.client().await.unwrap();
+    let mut client =
+        Door::new(&control).client(Visitor::new("anna", Permissions::new(OperatorRole::Run))).await.unwrap();
     let plain = client.job(name.clone()).await.unwrap().spec;
     let mut spec = plain.clone();
     spec.preferences.job_fields.set(&UnknownField::<false>).unwrap();

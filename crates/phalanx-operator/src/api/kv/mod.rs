@@ -208,7 +208,11 @@ fn key_not_found(node: &NodeId, key: &str) -> ApiError {
 
 impl From<CallError<KvError>> for ApiError {
     fn from(error: CallError<KvError>) -> Self {
-        Self::of_driver_call(&error, "drivers.kv.enabled", message)
+        match &error {
+            CallError::Failed(error @ KvError::Key { .. }) => Self::new(Code::Invalid, message(error)),
+            CallError::Failed(error @ KvError::Value { .. }) => Self::new(Code::TooLarge, message(error)),
+            _ => Self::of_driver_call(&error, "drivers.kv.enabled", message),
+        }
     }
 }
 

@@ -114,7 +114,7 @@ impl ApiOperation for WriteMqttAccounts {
     async fn run(self, cx: &Context) -> Result<(), ApiError> {
         let accounts = self.accounts.iter().map(|(user, hash)| MqttAccount::new(user, hash));
         let accounts: Vec<_> = accounts.collect::<Result<_, _>>().map_err(ApiError::usage)?;
-        cx.control()?.topics().put_mqtt_accounts(&accounts).await.map_err(ApiError::failed)
+        cx.control()?.topics().put_mqtt_accounts(&accounts).await.map_err(ApiError::from)
     }
 }
 
@@ -133,15 +133,11 @@ pub struct RemovedMqttAccount {
 }
 
 impl ApiOperation for RemoveMqttAccount {
-    const SPEC: Spec = Spec::new("remove_mqtt_account", Method::Delete, "mqtt/account", Admin);
+    const SPEC: Spec = Spec::new("remove_mqtt_account", Method::Delete, "mqtt/account", Admin).about("user");
     type Response = RemovedMqttAccount;
 
-    fn subject(&self) -> String {
-        self.user.clone()
-    }
-
     async fn run(self, cx: &Context) -> Result<RemovedMqttAccount, ApiError> {
-        if cx.control()?.topics().remove_mqtt_account(&self.user).await.map_err(ApiError::failed)? {
+        if cx.control()?.topics().remove_mqtt_account(&self.user).await? {
             return Ok(RemovedMqttAccount { user: self.user, removed: true });
         }
         let message =
@@ -203,7 +199,7 @@ impl ApiOperation for WriteTopicRules {
 
     async fn run(self, cx: &Context) -> Result<(), ApiError> {
         let rules: Vec<_> = self.rules.iter().map(RuleParameters::rule).collect::<Result<_, _>>()?;
-        cx.control()?.topics().add_rules(&rules).await.map_err(ApiError::failed)
+        cx.control()?.topics().add_rules(&rules).await.map_err(ApiError::from)
     }
 }
 
@@ -279,7 +275,7 @@ impl ApiOperation for RevokeMqtt {
         let id = self.0.client.as_deref().unwrap_or_default();
         let sessions =
             Responses::query(cx, |calls, node| async move { calls.mqtt_client_of(&node, id).await }).await?;
-        topics.revoke_mqtt(&who).await.map_err(ApiError::failed)?;
+        topics.revoke_mqtt(&who).await?;
         for node in sessions.unreachable(cx).await.unwrap_or_default() {
             cx.warn(format!("{node} is unreachable, and applies the revocation only when it is back"));
         }
@@ -306,7 +302,7 @@ impl ApiOperation for ReinstateMqtt {
     }
 
     async fn run(self, cx: &Context) -> Result<MqttRevocation, ApiError> {
-        if cx.control()?.topics().reinstate_mqtt(&self.0.who()?).await.map_err(ApiError::failed)? {
+        if cx.control()?.topics().reinstate_mqtt(&self.0.who()?).await? {
             return Ok(MqttRevocation { client: self.0.client, user: self.0.user, revoked: false });
         }
         let message = format!("{} is not revoked: run `phalanx mqtt revocations`", self.0.describe());

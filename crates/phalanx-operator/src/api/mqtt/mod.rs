@@ -14,15 +14,12 @@ pub use self::access::{
     RemovedMqttAccount, RevokeMqtt,
 };
 pub(super) use self::access::{WriteMqttAccounts, WriteTopicRules};
-use super::topics::controls::{Responses, check_complete, sort_and_limit, topics_response};
+use super::topics::controls::{Responses, check_complete, sort_and_limit};
 use super::{ApiOperation, Context, Entry, Notice, Spec};
+use crate::calls::unexpected;
 use crate::forms::{ApiError, Code, time};
-use crate::message::{ReplyV2, RequestV2};
 use crate::mqtt::{MqttReply, MqttRequest};
-use crate::{AskError, Calls, Failure, FailureKind, MqttClient};
-
-/// The first wire version that has [`MqttRequest::Sessions`].
-const SESSIONS_WIRE_MIN: u16 = 8;
+use crate::{Calls, Failure, MqttClient};
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListMqttClients>(),
@@ -155,24 +152,14 @@ async fn fetch_page(
     only: Option<String>,
     after: Option<String>,
 ) -> Result<Vec<MqttClientView>, Failure> {
-    let view = |client, durable| {
+    let view = |(client, durable)| {
         let mut view = MqttClientView::new(node, client);
-        view.session.durable = durable;
+        view.session.durable = Some(durable);
         view
     };
-    if calls.wire() >= SESSIONS_WIRE_MIN {
-        let request = RequestV2::Mqtt(MqttRequest::Sessions { only: only.clone(), after: after.clone() });
-        match calls.request_node(node, &request, 0).await {
-            Ok(ReplyV2::Mqtt(MqttReply::Sessions(page))) => {
-                return Ok(page.into_iter().map(|(client, durable)| view(client, Some(durable))).collect());
-            }
-            Err(failure) if failure.kind != FailureKind::NotUnderstood => return Err(failure),
-            _ => {}
-        }
-    }
-    match calls.request_node(node, &RequestV2::Mqtt(MqttRequest::Clients { only, after }), 0).await? {
-        ReplyV2::Mqtt(MqttReply::Clients(page)) => Ok(page.into_iter().map(|it| view(it, None)).collect()),
-        _ => Err(Failure::new(FailureKind::NotUnderstood, AskError::Unexpected.to_string())),
+    match calls.request_mqtt(node, MqttRequest::Sessions { only, after }).await? {
+        MqttReply::Sessions(page) => Ok(page.into_iter().map(view).collect()),
+        _ => Err(unexpected()),
     }
 }
 
@@ -235,12 +222,9 @@ pub struct KickedMqttClient {
 }
 
 impl ApiOperation for KickMqttClient {
-    const SPEC: Spec = Spec::post("kick_mqtt_client", "mqtt/client/kick", Admin).audited_as("kick_client");
+    const SPEC: Spec =
+        Spec::post("kick_mqtt_client", "mqtt/client/kick", Admin).audited_as("kick_client").about("client");
     type Response = KickedMqttClient;
-
-    fn subject(&self) -> String {
-        self.client.clone()
-    }
 
     async fn run(self, cx: &Context) -> Result<KickedMqttClient, ApiError> {
         let id = self.client.as_str();
@@ -278,15 +262,12 @@ pub struct ShowMqttPassword {
 impl ApiOperation for ShowMqttPassword {
     const SPEC: Spec = Spec::post("show_mqtt_password", "mqtt/client/password", Admin)
         .audited_as("show_password")
-        .credential();
+        .credential()
+        .about("client");
     type Response = MqttCredentials;
 
-    fn subject(&self) -> String {
-        self.client.clone()
-    }
-
     async fn run(self, cx: &Context) -> Result<MqttCredentials, ApiError> {
-        let password = topics_response(cx, cx.client().await?.mqtt_password(&self.client).await).await?;
+        let password = cx.mqtt_password(&self.client).await?;
         Ok(MqttCredentials { client: Some(self.client), user: None, password })
     }
 }
@@ -314,16 +295,13 @@ pub fn user_name(text: &str) -> Result<String, &'static str> {
 impl ApiOperation for ShowMqttUserPassword {
     const SPEC: Spec = Spec::post("show_mqtt_user_password", "mqtt/user/password", Admin)
         .audited_as("show_user_password")
-        .credential();
+        .credential()
+        .about("user");
     type Response = MqttCredentials;
-
-    fn subject(&self) -> String {
-        self.user.clone()
-    }
 
     async fn run(self, cx: &Context) -> Result<MqttCredentials, ApiError> {
         let user = user_name(&self.user).map_err(|error| ApiError::usage(format!("user: {error}")))?;
-        let password = topics_response(cx, cx.client().await?.mqtt_user_password(&user).await).await?;
+        let password = cx.mqtt_user_password(&user).await?;
         Ok(MqttCredentials { client: None, user: Some(user), password })
     }
 }

@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::api::drains::{Key, Progress};
+use crate::api::drains::{self, Key, Progress};
 use crate::api::{ApiOperation, Context, Entry, Notice, Spec, Text};
+use crate::client::milliseconds;
 use crate::forms::leaving::{DrainKind, DrainProgress, Leaving, explain};
 use crate::forms::{ApiError, Code, TimeSpan, shown};
 use crate::{Door, Operated, Visitor};
@@ -59,12 +60,8 @@ pub struct DrainNode {
 }
 
 impl ApiOperation for DrainNode {
-    const SPEC: Spec = Spec::post("drain_node", "node/drain", Admin);
+    const SPEC: Spec = Spec::post("drain_node", "node/drain", Admin).about("name");
     type Response = DrainProgress;
-
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
 
     async fn run(self, cx: &Context) -> Result<DrainProgress, ApiError> {
         let deadline = bounded("deadline", self.deadline)?.unwrap_or(DEADLINE);
@@ -72,28 +69,25 @@ impl ApiOperation for DrainNode {
         let control = self.persist.then(|| cx.control().cloned()).transpose()?;
         if let Some(control) = &control {
             // Without a quorum, fail before the worker is changed.
-            control.records().catch_up().await.map_err(ApiError::failed)?;
+            control.records().catch_up().await?;
         }
         let name = self.name.0.clone();
-        let drain = move |mut worker: Leaving<_>| async move {
+        let drain = move |mut worker: Leaving| async move {
             let Some(control) = control else { return worker.drain(deadline, force).await };
             let mut worker = worker.with_kind(DrainKind::Persistent);
             // Drain first, because the host removes the record of a worker that accepts tasks.
             let generation = worker.begin_drain().await?.generation;
-            let deadline_ms = now_ms().saturating_add(millis(deadline));
+            let deadline_ms = now_ms().saturating_add(milliseconds(deadline));
             let drains = control.worker_drains();
-            drains.begin(&name, generation, control.id(), deadline_ms, force.map(millis)).await.map_err(
-                |error| {
-                    ApiError::failed(format!(
-                        "{name} is drained only until it restarts; repeat the command: {error}"
-                    ))
-                },
-            )?;
+            let recorded =
+                drains.begin(&name, generation, control.id(), deadline_ms, force.map(milliseconds));
+            let context = format!("{name} is drained only until it restarts; repeat the command");
+            recorded.await.map_err(|error| ApiError::caused(context, error))?;
             run_recorded(&control, &name, deadline_ms, Box::pin(worker.drain(deadline, force))).await
         };
         let progress = start(cx, (self.name.0, false), drain).await?;
         if !cx.is_in_node() {
-            cx.warn("this control node is too old to run the drain itself: keep this command running");
+            cx.warn("this control node cannot run the drain itself: keep this command running");
         }
         Ok(progress)
     }
@@ -101,10 +95,6 @@ impl ApiOperation for DrainNode {
 
 fn now_ms() -> u64 {
     SystemWallClock.unix_ms()
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Removes the record of a worker's drain, if there is one and the worker responds.
@@ -116,12 +106,9 @@ pub(super) async fn remove_record(cx: &Context, worker: &WorkerHandle) -> Result
     }
     if drains.get(worker.id()).is_some() {
         // Without a quorum, fail before the call, which is slow to fail in a partition.
-        records
-            .catch_up()
-            .await
-            .map_err(|error| ApiError::failed(format!("nothing was changed: {error}")))?;
+        records.catch_up().await.map_err(|error| ApiError::caused("nothing was changed", error))?;
         worker.info().await?;
-        drains.change(worker.id(), |_| None).await.map_err(ApiError::failed)?;
+        drains.change(worker.id(), |_| None).await?;
     }
     Ok(())
 }
@@ -191,20 +178,19 @@ async fn resume(cx: &Context, control: &Control, key: &Key, former: &NodeId) -> 
         }
         Some(record)
     });
-    let claimed = claimed.await.map_err(ApiError::failed)?;
+    let claimed = claimed.await?;
     let Some(record) = claimed.filter(|record| record.runner.as_ref() == Some(control.id())) else {
         return Ok(());
     };
-    let (client, control) = (cx.client().await?, control.clone());
     if cx.state.drains.is_running(key) {
         return Ok(());
     }
     tracing::info!(%worker, %former, "resuming a drain");
     let (sender, progress) = watch::channel(Progress::default());
-    let listener = sender.clone();
+    let (reporting, control) = (cx.detached().with_notices(drains::record(sender.clone())), control.clone());
     let work = async move {
         let drain = async {
-            let mut leaving = Leaving::new(client, &worker, listener).await?.with_kind(DrainKind::Persistent);
+            let mut leaving = Leaving::new(reporting, &worker).await?.with_kind(DrainKind::Persistent);
             let left = Duration::from_millis(record.deadline_ms.saturating_sub(now_ms()));
             leaving.drain(left, record.force_grace_ms.map(Duration::from_millis)).await
         };
@@ -236,16 +222,12 @@ pub struct StopNode {
 }
 
 impl ApiOperation for StopNode {
-    const SPEC: Spec = Spec::post("stop_node", "node/stop", Admin);
+    const SPEC: Spec = Spec::post("stop_node", "node/stop", Admin).about("name");
     type Response = DrainProgress;
-
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
 
     async fn run(self, cx: &Context) -> Result<DrainProgress, ApiError> {
         let deadline = bounded("deadline", self.deadline)?;
-        let stop = move |mut worker: Leaving<_>| async move {
+        let stop = move |mut worker: Leaving| async move {
             match deadline {
                 Some(deadline) => worker.stop(deadline).await,
                 None => worker.stop_gracefully(JobSpec::STOP_GRACE).await,
@@ -271,7 +253,7 @@ impl ApiOperation for GetNodeProgress {
         let worker = cx.calls().await?.worker(&self.name.0);
         let mut progress = DrainProgress::new(&self.name, &worker.stop_progress().await?);
         if progress.tasks > 0 {
-            let remaining = explain(&mut cx.client().await?, worker.tasks().await?).await?;
+            let remaining = explain(cx, worker.tasks().await?).await?;
             let mut why: BTreeMap<String, String> =
                 remaining.into_iter().map(|task| (shown(&self.name, &task.task), task.why)).collect();
             progress.blocking.iter_mut().for_each(|task| task.why = why.remove(&task.task));
@@ -339,10 +321,10 @@ impl ApiOperation for WaitForNode {
 async fn start<Work: Future<Output = Result<(), ApiError>> + Send + 'static>(
     cx: &Context,
     key: Key,
-    work: impl FnOnce(Leaving<watch::Sender<Progress>>) -> Work,
+    work: impl FnOnce(Leaving) -> Work,
 ) -> Result<DrainProgress, ApiError> {
     let (node, (sender, mut progress)) = (key.0.clone(), watch::channel(Progress::default()));
-    let work = work(Leaving::new(cx.client().await?, &node, sender.clone()).await?);
+    let work = work(Leaving::new(cx.detached().with_notices(drains::record(sender.clone())), &node).await?);
     cx.state.drains.spawn(key, progress.clone(), report_outcome(node.clone(), sender, Box::pin(work)))?;
     // An error means that the work was cancelled or replaced before its first report.
     drop(progress.wait_for(|progress| progress.count > 0 || progress.outcome.is_some()).await);

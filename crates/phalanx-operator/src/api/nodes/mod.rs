@@ -2,6 +2,7 @@
 
 pub mod drain;
 mod label_change;
+mod resources;
 mod views;
 
 use std::ops::Bound;
@@ -20,6 +21,7 @@ use crate::forms::{ApiError, ResourcesView, word};
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListNodes>(),
     Entry::of::<DescribeNode>(),
+    Entry::of::<resources::GetResources>(),
     Entry::of::<ReadyNode>(),
     Entry::of::<StandbyNode>(),
     Entry::of::<LabelNode>(),
@@ -98,12 +100,16 @@ impl ApiOperation for DescribeNode {
     type Response = NodeDescription;
 
     async fn run(self, cx: &Context) -> Result<NodeDescription, ApiError> {
-        let mut client = cx.client().await?;
-        let details = client.node(self.name.0.clone()).await?;
-        let missing = if details.lost.is_some() { client.missing_node(self.name.0).await? } else { None };
+        let details = cx.node(self.name.0.clone()).await?;
+        let missing = if details.lost.is_some() { cx.missing().await? } else { Vec::new() };
+        let missing = missing.iter().find(|it| it.node == *self.name);
         let resources = ResourcesView::query(cx.calls().await.ok().as_ref(), details.worker.as_slice()).await;
         let resources = resources.into_values().next().unwrap_or_default();
-        Ok(NodeDescription { resources, ..NodeDescription::new(details, missing.as_ref()) })
+        let items = match details.worker {
+            Some(_) => super::batches::worker_items(cx, self.name.0).await,
+            None => None,
+        };
+        Ok(NodeDescription { items, resources, ..NodeDescription::new(details, missing) })
     }
 }
 
@@ -122,12 +128,8 @@ pub struct NodeStatusChange {
 }
 
 impl ApiOperation for ReadyNode {
-    const SPEC: Spec = Spec::post("ready_node", "node/ready", Admin);
+    const SPEC: Spec = Spec::post("ready_node", "node/ready", Admin).about("name");
     type Response = NodeStatusChange;
-
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
 
     async fn run(self, cx: &Context) -> Result<NodeStatusChange, ApiError> {
         let worker = cx.calls().await?.worker(&self.name.0);
@@ -147,12 +149,8 @@ pub struct StandbyNode {
 }
 
 impl ApiOperation for StandbyNode {
-    const SPEC: Spec = Spec::post("standby_node", "node/standby", Admin);
+    const SPEC: Spec = Spec::post("standby_node", "node/standby", Admin).about("name");
     type Response = NodeStatusChange;
-
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
 
     async fn run(self, cx: &Context) -> Result<NodeStatusChange, ApiError> {
         let status = cx.calls().await?.worker(&self.name.0).standby().await?;
@@ -188,12 +186,8 @@ pub struct NodeLabels {
 }
 
 impl ApiOperation for LabelNode {
-    const SPEC: Spec = Spec::post("label_node", "node/label", Admin).audited_as("set_labels");
+    const SPEC: Spec = Spec::post("label_node", "node/label", Admin).audited_as("set_labels").about("name");
     type Response = NodeLabels;
-
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
 
     fn uses_records(&self) -> bool {
         self.reset || !self.until_restart
@@ -202,7 +196,7 @@ impl ApiOperation for LabelNode {
     async fn run(self, cx: &Context) -> Result<NodeLabels, ApiError> {
         let (node, name) = (self.name.to_string(), self.name.0);
         if self.reset {
-            cx.client().await?.set_labels(name, None).await?;
+            cx.set_labels(name, None).await?;
             return Ok(NodeLabels { node, labels: None, reset: Some(true) });
         }
         if self.change.is_empty() {
@@ -216,7 +210,7 @@ impl ApiOperation for LabelNode {
         }
         let mut labels = changed(current, &self.change).map_err(ApiError::usage)?;
         if !self.until_restart {
-            cx.client().await?.set_labels(name, Some(without_markers(labels.clone()))).await?;
+            cx.set_labels(name, Some(without_markers(labels.clone()))).await?;
         } else if let Ok(control) = cx.control() {
             control.records().refresh().await;
             mark_override(&mut labels, &control.labels_of(&name).await.unwrap_or_default())?;
@@ -259,7 +253,7 @@ async fn change_atomically(
     let change = |stored: Option<Labels>| {
         changed(stored.unwrap_or_else(|| current.clone()), changes).map(without_markers)
     };
-    let stored = control.change_labels(worker.id(), change).await.map_err(ApiError::failed)?;
+    let stored = control.change_labels(worker.id(), change).await?;
     let mut stored = stored.map_err(ApiError::usage)?;
     // The worker's owner also applies the labels shortly. Setting them now makes the next request see them.
     loop {
@@ -292,22 +286,18 @@ pub struct ForgottenNode {
 }
 
 impl ApiOperation for ForgetNode {
-    const SPEC: Spec = Spec::post("forget_node", "node/forget", Admin).audited_as("forget");
+    const SPEC: Spec = Spec::post("forget_node", "node/forget", Admin).audited_as("forget").about("name");
     type Response = ForgottenNode;
 
-    fn subject(&self) -> String {
-        self.name.to_string()
-    }
-
     async fn run(self, cx: &Context) -> Result<ForgottenNode, ApiError> {
-        let (mut client, name) = (cx.client().await?, &self.name.0);
+        let name = &self.name.0;
         let is_current = async {
             match cx.control() {
                 Ok(control) => control.records().refresh().await,
                 Err(_) => true,
             }
         };
-        let (forgotten, is_current) = join(client.forget(name.clone()), is_current).await;
+        let (forgotten, is_current) = join(cx.forget(name.clone()), is_current).await;
         forgotten?;
         if !is_current {
             cx.warn(format!(

@@ -33,6 +33,11 @@ impl ApiOperation for CheckState {
     type Response = ClusterStateView;
 
     async fn run(self, cx: &Context) -> Result<ClusterStateView, ApiError> {
+        if !cx.is_in_node() {
+            let message = "cannot test a write: that needs an agent of version 0.1.14 or later; `phalanx state` \
+                           shows whether the cluster has a leader";
+            return Err(ApiError::new(Code::Unsupported, message));
+        }
         let control = cx.control()?;
         let (consensus, status) = (control.consensus(), control.consensus().local_status());
         if let Some(obstacle) = status.obstacle {
@@ -41,7 +46,7 @@ impl ApiOperation for CheckState {
         let check = async {
             // A write would create a group. A read succeeds only if the node may create one, or has joined one.
             if status.mode == StateMode::Unformed && status.storage_error.is_none() {
-                return control.records().catch_up().await.map_err(ApiError::failed);
+                return control.records().catch_up().await.map_err(ApiError::from);
             }
             // The outcome of an empty write does not matter, so an unknown one is a plain failure.
             let failed = |error| ApiError::new(Code::NoQuorum, error);

@@ -291,7 +291,7 @@ impl StateConflictView {
         let (unix_ms, key) = split_conflict(entry);
         let (value, value_hex) = match decode_record(key, &entry.value) {
             Some((text, is_complete)) => {
-                (Some(text), (!is_complete).then(|| snapshots::to_hex(&entry.value)))
+                (Some(text), (!is_complete).then(|| phalanx_base::hex::encode(&entry.value)))
             }
             None => (String::from_utf8(entry.value.to_vec()).ok(), hex(&entry.value)),
         };
@@ -425,9 +425,8 @@ impl ApiOperation for ClearStateConflicts {
 impl From<StateError> for ApiError {
     fn from(error: StateError) -> Self {
         match error {
-            StateError::NoQuorum { .. } => Self::new(Code::NoQuorum, error),
-            StateError::Unknown | StateError::Stopped => Self::new(Code::Unreachable, error),
-            _ => Self::failed(error),
+            StateError::Stopped => Self::new(Code::Unreachable, error),
+            _ => Self::of_state(error.state_fault(), error),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::io::{self, Read, Seek, Write};
 
 use phalanx::Control;
 use phalanx::OperatorRole::Admin;
+use phalanx_base::hex;
 use phalanx_consensus::internal::{RestoreRules, SnapshotDecoder, SnapshotError, SnapshotInfo};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -204,25 +205,15 @@ fn upgraded(cx: &Context) -> Result<&Control, ApiError> {
 
 async fn piece(control: &Control, cursor: u64) -> Result<SnapshotPiece, ApiError> {
     let (bytes, cursor) = control.consensus().read_snapshot(cursor).await?;
-    Ok(SnapshotPiece { data_hex: to_hex(&bytes), cursor: cursor.map(|cursor| cursor.to_string()) })
+    Ok(SnapshotPiece { data_hex: hex::encode(&bytes), cursor: cursor.map(|cursor| cursor.to_string()) })
 }
 
 fn parse_cursor(text: &str) -> Result<u64, ApiError> {
     text.parse().map_err(|_| ApiError::usage("cursor: expected the cursor of the previous response"))
 }
 
-pub(super) fn to_hex(bytes: &[u8]) -> String {
-    let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
-}
-
 fn from_hex(text: &str) -> Result<Vec<u8>, ApiError> {
-    let digit = |digit: &u8| char::from(*digit).to_digit(16);
-    let bytes =
-        text.as_bytes().chunks(2).map(|pair| Some((digit(&pair[0])? << 4 | digit(pair.get(1)?)?) as u8));
-    bytes
-        .collect::<Option<_>>()
-        .ok_or_else(|| ApiError::usage("data_hex: expected pairs of hexadecimal digits"))
+    hex::decode(text).ok_or_else(|| ApiError::usage("data_hex: expected pairs of hexadecimal digits"))
 }
 
 /// Writes a snapshot to `file`, and verifies it on the way. Blocks while it writes.
@@ -260,7 +251,9 @@ pub async fn restore(
     let mut cursor = None;
     while let length @ 1.. = file.read(&mut buffer).map_err(failed)? {
         cursor = Some(
-            cx.invoke(StageSnapshot { cursor, data_hex: to_hex(&buffer[..length]), force }).await?.cursor,
+            cx.invoke(StageSnapshot { cursor, data_hex: hex::encode(&buffer[..length]), force })
+                .await?
+                .cursor,
         );
     }
     cx.invoke(RestoreSnapshot { cursor: cursor.ok_or(SnapshotError::Truncated)? }).await
@@ -276,7 +269,11 @@ impl From<SnapshotError> for ApiError {
     fn from(error: SnapshotError) -> Self {
         match error {
             SnapshotError::State(error) => error.into(),
-            SnapshotError::Interrupted | SnapshotError::Busy => Self::new(Code::Unreachable, error),
+            SnapshotError::NotASnapshot | SnapshotError::Truncated | SnapshotError::Corrupt(_) => {
+                Self::new(Code::Invalid, error)
+            }
+            SnapshotError::Interrupted => Self::new(Code::Expired, error),
+            SnapshotError::Busy => Self::new(Code::Unreachable, error),
             _ => Self::failed(error),
         }
     }

@@ -128,23 +128,6 @@ async fn large_snapshot_moves_through_a_socket_into_another_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn snapshots_are_refused_while_an_older_control_node_runs() {
-    let secret = Secret::random();
-    let builder =
-        |id| Control::builder("media", &secret).id(id).listen("127.0.0.1:0").config(Config::local());
-    let old = builder("old").speaking(WireRange::SUPPORTED.max - 1).start().await.unwrap();
-    let new = builder("new").peers([old.local_addr().to_string()]).start().await.unwrap();
-    let uses_gossip = async || !new.records().status().borrow().is_on_raft;
-    test_kit::until("the new node has met the old one", uses_gossip).await;
-    let cx = context(&new, Admin);
-    let errors = [
-        cx.invoke(SaveSnapshot { stale: true }).await.unwrap_err(),
-        cx.invoke(StageSnapshot { cursor: None, data_hex: String::new(), force: false }).await.unwrap_err(),
-    ];
-    assert!(errors.iter().all(|error| error.message.contains("upgraded")), "{errors:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn losing_jobs_and_labels_are_listed_once_as_text() {
     let control = start(WireRange::SUPPORTED.max).await;
     let (cx, consensus) = (context(&control, Admin), control.consensus());

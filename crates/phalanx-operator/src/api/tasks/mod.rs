@@ -48,7 +48,7 @@ const MARGIN: Duration = Duration::from_secs(10);
 /// Fails if the name matches no task, or several.
 pub async fn resolve(cx: &Context, name: &TaskName) -> Result<(WorkerHandle, TaskId), ApiError> {
     let calls = cx.calls().await?;
-    let (node, task) = find(&mut cx.client().await?, &calls, name).await?;
+    let (node, task) = find(cx, &calls, name).await?;
     Ok((calls.worker(node), task))
 }
 

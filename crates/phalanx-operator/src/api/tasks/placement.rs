@@ -83,8 +83,7 @@ impl ApiOperation for ExplainPlacement {
         let (class, choice) = self.into_choice()?;
         let class_name = format!("{}/{}", class.name, class.version);
         let (requirements, preferences) = (choice.requirements(Some(class))?, choice.candidates()?);
-        let mut client = cx.client().await?;
-        let nodes = client.nodes().await?;
+        let nodes = cx.nodes().await?;
         let resources = ResourcesView::query(cx.calls().await.ok().as_ref(), &nodes.nodes).await;
         let mut workers = Workers::new(nodes);
         if let Some(object) = &choice.near {
@@ -95,9 +94,9 @@ impl ApiOperation for ExplainPlacement {
                 Err(error) => cx.warn(error.to_string()),
             }
         }
-        let mut jobs = client.jobs().await?;
+        let mut jobs = cx.jobs().await?;
         jobs.retain(|job| job.class == class_name);
-        let waits = reasons(&mut client, &jobs).await?;
+        let waits = reasons(cx, &jobs).await?;
         let explanation = workers.explain(&requirements, &preferences);
         Ok(PlacementExplanation::new(&explanation, waits, workers.silent())
             .with_resources(resources, &choice.needs))

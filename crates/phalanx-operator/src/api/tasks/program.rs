@@ -170,7 +170,7 @@ async fn place(
     let candidates = match node {
         Some(node) => vec![node.clone()],
         None => {
-            let mut workers = Workers::new(cx.client().await?.nodes().await?);
+            let mut workers = Workers::new(cx.nodes().await?);
             if let (Some(object), Some((_, _, holders))) = (&choice.near, &input) {
                 workers = workers.near(object, &holders.workers);
             }
@@ -248,15 +248,16 @@ async fn wait_until_running(
     };
     let unknown = |error| unconfirmed(error, &format!("describe {}", shown(worker.id(), &probe.task)));
     let disk_error = tokio::select! {
-        biased;
-        end = program.finished() => match end {
-            // The result omits log failures. The program has run, so a failed query must not fail the start.
-            Ok(_) => why_missing(worker, &probe.task, 0).await.ok().flatten(),
-            Err(error @ TaskError::Unknown(_)) => return Err(unknown(ApiError::of_task(&error))),
-            Err(error) => return Err(ApiError::of_task(&error)),
-        },
-        started = started => started.map_err(|error| unknown(error.into()))?,
-    };
+            biased;
+            end = program.finished() => match end {
+                // The result omits log failures. The program has run, so a failed query must not fail the start.
+                Ok(_) => why_missing(worker, &probe.task, 0).await.ok().flatten(),
+                Err(error @ TaskError::Unknown(_)) => return Err(unknown(ApiError::of_task(&error))),
+                Err(TaskError::Failed(error)) => return Err(CallError::Failed(error).into()),
+    Err(error) => return Err(ApiError::of_task(&error)),
+            },
+            started = started => started.map_err(|error| unknown(error.into()))?,
+        };
     if let Some(error) = disk_error {
         warn(format!("the worker cannot write the program's output to disk: {error}"));
     }

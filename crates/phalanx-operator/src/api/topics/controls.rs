@@ -5,7 +5,7 @@ use phalanx::NodeId;
 
 use crate::api::Context;
 use crate::forms::{ApiError, Code};
-use crate::{AskError, Calls, Denied, Failure, FailureKind, Liveness, Part, Status};
+use crate::{Calls, Failure, FailureKind, Liveness, Part, Status};
 
 /// Returns the control nodes that are alive or suspect. A worker's status has none.
 #[must_use]
@@ -23,16 +23,9 @@ pub fn down_controls(status: &Status) -> Vec<NodeId> {
     down.map(|member| member.node.node.clone()).collect()
 }
 
-/// Returns the control nodes that are down, but still belong to the cluster.
-pub(super) async fn unreachable_controls(cx: &Context) -> Result<Vec<String>, ApiError> {
-    let Part::Control(mut control) = cx.client().await?.status().await?.part else { return Ok(Vec::new()) };
-    control.members.retain(|member| member.liveness == Liveness::Down);
-    Ok(control.members.iter().map(|member| member.node.node.to_string()).collect())
-}
-
 /// Warns that a list of retained messages may be out of date, if a control node is down.
 pub(super) async fn warn_of_unreachable(cx: &Context) -> Result<(), ApiError> {
-    let names = unreachable_controls(cx).await?.join(", ");
+    let names = Vec::from_iter(down_controls(&cx.status().await?).iter().map(NodeId::as_str)).join(", ");
     if !names.is_empty() {
         cx.warn(format!(
             "these control nodes are unreachable, and may have newer retained messages: {names}"
@@ -55,29 +48,28 @@ impl<T> Responses<T> {
         F: Future<Output = Result<T, Failure>>,
     {
         let calls = cx.calls().await?;
-        let nodes = live_controls(cx.client().await?.status().await?);
+        let nodes = live_controls(cx.status().await?);
         let queries: Vec<F> = nodes.iter().map(|node| query(calls.clone(), node.clone())).collect();
         let results = join_all(queries).await;
         let mut responses = Self { received: Vec::new(), failed: Vec::new() };
         for (node, result) in nodes.into_iter().zip(results) {
             match result {
                 Ok(response) => responses.received.push((node, response)),
-                Err(failure) if Denied::is_told_by(&failure.message) => {
-                    return Err(ApiError::new(Code::Denied, failure));
-                }
+                Err(it) if ApiError::from(it.clone()).code == Code::Denied => return Err(it.into()),
                 Err(failure) => responses.failed.push((node, failure)),
             }
         }
         Ok(responses)
     }
 
-    /// Warns of each node that failed, and ignores those that are too old to have topics. Fails if only such
+    /// Warns of each node that failed, and ignores those that do not serve operators. Fails if only such
     /// nodes responded.
     pub(crate) fn skip_unsupported(self, warn: impl Fn(String)) -> Result<Self, ApiError> {
         let (older, failed): (Vec<_>, Vec<_>) =
             self.failed.into_iter().partition(|(_, failure)| failure.kind == FailureKind::NotUnderstood);
         failed.iter().for_each(|(node, failure)| warn(format!("{node} did not respond: {failure}")));
-        let older: Vec<String> = older.iter().map(|(node, _)| unsupported(node)).collect();
+        let older: Vec<String> =
+            older.iter().map(|(node, _)| format!("{node} does not serve operators")).collect();
         if self.received.is_empty() && !older.is_empty() {
             return Err(ApiError::failed(older.join("\n")));
         }
@@ -87,7 +79,7 @@ impl<T> Responses<T> {
 
     /// Returns the nodes that did not respond, and those that were not queried because they are down.
     pub(crate) async fn unreachable(&self, cx: &Context) -> Result<Vec<String>, ApiError> {
-        let down = down_controls(&cx.client().await?.status().await?);
+        let down = down_controls(&cx.status().await?);
         let down = down.iter().filter(|down| self.received.iter().all(|(node, _)| node != *down));
         let mut nodes: Vec<String> = down.map(NodeId::to_string).chain(self.silent()).collect();
         nodes.sort();
@@ -128,20 +120,6 @@ pub(crate) fn sort_and_limit<T, K: Ord + ?Sized>(
     kept < all
 }
 
-fn unsupported(node: &NodeId) -> String {
-    format!("{node} runs a version that does not support topics: upgrade it")
-}
-
-/// Converts the result of a request about topics. Names the connected node if it is too old for the request.
-pub(crate) async fn topics_response<T>(cx: &Context, result: Result<T, AskError>) -> Result<T, ApiError> {
-    match result {
-        Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotUnderstood => {
-            Err(ApiError::failed(unsupported(&cx.client().await?.status().await?.node.node)))
-        }
-        result => Ok(result?),
-    }
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 mod tests {
@@ -161,10 +139,7 @@ mod tests {
             check(&[1], &[FailureKind::Refused]).unwrap_err().message.ends_with("did not respond: control-1")
         );
         let none = check(&[], &[FailureKind::NotUnderstood; 2]).unwrap_err().message;
-        assert!(
-            none.starts_with("control-1 runs a version that does not support topics: upgrade it\n"),
-            "{none}"
-        );
+        assert!(none.starts_with("control-1 does not serve operators\n"), "{none}");
     }
 
     #[test]

@@ -6,13 +6,15 @@ pub(super) mod transfer;
 
 use std::collections::BTreeMap;
 
+use futures_util::StreamExt;
+use futures_util::stream::{BoxStream, try_unfold};
 use phalanx::NodeId;
 use phalanx::OperatorRole::Run;
 use phalanx_topics::{Filter, Qos, TOPIC_BYTES_MAX, TopicName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use self::controls::{Responses, topics_response, unreachable_controls, warn_of_unreachable};
+use self::controls::{Responses, warn_of_unreachable};
 pub use self::controls::{check_complete, down_controls, live_controls};
 pub use self::rules::{
     AllowTopics, ListTopicRules, RevokeTopics, RuleParameters, TopicRuleChange, TopicRuleView,
@@ -20,7 +22,7 @@ pub use self::rules::{
 pub use self::transfer::{ExportRetained, RetainedRecord, import_retained};
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec, Text};
 use crate::forms::{ApiError, Code, TimeSpan, hex};
-use crate::{MessageStream, NodeTopics, Publication, REQUEST_BYTES_MAX, ToldMessage};
+use crate::{NodeTopics, Publication, REQUEST_BYTES_MAX, ToldMessage};
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListTopics>(),
@@ -108,10 +110,7 @@ impl ApiOperation for ListTopics {
         if self.skip_unsupported {
             responses = responses.skip_unsupported(|text| cx.warn(text))?;
         }
-        let mut silent = responses.silent();
-        silent.extend(unreachable_controls(cx).await?);
-        silent.sort();
-        silent.dedup();
+        let silent = responses.unreachable(cx).await?;
         Ok(TopicList::new(responses.received, silent))
     }
 }
@@ -162,7 +161,7 @@ impl ApiOperation for PublishMessage {
             is_retained: self.retain,
             expires_after_ms: self.expires.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
         };
-        topics_response(cx, cx.client().await?.publish_on_topic(publication).await).await?;
+        cx.publish_on_topic(publication).await?;
         Ok(PublishedMessage { topic, payload_bytes: cx.body().len(), retained: self.retain, qos: qos as u8 })
     }
 }
@@ -214,7 +213,7 @@ impl MessageView {
     #[must_use]
     pub fn payload_bytes(&self) -> Vec<u8> {
         let Some(hex) = &self.payload_hex else { return self.payload.clone().unwrap_or_default().into() };
-        (0..hex.len()).step_by(2).filter_map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect()
+        phalanx_base::hex::decode(hex).unwrap_or_default()
     }
 }
 
@@ -228,7 +227,7 @@ impl ApiOperation for ListRetainedMessages {
         if after.is_none() {
             warn_of_unreachable(cx).await?;
         }
-        let mut page = topics_response(cx, cx.client().await?.retained(filter.clone(), after).await).await?;
+        let mut page = cx.retained(filter.clone(), after).await?;
         if page.is_empty() && is_single_topic {
             return Err(ApiError::new(Code::NotFound, format!("{filter} has no retained message")));
         }
@@ -241,7 +240,14 @@ impl ApiOperation for ListRetainedMessages {
 /// Subscribes to the topics that match any of the filters.
 ///
 /// # Errors
-/// Fails if the node is unreachable or too old, or refuses the subscription.
-pub async fn subscribe(cx: &Context, filters: Vec<Filter>) -> Result<MessageStream, ApiError> {
-    topics_response(cx, cx.client().await?.messages(filters).await).await
+/// Fails if the node is unreachable, or refuses the subscription.
+pub async fn subscribe(
+    cx: &Context,
+    filters: Vec<Filter>,
+) -> Result<BoxStream<'static, Result<ToldMessage, ApiError>>, ApiError> {
+    if let Some(service) = cx.service() {
+        return Ok(service.messages(filters).await?.map(Ok).boxed());
+    }
+    let messages = cx.client().await?.messages(filters).await?;
+    Ok(try_unfold(messages, |mut it| async move { Ok(it.next().await?.map(|next| (next, it))) }).boxed())
 }

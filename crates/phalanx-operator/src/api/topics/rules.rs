@@ -6,7 +6,6 @@ use phalanx_mqtt::{Action, Rule, Who};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::controls::topics_response;
 use crate::api::{ApiOperation, Context, Method, Spec, Text};
 use crate::forms::{ApiError, Code};
 use crate::mqtt::WireRule;
@@ -58,11 +57,7 @@ impl ApiOperation for ListTopicRules {
     type Response = Vec<TopicRuleView>;
 
     async fn run(self, cx: &Context) -> Result<Vec<TopicRuleView>, ApiError> {
-        let rules = match cx.is_in_node() {
-            true => cx.control()?.topics().rules().await,
-            false => topics_response(cx, cx.client().await?.topic_rules().await).await?,
-        };
-        Ok(rules.iter().map(TopicRuleView::from).collect())
+        Ok(cx.topic_rules().await?.iter().map(TopicRuleView::from).collect())
     }
 }
 
@@ -118,11 +113,12 @@ impl RuleParameters {
     }
 
     fn subject(&self) -> String {
-        let allowing =
-            self.rule().ok().and_then(|it| Rule::new(it.who().clone(), it.action(), it.filter()).ok());
-        let rule = allowing.and_then(|rule| WireRule::from_rule(&rule));
-        let text = rule.map_or_else(|| self.filter.clone(), |rule| rule.to_string());
-        if self.deny { format!("deny {text}") } else { text }
+        self.rule().map_or_else(|_| self.filter.clone(), |rule| WireRule::subject(&rule))
+    }
+
+    /// Like [`rule`](Self::rule), but refuses a denial outside the node, because no released request has one.
+    fn rule_for(&self, cx: &Context) -> Result<Rule, ApiError> {
+        if self.deny { cx.in_node().and(self.rule()) } else { self.rule() }
     }
 }
 
@@ -150,13 +146,8 @@ impl ApiOperation for AllowTopics {
     }
 
     async fn run(self, cx: &Context) -> Result<TopicRuleChange, ApiError> {
-        let rule = self.0.rule()?;
-        // An older node would take the newer placeholders literally.
-        if rule.is_denial() || ["%u", "%i"].iter().any(|name| rule.filter().contains(name)) {
-            cx.control()?.topics().allow(&rule).await.map_err(ApiError::failed)?;
-        } else {
-            topics_response(cx, cx.client().await?.allow_topics(&rule).await).await?;
-        }
+        let rule = self.0.rule_for(cx)?;
+        cx.allow_topics(&rule).await?;
         Ok(TopicRuleChange { rule: (&rule).into(), allowed: Some(!rule.is_denial()), revoked: None })
     }
 }
@@ -174,12 +165,8 @@ impl ApiOperation for RevokeTopics {
     }
 
     async fn run(self, cx: &Context) -> Result<TopicRuleChange, ApiError> {
-        let rule = self.0.rule()?;
-        let existed = match rule.is_denial() {
-            true => cx.control()?.topics().revoke(&rule).await.map_err(ApiError::failed)?,
-            false => topics_response(cx, cx.client().await?.revoke_topics(&rule).await).await?,
-        };
-        if !existed {
+        let rule = self.0.rule_for(cx)?;
+        if !cx.revoke_topics(&rule).await? {
             return Err(ApiError::new(
                 Code::NotFound,
                 "no such rule: run `phalanx topic rules` to list the rules",

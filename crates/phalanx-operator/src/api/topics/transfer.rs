@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use phalanx::OperatorRole::Run;
 use phalanx::{JobClass, SystemWallClock, Topic, TopicMessage, Topics, WallClock};
+use phalanx_base::hex;
 use phalanx_jobs::TopicQuestions;
 use phalanx_topics::{Filter, MESSAGE_BYTES_MAX, Message, Properties, Qos, TopicName};
 use schemars::JsonSchema;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::PAYLOAD_BYTES_MAX;
 use super::controls::warn_of_unreachable;
-use crate::api::{ApiOperation, Context, Method, Requirement, Spec, Text};
+use crate::api::{ApiOperation, Context, Method, Spec, Text};
 use crate::forms::ApiError;
 
 /// The maximum length of a string or binary property in an MQTT packet.
@@ -55,13 +56,13 @@ impl RetainedRecord {
         Self {
             topic: Text(message.topic().clone()),
             payload: payload.map(str::to_owned),
-            payload_hex: payload.is_none().then(|| to_hex(message.payload())),
+            payload_hex: payload.is_none().then(|| hex::encode(message.payload())),
             qos: Some(message.qos() as u8),
             expires_unix_ms: message.expires_in().map(|left| (unix_time() + left).as_millis() as u64),
             is_text: properties.is_text,
             content_type: properties.content_type,
             response_topic: properties.response_topic.map(Text),
-            correlation_hex: properties.correlation.as_deref().map(to_hex),
+            correlation_hex: properties.correlation.as_deref().map(hex::encode),
             user_properties: properties.user,
         }
     }
@@ -120,7 +121,7 @@ impl RetainedRecord {
 
     /// Sets the Correlation Data.
     pub fn set_correlation(&mut self, data: &[u8]) {
-        self.correlation_hex = Some(to_hex(data));
+        self.correlation_hex = Some(hex::encode(data));
     }
 }
 
@@ -128,20 +129,9 @@ fn unix_time() -> Duration {
     Duration::from_millis(SystemWallClock.unix_ms())
 }
 
-fn to_hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
-}
-
 fn from_hex(field: &str, hex: &str) -> Result<Bytes, String> {
-    let digit = |digit: &u8| char::from(*digit).to_digit(16);
-    let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?).ok();
-    let bytes: Option<Bytes> = hex.as_bytes().chunks(2).map(byte).collect();
+    let bytes = hex::decode(hex).map(Bytes::from);
     bytes.ok_or_else(|| format!("{field} must consist of pairs of hexadecimal digits"))
-}
-
-fn topics_permission() -> Requirement {
-    Requirement::Class(TopicQuestions::NAME.to_owned())
 }
 
 /// Export one page of retained messages, sorted by topic. The last page is empty.
@@ -153,12 +143,9 @@ pub struct ExportRetained {
 }
 
 impl ApiOperation for ExportRetained {
-    const SPEC: Spec = Spec::new("export_retained", Method::Get, "topics/export", Run);
+    const SPEC: Spec =
+        Spec::new("export_retained", Method::Get, "topics/export", Run).for_class(TopicQuestions::NAME);
     type Response = Vec<RetainedRecord>;
-
-    fn permission(&self) -> Requirement {
-        topics_permission()
-    }
 
     async fn run(self, cx: &Context) -> Result<Vec<RetainedRecord>, ApiError> {
         let topics = cx.control()?.topics();
@@ -166,7 +153,7 @@ impl ApiOperation for ExportRetained {
             warn_of_unreachable(cx).await?;
         }
         let page = topics.retained(self.filter.as_str(), self.after.as_deref()).await;
-        Ok(page.map_err(ApiError::failed)?.iter().map(RetainedRecord::new).collect())
+        Ok(page?.iter().map(RetainedRecord::new).collect())
     }
 }
 
@@ -205,13 +192,12 @@ async fn send(cx: &Context, mut records: Bytes) -> Result<(), ApiError> {
 pub(in crate::api) struct StageRetained {}
 
 impl ApiOperation for StageRetained {
-    const SPEC: Spec =
-        Spec::post("stage_retained", "topics/stage", Run).with_body(PAYLOAD_BYTES_MAX).in_node().unaudited();
+    const SPEC: Spec = Spec::post("stage_retained", "topics/stage", Run)
+        .with_body(PAYLOAD_BYTES_MAX)
+        .in_node()
+        .unaudited()
+        .for_class(TopicQuestions::NAME);
     type Response = String;
-
-    fn permission(&self) -> Requirement {
-        topics_permission()
-    }
 
     async fn run(self, cx: &Context) -> Result<String, ApiError> {
         cx.control()?;
@@ -243,13 +229,11 @@ impl ImportRetained {
 }
 
 impl ApiOperation for ImportRetained {
-    const SPEC: Spec =
-        Spec::post("import_retained", "topics/import", Run).with_body(PAYLOAD_BYTES_MAX).in_node();
+    const SPEC: Spec = Spec::post("import_retained", "topics/import", Run)
+        .with_body(PAYLOAD_BYTES_MAX)
+        .in_node()
+        .for_class(TopicQuestions::NAME);
     type Response = ();
-
-    fn permission(&self) -> Requirement {
-        topics_permission()
-    }
 
     async fn run(self, cx: &Context) -> Result<(), ApiError> {
         let (topics, records) = (cx.control()?.topics(), self.records(cx)?);

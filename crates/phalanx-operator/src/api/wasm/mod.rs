@@ -57,7 +57,7 @@ pub struct ModuleVersion {
 
 impl From<VersionInfo> for ModuleVersion {
     fn from(VersionInfo { version, blake3, bytes, signer, running }: VersionInfo) -> Self {
-        let blake3 = blake3.iter().map(|byte| format!("{byte:02x}")).collect();
+        let blake3 = phalanx_base::hex::encode(&blake3);
         Self { version, bytes, blake3, signer, running }
     }
 }
@@ -208,14 +208,15 @@ async fn client(cx: &Context, node: &NodeId) -> Result<WasmClient, ApiError> {
 
 impl From<CallError<WasmError>> for ApiError {
     fn from(error: CallError<WasmError>) -> Self {
-        Self::of_driver_call(&error, "drivers.wasm.signers", |error| match error {
-            WasmError::TooLarge { bytes, bytes_max } => format!(
-                "the module is {}, but the worker's limit is {}: strip it, or raise \
+        let CallError::Failed(WasmError::TooLarge { bytes, bytes_max }) = &error else {
+            return Self::of_driver_call(&error, "drivers.wasm.signers", ToString::to_string);
+        };
+        let message = format!(
+            "the module is {}, but the worker's limit is {}: strip it, or raise \
                  drivers.wasm.module-bytes-max in the worker's configuration",
-                Size(*bytes),
-                Size(*bytes_max)
-            ),
-            _ => error.to_string(),
-        })
+            Size(*bytes),
+            Size(*bytes_max)
+        );
+        Self::new(Code::TooLarge, message)
     }
 }

@@ -5,8 +5,9 @@ use std::fmt;
 use phalanx::{NodeId, NodeInfo, TaskInfo, WorkerHandle};
 
 use super::replicas::Replicas;
+use crate::Calls;
+use crate::api::Context;
 use crate::forms::ApiError;
-use crate::{Calls, Client};
 
 /// Returns whether a task is an instance of a per-node job. Such a task supports the node's other work, so it
 /// never blocks the node's removal.
@@ -42,11 +43,7 @@ impl Clearance {
     }
 
     /// Queries the worker's tasks and replicas. Fails if the worker does not respond.
-    pub(super) async fn query(
-        client: &Client,
-        calls: &Calls,
-        worker: &WorkerHandle,
-    ) -> Result<Self, ApiError> {
+    pub(super) async fn query(cx: &Context, calls: &Calls, worker: &WorkerHandle) -> Result<Self, ApiError> {
         let info = worker.info().await?;
         let (per_node, work): (Vec<_>, Vec<_>) =
             worker.tasks().await?.into_iter().partition(|task| is_per_node(worker.id(), task));
@@ -54,7 +51,7 @@ impl Clearance {
         let usage = if info.tasks > 0 { worker.resources().await? } else { None };
         let items = usage.map_or(0, |usage| usage.items as usize);
         let obstacle = match work.len() + items {
-            0 => Obstacle::from_replicas(client, calls, worker, &info).await,
+            0 => Obstacle::from_replicas(cx, calls, worker, &info).await,
             tasks => Some(Obstacle::Tasks(tasks)),
         };
         Ok(Self { info, work, per_node, obstacle })
@@ -63,12 +60,12 @@ impl Clearance {
 
 impl Obstacle {
     pub(super) async fn from_replicas(
-        client: &Client,
+        cx: &Context,
         calls: &Calls,
         worker: &WorkerHandle,
         info: &NodeInfo,
     ) -> Option<Self> {
-        match Replicas::query(client, calls, worker, info).await {
+        match Replicas::query(cx, calls, worker, info).await {
             Ok(replicas) if replicas.is_empty() => None,
             Ok(replicas) => Some(Self::Replicas(replicas)),
             Err(error) => Some(Self::Unknown(error)),

@@ -25,8 +25,9 @@ use replicas::Replicas;
 pub use replicas::stores_replicas;
 pub use summary::Account;
 
-use super::{ApiError, Code, Ending};
-use crate::{Calls, Client};
+use super::{ApiError, Ending};
+use crate::Calls;
+use crate::api::{Context, Notice};
 
 /// The interval between polls of a worker's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,22 +41,11 @@ const DATA_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a request is retried while links change or the worker moves to another control node.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A receiver of progress reports while a worker drains or stops.
-pub trait Listener {
-    /// Receives one progress report of a worker's drain or stop, both as JSON and as lines of text. `is_last`
-    /// marks the final report of a phase.
-    ///
-    /// # Errors
-    /// Fails if the report cannot be delivered, which ends the operation.
-    fn hear(&mut self, view: &Value, lines: &[String], is_last: bool) -> Result<(), ApiError>;
-}
-
-/// A controller that drains or stops one worker, and reports the progress to a [`Listener`].
-pub struct Leaving<L> {
-    client: Client,
+/// A controller that drains or stops one worker, and reports the progress as notices of its context.
+pub struct Leaving {
+    cx: Context,
     calls: Calls,
     worker: WorkerHandle,
-    listener: L,
     kind: DrainKind,
     /// Every task seen on the worker, with the job instance that it belongs to.
     seen: BTreeMap<TaskId, Option<Instance>>,
@@ -77,17 +67,17 @@ fn keeps_drain_label(version: &str) -> bool {
     version.strip_prefix("0.1.").and_then(|patch| patch.parse::<u32>().ok()).is_none_or(|patch| patch >= 13)
 }
 
-impl<L: Listener> Leaving<L> {
+impl Leaving {
     /// Starts tracking a worker's tasks.
     ///
     /// # Errors
     /// Fails if the worker does not respond.
-    pub async fn new(client: Client, node: &NodeId, listener: L) -> Result<Self, ApiError> {
+    pub async fn new(cx: Context, node: &NodeId) -> Result<Self, ApiError> {
         let options = CallOptions { idempotent: true, patience: RETRY_TIMEOUT, ..CallOptions::default() };
-        let calls = client.calls().await?;
+        let calls = cx.calls().await?;
         let worker = calls.worker(node).with(options);
         let (kind, seen) = (DrainKind::UntilRestart, BTreeMap::new());
-        let mut watch = Self { client, calls, worker, listener, kind, seen, had_only_items: false };
+        let mut watch = Self { cx, calls, worker, kind, seen, had_only_items: false };
         watch.record_tasks().await?;
         Ok(watch)
     }
@@ -184,10 +174,9 @@ impl<L: Listener> Leaving<L> {
 
     async fn report_stop(&mut self) -> Result<(), ApiError> {
         let (info, node) = (self.worker.info().await?, self.worker.id());
-        if let Some(obstacle) = Obstacle::from_replicas(&self.client, &self.calls, &self.worker, &info).await
-        {
+        if let Some(obstacle) = Obstacle::from_replicas(&self.cx, &self.calls, &self.worker, &info).await {
             let warning = format!("{node}: {obstacle}: drain it before you remove its machine");
-            self.listener.hear(&obstacle.to_json(), &[warning], true)?;
+            self.report(obstacle.to_json(), vec![warning], true);
         }
         self.report_summary().await
     }
@@ -207,7 +196,7 @@ impl<L: Listener> Leaving<L> {
     }
 
     async fn clearance(&mut self) -> Result<Clearance, ApiError> {
-        Clearance::query(&self.client, &self.calls, &self.worker).await
+        Clearance::query(&self.cx, &self.calls, &self.worker).await
     }
 
     /// Makes the worker refuse new tasks, and returns the run that it had just before.
@@ -228,7 +217,7 @@ impl<L: Listener> Leaving<L> {
                 }
                 Ok(_) => seen_at = Instant::now(),
                 // Calls to a worker that has shut down gracefully fail at once, but it may be restarting.
-                Err(error) if error.code == Code::Unreachable && seen_at.elapsed() < RETRY_TIMEOUT => {
+                Err(error) if error.code.is_transient() && seen_at.elapsed() < RETRY_TIMEOUT => {
                     sleep(POLL_INTERVAL).await;
                     continue;
                 }
@@ -260,19 +249,19 @@ impl<L: Listener> Leaving<L> {
         }
         if !state.waits_for_data {
             let progress = self.worker.stop_progress().await?;
-            self.report_progress(&progress)?;
+            self.report_progress(&progress);
         }
         state.waits_for_data = !clearance.has_work();
         match &clearance.obstacle {
             None if state.reported.is_some() => {
                 let none = Replicas::default();
-                self.listener.hear(&none.to_json(), &[format!("{node}: {none}")], true)?;
+                self.report(none.to_json(), vec![format!("{node}: {none}")], true);
             }
             None | Some(Obstacle::Tasks(_)) => {}
             Some(obstacle) => {
                 let line = format!("{node}: {obstacle}");
                 if state.reported.replace(line.clone()).as_ref() != Some(&line) {
-                    self.listener.hear(&obstacle.to_json(), &[line], false)?;
+                    self.report(obstacle.to_json(), vec![line], false);
                 }
             }
         }
@@ -286,7 +275,7 @@ impl<L: Listener> Leaving<L> {
             return Ok(());
         }
         let instances = tasks.iter().filter_map(|task| task.instance.as_ref());
-        let jobs = remaining_tasks::jobs_of(&mut self.client.another().await?, instances).await?;
+        let jobs = remaining_tasks::jobs_of(&self.cx, instances).await?;
         let grace = |task: &TaskInfo| {
             let name: JobName = task.instance.as_ref()?.job().parse().ok()?;
             Some(jobs.get(&name)?.spec.stop_grace)
@@ -308,7 +297,7 @@ impl<L: Listener> Leaving<L> {
         let deadline = Instant::now() + tasks.values().max().copied().unwrap_or_default() + MARGIN;
         loop {
             let progress = self.worker.stop_progress().await?;
-            self.report_progress(&progress)?;
+            self.report_progress(&progress);
             if !self.worker.tasks().await?.iter().any(|task| tasks.contains_key(&task.task)) {
                 return Ok(());
             }
@@ -330,7 +319,7 @@ impl<L: Listener> Leaving<L> {
         let deadline = Instant::now() + grace + MARGIN;
         loop {
             let progress = self.worker.stop_progress().await?;
-            self.report_progress(&progress)?;
+            self.report_progress(&progress);
             match progress.status {
                 NodeStatus::Stopped => return Ok(()),
                 // A drain has begun in the meantime.
@@ -350,26 +339,27 @@ impl<L: Listener> Leaving<L> {
         }
     }
 
-    fn report_progress(&mut self, progress: &StopProgress) -> Result<(), ApiError> {
+    fn report_progress(&mut self, progress: &StopProgress) {
         self.had_only_items |= progress.tasks > 0 && progress.named.is_empty();
         let node = self.worker.id();
-        self.listener.hear(
-            &json!(DrainProgress::new(node, progress)),
-            &[words(node, progress)],
-            progress.tasks == 0,
-        )
+        let view = json!(DrainProgress::new(node, progress));
+        self.report(view, vec![words(node, progress)], progress.tasks == 0);
+    }
+
+    fn report(&self, json: Value, lines: Vec<String>, is_last: bool) {
+        self.cx.notify(Notice::Progress { json, lines, is_last });
     }
 
     /// Reports each remaining task, with the reason why it has not moved.
     async fn report_remaining(&mut self, progress: &StopProgress) -> Result<(), ApiError> {
         let tasks = self.worker.tasks().await?;
-        // Use a new connection, because a node closes one that was idle for a minute.
-        let remaining = remaining_tasks::explain(&mut self.client.another().await?, tasks).await?;
+        let remaining = remaining_tasks::explain(&self.cx, tasks).await?;
         let node = self.worker.id();
         let mut view = json!(DrainProgress::new(node, progress));
         view["staying"] = remaining.iter().map(|task| task.to_json(node)).collect();
         let lines: Vec<String> = remaining.iter().map(|task| task.describe(node)).collect();
-        self.listener.hear(&view, &lines, true)
+        self.report(view, lines, true);
+        Ok(())
     }
 
     /// Reports the outcome of every task that was observed on the worker while it was stopping.
@@ -377,10 +367,7 @@ impl<L: Listener> Leaving<L> {
         let left: BTreeSet<TaskId> = self.worker.tasks().await?.into_iter().map(|task| task.task).collect();
         let ended = exit_statuses(&self.worker).await?;
         let seen = std::mem::take(&mut self.seen);
-        let moved = match self.client.another().await {
-            Ok(mut client) => moved(&mut client, self.worker.id(), &seen).await,
-            Err(_) => BTreeMap::new(),
-        };
+        let moved = moved(&self.cx, self.worker.id(), &seen).await;
         let had_only_items = self.had_only_items && seen.is_empty();
         let summary = Account::new(seen.into_keys().collect(), &left, &ended).with_moved(moved);
         let node = self.worker.id();
@@ -388,7 +375,8 @@ impl<L: Listener> Leaving<L> {
             true => format!("{node} has stopped: it had only batch items, and unfinished ones run again"),
             false => format!("{node} has stopped: {}", summary.words()),
         };
-        self.listener.hear(&summary.form(node), &[line], true)
+        self.report(summary.form(node), vec![line], true);
+        Ok(())
     }
 }
 
@@ -407,11 +395,11 @@ async fn exit_statuses(worker: &WorkerHandle) -> Result<BTreeMap<TaskId, Ending>
 /// Returns the new worker of each job task that has moved off `node`. This is best effort: if the jobs cannot
 /// be queried, the result is empty.
 async fn moved(
-    client: &mut Client,
+    cx: &Context,
     node: &NodeId,
     seen: &BTreeMap<TaskId, Option<Instance>>,
 ) -> BTreeMap<TaskId, NodeId> {
-    let jobs = remaining_tasks::jobs_of(client, seen.values().flatten()).await.unwrap_or_default();
+    let jobs = remaining_tasks::jobs_of(cx, seen.values().flatten()).await.unwrap_or_default();
     let moved = seen.iter().filter_map(|(task, instance)| {
         let instance = instance.as_ref()?;
         let (_, details) = jobs.iter().find(|(name, _)| name.as_str() == instance.job())?;

@@ -8,8 +8,9 @@ use phalanx::{
 };
 use serde_json::{Value, json};
 
+use crate::JobDetails;
+use crate::api::Context;
 use crate::forms::{ApiError, Workers, shown};
-use crate::{AskError, Client, FailureKind, JobDetails};
 
 /// A task that is still running on a draining worker.
 pub struct Staying {
@@ -44,16 +45,13 @@ impl Staying {
 
 /// Fetches the jobs that these instances belong to. Omits jobs that no longer exist.
 pub(super) async fn jobs_of(
-    client: &mut Client,
+    cx: &Context,
     instances: impl Iterator<Item = &Instance>,
 ) -> Result<BTreeMap<JobName, JobDetails>, ApiError> {
     let names: BTreeSet<JobName> = instances.filter_map(|instance| instance.job().parse().ok()).collect();
     let mut jobs = BTreeMap::new();
     for name in names {
-        match client.job(name.clone()).await {
-            Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => {}
-            details => drop(jobs.insert(name, details?)),
-        }
+        jobs.extend(cx.find_job(&name).await?.map(|job| (name, job)));
     }
     Ok(jobs)
 }
@@ -62,9 +60,9 @@ pub(super) async fn jobs_of(
 ///
 /// # Errors
 /// Fails if the node does not respond.
-pub async fn explain(client: &mut Client, tasks: Vec<TaskInfo>) -> Result<Vec<Staying>, ApiError> {
-    let workers = Workers::new(client.nodes().await?);
-    let jobs = jobs_of(client, tasks.iter().filter_map(|task| task.instance.as_ref())).await?;
+pub async fn explain(cx: &Context, tasks: Vec<TaskInfo>) -> Result<Vec<Staying>, ApiError> {
+    let workers = Workers::new(cx.nodes().await?);
+    let jobs = jobs_of(cx, tasks.iter().filter_map(|task| task.instance.as_ref())).await?;
     let why = |instance: &Instance| match jobs.iter().find(|(name, _)| name.as_str() == instance.job()) {
         Some((_, details)) => reason(details, instance, &workers),
         None => "will be stopped shortly, because its job was removed".to_owned(),

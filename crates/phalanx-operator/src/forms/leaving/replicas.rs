@@ -7,8 +7,9 @@ use phalanx_data::wire::{CopyAnswer, CopyQuestion, NAMES_MAX};
 use phalanx_data::{Copies, PARTS, Part, SetName};
 use serde_json::{Value, json};
 
+use crate::api::Context;
 use crate::forms::ApiError;
-use crate::{Calls, Client, FailureKind, Liveness};
+use crate::{Calls, Liveness};
 
 /// The maximum number of shards per set that a message lists.
 const NAMED_MAX: usize = 10;
@@ -33,24 +34,18 @@ impl Replicas {
     /// An empty result is reliable: if a node that might know of replicas does not respond, this returns an
     /// error.
     pub(super) async fn query(
-        client: &Client,
+        cx: &Context,
         calls: &Calls,
         worker: &WorkerHandle,
         info: &NodeInfo,
     ) -> Result<Self, ApiError> {
-        let placed = match calls.data_parts_at(worker.id()).await {
-            Ok(placed) => placed,
-            // A control node older than 0.1.6 has no sets.
-            Err(error) if error.kind == FailureKind::NotUnderstood => BTreeMap::new(),
-            Err(error) => return Err(error.into()),
-        };
+        let placed = calls.data_parts_at(worker.id()).await?;
         if !placed.is_empty() || !stores_replicas(&info.classes) {
             return Ok(Self(placed));
         }
         let stored = Self::stored(worker).await?;
         if stored.is_empty() {
-            // Use a new connection, because a node closes one that was idle for a minute.
-            check_control_nodes(&mut client.another().await?).await?;
+            check_control_nodes(cx).await?;
         }
         Ok(stored)
     }
@@ -88,14 +83,14 @@ impl Replicas {
 
 /// Checks that the connected control node's view of replica placement is complete. Fails if another control
 /// node may have placed replicas without its knowledge.
-async fn check_control_nodes(client: &mut Client) -> Result<(), ApiError> {
-    let status = client.status().await?;
+async fn check_control_nodes(cx: &Context) -> Result<(), ApiError> {
+    let status = cx.status().await?;
     let name = &status.node.node;
     let control = match &status.part {
         crate::Part::Control(control) if status.ready && control.majority => control,
         _ => return Err(ApiError::failed(format!("{name} is {}", status.explanation))),
     };
-    let unreachable = client.nodes().await?.silent;
+    let unreachable = cx.nodes().await?.silent;
     let mut live = control
         .members
         .iter()

@@ -8,20 +8,80 @@ use futures_util::{StreamExt, stream};
 use phalanx::{
     CallOptions, Count, InstanceRecord, InstanceState, JobName, JobSpec, JobState, Jobs, RestartWhen,
 };
-use phalanx_operator::forms::{ASKED_AT_ONCE_MAX, has_health_check, reason};
-use phalanx_operator::{AskError, Client, FailureKind, JobDetails};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::history::GetJobHistory;
 use super::stability::{Sample, Stability};
-use crate::exit::{Exit, Failure};
-use crate::output::{Format, errors, print_json_line};
+use crate::JobDetails;
+use crate::api::{ApiOperation, Context, Notice, Spec, Text};
+use crate::compat::revert_cause;
+use crate::forms::{
+    ASKED_AT_ONCE_MAX, ApiError, TimeSpan, has_health_check, instance_name, pause_reason, reason,
+};
 
 /// Interval between polls of a job.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Timeout for a task health query, so that a lost worker does not delay the others.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Wait until a job reaches a goal. Fails as soon as it cannot.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WaitForJob {
+    pub name: Text<JobName>,
+    #[serde(skip)]
+    pub goal: JobGoal,
+    pub timeout: Option<Text<TimeSpan>>,
+}
+
+#[derive(Debug, Default)]
+pub enum JobGoal {
+    /// The job runs as this spec says, and is healthy.
+    Settled(Box<JobSpec>),
+    /// Every instance has succeeded.
+    #[default]
+    Ended,
+    /// The removed job has disappeared.
+    Gone,
+}
+
+impl ApiOperation for WaitForJob {
+    const SPEC: Spec = Spec::get("wait_for_job", "job/wait").in_caller();
+    type Response = ();
+
+    async fn run(self, cx: &Context) -> Result<(), ApiError> {
+        let limit = self.timeout.map_or(Duration::MAX, |limit| **limit);
+        match self.goal {
+            JobGoal::Settled(applied) => until_applied(cx, &applied, limit).await,
+            JobGoal::Ended => until_ended(cx, &self.name, limit).await,
+            JobGoal::Gone => until_gone(cx, &self.name, limit).await,
+        }
+    }
+}
+
+/// Like [`until_settled`], but follows an automatic revert, which is a failure.
+async fn until_applied(cx: &Context, applied: &JobSpec, limit: Duration) -> Result<(), ApiError> {
+    let (name, started) = (&applied.name, Instant::now());
+    let settled = until_settled(cx, applied, limit).await;
+    if settled.is_ok() || !applied.requirements.auto_reverts() {
+        return settled;
+    }
+    let Ok(current) = cx.job(name.clone()).await.map(|details| details.spec) else { return settled };
+    let history = cx.invoke(GetJobHistory { name: Text(name.clone()) }).await.unwrap_or_default();
+    let entry =
+        history.into_iter().find(|it| it.version == current.version && !is_same_task(applied, &current));
+    let Some(why) = entry.and_then(|entry| entry.revert_reason) else { return settled };
+    let outcome = match until_settled(cx, &current, limit.saturating_sub(started.elapsed())).await {
+        Ok(()) => "is running".to_owned(),
+        Err(_) => format!("is not running yet: see `phalanx job describe {name}`"),
+    };
+    let (why, version) = (revert_cause(&why), current.version);
+    Err(ApiError::failed(format!("the update of {name} was reverted: {why}; version {version} {outcome}")))
+}
 
 /// Summarizes a job's instances by state, such as "2 running, 1 pending".
 fn state_counts(details: &JobDetails) -> String {
@@ -59,14 +119,15 @@ fn running(details: &JobDetails) -> impl Iterator<Item = &InstanceRecord> {
 }
 
 /// Returns how long the newest task has run. A task whose worker does not respond counts as just started.
-async fn shortest_run_time(client: &Client, details: &JobDetails) -> Duration {
-    let Ok(calls) = client.calls().await else { return Duration::ZERO };
+async fn shortest_run_time(cx: &Context, details: &JobDetails) -> Duration {
+    let Ok(calls) = cx.calls().await else { return Duration::ZERO };
     let queries = running(details).map(|record| async {
         let (place, task) = record.place.as_ref().zip(Jobs::task(record))?;
         let options = CallOptions { deadline: HEALTH_TIMEOUT, ..CallOptions::default() };
         Some(calls.worker(&place.node).with(options).task_details(&task).await.ok()??.running_ms)
     });
-    let times: BTreeSet<_> = stream::iter(queries).buffer_unordered(ASKED_AT_ONCE_MAX).collect().await;
+    let times: BTreeSet<_> =
+        stream::iter(Vec::from_iter(queries)).buffer_unordered(ASKED_AT_ONCE_MAX).collect().await;
     Duration::from_millis(times.first().copied().flatten().unwrap_or(0))
 }
 
@@ -82,18 +143,18 @@ fn sample(details: &JobDetails, unhealthy: usize) -> Sample {
 
 /// Counts the running tasks that have not passed their health check. Returns 0 if the job has no health
 /// check.
-async fn count_unhealthy(client: &Client, details: &JobDetails) -> Result<usize, Failure> {
+async fn count_unhealthy(cx: &Context, details: &JobDetails) -> Result<usize, ApiError> {
     if !details.spec.requirements.is_checked() {
         return Ok(0);
     }
-    let calls = client.calls().await?;
+    let calls = cx.calls().await?;
     let running = details.instances.iter().filter(|record| record.state == InstanceState::Running);
     let queries = running.map(|record| async {
         let Some((place, task)) = record.place.as_ref().zip(Jobs::task(record)) else { return false };
         let options = CallOptions { deadline: HEALTH_TIMEOUT, ..CallOptions::default() };
         calls.worker(&place.node).with(options).task_health(&task).await == Ok(Some(true))
     });
-    let responses = stream::iter(queries).buffer_unordered(ASKED_AT_ONCE_MAX);
+    let responses = stream::iter(Vec::from_iter(queries)).buffer_unordered(ASKED_AT_ONCE_MAX);
     Ok(responses.filter(|is_healthy| ready(!is_healthy)).count().await)
 }
 
@@ -110,7 +171,7 @@ fn superseded(applied: &JobSpec, details: &JobDetails) -> Option<&'static str> {
     }
 }
 
-pub(super) fn is_same_task(one: &JobSpec, other: &JobSpec) -> bool {
+fn is_same_task(one: &JobSpec, other: &JobSpec) -> bool {
     (&one.class, &one.body, one.requirements.needed())
         == (&other.class, &other.body, other.requirements.needed())
 }
@@ -123,51 +184,50 @@ fn failed_instance(details: &JobDetails) -> Option<&InstanceRecord> {
 
 /// Polls a job until it has run as `applied` specifies for `healthy-after`, or until `limit` if that comes
 /// first. Fails if another change supersedes that spec.
-pub(super) async fn until_settled(
-    client: &mut Client,
-    applied: &JobSpec,
-    limit: Duration,
-    format: Format,
-) -> Result<(), Failure> {
+async fn until_settled(cx: &Context, applied: &JobSpec, limit: Duration) -> Result<(), ApiError> {
     let name = &applied.name;
     let (mut last_report, mut stability) = (String::new(), Stability::default());
     let watching = async {
         loop {
-            let details = client.job(name.clone()).await?;
+            let details = cx.job(name.clone()).await?;
             if let Some(change) = superseded(applied, &details) {
-                return Err(Failure::failed(format!(
+                return Err(ApiError::failed(format!(
                     "job {name} was {change} by another command while this one was waiting"
                 )));
             }
-            let unhealthy = if is_settled(&details) { count_unhealthy(client, &details).await? } else { 0 };
+            let unhealthy = if is_settled(&details) { count_unhealthy(cx, &details).await? } else { 0 };
             let cause = match unhealthy {
-                0 => reason(client, &details).await?,
+                0 => reason(cx, &details).await?,
                 unhealthy => Some(format!(
-                    "waiting for the {} of {}",
+                    "waiting for the {} of {unhealthy} {}",
                     if has_health_check(&details.spec) { "health check" } else { "download" },
-                    crate::output::plural(unhealthy, "task")
+                    if unhealthy == 1 { "task" } else { "tasks" }
                 )),
             };
-            let is_reverting = cause.as_ref().is_some_and(|cause| cause.contains("reverting to version"));
-            if let Some(cause) = cause.as_ref().filter(|_| details.status == "paused" && !is_reverting) {
-                return Err(Failure::failed(format!(
+            let pause = pause_reason(cx, &details).await?;
+            let reverts = |why| details.spec.requirements.auto_reverts() && phalanx::is_reverting(why);
+            // A pause that has ended since the poll is no verdict either.
+            let is_reverting = details.status == "paused" && pause.as_deref().is_none_or(reverts);
+            if let Some(cause) = cause.as_ref().filter(|_| pause.is_some() && !is_reverting) {
+                return Err(ApiError::failed(format!(
                     "{name}: {cause}; apply a corrected job file, or run `phalanx job rollback {name}`"
                 )));
             }
             let sample = sample(&details, unhealthy);
             let (is_ready, period) =
                 (sample.ready.is_some(), humantime::format_duration(sample.healthy_after));
-            let is_stable = stability.record(sample, shortest_run_time(client, &details)).await;
+            let is_stable = stability.record(sample, shortest_run_time(cx, &details)).await;
             let is_early = stability.is_too_early();
             let cause = cause.or_else(|| is_early.then(|| format!("waiting until healthy for {period}")));
-            report(format, &details, cause.as_deref(), is_ready && !is_early, &mut last_report)?;
+            report(cx, &details, cause.as_deref(), is_ready && !is_early, &mut last_report);
             if is_stable {
                 return Ok(());
             }
             if let Some(record) = failed_instance(&details).filter(|_| !is_reverting) {
                 let cause = record.end().map(|end| end.reason.clone()).unwrap_or_default();
-                let attempt = crate::output::attempt_name(record.tag());
-                return Err(Failure::failed(format!("{attempt} failed and will not restart: {cause}")));
+                let attempt =
+                    format!("{} attempt {}", instance_name(name, &record.instance), record.attempt.0);
+                return Err(ApiError::failed(format!("{attempt} failed and will not restart: {cause}")));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -175,7 +235,7 @@ pub(super) async fn until_settled(
     match timeout(limit, watching).await {
         Ok(ended) => ended,
         Err(_) if stability.is_healthy_so_far() => {
-            errln!("{name} is healthy so far, but --wait ended before its healthy-after period");
+            cx.warn(format!("{name} is healthy so far, but --wait ended before its healthy-after period"));
             Ok(())
         }
         Err(_) => Err(timed_out(name, &last_report, limit)),
@@ -183,15 +243,10 @@ pub(super) async fn until_settled(
 }
 
 /// Polls a job until all of its instances have ended. Fails unless all have succeeded.
-pub(super) async fn until_ended(
-    client: &mut Client,
-    name: &JobName,
-    limit: Option<Duration>,
-    format: Format,
-) -> Result<(), Failure> {
+async fn until_ended(cx: &Context, name: &JobName, limit: Duration) -> Result<(), ApiError> {
     let mut last_report = String::new();
     let watching = async {
-        let mut details = client.job(name.clone()).await?;
+        let mut details = cx.job(name.clone()).await?;
         loop {
             let spec = &details.spec;
             if spec.restart.when == RestartWhen::Always {
@@ -199,16 +254,15 @@ pub(super) async fn until_ended(
                     "job {name} always restarts, so it never ends: use `phalanx job apply --wait` \
                      instead"
                 );
-                return Err(Failure::new(Exit::Usage, message));
+                return Err(ApiError::usage(message));
             }
-            // Compute the state locally: a node older than 0.1.13 never reports `failed`, and counts the
-            // results of earlier task versions.
+            // The status `paused` or `updating` can hide that the instances have ended.
             let is_listed = details.more == 0 && details.status != "removing";
             let computed = is_listed.then(|| JobState::of(spec, &details.instances, None));
             let state = computed.map_or(details.status.as_str(), |state| state.as_str());
             let is_complete = state == "complete" || spec.count == Count::Exactly(0) && state == "placed";
-            let cause = reason(client, &details).await?;
-            report(format, &details, cause.as_deref(), is_complete, &mut last_report)?;
+            let cause = reason(cx, &details).await?;
+            report(cx, &details, cause.as_deref(), is_complete, &mut last_report);
             let problem = match state {
                 _ if is_complete => return Ok(()),
                 "failed" => Some(format!("has failed: see `phalanx job logs {name}`")),
@@ -217,45 +271,37 @@ pub(super) async fn until_ended(
                 _ => None,
             };
             if let Some(problem) = problem {
-                return Err(Failure::failed(format!("job {name} {problem}")));
+                return Err(ApiError::failed(format!("job {name} {problem}")));
             }
             sleep(POLL_INTERVAL).await;
-            details = match client.job(name.clone()).await {
-                Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => {
-                    return Err(Failure::failed(format!("job {name} was removed")));
-                }
-                details => details?,
-            };
+            details = cx
+                .find_job(name)
+                .await?
+                .ok_or_else(|| ApiError::failed(format!("job {name} was removed")))?;
         }
     };
-    let Some(limit) = limit else { return watching.await };
     timeout(limit, watching).await.unwrap_or_else(|_| Err(timed_out(name, &last_report, limit)))
 }
 
-fn timed_out(name: &JobName, progress: &str, limit: Duration) -> Failure {
+fn timed_out(name: &JobName, progress: &str, limit: Duration) -> ApiError {
     let limit = humantime::format_duration(limit);
-    Failure::failed(format!(
+    ApiError::failed(format!(
         "{progress}; timed out after {limit}, but the cluster keeps working on the job: see `phalanx \
          job describe {name}`"
     ))
 }
 
 /// Polls a removed job until it has disappeared from the cluster.
-pub(super) async fn until_gone(client: &mut Client, name: &JobName, limit: Duration) -> Result<(), Failure> {
+async fn until_gone(cx: &Context, name: &JobName, limit: Duration) -> Result<(), ApiError> {
     let mut blocker = String::new();
     let watching = async {
-        loop {
-            match client.job(name.clone()).await {
-                Err(AskError::Failed(failure)) if failure.kind == FailureKind::NotFound => return Ok(()),
-                result => blocker = removal_blocker(&result?),
-            }
+        while let Some(details) = cx.find_job(name).await? {
+            blocker = removal_blocker(&details);
             sleep(POLL_INTERVAL).await;
         }
+        Ok(())
     };
-    match timeout(limit, watching).await {
-        Ok(ended) => ended,
-        Err(_) => Err(Failure::failed(format!("{name}: {blocker}"))),
-    }
+    timeout(limit, watching).await.unwrap_or_else(|_| Err(ApiError::failed(format!("{name}: {blocker}"))))
 }
 
 /// Explains why a removed job has not disappeared yet.
@@ -272,28 +318,20 @@ fn removal_blocker(details: &JobDetails) -> String {
 
 /// Reports the job's progress, unless it is the same as `last_report`.
 fn report(
-    format: Format,
+    cx: &Context,
     details: &JobDetails,
     wait_reason: Option<&str>,
     is_done: bool,
     last_report: &mut String,
-) -> Result<(), Failure> {
+) {
     let updating = (details.status == "updating").then_some("the update is in progress");
     let cause = wait_reason.or(updating).map_or_else(String::new, |cause| format!("; {cause}"));
     let message = format!("{}: {}{cause}", details.spec.name, state_counts(details));
-    if *last_report == message {
-        return Ok(());
-    }
-    *last_report = message;
-    match format {
-        Format::Json => {
-            let running = details.instances.iter().filter(|record| record.state == InstanceState::Running);
-            let view = json!({"name": details.spec.name.as_str(), "status": details.status, "running": running.count(), "waits": wait_reason});
-            print_json_line(&view)
-        }
-        Format::Table => {
-            errors::print_progress(last_report, is_done);
-            Ok(())
-        }
+    if std::mem::replace(last_report, message.clone()) != message {
+        let running =
+            details.instances.iter().filter(|record| record.state == InstanceState::Running).count();
+        let (name, status) = (details.spec.name.as_str(), &details.status);
+        let json = json!({"name": name, "status": status, "running": running, "waits": wait_reason});
+        cx.notify(Notice::Progress { json, lines: vec![message], is_last: is_done });
     }
 }

@@ -6,13 +6,13 @@ use phalanx::OperatorRole;
 
 /// The phrase that identifies a [`Denied`] message. Released versions parse these fragments, so they must not
 /// change.
-const LACKS: &str = " lacks the right ";
+pub(super) const LACKS: &str = " lacks the right ";
 const FOR_CLASS: &str = " for the class ";
 const REMEDY: &str = "; an operator who may admin can give it: `phalanx invite operator ";
 
 /// The start of the CLI command that is suggested whenever a request is refused for a missing permission or
 /// certificate. Clients recognize such a refusal by this text.
-const INVITATION: &str = "`phalanx invite operator ";
+pub(super) const INVITATION: &str = "`phalanx invite operator ";
 
 /// An operator lacks the permission for a request. Nothing was done.
 ///
@@ -48,7 +48,6 @@ impl Denied {
     }
 
     /// Finds a refusal that a longer error text quotes as its cause.
-    #[cfg(feature = "json")]
     pub(crate) fn quoted_in(text: &str) -> Option<Self> {
         let (who, _) = text.split_once(REMEDY)?.1.split_once(" --role ")?;
         Some(Self { who: who.to_owned(), ..Self::of(text)? })
