@@ -44,9 +44,13 @@ async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
     assert_eq!(batch.output("busybox rmdir out").await, "");
     let step = batch.step_item("cd inputs; echo *; cat a/y/z", &["a/", "a/y/z", "b/"]).await;
     assert_eq!(batch.text(&batch.attempt(step).await.output).await, "a b\na/y/z");
-    let slow = batch.item("trap exit TERM; echo started; sleep 60 & wait");
-    let end = batch.attempt(ItemRun { timeout: Some(Duration::from_secs(1)), ..slow }).await;
+    let slow = batch.item("trap exit TERM; echo started; printf part > $2; sleep 60 & wait");
+    let probe = slow.probe.clone();
+    let mut end = batch.attempt(ItemRun { timeout: Some(Duration::from_secs(1)), ..slow }).await;
     assert_eq!((failure(&end).0, &*batch.text(&end.output).await), (Cause::Timeout, "started\n"));
+    assert_eq!(probe.lock().output.as_ref().unwrap().sizes()[0], 8);
+    end.load_partial_files(&*batch.chunks).await.unwrap();
+    assert_eq!(batch.text(&end.files[0].content).await, "part");
     check_verdicts(&batch).await;
     fixture.shutdown().await;
 }
@@ -55,6 +59,7 @@ async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
 async fn check_verdicts(batch: &Batch) {
     let needs = Arc::new(phalanx::Resources::new().memory(32 << 20));
     let stopped = batch.item("(trap 'sleep 0.2; echo saved; exit' TERM; sleep 60 & wait) & wait");
+    let probe = stopped.probe.clone();
     let (late, stuck, daemon, elsewhere, recent, killed, stopped) = tokio::join!(
         batch.run("(sleep 2; printf late > $2) &"),
         batch.run("sleep 90 | cat &"),
@@ -66,6 +71,7 @@ async fn check_verdicts(batch: &Batch) {
     );
     assert_eq!([batch.files(&late).await, batch.files(&daemon).await], [["7=late"], ["7="]]);
     assert_eq!([failure(&stuck).0, failure(&killed).0], [Cause::Aborted, Cause::OutOfMemory]);
+    assert!(probe.lock().usage.peak_memory.is_some());
     let expected = [WarningKind::KilledProcess, WarningKind::DiscardedFile, WarningKind::NoFile];
     assert_eq!([&daemon, &elsewhere, &recent].map(warning), expected.map(Some));
     assert_eq!([batch.text(&recent.output).await, batch.text(&stopped.output).await], ["in\n", "saved\n"]);

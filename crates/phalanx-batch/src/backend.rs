@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::artifact_model::ArtifactRequest;
 use crate::error::BatchError;
-use crate::model::{ItemResult, Items, Spec, Status};
+use crate::model::{ItemResult, Items, LiveAttempt, RunId, RunningItems, Spec, Status};
 use crate::schedule_model::{ScheduleRequest, ScheduleRun, ScheduleStatus};
 
 /// The longest time for which a request waits for a batch.
@@ -156,6 +156,32 @@ pub enum Request {
     },
     /// Returns the new `InputRequests` of a batch, or none after about a second. Each is returned only once.
     InputRequests(BatchId),
+    /// Returns the `RunningItems` among these indexes. Reads no results.
+    RunningItems(BatchId, Range<u64>),
+    /// Returns the `WorkerItems` of all batches on one worker.
+    WorkerItems(NodeId),
+    /// Returns the `Output` of a running attempt.
+    Output {
+        /// The batch.
+        id: BatchId,
+        /// The attempt's worker.
+        worker: NodeId,
+        /// The attempt.
+        run: RunId,
+        /// The offsets in standard output and standard error.
+        offsets: [u64; 2],
+    },
+    /// Returns the first `Stopped` attempts among these indexes, or none if there are no more.
+    Stopped(BatchId, Range<u64>),
+    /// Reopens the failures of single items. Returns `Done`.
+    RetryItems {
+        /// The batch.
+        id: BatchId,
+        /// The round that the caller has seen. Items that were reopened since then are skipped.
+        round: u32,
+        /// The items, each of which must have failed.
+        indexes: Vec<u64>,
+    },
 }
 
 /// The end of a batch's submission.
@@ -196,6 +222,18 @@ pub enum Filter {
     Item(u64),
     /// Every attempt, without its output, log and files.
     Timings,
+    /// Like `Final`, with the failed attempts that led to each result.
+    Attempts,
+    /// Like `Attempts` for a range of items, without logs and files. A caller who may not read output gets
+    /// the contents of `Timings`.
+    Summaries {
+        /// The first index.
+        first: u64,
+        /// The index after the last one.
+        end: u64,
+        /// Whether to select only final failures.
+        only_failed: bool,
+    },
 }
 
 /// The response to a [`Request`].
@@ -243,6 +281,14 @@ pub enum Response {
     Hashes(Vec<ChunkHash>),
     /// The workers whose items wait for inputs from the client.
     InputRequests(Vec<(NodeId, InputRequest)>),
+    /// Some running items.
+    RunningItems(RunningItems),
+    /// The name of the batch and the index of each item, or `None` if the worker is too old or did not respond.
+    WorkerItems(Option<Vec<(String, u64, LiveAttempt)>>),
+    /// A piece of standard output and of standard error, or `None` if the attempt has ended or is unreachable.
+    Output(Option<[Bytes; 2]>),
+    /// Attempts that a cancellation has stopped and no retry has superseded, sorted by index.
+    Stopped(Vec<ItemResult>),
 }
 
 #[cfg(test)]

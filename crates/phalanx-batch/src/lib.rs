@@ -15,6 +15,7 @@ mod pipeline;
 mod schedule;
 mod schedule_model;
 mod server;
+mod statistics;
 mod timetable;
 
 pub use client::{Batch, BatchBuilder, BatchProgress, BatchResults, Batches, ItemError, Schedules};

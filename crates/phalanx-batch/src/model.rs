@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_base::fields::Fields;
 pub(crate) use phalanx_base::fields::encoded_len;
-use phalanx_base::{NodeId, Resources};
+use phalanx_base::{Generation, NodeId, Resources};
 use phalanx_jobs::internal::SecretRef;
-use phalanx_jobs::items::{BatchId, Cause, Content, Item, ItemEnd};
+use phalanx_jobs::items::{BatchId, Cause, Content, Item, ItemEnd, ItemUsage};
 use phalanx_jobs::wire::ClassId;
 use serde::{Deserialize, Serialize};
 
@@ -177,6 +177,58 @@ pub struct ItemResult {
     pub end: ItemEnd,
 }
 
+impl ItemResult {
+    /// Returns whether the attempt or its batch was cancelled.
+    #[must_use]
+    pub fn is_cancelled(&self) -> bool {
+        self.end.failure.as_ref().is_some_and(|failure| failure.cause == Cause::Cancelled)
+    }
+}
+
+/// Identifies an attempt on its worker, also across restarts.
+pub type RunId = (Generation, u64);
+
+/// A running attempt as its worker sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LiveAttempt {
+    /// The attempt's ID.
+    pub run: RunId,
+    /// The number of the attempt, counted from 1.
+    pub attempt: u32,
+    /// The time since the attempt started, in microseconds.
+    pub age_us: u64,
+    /// The usage at the last sample.
+    pub usage: ItemUsage,
+    /// The sizes of standard output and standard error, if a program has started.
+    pub sizes: Option<[u64; 2]>,
+}
+
+/// An item that a worker runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningItem {
+    /// The item's position in the batch, counted from 0.
+    pub index: u64,
+    /// The worker.
+    pub worker: NodeId,
+    /// Whether the scheduler cannot reach the worker, so that the item may have ended.
+    pub is_unreachable: bool,
+    /// The details, or `None` if the worker is too old or did not respond.
+    pub live: Option<LiveAttempt>,
+}
+
+/// Some running items of a batch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningItems {
+    /// The items, sorted by index.
+    pub items: Vec<RunningItem>,
+    /// The index of the first item that did not fit.
+    pub next: Option<u64>,
+    /// Whether the scheduler has responded, and has had a report from every worker.
+    pub is_known: bool,
+    /// The control node's time in Unix milliseconds.
+    pub now_ms: u64,
+}
+
 /// The recorded totals of a batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
@@ -220,6 +272,8 @@ pub struct Activity {
     pub items_per_second: f64,
     /// The number of items that wait only for resources.
     pub unplaced: u64,
+    /// The fields that were added after 0.1.13.
+    pub fields: Fields<Self>,
 }
 
 /// A reason why items wait.

@@ -65,6 +65,7 @@ files! {
     "parts/gauge.js"
     "parts/graph.js"
     "parts/header.js"
+    "parts/items.js"
     "parts/labels.js"
     "parts/list.js"
     "parts/log.js"

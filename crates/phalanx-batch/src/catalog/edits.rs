@@ -1,6 +1,7 @@
 //! The writes of operators. Each has no further effect if it is repeated.
 
 use bytes::Bytes;
+use phalanx_base::fields::Fields;
 use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::items::{BatchId, Content};
 use phalanx_node::internal::RecordError;
@@ -32,11 +33,11 @@ const TRIES_MAX: usize = 32;
 const FED_STEP: &str = "a step with `each` gets its items from another step, and accepts no others";
 
 /// The transaction of an edit, unless it has nothing to change, and its result.
-type Edit<T> = Result<(Option<Transaction>, T), BatchError>;
+pub(super) type Edit<T> = Result<(Option<Transaction>, T), BatchError>;
 
 impl Catalog {
     /// Commits the transaction that `prepare` derives from the local copy. The caller has caught up.
-    async fn edit<T, F: Future<Output = Edit<T>>>(
+    pub(super) async fn edit<T, F: Future<Output = Edit<T>>>(
         &self,
         id: BatchId,
         prepare: impl Fn() -> F,
@@ -343,9 +344,20 @@ impl Catalog {
         stored: &Stored,
         settings: Settings,
     ) -> Transaction {
+        self.write_with_fields(transaction, id, stored, settings, &stored.settings_fields)
+    }
+
+    pub(super) fn write_with_fields(
+        &self,
+        transaction: Transaction,
+        id: BatchId,
+        stored: &Stored,
+        settings: Settings,
+        fields: &Fields<Settings>,
+    ) -> Transaction {
         transaction.if_revision(child_key(id, SETTINGS), stored.settings_revision).put(
             child_key(id, SETTINGS),
-            encode(&(Settings { changed_ms: self.0.clock.unix_ms(), ..settings }, &stored.settings_fields)),
+            encode(&(Settings { changed_ms: self.0.clock.unix_ms(), ..settings }, fields)),
         )
     }
 
@@ -456,8 +468,17 @@ mod tests {
         let mut spec = Spec::new("b".to_owned(), ClassId { name: "c".into(), version: 1 });
         spec.max_failures = Some(5);
         let (is_open, items, round) = (false, 10, 0);
-        let header =
-            Header { spec, owner: String::new(), key: [0; 32], created_ms: 0, phase, is_open, items, round };
+        let header = Header {
+            spec,
+            owner: String::new(),
+            key: [0; 32],
+            created_ms: 0,
+            phase,
+            is_open,
+            items,
+            round,
+            retried: None,
+        };
         let progress =
             Progress { totals: Totals { succeeded, failed, ..Totals::default() }, ..Progress::default() };
         let gate = Gate::default();

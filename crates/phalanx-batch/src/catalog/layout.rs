@@ -11,6 +11,7 @@
 //! | `batch/ID\0f` | the items that a step was [`Fed`] from its `each` step |
 //! | `batch/ID\0c` | the scheduler's checkpoint, and the first page that it does not cover |
 //! | `batch/ID\0l` | present if a merge has dropped items, and its conflict was dismissed |
+//! | `batch/ID\0x INDEX` | the last attempt of an item that a cancellation has stopped |
 //! | `claim/batch/ID` | the name of the scheduler's node. The revision is its epoch |
 //! | `batch-name/NAME` | the ID of the batch or pipeline that last took the name |
 //!
@@ -22,6 +23,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
+use phalanx_base::extensions::Extension;
 use phalanx_base::fields::{self, Extensible, FieldError, Fields};
 use phalanx_consensus::internal::View;
 use phalanx_consensus::{StateEntry, StateError};
@@ -29,7 +31,7 @@ use phalanx_jobs::items::{BatchId, ChunkHash, Content};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, Gate, Halt, Header, Phase, Progress};
+use super::{Entry, Gate, Halt, Header, Phase, Progress, Retried};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
 
@@ -45,6 +47,7 @@ pub(super) const RESULTS: char = 'r';
 pub(super) const CHECKPOINT: char = 'c';
 pub(super) const FED: char = 'f';
 pub(super) const LOST: char = 'l';
+pub(super) const STOPPED: char = 'x';
 
 /// The most bytes that a key and the envelope of its page count for toward the quota.
 pub(super) const KEY_BYTES: u64 = 96;
@@ -129,7 +132,7 @@ pub(super) struct Settings {
 
 impl Extensible for Settings {
     const KIND: u8 = 3;
-    const TAGS: &'static [u16] = &[];
+    const TAGS: &'static [u16] = &[Retried::TAG];
 }
 
 impl Settings {
@@ -270,6 +273,10 @@ impl Stored {
                     phase,
                     is_open,
                     items: items + fed.items,
+                    retried: settings_fields
+                        .get::<Retried>()
+                        .map_err(|_| damaged())?
+                        .filter(|it| it.is_current(round)),
                     round,
                 })
             }

@@ -13,6 +13,8 @@ mod layout;
 mod leases;
 mod losses;
 mod pages;
+mod retried;
+mod stopped;
 mod templates;
 #[cfg(test)]
 mod tests;
@@ -41,6 +43,7 @@ pub(crate) use layout::Stored;
 use layout::{CHECKPOINT, PROGRESS, child_key, claim_key, decode, encode};
 pub use losses::ItemLoss;
 pub(crate) use losses::LOST_ITEMS;
+pub(crate) use retried::Retried;
 
 /// The part of a batch that operators write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +58,7 @@ pub(crate) struct Header {
     pub(crate) items: u64,
     /// The number of times that the failures were reopened.
     pub(crate) round: u32,
+    pub(crate) retried: Option<Retried>,
 }
 
 /// The state of a batch that its operator has requested.
@@ -148,7 +152,11 @@ impl Entry {
 
     /// Returns the number of failed items. A retry reopens them before the scheduler has recorded that.
     pub(crate) fn failed(&self) -> u64 {
-        if self.progress.round == self.header.round { self.progress.totals.failed } else { 0 }
+        if self.progress.round == self.header.round {
+            self.progress.totals.failed
+        } else {
+            self.progress.clone().reopened(&self.header).totals.failed
+        }
     }
 
     /// Returns the number of items without a result.

@@ -9,7 +9,7 @@ use super::layout::{
     CHECKPOINT, ITEMS, ItemPage, KEY_BYTES, PROGRESS, RESULTS, Recorded, ResultPage, Stored, child_key,
     damaged, decode, encode, numbered_key,
 };
-use super::{Catalog, Commit, Progress};
+use super::{Catalog, Commit, Header, Progress};
 use crate::backend::Filter;
 use crate::error::BatchError;
 use crate::model::{ItemResult, Items, PAGE_BYTES_MAX, encoded_len};
@@ -156,13 +156,15 @@ impl Catalog {
                 let may_match = match filter {
                     Filter::Failed => page.has_failures,
                     Filter::Item(index) => (page.indexes.0..=page.indexes.1).contains(&index),
-                    Filter::Final | Filter::Timings => true,
+                    Filter::Summaries { first, end, only_failed } => {
+                        first <= page.indexes.1 && page.indexes.0 < end && (page.has_failures || !only_failed)
+                    }
+                    Filter::Final | Filter::Timings | Filter::Attempts => true,
                 };
                 if may_match {
                     let results: Vec<ItemResult> = decode(&self.fetch(id, page.results).await?)?;
-                    let round = stored.settings.round;
                     let results: Vec<_> =
-                        results.into_iter().filter_map(|it| filter.apply(it, round)).collect();
+                        results.into_iter().filter_map(|it| filter.apply(it, &stored.entry.header)).collect();
                     selected_bytes += encoded_len(&results);
                     if selected_bytes > PAGE_BYTES_MAX && !selected.is_empty() {
                         return Ok((selected, cursor));
@@ -220,23 +222,39 @@ pub(super) fn paginate<T: Serialize>(mut results: &[T]) -> Vec<&[T]> {
 }
 
 impl Filter {
-    /// Returns what the filter selects of an attempt, while the batch is in `round`.
-    fn apply(self, mut result: ItemResult, round: u32) -> Option<ItemResult> {
+    /// Returns what the filter selects of an attempt.
+    fn apply(self, mut result: ItemResult, header: &Header) -> Option<ItemResult> {
         let has_failed = result.end.failure.is_some();
+        let is_current = !has_failed || result.round >= header.first_round(result.index);
         let is_selected = match self {
-            Self::Final => result.is_final && (!has_failed || result.round >= round),
-            Self::Failed => result.is_final && has_failed && result.round >= round,
+            Self::Final => is_current && result.is_final,
+            Self::Failed => is_current && result.is_final && has_failed,
+            Self::Attempts => is_current,
             Self::Item(index) => result.index == index,
             Self::Timings => {
-                let ItemEnd { failure, fields, .. } = result.end;
-                result.end = ItemEnd { failure, fields, ..ItemEnd::default() };
-                result.end.failure.iter_mut().for_each(|failure| failure.message.clear());
-                if let Some(warning) = result.end.warning() {
-                    result.end.set_warning(&ItemWarning::new(warning.kind, ""));
-                }
+                result.redact();
                 true
+            }
+            Self::Summaries { first, end, only_failed } => {
+                (result.end.log, result.end.files) = Default::default();
+                is_current
+                    && (first..end).contains(&result.index)
+                    && (!only_failed || (result.is_final && has_failed))
             }
         };
         is_selected.then_some(result)
+    }
+}
+
+impl ItemResult {
+    /// Removes everything that comes from the item's program.
+    pub(crate) fn redact(&mut self) {
+        let (warning, usage) = (self.end.warning(), self.end.usage());
+        self.end = ItemEnd { failure: self.end.failure.take(), ..ItemEnd::default() };
+        self.end.failure.iter_mut().for_each(|failure| failure.message.clear());
+        self.end.set_usage(usage);
+        if let Some(warning) = warning {
+            self.end.set_warning(&ItemWarning::new(warning.kind, ""));
+        }
     }
 }

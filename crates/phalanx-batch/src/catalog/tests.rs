@@ -305,6 +305,8 @@ async fn unknown_optional_fields_are_kept_and_critical_ones_refused() {
     assert_eq!((paused.settings.phase, &paused.settings_fields), (Phase::Paused, &fields));
     for filter in [Filter::Final, Filter::Timings] {
         assert_eq!(catalog.scan(ID, &paused, 0, filter).await.unwrap().0, commit.results);
+        // Everyone may read timings, and an unknown field may hold an item's output.
+        commit.results[1].end.fields = Default::default();
     }
 
     fields.set(&UnknownField::<true>).unwrap();

@@ -1,9 +1,13 @@
 //! The schedulers on control nodes, and the runners on workers.
 //!
 //! `scheduler` and `runner` are cores without I/O, which talk through `protocol`. Each has a driver. `check`
-//! vets a new batch, and `sweeper` cleans up after one that has ended.
+//! vets a new batch, and `sweeper` cleans up after one that has ended. `inspection` shows running items, and
+//! `collector` keeps the output of cancelled ones.
 
+mod attempts;
 mod check;
+mod collector;
+mod inspection;
 mod protocol;
 mod ranges;
 mod runner;
@@ -65,6 +69,8 @@ enum Call {
     Cancel { indexes: Vec<u64>, kills: bool },
     /// Returns the new requests for inputs, each after its worker.
     InputRequests,
+    /// Returns the `Placement` of these items.
+    Placement(Range<u64>),
 }
 
 /// A handle to a control node's schedulers. Cheap to clone. Its futures run on any executor.
@@ -82,8 +88,13 @@ impl Schedulers {
     pub(crate) fn start(cx: &mut ControlContext, catalog: Catalog, files: Files, vault: Vault) -> Self {
         let ((sender, queries), service) = (mpsc::channel(QUERIES_MAX), cx.control.service.clone());
         let handle = Queries { sender, inputs: files.input_requests.clone() };
+        let (collect, workers) = mpsc::channel(QUERIES_MAX);
+        cx.spawn(
+            collector::Collector { catalog: catalog.clone(), files: files.clone(), service: service.clone() }
+                .run(workers),
+        );
         cx.spawn(Driver::new(cx, catalog.clone(), files, vault).run(queries));
-        cx.spawn(sweeper::run(catalog.clone(), service.clone()));
+        cx.spawn(sweeper::run(catalog.clone(), service.clone(), collect));
         cx.class::<SchedulerClass>(handle.clone());
         Self {
             queries: handle,
@@ -134,6 +145,16 @@ impl Schedulers {
     /// Calls a batch's scheduler, on whichever node it runs.
     async fn ask(&self, id: BatchId, call: Call, deadline: Duration) -> Option<Bytes> {
         let (_, scheduler) = self.catalog.entries().borrow().get(&id)?.claim.clone()?;
+        self.ask_node(scheduler, id, call, deadline).await
+    }
+
+    async fn ask_node(
+        &self,
+        scheduler: NodeId,
+        id: BatchId,
+        call: Call,
+        deadline: Duration,
+    ) -> Option<Bytes> {
         let request = if scheduler == self.view.borrow().local.node {
             let queries = self.queries.clone();
             async move { Some(queries.respond(id, call).await) }.boxed()
@@ -185,6 +206,9 @@ impl Queries {
                 encode(&found.pop().map(|(_, activity)| activity))
             }
             Call::Running => encode(&self.get(|reply| Query::Running(batch, reply)).await),
+            Call::Placement(indexes) => {
+                encode(&self.get(|reply| Query::Placement(batch, indexes, reply)).await)
+            }
             Call::InputRequests => encode(&self.inputs.take(batch, INPUT_WAIT).await),
             Call::Cancel { indexes, kills } => {
                 let items = indexes.into_iter().map(single).collect();

@@ -21,7 +21,7 @@ use phalanx_node::internal::builtin_class;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Items, Spec};
+use crate::model::{Items, RunId, Spec};
 
 builtin_class! {
     /// The class of a worker's runner, whose requests are [`Call`]s.
@@ -66,6 +66,26 @@ pub(super) enum Call {
     Check(Box<Spec>),
     /// Ends these batches unless they have a later epoch. Returns the remaining ones in the same form.
     End(Vec<(BatchId, u64)>),
+    /// Returns the batch, the index and the `LiveAttempt` of each running item of one batch, or of all.
+    Inspect(Option<BatchId>),
+    /// Returns an `Option<[Bytes; 2]>`: the streams of a running attempt from these offsets on.
+    Output(BatchId, RunId, [u64; 2]),
+    /// Drops these stopped attempts, and returns some of the other [`Stopped`] ones.
+    Stopped(Vec<RunId>),
+}
+
+/// An attempt that was asked to stop.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Stopped {
+    pub(super) batch: BatchId,
+    pub(super) run: RunId,
+    pub(super) index: u64,
+    pub(super) ticket: Ticket,
+    pub(super) age_ms: u64,
+    /// Whether the program has ended, and its batch waits for a transfer of chunks.
+    pub(super) is_transferring: bool,
+    /// The run time and the outcome, once the output and the files are stored.
+    pub(super) end: Option<(Duration, ItemEnd)>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

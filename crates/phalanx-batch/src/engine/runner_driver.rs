@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use phalanx_base::{Boot, NodeId, NodeStatus, Spawn, fields};
 use phalanx_jobs::internal::Ledger;
 use phalanx_jobs::items::{
-    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, STOP_GRACE, StopSignal, WarningKind,
+    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, Probe, STOP_GRACE, StopSignal, WarningKind,
 };
 use phalanx_jobs::wire::{ClassId, PAYLOAD_BYTES_MAX};
 use phalanx_jobs::{JobHandler, JobHandlers, Nothing, RequestContext, WorkerView};
@@ -19,7 +20,10 @@ use phalanx_node::internal::{Alarm, Node, NodeContext, Service, StopPhase};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::protocol::{Call, FieldsRunnerClass, RunnerClass, encode, failure, shortened, worker_fault};
+use super::attempts::{Attempt, Attempts, COLLECTION_TIMEOUT, Salvage};
+use super::protocol::{
+    Call, FieldsRunnerClass, RunnerClass, bounded, encode, failure, shortened, worker_fault,
+};
 use super::runner::{Action, Mode, Runner, Start};
 use crate::files::Courier;
 use crate::model::Spec;
@@ -37,7 +41,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 enum Input {
     Attach(watch::Receiver<WorkerView>),
     Call(Boot, Call, oneshot::Sender<Bytes>),
-    End(BatchId, u64, ItemEnd),
+    End(BatchId, u64, ItemEnd, Option<Salvage>),
     /// The first sender is dropped once no item runs, and the second once the worker may leave.
     Leave(oneshot::Sender<()>, oneshot::Sender<()>),
 }
@@ -58,7 +62,7 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier) {
         launchers,
         courier,
         sender: sender.clone(),
-        attempts: BTreeMap::new(),
+        attempts: Attempts::new(cx.boot.generation),
         stopping: Vec::new(),
         leaving: Vec::new(),
         warned_at: None,
@@ -147,7 +151,7 @@ struct Driver {
     launchers: Launchers,
     courier: Courier,
     sender: mpsc::Sender<Input>,
-    attempts: BTreeMap<u64, StopSignal>,
+    attempts: Attempts,
     stopping: Vec<oneshot::Sender<()>>,
     leaving: Vec<oneshot::Sender<()>>,
     warned_at: Option<Instant>,
@@ -175,7 +179,7 @@ impl Driver {
                 ledger.set_items(items);
             }
             while let Some(action) = self.core.poll_action() {
-                self.perform(action);
+                self.perform(now, action);
             }
             self.stopping.retain(|_| self.core.has_running_items());
             if !self.leaving.is_empty() && self.core.is_settled() {
@@ -208,8 +212,20 @@ impl Driver {
             Input::Call(_, Call::End(batches), reply) => {
                 _ = reply.send(encode(&self.core.end_batches(&batches)))
             }
-            Input::End(batch, run, end) => {
-                self.attempts.remove(&run);
+            Input::Call(_, Call::Inspect(only), reply) => {
+                _ = reply.send(encode(&self.attempts.inspect(now, only)))
+            }
+            Input::Call(_, Call::Output(batch, run, offsets), reply) => {
+                let output = self.attempts.output(batch, run);
+                let read = async move { output?.read(offsets).await };
+                self.launchers.spawn.spawn_user(Box::pin(read.map(|pieces| _ = reply.send(encode(&pieces)))));
+            }
+            Input::Call(_, Call::Stopped(collected), reply) => {
+                let stopped = self.attempts.collect(now, &collected, |batch| self.courier.is_waiting(batch));
+                _ = reply.send(encode(&stopped));
+            }
+            Input::End(batch, run, end, salvage) => {
+                self.attempts.end(now, run, salvage.filter(|_| !self.core.is_stopped()));
                 // The message stays out of the log, because it may contain the program's output.
                 if let Some(cause @ (Cause::Shortage | Cause::Storage)) = worker_fault(&end)
                     && self.warned_at.is_none_or(|at| at + WARNING_INTERVAL <= now)
@@ -221,16 +237,17 @@ impl Driver {
             }
             Input::Leave(stopping, leaving) => {
                 self.core.handle_mode(Mode::Leaving);
+                self.attempts.stopped.clear();
                 self.stopping.push(stopping);
                 self.leaving.push(leaving);
             }
         }
     }
 
-    fn perform(&mut self, action: Action<oneshot::Sender<Bytes>>) {
+    fn perform(&mut self, now: Instant, action: Action<oneshot::Sender<Bytes>>) {
         match action {
-            Action::Start(start) => self.start(start),
-            Action::Kill(run) => self.attempts.get(&run).into_iter().for_each(StopSignal::request),
+            Action::Start(start) => self.start(now, start),
+            Action::Kill(run) => self.attempts.running.get(&run).into_iter().for_each(|it| it.stop.request()),
             // A caller that has given up asks again.
             Action::Reply(sender, reply) => _ = sender.send(encode(&reply)),
             Action::Release(batch, spec) => {
@@ -239,10 +256,12 @@ impl Driver {
         }
     }
 
-    fn start(&mut self, start: Start) {
-        let Start { batch, owner, run, spec, needs, devices, secrets, index, attempt, item, is_followed } =
+    fn start(&mut self, started_at: Instant, start: Start) {
+        let Start { batch, owner, run, spec, needs, devices, secrets, index, ticket, item, is_followed } =
             start;
-        let (stop, is_strict) = (self.attempts.entry(run).or_default().clone(), spec.has::<Strict>());
+        let (stop, probe, attempt) = (StopSignal::default(), Probe::default(), ticket.attempt);
+        let entry = Attempt { batch, index, ticket, started_at, stop: stop.clone(), probe: probe.clone() };
+        self.attempts.running.insert(run, entry);
         let (launcher, store, sender) =
             (self.launchers.get(&spec.class), self.courier.store(batch), self.sender.clone());
         let (template, timeout) = (spec.template.clone(), spec.timeout);
@@ -264,6 +283,7 @@ impl Driver {
             limits_threads: spec.has::<ThreadLimit>(),
             is_followed,
             stop: stop.clone(),
+            probe: probe.clone(),
         };
         let takes_value = spec.is_fed() && spec.command().is_none_or(|command| command.pool.is_some());
         let work = async move {
@@ -272,17 +292,55 @@ impl Driver {
                 Err(failure) => Some(ItemEnd::from(failure)),
             }
         };
-        self.launchers.spawn.spawn_user(Box::pin(async move {
-            let end = tokio::select! {
-                biased;
-                // The core ignores the outcome of an attempt that it has stopped.
-                () = stop.completed() => None,
-                end = AssertUnwindSafe(work).catch_unwind() => end.ok().flatten(),
-            };
-            let end = end.unwrap_or_else(|| failure(Cause::Aborted, "the class's launcher panicked"));
-            let end = if is_strict { fail_on_warning(end) } else { end };
-            let _ = sender.send(Input::End(batch, run, end)).await;
-        }));
+        self.launchers.spawn.spawn_user(Box::pin(supervise(
+            Box::pin(work),
+            (batch, run),
+            spec,
+            (stop, probe),
+            sender,
+        )));
+    }
+}
+
+/// Runs an attempt, and reports its end. A stopped program frees its resources first, and then stores its output.
+async fn supervise(
+    work: BoxFuture<'static, Option<ItemEnd>>,
+    (batch, run): (BatchId, u64),
+    spec: Arc<Spec>,
+    (stop, probe): (StopSignal, Probe),
+    sender: mpsc::Sender<Input>,
+) {
+    let mut work = pin!(maybe_done(async {
+        let end = AssertUnwindSafe(work).catch_unwind().await.ok().flatten();
+        let end = end.unwrap_or_else(|| failure(Cause::Aborted, "the class's launcher panicked"));
+        let mut end = if spec.has::<Strict>() { fail_on_warning(end) } else { end };
+        end.set_usage(probe.lock().usage);
+        end
+    }));
+    tokio::select! {
+        biased;
+        () = stop.completed() => {}
+        () = &mut work => {}
+    }
+    // The core ignores the outcome of an attempt that it has stopped.
+    let stopped = || failure(Cause::Cancelled, "");
+    if !stop.is_requested() || spec.lease.is_some() || probe.lock().output.is_none() {
+        let end = work.as_mut().take_output().unwrap_or_else(stopped);
+        work.set(MaybeDone::Gone);
+        return drop(sender.send(Input::End(batch, run, end, None)).await);
+    }
+    let (outcome, salvage) = watch::channel(None);
+    let _ = sender.send(Input::End(batch, run, stopped(), Some(salvage))).await;
+    let store = async {
+        work.as_mut().await;
+        probe.lock().output = None;
+        outcome.send_replace(work.take_output().map(bounded));
+        outcome.closed().await;
+    };
+    tokio::select! {
+        biased;
+        () = outcome.closed() => {}
+        _ = timeout(COLLECTION_TIMEOUT, store) => {}
     }
 }
 

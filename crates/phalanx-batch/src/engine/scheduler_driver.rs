@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::protocol::{Call, EXCHANGE_TIMEOUT, Reply, call, encode, has_runner};
 use super::ranges::Ranges;
-use super::scheduler::{Action, Candidate, Checkpoint, Now, Scheduler};
+use super::scheduler::{Action, Candidate, Checkpoint, Now, Placement, Scheduler};
 use crate::catalog::{Catalog, Claim, Commit, CommitError, Entry};
 use crate::error::BatchError;
 use crate::files::Files;
@@ -51,6 +51,7 @@ pub(super) enum Query {
     /// Returns the activity of one batch, or of all.
     Activity(Option<BatchId>, oneshot::Sender<Vec<(BatchId, Activity)>>),
     Running(BatchId, oneshot::Sender<Vec<Range<u64>>>),
+    Placement(BatchId, Range<u64>, oneshot::Sender<Placement>),
     Cancel(Cancellation),
 }
 
@@ -159,6 +160,7 @@ impl Driver {
             Query::Running(id, reply) => {
                 _ = reply.send(self.core.running(id).iter().take(RUNNING_RANGES_MAX).collect())
             }
+            Query::Placement(id, indexes, reply) => _ = reply.send(self.core.placement(id, &indexes)),
             Query::Cancel(cancellation) => self.cancellations.push(cancellation),
         }
     }
@@ -419,6 +421,7 @@ async fn acquire(catalog: Catalog, id: BatchId, not_before: Option<Instant>) -> 
         .take()
         .and_then(|(bytes, page)| Some((phalanx_base::fields::decode(&bytes).ok()?, page)));
     let (mut checkpoint, mut page): (Checkpoint, u64) = decoded.unwrap_or_default();
+    checkpoint.tally.retried.clone_from(&claim.entry.header.retried);
     while page < claim.entry.progress.pages {
         match catalog.results(id, page).await {
             Ok(results) => {

@@ -14,9 +14,10 @@ use phalanx_jobs::items::BatchId;
 use phalanx_jobs::{ControlService, WorkerChange};
 use phalanx_node::internal::until;
 use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::protocol::{Call, call, encode, has_runner};
+use super::protocol::{Call, call, encode, has_runner, reads_fields};
 use crate::catalog::{Catalog, Entry};
 use crate::error::BatchErrorKind;
 
@@ -31,17 +32,20 @@ const SECOND_SWEEP: Duration = Duration::from_secs(7);
 
 const CONCURRENCY: usize = 64;
 
-/// The round in which each batch has finished, if it has.
-type Endings = BTreeMap<BatchId, Option<u32>>;
+/// The round in which each batch has finished, if it has, and its cancellations.
+type Endings = BTreeMap<BatchId, (Option<u32>, Option<(u32, u64)>)>;
 
 fn endings(entries: &BTreeMap<BatchId, Entry>) -> Endings {
     entries
         .iter()
-        .map(|(id, entry)| (*id, entry.state().is_finished().then_some(entry.header.round)))
+        .map(|(id, entry)| {
+            (*id, (entry.state().is_finished().then_some(entry.header.round), entry.cancellations()))
+        })
         .collect()
 }
 
-pub(super) async fn run(catalog: Catalog, service: ControlService) {
+/// Sends the workers that may have stopped attempts to `collect`.
+pub(super) async fn run(catalog: Catalog, service: ControlService, collect: mpsc::Sender<NodeId>) {
     let mut entries = catalog.entries();
     let (mut changes, mut known, mut workers) = (service.subscribe(), Endings::new(), BTreeSet::new());
     let (mut needs_all, mut earliest, mut second) = (true, Instant::now(), None);
@@ -54,7 +58,8 @@ pub(super) async fn run(catalog: Catalog, service: ControlService) {
                 if std::mem::take(&mut needs_all) {
                     workers.extend(service.workers().await.into_iter().map(|info| info.worker));
                 }
-                workers = sweep_all(&catalog, &service, workers, has_had_batches).await;
+                let collect = known.values().any(|ending| ending.1.is_some()).then_some(&collect);
+                workers = sweep_all(&catalog, &service, workers, has_had_batches, collect).await;
                 earliest = Instant::now() + if workers.is_empty() { INTERVAL } else { CALL_TIMEOUT };
             }
             () = until(second) => (needs_all, second) = (true, None),
@@ -66,8 +71,8 @@ pub(super) async fn run(catalog: Catalog, service: ControlService) {
                 if !has_had_batches && !known.is_empty() {
                     (has_had_batches, needs_all) = (true, true);
                 }
-                let mut finished = known.iter().filter(|(_, round)| round.is_some());
-                let has_finished = finished.any(|(id, round)| before.get(id) != Some(round));
+                let mut finished = known.iter().filter(|(_, ending)| **ending != (None, None));
+                let has_finished = finished.any(|(id, ending)| before.get(id) != Some(ending));
                 if has_finished || before.keys().any(|id| !known.contains_key(id)) {
                     (needs_all, second) = (true, Some(Instant::now() + SECOND_SWEEP));
                 }
@@ -94,11 +99,15 @@ async fn sweep_all(
     service: &ControlService,
     workers: BTreeSet<NodeId>,
     includes_idle: bool,
+    collect: Option<&mpsc::Sender<NodeId>>,
 ) -> BTreeSet<NodeId> {
-    let sweeps = stream::iter(workers).map(|worker| {
-        let (catalog, service) = (catalog.clone(), service.clone());
-        async move { sweep(&catalog, &service, &worker, includes_idle).await.is_none().then_some(worker) }
-    });
+    let sweeps =
+        stream::iter(workers).map(|worker| {
+            let (catalog, service) = (catalog.clone(), service.clone());
+            async move {
+                sweep(&catalog, &service, &worker, includes_idle, collect).await.is_none().then_some(worker)
+            }
+        });
     sweeps.buffered(CONCURRENCY).collect::<Vec<_>>().await.into_iter().flatten().collect()
 }
 
@@ -107,11 +116,12 @@ async fn sweep(
     service: &ControlService,
     worker: &NodeId,
     includes_idle: bool,
+    collect: Option<&mpsc::Sender<NodeId>>,
 ) -> Option<()> {
     let node = service.hosted(worker).await.filter(|node| includes_idle || node.tasks > 0);
-    if !node.is_some_and(|node| node.status.runs_requests() && has_runner(&node.classes)) {
+    let Some(node) = node.filter(|node| node.status.runs_requests() && has_runner(&node.classes)) else {
         return Some(());
-    }
+    };
     let end = |batches| {
         call::<Vec<(BatchId, u64)>>(service, worker.clone(), encode(&Call::End(batches)), CALL_TIMEOUT)
     };
@@ -132,6 +142,9 @@ async fn sweep(
     let ended: Vec<_> = ended.collect();
     if !ended.is_empty() {
         end(ended).await?;
+    }
+    if let Some(collect) = collect.filter(|_| reads_fields(&node.classes)) {
+        collect.send(worker.clone()).await.ok()?;
     }
     is_current.then_some(())
 }

@@ -1,7 +1,9 @@
-//! Serves the requests that cancel single items, and that list those that run or wait for their input.
+//! Serves the requests that cancel, retry and inspect single items.
 
+use std::ops::Range;
 use std::time::Duration;
 
+use phalanx_base::NodeId;
 use phalanx_jobs::items::{BatchId, Cause};
 use tokio::time::{Instant, sleep};
 
@@ -9,7 +11,7 @@ use super::session::Session;
 use crate::backend::{CANCELLED_MAX, Filter, Response};
 use crate::engine::{INPUT_WAIT, Ranges, single};
 use crate::error::BatchError;
-use crate::model::BatchState;
+use crate::model::{BatchState, ItemResult, RunId, RunningItems};
 
 /// How long a cancellation looks for the batch's scheduler, and the delay between two tries to reach one.
 const SCHEDULER_WAIT: Duration = Duration::from_secs(8);
@@ -70,6 +72,60 @@ impl Session {
     pub(super) async fn running(&self, id: BatchId) -> Result<Response, BatchError> {
         self.batch(id, |_| true).await?;
         Ok(Response::Indexes(self.parts.schedulers.running(id).await))
+    }
+
+    pub(super) async fn retry_items(
+        &self,
+        id: BatchId,
+        round: u32,
+        indexes: &[u64],
+    ) -> Result<Response, BatchError> {
+        let (catalog, stored) = (&self.parts.catalog, self.own_batch(id).await?);
+        let whole = catalog.group(stored.entry.header.spec.group_id(id))?;
+        whole.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;
+        self.parts.schedulers.check_upgraded().await?;
+        catalog.retry_items(id, round, indexes).await.map(|()| Response::Done)
+    }
+
+    pub(super) async fn running_items(
+        &self,
+        id: BatchId,
+        indexes: Range<u64>,
+    ) -> Result<Response, BatchError> {
+        let running = match self.batch(id, |_| true).await?.entry.is_scheduled() {
+            true => self.parts.schedulers.running_items(id, indexes).await.unwrap_or_default(),
+            false => RunningItems { is_known: true, ..RunningItems::default() },
+        };
+        Ok(Response::RunningItems(RunningItems { now_ms: self.parts.catalog.unix_ms(), ..running }))
+    }
+
+    pub(super) async fn worker_items(&self, worker: NodeId) -> Response {
+        let name =
+            |id| self.parts.catalog.get(id).map_or(id.to_string(), |it| it.entry.header.spec.name.clone());
+        let items = self.parts.schedulers.inspect(worker, None).await;
+        Response::WorkerItems(
+            items.map(|items| items.into_iter().map(|(id, index, live)| (name(id), index, live)).collect()),
+        )
+    }
+
+    pub(super) async fn output(
+        &self,
+        id: BatchId,
+        worker: NodeId,
+        run: RunId,
+        offsets: [u64; 2],
+    ) -> Result<Response, BatchError> {
+        self.may_read_output(&self.batch(id, |_| true).await?.entry.header.spec)?;
+        Ok(Response::Output(self.parts.schedulers.output(id, worker, run, offsets).await))
+    }
+
+    pub(super) async fn stopped(&self, id: BatchId, indexes: Range<u64>) -> Result<Response, BatchError> {
+        let stored = self.batch(id, |_| true).await?;
+        let mut attempts = self.parts.catalog.stopped(id, &stored, indexes).await?;
+        if self.may_read_output(&stored.entry.header.spec).is_err() {
+            attempts.iter_mut().for_each(ItemResult::redact);
+        }
+        Ok(Response::Stopped(attempts))
     }
 
     /// Needs the permission to change the batch, because a request's token lets its reader choose the item's input.

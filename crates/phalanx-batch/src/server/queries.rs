@@ -12,7 +12,7 @@ use super::session::Session;
 use crate::backend::{Filter, Response, WAIT_MAX};
 use crate::catalog::{Entry, Group, Stored};
 use crate::error::{BatchError, BatchErrorKind};
-use crate::model::{BatchState, Items, PAGE_BYTES_MAX, Status, encoded_len};
+use crate::model::{BatchState, ItemResult, Items, PAGE_BYTES_MAX, Status, encoded_len};
 
 /// The number of batches in one page of a list.
 const LIST_MAX: usize = 128;
@@ -73,10 +73,7 @@ impl Session {
     /// Returns a batch's status, without the contents that the principal may not read.
     async fn status(&self, id: BatchId, stored: &Stored, is_fresh: bool) -> Status {
         let (Entry { header, progress, .. }, state) = (&stored.entry, stored.entry.state());
-        let (mut spec, mut totals) = (header.spec.clone(), progress.totals.clone());
-        if progress.round != header.round {
-            (totals.failed, totals.failures) = (0, Vec::new());
-        }
+        let (mut spec, mut totals) = (header.spec.clone(), progress.clone().reopened(header).totals);
         if self.may_run(&spec).is_err() {
             (spec.template, spec.fields) = Default::default();
         }
@@ -178,9 +175,10 @@ impl Session {
         wait: Duration,
     ) -> Result<Response, BatchError> {
         let stored = self.batch(id, |_| true).await?;
-        if filter != Filter::Timings {
-            self.may_read_output(&stored.entry.header.spec)?;
-        }
+        let is_redacted = match (filter, self.may_read_output(&stored.entry.header.spec)) {
+            (Filter::Timings, _) | (Filter::Summaries { .. }, Err(_)) => true,
+            (_, permission) => permission.map(|()| false)?,
+        };
         let is_ready = |entry: &Entry, is_fresh| {
             entry.progress.pages > cursor || entry.state().is_certainly_finished(is_fresh)
         };
@@ -193,9 +191,11 @@ impl Session {
                  recovered or merged; read its results from the start",
             ));
         }
-        let (results, cursor) = self.parts.catalog.scan(id, stored, cursor, filter).await?;
+        let (mut results, cursor) = self.parts.catalog.scan(id, stored, cursor, filter).await?;
+        self.parts.catalog.complete_cancelled(id, stored, &mut results).await;
+        results.iter_mut().filter(|_| is_redacted).for_each(ItemResult::redact);
         // A retry that this replica lacks may have superseded a failure.
-        let is_doubtful = !is_fresh && matches!(filter, Filter::Final | Filter::Failed);
+        let is_doubtful = !is_fresh && matches!(filter, Filter::Final | Filter::Failed | Filter::Attempts);
         if is_doubtful && results.iter().any(|result| result.end.failure.is_some()) {
             return Err(BatchError::no_quorum());
         }

@@ -80,6 +80,13 @@ impl Session {
             }
             Request::Running(id) => self.running(id).await,
             Request::InputRequests(id) => self.input_requests(id).await,
+            Request::RunningItems(id, indexes) => self.running_items(id, indexes).await,
+            Request::WorkerItems(worker) => Ok(self.worker_items(worker).await),
+            Request::Output { id, worker, run, offsets } => self.output(id, worker, run, offsets).await,
+            Request::Stopped(id, indexes) => self.stopped(id, indexes).await,
+            Request::RetryItems { id, round, indexes } => {
+                Box::pin(self.retry_items(id, round, &indexes)).await
+            }
         }
     }
 

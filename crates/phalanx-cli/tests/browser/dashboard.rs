@@ -148,8 +148,7 @@ fn user_reads_the_log_of_a_failed_item_and_removes_the_batch() {
     browser.click("link", "Batches");
     browser.click("link", "codes");
     browser.wait_for_text("2 attempts, 1 failed");
-    browser.wait_for_text("Item 2");
-    browser.evaluate("document.querySelector('main summary').click()");
+    browser.click("link", "Item 2");
     browser.wait_for_text(&format!("{MARKUP}\nlast"));
     assert_eq!(browser.unnamed(), [""; 0]);
     assert!(browser.errors.is_empty(), "{:?}", browser.errors);
@@ -157,6 +156,42 @@ fn user_reads_the_log_of_a_failed_item_and_removes_the_batch() {
     browser.click("button", "Remove…");
     browser.click("button", "Remove");
     browser.wait_for_text("No batches");
+}
+
+#[test]
+fn user_finds_reads_and_cancels_a_hung_item() {
+    let env = TestEnv::new();
+    let shop = Shop::start(&env, &["zone;zone=a"]);
+    let script = "echo solving $1; [ $1 != 7 ] || sleep 600";
+    let run = [
+        "batch",
+        "run",
+        "--socket",
+        "control-1.sock",
+        "--name",
+        "sweep",
+        "--range",
+        "1..9",
+        "-d",
+        "--cores",
+        "0.5",
+    ];
+    env.run(&[&run[..], &["--", "sh", "-c", script, "sh"]].concat()).exits_with(0);
+    let mut browser = Browser::start();
+    browser.open(&shop.link);
+    browser.wait_for_text("reserved");
+    browser.click("link", "sweep");
+    browser.wait_for_text("9 attempts, 0 failed, 1 running");
+    browser.wait_for_text("Stragglers");
+    browser.click("link", "Item 7");
+    browser.wait_for_text("solving 7");
+    assert_eq!(browser.unnamed(), [""; 0]);
+    browser.click("button", "Cancel item…");
+    browser.click("button", "Cancel item");
+    browser.wait_for_text("Cancelled item 7.");
+    browser.wait_for_text("8 succeeded, 1 failed");
+    browser.wait_for_text("Download 7.stdout (10 B)");
+    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
 }
 
 /// A schedule whose pipeline fails in its second step.

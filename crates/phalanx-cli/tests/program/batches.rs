@@ -1,13 +1,13 @@
 //! Tests of `phalanx batch` against a control node and a worker.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::agents::{CommandOutput, Running, TestEnv};
+use crate::agents::{CommandOutput, Running, TestEnv, eventually};
 use crate::workers::{Cluster, via_control};
 
 /// Builds the arguments of `phalanx batch`, with options that are separated by spaces.
@@ -246,4 +246,70 @@ fn foreground_queue_survives_a_restart_of_its_control_node() {
     assert_eq!(lines.collect::<Vec<_>>(), ["second"]);
     run.wait().exits_with(0);
     assert_ne!(batch(&env, "add queue third", &[]).code, 0);
+}
+
+#[test]
+fn hung_items_are_listed_read_cancelled_and_retried_alone() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    let script = "echo part > $2; echo start $1; printf '%2000s' >&2; [ $1 = fails ] && exit 3; [ -e $3 ] || sleep 600";
+    let go = env.path("go");
+    let command = ["sh", "-c", script, "sh", "{}", "{out}", go.to_str().unwrap(), ":::", "fails", "=a", "b"];
+    batch(&env, "run --name work --detach --cores 0.1", &command).exits_with(0);
+    let run = |options: &str| batch(&env, options, &[]);
+    let has_states = |expected: &str| {
+        eventually(expected, || {
+            let rows = run("items work -o json").json();
+            let states = rows.as_array().unwrap().iter().map(|row| row["state"].as_str().unwrap());
+            states.eq(expected.split(' ')).then_some(())
+        })
+    };
+    has_states("failed running running");
+    let has_log =
+        |item, text| eventually(text, || (run(&format!("logs work {item}")).out == text).then_some(()));
+    has_log(2, "start =a\n");
+    has_log(3, "start b\n");
+    assert!(
+        run("items work --state running --limit 1 -o csv").out.contains("output\n2,'=a,running,worker-1,1,")
+    );
+    assert_eq!(cluster.cli(&["node", "describe", "worker-1", "-o", "json"]).json()["items"][1]["item"], 3);
+    eventually("the memory is measured", || run("describe work").out.contains("MiB in item").then_some(()));
+    batch(&env, "run --name later --detach --open", &["cat"]).exits_with(0);
+    eventually("the empty queue waits", || {
+        let queue = run("describe later -o json").json();
+        (queue["state"] == "running" && queue["display_state"] == "waiting").then_some(())
+    });
+
+    assert!(run("retry work --item 2").exits_with(1).err.contains("has not failed"));
+    run("cancel work --item 2").exits_with(0);
+    has_states("failed cancelled running");
+    has_log(2, "start =a\n");
+    fs::write(&go, "").unwrap();
+    run("retry work --item 2").exits_with(0);
+    has_states("failed succeeded running");
+    run("cancel work").exits_with(0);
+    has_states("failed succeeded cancelled");
+    has_log(3, "start b\n");
+    assert_eq!(run("get work results -o json").json()["files"], 1);
+    for item in [1, 3] {
+        run(&format!("get work parts --failed --item {item}")).exits_with(0);
+        assert_eq!(fs::read_to_string(env.path(&format!("parts/{item}"))).unwrap(), "part\n");
+    }
+    run("retry work").exits_with(0);
+    has_states("failed succeeded succeeded");
+    has_log(1, "start fails\nstart fails\n");
+}
+
+#[test]
+fn lines_are_printed_once_while_their_item_runs() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
+    let (script, go) = (r"printf 'one\ntw'; until [ -e $0 ]; do sleep 0.05; done; echo o", env.path("go"));
+    let command = ["sh", "-c", script, go.to_str().unwrap(), ":::", "a"];
+    let mut running = env.start(&arguments("run --line-buffer --tag", &command), Stdio::null());
+    let (mut output, mut text) = (BufReader::new(running.child().stdout.take().unwrap()), String::new());
+    output.read_line(&mut text).unwrap();
+    fs::write(&go, "").unwrap();
+    output.read_to_string(&mut text).unwrap();
+    assert_eq!(text, "a\tone\na\ttwo\n");
 }

@@ -3,13 +3,17 @@
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx_jobs::items::{
-    Cause, ChunkStore, Content, INLINE_BYTES_MAX, ItemEnd, ItemFailure, ItemWarning, NamedFile, WarningKind,
+    Cause, ChunkStore, Content, INLINE_BYTES_MAX, ItemEnd, ItemFailure, ItemRun, ItemWarning, NamedFile,
+    WarningKind,
 };
 
+use super::streams::{MaskedStreams, Streams};
 use super::{Spool, Template, last_line};
 use crate::output::Stream;
 
@@ -32,12 +36,16 @@ const INLINE_FILES_MAX: usize = 8;
 /// The number of an item's files that are stored at once.
 const STORES_MAX: usize = 8;
 
+/// The limits on the size of the files that are kept of a failed attempt, and on the time to store them.
+const PARTIAL_BYTES_MAX: u64 = 256 << 20;
+const PARTIAL_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The standard output and standard error of an attempt. They are stored only after the attempt has ended, so
 /// that an unreachable scheduler never blocks the program.
 pub(crate) struct Capture {
     directory: Arc<Path>,
-    stdout: Spool,
-    stderr: Spool,
+    streams: Arc<Streams>,
+    partial_files: Vec<NamedFile>,
     stdout_file: Option<Bytes>,
     tail: Vec<u8>,
     pub(crate) warning: Option<ItemWarning>,
@@ -48,8 +56,8 @@ impl Capture {
     pub(crate) fn new(directory: Arc<Path>, stdout_file: Option<Bytes>, bytes_max: u64) -> Self {
         Self {
             directory,
-            stdout: Spool::default(),
-            stderr: Spool::default(),
+            streams: Arc::default(),
+            partial_files: Vec::new(),
             stdout_file,
             tail: Vec::new(),
             warning: None,
@@ -57,23 +65,45 @@ impl Capture {
         }
     }
 
+    /// Lets the runner read the streams. The program must have started.
+    pub(crate) fn publish(&self, run: &ItemRun) {
+        let (streams, secrets) = (self.streams.clone(), run.secrets.clone());
+        let hides_stdout = self.stdout_file.is_some();
+        run.probe.lock().output = Some(Arc::new(MaskedStreams { streams, secrets, hides_stdout }));
+    }
+
+    /// Keeps the files of a program that has failed, if that is possible. `collect` gets their size limit.
+    pub(crate) async fn salvage<F>(&mut self, failure: &ItemFailure, collect: impl FnOnce(u64) -> F)
+    where
+        F: Future<Output = Result<Vec<NamedFile>, ItemFailure>>,
+    {
+        if let Cause::Exit(_) | Cause::Signal(_) | Cause::Timeout | Cause::OutOfMemory | Cause::Cancelled =
+            failure.cause
+        {
+            let collecting = Box::pin(collect(PARTIAL_BYTES_MAX.min(self.bytes_max)));
+            let files = tokio::time::timeout(PARTIAL_TIMEOUT, collecting).await;
+            self.partial_files = files.ok().and_then(Result::ok).unwrap_or_default();
+        }
+    }
+
     pub(crate) fn len(&self) -> u64 {
-        self.stdout.len() + self.stderr.len()
+        self.streams.sizes().iter().sum()
     }
 
     pub(crate) fn has_output(&self) -> bool {
-        self.stdout.len() > 0
+        self.streams.sizes()[0] > 0
     }
 
     pub(crate) async fn write(&mut self, stream: Stream, bytes: &[u8]) -> Result<(), ItemFailure> {
         let remaining = self.bytes_max.saturating_sub(self.len());
-        let (spool, name, limit) = match stream {
-            Stream::Stdout if self.stdout_file.is_some() => (&mut self.stdout, "output", u64::MAX),
-            Stream::Stdout => (&mut self.stdout, "output", STDOUT_BYTES_MAX),
+        let spool = &mut self.streams.spools.write().await[stream as usize];
+        let (name, limit) = match stream {
+            Stream::Stdout if self.stdout_file.is_some() => ("output", u64::MAX),
+            Stream::Stdout => ("output", STDOUT_BYTES_MAX),
             Stream::Stderr => {
                 self.tail.extend_from_slice(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);
                 self.tail.drain(..self.tail.len().saturating_sub(TAIL_BYTES));
-                (&mut self.stderr, "error", STDERR_BYTES_MAX)
+                ("error", STDERR_BYTES_MAX)
             }
         };
         let limit = limit.min(spool.len() + remaining);
@@ -81,7 +111,9 @@ impl Capture {
             let message = format!("standard {name} exceeded {limit} bytes: write less, or write to a file");
             return Err(ItemFailure::new(Cause::OutputLimit, &message));
         }
-        spool.write(bytes, &self.directory).await
+        spool.write(bytes, &self.directory).await?;
+        self.streams.sizes[stream as usize].store(spool.len(), Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns a failure whose message is the last line of standard error.
@@ -122,8 +154,11 @@ impl Capture {
             .as_ref()
             .is_some_and(|failure| matches!(failure.cause, Cause::OutputLimit | Cause::Storage));
         let kept = if is_excessive { EXCERPT_BYTES } else { u64::MAX };
-        end.output = self.stdout.store(0..self.stdout.len().min(kept), store).await?;
-        end.log = self.stderr.store(self.stderr.len().saturating_sub(kept)..self.stderr.len(), store).await?;
+        let streams = self.streams.clone();
+        let [stdout, stderr] = &*streams.spools.read().await;
+        end.output = stdout.store(0..stdout.len().min(kept), store).await?;
+        end.log = stderr.store(stderr.len().saturating_sub(kept)..stderr.len(), store).await?;
+        end.set_partial_files(&self.partial_files, store).await;
         if let Some(path) = self.stdout_file.take().filter(|_| end.failure.is_none()) {
             if let Some(position) = end.files.iter().position(|file| file.path == path)
                 && end.files.remove(position).content != end.output

@@ -4,6 +4,7 @@ pub(crate) mod artifacts;
 mod capture;
 mod inputs;
 mod spool;
+mod streams;
 mod template;
 
 use std::io;
@@ -21,6 +22,9 @@ pub(crate) use template::{Invocation, Template};
 
 /// The default size limit of an attempt's files.
 pub(crate) const ITEM_BYTES_MAX: u64 = 64 << 30;
+
+/// The run time at which an item's usage is first sampled.
+pub(crate) const FIRST_SAMPLE: Duration = Duration::from_millis(100);
 
 /// The time between SIGTERM and SIGKILL for an item that has exceeded its timeout.
 pub(crate) const GRACE: Duration = Duration::from_secs(3);

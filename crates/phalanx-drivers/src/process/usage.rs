@@ -41,14 +41,21 @@ impl Stat {
     }
 }
 
+/// Returns the resident memory of this process.
+pub(super) fn own_memory() -> Option<u64> {
+    Some(Stat::read(std::process::id().into())?.resident_pages * page_size() as u64)
+}
+
 /// Measures the program whose main process is `leader`. Returns `None` if `/proc` does not show it. Blocks.
 pub(super) fn sample(leader: u64) -> Option<Sample> {
     let supervisor = Stat::read(leader)?.parent;
+    children(supervisor).contains(&leader).then(|| sample_below(supervisor))?
+}
+
+/// Measures the descendants of a supervisor. The CPU time includes its earlier programs. Blocks.
+pub(super) fn sample_below(supervisor: u64) -> Option<Sample> {
     let (mut ticks, mut pages) = (Stat::read(supervisor)?.reaped_ticks, 0);
-    let mut waiting = children(supervisor);
-    if !waiting.contains(&leader) {
-        return None;
-    }
+    let mut waiting = Some(children(supervisor)).filter(|children| !children.is_empty())?;
     for _ in 0..=PROCESSES_MAX {
         let Some(pid) = waiting.pop() else {
             let cpu = Duration::from_millis((ticks * 1_000).checked_div(clock_ticks_per_second())?);

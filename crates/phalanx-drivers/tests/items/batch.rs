@@ -96,6 +96,7 @@ impl Batch {
             limits_threads: false,
             is_followed: false,
             stop: Default::default(),
+            probe: Default::default(),
             store: self.chunks.clone(),
         }
     }

@@ -62,9 +62,11 @@ pub struct ItemRun {
     pub limits_threads: bool,
     /// Whether enough items of the batch are queued that another one will follow this one at once.
     pub is_followed: bool,
-    /// The request to stop the attempt, whose outcome is then ignored.
+    /// The request to stop the attempt, which then has no result.
     #[cfg(feature = "tokio")]
     pub stop: super::StopSignal,
+    /// The place where the launcher publishes the attempt's output and usage.
+    pub probe: super::Probe,
     /// The batch's secrets.
     pub secrets: Arc<SecretValues>,
     /// The batch's chunks. Its calls wait for as long as the scheduler is unreachable.

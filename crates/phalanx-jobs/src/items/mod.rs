@@ -4,6 +4,7 @@ pub mod artifact;
 mod command;
 mod content;
 mod launcher;
+mod probe;
 #[cfg(feature = "tokio")]
 mod stop;
 mod warning;
@@ -23,6 +24,7 @@ pub use content::{
     CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, INLINE_BYTES_MAX, InputRequest,
 };
 pub use launcher::{ItemRun, Launcher};
+pub use probe::{ItemUsage, LIVE_BYTES_MAX, LiveOutput, Probe, Readings};
 #[cfg(feature = "tokio")]
 pub use stop::{STOP_GRACE, StopListener, StopSignal};
 pub use warning::{ItemWarning, WarningKind};
@@ -88,7 +90,7 @@ pub struct ItemEnd {
 
 impl Extensible for ItemEnd {
     const KIND: u8 = 4;
-    const TAGS: &'static [u16] = &[ItemWarning::TAG];
+    const TAGS: &'static [u16] = &[ItemWarning::TAG, ItemUsage::TAG, probe::PartialFiles::TAG];
 }
 
 /// The size limit of an encoded [`ItemEnd`].

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 /// The time between SIGTERM and SIGKILL for an item that is cancelled, or whose worker stops.
 pub const STOP_GRACE: Duration = Duration::from_secs(10);
 
-/// The runner's request to stop one attempt. The runner drops the attempt as soon as it has no [`StopListener`].
+/// The runner's request to stop one attempt. The attempt has ended as soon as it has no [`StopListener`].
 #[derive(Debug, Clone, Default)]
 pub struct StopSignal(watch::Sender<bool>);
 
@@ -20,6 +20,12 @@ impl StopSignal {
     /// Asks the attempt to stop.
     pub fn request(&self) {
         self.0.send_replace(true);
+    }
+
+    /// Returns whether a stop was requested.
+    #[must_use]
+    pub fn is_requested(&self) -> bool {
+        *self.0.borrow()
     }
 
     /// Returns a listener, which also sees an earlier request.

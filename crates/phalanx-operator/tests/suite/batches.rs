@@ -202,7 +202,10 @@ async fn operations_page_results_and_report_failures_and_stalls() {
     }
     numbers.sort_unstable();
     assert_eq!(numbers, (1..=50).collect::<Vec<_>>());
-    assert_eq!(cx.invoke(GetBatchTimeline { name: name(), limit: Some(30) }).await.unwrap().len(), 30);
+    assert_eq!(
+        cx.invoke(GetBatchTimeline { running: false, name: name(), limit: Some(30) }).await.unwrap().len(),
+        30
+    );
     let logs = async |item| cx.invoke(GetBatchLogs { name: name(), item }).await.map_err(|error| error.code);
     assert_eq!(logs(1).await.unwrap()[0].attempt.outcome, "failed");
     assert_eq!((logs(0).await.err(), logs(51).await.err()), (Some(Code::NotFound), Some(Code::NotFound)));

@@ -1,15 +1,15 @@
-// The details page of a batch, a pipeline or a step: its graph, progress, timeline, throughput, failures and actions.
+// The details page of a batch, a pipeline or a step: its graph, progress, items, timeline, throughput, failures and actions.
 
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { useCluster } from "../parts/cluster.js";
 import { buildUrl, mutate } from "../parts/api.js";
 import { ActionResult, useAction } from "../parts/action.js";
-import { Output } from "../parts/ansi.js";
 import { LiveChart } from "../parts/chart.js";
 import { ConfirmButton } from "../parts/confirm.js";
 import { ErrorMessage, Placeholder } from "../parts/error.js";
 import { Graph } from "../parts/graph.js";
 import { Properties, PageHeader } from "../parts/header.js";
+import { Item, Items, runTime } from "../parts/items.js";
 import { usePolling } from "../parts/poll.js";
 import { Progress } from "../parts/progress.js";
 import { recording } from "../parts/recording.js";
@@ -22,7 +22,6 @@ import { escapeText } from "../parts/escape.js";
 import { bytes, commandLine, count, duration, formatTime, number } from "../parts/format.js";
 
 const POLL_SECONDS = 2;
-const FAILED_MAX = 20;
 
 /** The actions name the batch by its ID, so that they never reach a newer batch of the same name. */
 function Actions({ batch: { id, name, state, open, failed, finished, step, each, steps }, action }) {
@@ -62,6 +61,10 @@ function propertiesOf(batch) {
     ["After", batch.after.length > 0 && html`<span class="labels">${batch.after.map(linkToStep)}</span>`],
     ["Job class", !batch.steps.length && escapeText(batch.class)],
     ["Needs", escapeText(needs.join(", "))],
+    ["Peak memory", batch.peak_memory && `${bytes(batch.peak_memory)} in item ${batch.peak_memory_item}`],
+    ["Stragglers", batch.stragglers?.length > 0 && html`<span class="labels">${batch.stragglers.map(({ item, seconds }) =>
+      html`<a href=${linkTo("batch", { name: batch.name, item })}>item ${item} (${runTime(seconds)})</a>`)}</span>`],
+    ["Suspect workers", batch.suspect_workers.map(({ worker, failed, attempts }) => `${worker} failed ${number(failed)} of its last ${number(attempts)} attempts`).join(", ")],
     ["Selector", batch.selector && html`<a href=${linkTo("nodes", { where: batch.selector })}>${escapeText(batch.selector)}</a>`],
     ["Submitted", `${formatTime(batch.created)} by ${escapeText(batch.owner)}`],
     ["Finished", batch.finished && formatTime(batch.finished)],
@@ -69,43 +72,12 @@ function propertiesOf(batch) {
   ];
 }
 
-/** Returns `usePolling`'s result for a URL whose response changes only with `version`, which is checked every ten seconds. */
-function useResults(url, version) {
-  const result = usePolling(url, 0);
-  const [loaded, setLoaded] = useState(version);
-  const isOutdated = loaded !== version;
-  useEffect(() => {
-    if (!isOutdated) return undefined;
-    const timer = setTimeout(() => setLoaded(null), 10_000);
-    return () => clearTimeout(timer);
-  }, [isOutdated, loaded]);
-  useEffect(() => {
-    if (loaded !== null) return;
-    setLoaded(version);
-    result.refresh();
-  }, [loaded]);
-  return result;
-}
-
 function Attempts({ batch }) {
-  const { value, error } = useResults(buildUrl("batch/timeline", { name: batch.id, limit: 1000 }), batch.busy_seconds);
+  const { value, error } = usePolling(buildUrl("batch/timeline", { name: batch.id, limit: 1000, running: true }), batch.finished ? 0 : 5);
   return html`<section><h2>Timeline${value?.length > 0 && ` of the last ${count(value.length, "attempt")}`}</h2>
     ${value?.length > 0 && html`<${Timeline} attempts=${value} steps=${batch.steps} />`}
     <${ErrorMessage} error=${value ? null : error} />
   </section>`;
-}
-
-/** Shows every attempt of an item with its log, which is loaded when the item is expanded. */
-function FailedItem({ id, result: { item, values, cause } }) {
-  const [isOpen, setOpen] = useState(false);
-  const { value: attempts, error } = usePolling(isOpen ? buildUrl("batch/logs", { name: id, item }) : null, 0);
-  return html`<li><details onToggle=${(event) => setOpen(event.target.open)}>
-    <summary>Item ${item} <code class="cut">${escapeText(commandLine(values))}</code> ${cause}</summary>
-    <${ErrorMessage} error=${error} />
-    ${attempts?.map(({ attempt, worker, outcome, seconds, message, log }) => html`
-      <p>Attempt ${attempt} on <a href=${linkTo("node", { name: worker })}>${worker}</a> <${State} state=${outcome} /> after ${number(seconds)} s. ${escapeText(message)}</p>
-      ${log && html`<${Output} text=${log} />`}`)}
-  </details></li>`;
 }
 
 const CAUSES = [
@@ -114,15 +86,10 @@ const CAUSES = [
   { name: "First message", cell: ({ message }) => escapeText(message) },
 ];
 
-function Failures({ batch: { id, name, step, failed, failures, class: kind } }) {
-  const { access } = useCluster();
-  const url = buildUrl("batch/results", { name: id, failed: true, limit: FAILED_MAX });
-  const { value: results, error } = useResults(access.mayReadLogs(kind) ? url : null, Math.min(failed, FAILED_MAX));
+function Failures({ batch: { name, step, failed, failures } }) {
+  const examples = { name: "First items", cell: ({ items }) => html`<span class="labels">${items.map((item) => html`<a href=${linkTo("batch", { name, item, state: "failed" })}>${item}</a>`)}</span>` };
   return html`<section><h2>${count(failed, "failed item")}${step && ` in ${step}`}</h2>
-    <${Table} label="Failures by cause" columns=${CAUSES} rows=${failures} keyOf=${({ cause }) => cause} />
-    <${ErrorMessage} error=${results ? null : error} />
-    <ul class="attempts failed-items">${results?.map((result) => html`<${FailedItem} key=${result.item} id=${id} result=${result} />`)}</ul>
-    ${failed > FAILED_MAX && html`<p class="hint">Run <code>phalanx batch logs ${name} --failed</code> to see all of them.</p>`}
+    <${Table} label="Failures by cause" columns=${[...CAUSES, examples]} rows=${failures} keyOf=${({ cause }) => cause} />
   </section>`;
 }
 
@@ -132,7 +99,8 @@ function Reasons({ reasons, isBlocked, title = "Why items wait" }) {
     <ul>${reasons.map((reason) => html`<li key=${reason}><${RichText} text=${reason} /></li>`)}</ul></section>`;
 }
 
-export function Batch({ query: { name } }) {
+export function Batch({ query }) {
+  const { name, item } = query;
   const { value: batch, error, updatedAt, refresh } = usePolling(buildUrl("batch", { name }), POLL_SECONDS);
   const action = useAction(refresh);
   const { access } = useCluster();
@@ -142,14 +110,17 @@ export function Batch({ query: { name } }) {
   const mayChange = parts.every((part) => access.mayChange(batch.owner, part.class));
   // Items that only wait for their turn need no attention.
   const isBlocked = batch.stalled || !(batch.running > 0 || batch.items_per_second > 0);
-  return html`<${PageHeader} title=${batch.name} parent=${parent} isName><${State} state=${batch.state} />
+  return html`<${PageHeader} title=${batch.name} parent=${parent} isName><${State} state=${batch.display_state} />
       ${mayChange && html`<${Actions} batch=${batch} action=${action} />`}<//>
     <${ActionResult} action=${action} />
     ${batch.steps.length > 0 && html`<${Graph} steps=${batch.steps} />`}
     <${Properties} properties=${propertiesOf(batch)} />
     ${isBlocked && html`<${Reasons} reasons=${batch.waiting} isBlocked />`}
     <${Reasons} title="Warnings" reasons=${(batch.warnings ?? []).map(({ message }) => message)} isBlocked />
-    ${batch.succeeded + batch.failed + batch.retried > 0 && html`<${Attempts} batch=${batch} />`}
+    ${!batch.steps.length && !recording && html`
+      ${item && html`<${Item} key=${item} batch=${batch} query=${query} mayChange=${mayChange} onChange=${refresh} />`}
+      <${Items} batch=${batch} query=${query} />`}
+    ${batch.succeeded + batch.failed + batch.retried + batch.running > 0 && html`<${Attempts} batch=${batch} />`}
     ${parts.map((part) => (part.failed > 0 || part.failures.length > 0) && html`<${Failures} key=${part.id} batch=${part} />`)}
     ${!isBlocked && html`<${Reasons} reasons=${batch.waiting} />`}
     ${!batch.finished && !batch.steps.length && !recording && html`<div class="charts">

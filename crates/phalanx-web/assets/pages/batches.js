@@ -9,9 +9,9 @@ import { State } from "../parts/state.js";
 import { escapeText } from "../parts/escape.js";
 import { count, duration, number } from "../parts/format.js";
 
-const COLUMNS = [
+export const COLUMNS = [
   { name: "Batch", cell: ({ name, steps }) => html`<a href=${linkTo("batch", { name })}>${name}</a>${steps.length > 0 && html` <small class="wide">${count(steps.length, "step")}</small>`}` },
-  { name: "State", cell: ({ state }) => html`<${State} state=${state} />` },
+  { name: "State", cell: ({ display_state: state }) => html`<${State} state=${state} />` },
   { name: "Progress", cell: (batch) => html`<${Progress} batch=${batch} />` },
   { name: "Failed", numeric: true, cell: ({ failed }) => number(failed) },
   { name: "Running", wide: true, numeric: true, cell: ({ running }) => (running === null ? "unknown" : number(running)) },

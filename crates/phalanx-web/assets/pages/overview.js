@@ -1,11 +1,14 @@
-// The Overview page: findings, the ring, the cluster state, counts by state, call rates and recent events.
+// The Overview page: batches, free resources, findings, the ring, the cluster state, counts by state, call rates and recent events.
 
 import { html, useEffect, useRef } from "../vendor/preact.js";
+import { COLUMNS } from "./batches.js";
 import { troublesOf } from "../parts/banners.js";
 import { useCluster } from "../parts/cluster.js";
 import { Chart } from "../parts/chart.js";
 import { DemoControls } from "../parts/demo.js";
 import { Events } from "../parts/events.js";
+import { Gauge } from "../parts/gauge.js";
+import { recording } from "../parts/recording.js";
 import { PageHeader } from "../parts/header.js";
 import { linkTo } from "../parts/router.js";
 import { usePolling } from "../parts/poll.js";
@@ -93,6 +96,34 @@ function Counts({ name, counts, page, field }) {
   </section>`;
 }
 
+const BATCHES_SHOWN = 6;
+const BATCHES_READ = 1000;
+
+/** Lists the busiest of the unfinished batches, and then the newest. */
+function Batches() {
+  const { value: batches, error } = usePolling(recording ? "batches" : `batches?limit=${BATCHES_READ}`, 5, { isQueued: true, isQuiet: true });
+  const rows = [...(batches ?? [])].sort((a, b) => !b.finished - !a.finished || b.running - a.running || b.created.localeCompare(a.created));
+  return html`<section class="card"><h2><a href=${linkTo("batches")} aria-label="All batches">Batches</a></h2>
+    ${error ? html`<p class="none">unknown: ${error.message}</p>` : batches && html`
+      <${Table} label="Batches" columns=${COLUMNS} rows=${rows.slice(0, BATCHES_SHOWN)} keyOf=${({ id }) => id} empty="No batches." />
+      ${rows.length > BATCHES_SHOWN && html`<p class="hint">and ${rows.length >= BATCHES_READ && "at least "}${number(rows.length - BATCHES_SHOWN)} more</p>`}`}
+  </section>`;
+}
+
+function Resources() {
+  const { value, error } = usePolling("resources", 5, { isQueued: true, isQuiet: true });
+  const row = ([name, { total, free, unknown }]) => {
+    const amount = name === "memory" ? bytes : number;
+    return html`<li key=${name}><span><strong>${amount(free)}</strong> of ${amount(total)} ${name}${unknown > 0 && `, ${amount(unknown)} unknown`}</span>
+      ${unknown === 0 && html`<small><${Gauge} percent=${Math.round((100 * (total - free)) / total)} /> reserved</small>`}</li>`;
+  };
+  const rows = Object.entries(value?.resources ?? {}).filter(([, { total }]) => total > 0);
+  return html`<section class="card"><h2>Free resources</h2>
+    ${error ? html`<p class="none">unknown: ${error.message}</p>` : value && html`<ul>${rows.map(row)}</ul>
+      ${value.silent.length > 0 ? html`<p class="none">The workers of ${value.silent.join(", ")} are unknown.</p>` : !rows.length && html`<p class="none">No ready worker runs programs.</p>`}`}
+  </section>`;
+}
+
 function Calls() {
   const { value: metrics, error, updatedAt } = usePolling("metrics", 10);
   if (!metrics) return html`<${Placeholder} error=${error} />`;
@@ -110,6 +141,7 @@ export function Overview() {
   const controls = withShares(overview.controls).map((control, index) => ({ ...control, position: index + 1 }));
   return html`<${PageHeader} title=${overview.cluster}><p class="hint">Reported by ${overview.node}, version ${overview.version}</p><//>
     ${isDemo() && html`<${DemoControls} />`}
+    <div class="work"><${Batches} /><${Resources} /></div>
     <${Findings} cluster=${cluster} />
     <div class="sums">
       <${Counts} name=${count(Object.values(overview.nodes).reduce((sum, total) => sum + total, 0), "node")} counts=${overview.nodes} page="nodes" field="status" />

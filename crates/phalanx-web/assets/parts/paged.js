@@ -18,9 +18,10 @@ export function PagedList({ path, filter, page = path, query, seconds, rowsOf = 
   const { value, error } = usePolling(buildUrl(path, { ...filter, after: query.after }), seconds);
   if (!value) return html`<${Placeholder} error=${error} />`;
   const rows = rowsOf(value);
+  const isFull = rows.length >= (filter?.limit ?? ROWS);
   return html`<${Table} ...${table} rows=${rows} keyOf=${keyOf} />
-    ${(query.after || rows.length >= ROWS) && html`<nav class="pages" aria-label="Pagination">
+    ${(query.after || isFull) && html`<nav class="pages" aria-label="Pagination">
       ${query.after && html`<a href=${linkTo(page, { ...query, after: "" })}>First page</a>`}
-      ${rows.length >= ROWS && html`<a href=${linkTo(page, { ...query, after: cursorOf(rows.at(-1)) })}>Next page</a>`}
+      ${isFull && html`<a href=${linkTo(page, { ...query, after: cursorOf(rows.at(-1)) })}>Next page</a>`}
     </nav>`}`;
 }

@@ -28,10 +28,14 @@ export function Timeline({ attempts, steps }) {
   const last = Math.max(...spans.map(({ end }) => end));
   const scale = WIDTH / Math.max(last - first, 1);
   const rows = rowsOf(spans.sort((a, b) => a.start - b.start));
-  const bar = ({ item, step, outcome, seconds, start, end, lane }) => html`<rect class=${outcome === "succeeded" ? `fill ${hueOf(steps, step)}` : "failed"}
+  const bar = ({ item, step, outcome, cause, seconds, start, end, lane }) => html`<rect class=${cause ? "failed" : `fill ${outcome} ${hueOf(steps, step)}`}
     x=${(start - first) * scale} y=${lane + 0.1} width=${Math.max((end - start) * scale - 1, 1)} height="0.8">
     <title>Item ${item}${step && ` of ${step}`} ${outcome} after ${number(seconds)} s</title></rect>`;
-  const summary = (placed) => `${count(placed.length, "attempt")}, ${number(placed.filter(({ cause }) => cause).length)} failed`;
+  const running = (placed) => {
+    const { length } = placed.filter(({ outcome }) => outcome === "running");
+    return length ? `, ${number(length)} running` : "";
+  };
+  const summary = (placed) => `${count(placed.length, "attempt")}, ${number(placed.filter(({ cause }) => cause).length)} failed${running(placed)}`;
   return html`<div class="timeline card">
     ${rows.slice(0, WORKERS_MAX).map(([worker, placed, lanes]) => html`<span class="name">${worker}<br /><small>${summary(placed)}</small></span>
       <svg viewBox="0 0 ${WIDTH} ${lanes}" preserveAspectRatio="none" role="img" aria-label="${worker}: ${summary(placed)}">${placed.map(bar)}</svg>`)}

@@ -23,6 +23,9 @@ pub(super) struct DownloadBatchOutput {
     item: u64,
     /// The path of a file, as listed in the item's result.
     file: Option<String>,
+    /// Accept the file of a failed or cancelled attempt, which may be incomplete.
+    #[serde(default)]
+    partial: bool,
     /// Download the standard error.
     #[serde(default)]
     log: bool,
@@ -37,8 +40,14 @@ impl Endpoint for DownloadBatchOutput {
         if self.log && self.file.is_some() {
             return Err(ApiError::usage("file and log conflict: use only one"));
         }
-        let reader =
-            OutputReader::open(&request.cx, &self.name, self.item, self.file.as_deref(), self.log).await?;
+        let reader = OutputReader::open(
+            &request.cx,
+            &self.name,
+            self.item,
+            (self.file.as_deref(), self.partial),
+            self.log,
+        )
+        .await?;
         let (version, length) = (reader.version(), reader.size());
         download::respond_with(&request.method, &request.headers, &version, length, |range| {
             reader.read(range)

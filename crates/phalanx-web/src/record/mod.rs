@@ -61,7 +61,9 @@ impl Recorder {
         let unix_ms = SystemWallClock.unix_ms();
         let mut responses =
             Responses { shared: &self.0, deadline: Instant::now() + TIMEOUT, saved: Map::new() };
-        for path in ["overview", "findings", "metrics", "status", "topics", "mqtt/clients", "explain"] {
+        for path in
+            ["overview", "findings", "metrics", "status", "topics", "mqtt/clients", "explain", "resources"]
+        {
             responses.save(path, &[]).await;
         }
         for set in responses.list("data", None, "set").await {
@@ -86,7 +88,7 @@ impl Recorder {
         for batch in batches.iter().chain(steps) {
             let Some((name, id)) = batch["name"].as_str().zip(batch["id"].as_str()) else { continue };
             responses.save("batch", &[("name", name)]).await;
-            responses.save("batch/timeline", &[("name", id), ("limit", ROWS)]).await;
+            responses.save("batch/timeline", &[("name", id), ("limit", ROWS), ("running", "true")]).await;
         }
         // The tasks come last, because they can take until the deadline.
         for task in responses.list("tasks", Some("tasks"), "task").await.iter().take(TASKS_MAX) {

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use self::lane::{Lane, Queued, Running};
 use super::protocol::{
     Condition, EXCHANGE_TIMEOUT, Exchange, FAILURES_IN_A_ROW, HOLD, MESSAGE_BYTES, Order, QUEUED_MAX, Reply,
-    Report, Standing, bounded, size,
+    Report, Standing, Ticket, bounded, size,
 };
 use super::ranges::Ranges;
 use crate::model::Spec;
@@ -59,7 +59,7 @@ pub(super) struct Start {
     pub(super) devices: Vec<(String, String)>,
     pub(super) secrets: Arc<SecretValues>,
     pub(super) index: u64,
-    pub(super) attempt: u32,
+    pub(super) ticket: Ticket,
     pub(super) item: Item,
     pub(super) is_followed: bool,
 }
@@ -132,6 +132,10 @@ impl<R> Runner<R> {
     /// Returns the number of running items and unrecorded results.
     pub(super) fn items(&self) -> usize {
         self.lanes.values().map(|lane| lane.running.len() + lane.unrecorded()).sum()
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.mode >= Mode::Stopped
     }
 
     pub(super) fn has_running_items(&self) -> bool {
@@ -384,7 +388,7 @@ impl<R> Runner<R> {
             let Some(Queued { grant, index, item }) = lane.queue.pop_front() else { return };
             let (reservation, run) = (lane.slots.pop().flatten(), next(&mut self.version));
             let devices = reservation.as_ref().map(Reservation::environment).unwrap_or_default();
-            let (spec, needs, attempt) = (lane.spec.clone(), lane.needs.clone(), grant.ticket.attempt);
+            let (spec, needs, ticket) = (lane.spec.clone(), lane.needs.clone(), grant.ticket.clone());
             self.actions.push_back(Action::Start(Start {
                 secrets: lane.secrets.clone(),
                 batch,
@@ -394,7 +398,7 @@ impl<R> Runner<R> {
                 needs,
                 devices,
                 index,
-                attempt,
+                ticket,
                 item,
                 is_followed: lane.queue.len() > 2 * lane.occupied(),
             }));

@@ -12,7 +12,7 @@ use phalanx_jobs::items::Cause;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::catalog::{Commit, Progress};
+use crate::catalog::{Commit, Header, Progress, Retried};
 use crate::engine::protocol::{encode, size};
 use crate::engine::ranges::{Ranges, single};
 use crate::model::{EXAMPLES_MAX, FailureGroup, ItemResult, Totals};
@@ -53,6 +53,9 @@ pub(in crate::engine) struct Tally {
     pub(super) retries: BTreeMap<u64, Retry>,
     /// The index after the highest one that has a recorded attempt.
     high: u64,
+    /// The header's list, which decides what a new round reopens.
+    #[serde(skip)]
+    pub(in crate::engine) retried: Option<Retried>,
 }
 
 impl Tally {
@@ -76,8 +79,19 @@ impl Tally {
 
     fn reopen(&mut self, round: u32) {
         if round > self.round {
-            std::mem::take(&mut self.failed).iter().for_each(|range| self.done.remove(range));
-            self.retries.clear();
+            let reopened = match Retried::since(self.retried.as_ref(), self.round) {
+                Some(items) => {
+                    items.map(|(index, _)| single(index)).collect::<Ranges>().intersection(&self.failed)
+                }
+                None => {
+                    self.retries.clear();
+                    self.failed.clone()
+                }
+            };
+            for range in reopened.iter() {
+                self.failed.remove(range.clone());
+                self.done.remove(range);
+            }
             self.round = round;
         }
     }
@@ -135,22 +149,14 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    pub(super) fn new(
-        now: Instant,
-        mut stored: Checkpoint,
-        mut progress: Progress,
-        round: u32,
-        items: u64,
-    ) -> Self {
-        stored.tally.reopen(round);
-        let is_reopened = progress.round < round;
-        if is_reopened {
-            (progress.round, progress.totals.failed, progress.totals.failures) = (round, 0, Vec::new());
-        }
+    pub(super) fn new(now: Instant, mut stored: Checkpoint, progress: Progress, header: &Header) -> Self {
+        stored.tally.retried.clone_from(&header.retried);
+        stored.tally.reopen(header.round);
+        let (is_reopened, progress) = (progress.round < header.round, progress.reopened(header));
         Self {
             live: stored.tally.clone(),
             limit: stored.limit(),
-            granted: stored.limit().min(items),
+            granted: stored.limit().min(header.items),
             // A series of short-lived schedulers must not leave ever more pages to replay.
             needs_checkpoint: is_reopened || progress.pages > 0,
             bytes: 0,
@@ -168,7 +174,7 @@ impl Journal {
 
     pub(super) fn push(&mut self, result: ItemResult) {
         self.live.apply(&result);
-        self.cancellations.0 += usize::from(is_cancellation(&result));
+        self.cancellations.0 += usize::from(result.is_cancelled());
         self.enqueue(size(&result), Queued::Result(result));
     }
 
@@ -228,7 +234,8 @@ impl Journal {
                 Queued::Receipt(receipt) => receipts.push(receipt),
             }
         }
-        let cancellations = results.iter().filter(|result| is_cancellation(result)).count();
+        self.progress.totals.add_statistics(&results);
+        let cancellations = results.iter().filter(|result| result.is_cancelled()).count();
         self.cancellations = (self.cancellations.0 - cancellations, cancellations);
         self.bytes -= bytes;
         self.in_flight = Some(receipts);
@@ -275,10 +282,6 @@ impl Journal {
             (self.live.done.len() - done) as f64 / (now - *at).as_secs_f64().max(0.1)
         })
     }
-}
-
-fn is_cancellation(result: &ItemResult) -> bool {
-    result.end.failure.as_ref().is_some_and(|failure| failure.cause == Cause::Cancelled)
 }
 
 fn count(totals: &mut Totals, result: &ItemResult) {

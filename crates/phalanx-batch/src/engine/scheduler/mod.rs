@@ -6,6 +6,7 @@ mod journal;
 mod pool;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use phalanx_placement::Selector;
 use tokio::time::Instant;
 
 use self::batch::Batch;
-pub(super) use self::batch::Now;
+pub(super) use self::batch::{Now, Placement, WorkerPlacement, is_genuine};
 pub(super) use self::journal::Checkpoint;
 use super::protocol::{Exchange, MESSAGE_BYTES, Reply, can_decode, size};
 use super::ranges::Ranges;
@@ -243,6 +244,10 @@ impl Scheduler {
 
     pub(super) fn running(&self, id: BatchId) -> Ranges {
         self.batches.get(&id).map(Batch::running).unwrap_or_default()
+    }
+
+    pub(super) fn placement(&self, id: BatchId, indexes: &Range<u64>) -> Placement {
+        self.batches.get(&id).map(|batch| batch.placement(indexes)).unwrap_or_default()
     }
 
     /// Notes the end of an exchange, and returns the link unless it was dropped meanwhile.

@@ -208,7 +208,7 @@ fn an_item_that_always_meets_a_shortage_fails_after_an_hour() {
 
 #[test]
 fn a_dead_supervisor_counts_as_a_lost_worker() {
-    let mut world = World::new(0, 1, 2.0, |_, start| match (start.index, start.attempt) {
+    let mut world = World::new(0, 1, 2.0, |_, start| match (start.index, start.ticket.attempt) {
         (0, 3) => succeed(10),
         _ => fail(10, Cause::WorkerLost),
     });

@@ -5,6 +5,7 @@ use std::ops::Range;
 use phalanx_jobs::items::{BatchId, Cause};
 
 use super::world::{World, fail, ms, succeed};
+use crate::catalog::Retried;
 use crate::engine::ranges::{Ranges, single};
 use crate::engine::runner::Mode;
 
@@ -129,5 +130,44 @@ fn a_round_trip_under_a_lease_waits_for_no_timer() {
         // Six messages take 1 ms each, and up to two commits take 3 ms each.
         world.run_for(ms(15));
         assert_eq!(world.batches[&id].results.len(), count);
+    }
+}
+
+#[test]
+fn a_retry_of_one_item_leaves_other_failures_and_running_attempts_alone() {
+    for pause in [0, 5, 500] {
+        let mut world = World::new(0, 1, 4.0, |_, start| match (start.index, start.ticket.round) {
+            (2, _) => fail(5_000, Cause::Exit(2)),
+            (_, 0) => fail(1, Cause::Exit(1)),
+            _ => succeed(1),
+        });
+        let id = world.submit("ann", 3, |_| {});
+        world.run_for(ms(2_000));
+        let retried = Retried { base: 0, items: [(1, (1, Cause::Exit(1)))].into() };
+        world.change(id, |header| (header.round, header.retried) = (1, Some(retried)));
+        world.run_for(ms(pause));
+        world.take_over(true);
+        world.finish();
+        let totals = &world.batches[&id].progress.totals;
+        assert_eq!((world.starts.len(), totals.succeeded, totals.failed), (4, 1, 2));
+        assert_eq!((totals.failures[0].count, &totals.failures[0].examples[..]), (1, &[0][..]));
+    }
+}
+
+#[test]
+fn the_totals_name_a_worker_only_if_failures_concentrate_on_it() {
+    for (broken, suspects) in [(1, &["w0"][..]), (3, &[])] {
+        let mut world =
+            World::new(
+                0,
+                3,
+                4.0,
+                move |worker, _| if worker < broken { fail(1, Cause::Exit(1)) } else { succeed(100) },
+            );
+        let id = world.submit("ann", 60, |spec| spec.retries = 1);
+        world.finish();
+        let named: Vec<_> =
+            world.batches[&id].progress.totals.suspect_workers().map(|it| it.0.to_string()).collect();
+        assert_eq!(named, suspects);
     }
 }

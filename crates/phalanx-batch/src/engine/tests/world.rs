@@ -171,6 +171,7 @@ impl World {
             is_open: false,
             items,
             round: 0,
+            retried: None,
         });
         let (progress, results) = Default::default();
         self.batches.insert(id, Stored { header, progress, results, offset: 0, epoch: 0, checkpoint: None });
@@ -254,8 +255,9 @@ impl World {
             self.run_for(ms(50));
         }
         for stored in self.batches.values() {
-            let is_current =
-                |result: &&ItemResult| result.end.failure.is_none() || result.round == stored.header.round;
+            let is_current = |result: &&ItemResult| {
+                result.end.failure.is_none() || result.round >= stored.header.first_round(result.index)
+            };
             let finals = stored.results.iter().filter(|result| result.is_final).filter(is_current);
             let mut indexes: Vec<u64> = finals.map(|result| result.index).collect();
             indexes.sort_unstable();

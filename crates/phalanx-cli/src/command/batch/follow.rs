@@ -1,24 +1,26 @@
 //! Reads the results of a batch or a pipeline in the order of their recording, prints them and saves their files.
 
 use std::future::pending;
-use std::io::{self, ErrorKind, IsTerminal};
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures_util::future::try_join;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use phalanx::BatchErrorKind;
 use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Spec, Status};
-use phalanx_jobs::items::{
-    BatchId, CHUNK_BYTES, Cause, ChunkStore, Content, ContentError, ItemFailure, NamedFile,
-};
-use phalanx_operator::api::batches::{ItemView, items};
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, NamedFile};
+use phalanx_operator::api::batches::{ALL_ITEMS, ItemView, items};
+use phalanx_operator::forms::ApiError;
 use tokio::time::sleep;
 
 use super::connection::{Connection, unexpected};
 use super::directory::Directory;
+use super::live::LiveReader;
 use super::order::{HELD_BYTES_MAX, ReorderBuffer};
+use super::printer::{Printer, Stream};
 use super::progress::{INTERVAL, Progress, is_settled};
-use crate::exit::{Exit, Failure};
-use crate::output::{Format, RawOutput, escape, json_line, plural};
+use crate::exit::Failure;
+use crate::output::{Format, escape, json_line, plural};
 
 /// How long one request waits for results.
 const POLL: Duration = Duration::from_secs(10);
@@ -51,6 +53,8 @@ pub(super) struct Reader<'a> {
     pub(super) cursor: u64,
     pub(super) keeps_order: bool,
     pub(super) printer: Option<Printer>,
+    /// The reader of running items, if their output is printed too.
+    pub(super) live: Option<LiveReader<'a>>,
     pub(super) directory: Option<&'a Directory>,
     pub(super) progress: &'a Progress,
     /// The number of files and outputs that could not be downloaded. Each has been reported.
@@ -70,6 +74,7 @@ impl<'a> Reader<'a> {
             is_step: false,
             cursor: 0,
             keeps_order: false,
+            live: None,
             printer,
             directory,
             progress,
@@ -136,12 +141,15 @@ impl<'a> Reader<'a> {
     /// Returns the reader of one step, unless the step is skipped.
     fn of_step(&self, step: &Status, pipeline: &Status) -> Option<Self> {
         let is_final = is_final(&step.spec, pipeline.steps.iter().map(|step| &step.spec));
+        let filter = if is_final { self.filter } else { self.upstream? };
+        let is_live = self.live.is_some() && filter == Filter::Final;
         Some(Self {
-            filter: if is_final { self.filter } else { self.upstream? },
+            filter,
             step: step.spec.step.as_ref().map(|step| step.name.clone()),
             is_step: true,
             keeps_order: self.keeps_order,
-            printer: self.printer.as_ref().map(|printer| Printer::new(printer.format, printer.is_raw)),
+            printer: self.printer.as_ref().map(Printer::fork),
+            live: is_live.then(|| LiveReader::new(self.connection, step.id, self.progress)),
             directory: self.directory.filter(|_| is_final),
             ..Self::new(self.connection, step.id, self.progress)
         })
@@ -155,12 +163,12 @@ impl<'a> Reader<'a> {
             (self.cursor, self.keeps_order.then(|| ReorderBuffer::new(HELD_BYTES_MAX)));
         let (mut is_item_done, printing_step) = (false, self.printing_step().await?);
         loop {
-            let response = self.connection.persist(Request::Results { id, cursor, filter, wait }).await?;
-            let Response::Results { results, cursor: next, is_caught_up, is_end } = response else {
+            let response = self.next_results(cursor, wait).await?;
+            let Response::Results { mut results, cursor: next, is_caught_up, is_end } = response else {
                 return Err(unexpected());
             };
             if let (Filter::Item(_), Some(last)) = (filter, results.last()) {
-                is_item_done = last.is_final;
+                is_item_done = last.is_final && !self.is_reopened(last, cursor).await;
             }
             let last = match snapshot {
                 Some(status) => (next >= status.pages).then(|| status.clone()),
@@ -172,12 +180,23 @@ impl<'a> Reader<'a> {
                     .filter(|status| is_settled(status) && next >= status.pages),
                 None => None,
             };
+            if let Some(live) = self.live.as_ref().filter(|_| filter == Filter::Final) {
+                // A failed attempt that is retried is printed only if a part of it already was.
+                let mut retried: Vec<_> = results
+                    .extract_if(.., |result| !result.is_final)
+                    .filter(|it| live.has_printed(it))
+                    .collect();
+                self.print(&mut retried).await?;
+            }
             let (mut results, again) = match &mut order {
                 Some(order) => order.push(cursor, results, last.is_some()),
                 None => (results, None),
             };
             self.save(&results, printing_step.as_ref()).await?;
             self.print(&mut results).await?;
+            if snapshot.is_none() && again.is_none() && is_caught_up {
+                self.print_live(order.as_ref().map(|order| order.next), last.as_ref()).await?;
+            }
             match (again, last) {
                 (None, Some(status)) => {
                     self.cursor = next;
@@ -186,6 +205,49 @@ impl<'a> Reader<'a> {
                 (None, None) if next == cursor && (is_end || snapshot.is_some()) => sleep(INTERVAL).await,
                 _ => cursor = again.unwrap_or(next),
             }
+        }
+    }
+
+    /// Returns whether a retry has superseded a result that was read from `cursor`.
+    async fn is_reopened(&self, result: &ItemResult, cursor: u64) -> bool {
+        let filter = Filter::Summaries { first: result.index, end: result.index + 1, only_failed: false };
+        let response = self
+            .connection
+            .call(Request::Results { id: self.id, cursor, filter, wait: Duration::ZERO })
+            .await;
+        matches!(response, Ok(Response::Results { results, .. }) if !results.iter().any(|it| it.is_final && it.round == result.round))
+    }
+
+    async fn next_results(&mut self, cursor: u64, wait: Duration) -> Result<Response, Failure> {
+        let (id, filter) = (self.id, self.filter);
+        if let Some(live) = &mut self.live {
+            let filter = if filter == Filter::Final { Filter::Attempts } else { filter };
+            match self
+                .connection
+                .retry(Request::Results { id, cursor, filter, wait: wait.min(live.wait()) })
+                .await
+            {
+                Err(error) if error.kind() == BatchErrorKind::Unsupported => {
+                    live.note_delay("the control node is too old".to_owned())
+                }
+                response => return Ok(response.map_err(ApiError::from)?),
+            }
+        }
+        self.connection.persist(Request::Results { id, cursor, filter, wait }).await
+    }
+
+    /// Prints the output of the running items, or only of the one whose `turn` it is. `last` is the final status.
+    async fn print_live(&mut self, turn: Option<u64>, last: Option<&Status>) -> Result<(), Failure> {
+        let Some((live, printer)) = self.live.as_mut().zip(self.printer.as_mut()) else { return Ok(()) };
+        let only = if let Filter::Item(index) = self.filter { Some(index) } else { turn };
+        match last {
+            Some(Status { state, totals, items, .. }) => {
+                live.finish(state.is_finished() && totals.succeeded + totals.failed < *items, printer).await
+            }
+            None if live.wait().is_zero() => {
+                live.poll(only.map_or(ALL_ITEMS, |index| index..index + 1), printer).await
+            }
+            None => Ok(()),
         }
     }
 
@@ -213,7 +275,11 @@ impl<'a> Reader<'a> {
         Ok(files.collect())
     }
 
-    async fn save(&mut self, results: &[ItemResult], printing_step: Option<&Spec>) -> Result<(), Failure> {
+    pub(super) async fn save(
+        &mut self,
+        results: &[ItemResult],
+        printing_step: Option<&Spec>,
+    ) -> Result<(), Failure> {
         let Some(directory) = self.directory else { return Ok(()) };
         let chunks = &self.connection.chunks(self.id);
         let prefix = self.step.as_ref().map(|step| format!("{step}/")).unwrap_or_default();
@@ -247,14 +313,15 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    async fn print(&mut self, results: &mut [ItemResult]) -> Result<(), Failure> {
+    pub(super) async fn print(&mut self, results: &mut [ItemResult]) -> Result<(), Failure> {
         let Some(printer) = &mut self.printer else { return Ok(()) };
         let chunks = &self.connection.chunks(self.id);
         let indexes: Vec<u64> = results.iter().map(|result| result.index).collect();
-        let mut inputs = match printer.format {
-            Format::Json => items(&self.connection.cx.batches(), self.id, &indexes).await?.into_iter(),
-            Format::Table => Vec::new().into_iter(),
-        };
+        let needs_inputs = printer.format == Format::Json || printer.tags;
+        let mut inputs =
+            items(&self.connection.cx.batches(), self.id, if needs_inputs { &indexes } else { &[] })
+                .await?
+                .into_iter();
         for group in results.chunks_mut(GROUP) {
             let contents = group.iter_mut().flat_map(|result| [&mut result.end.output, &mut result.end.log]);
             let short = contents.filter(
@@ -272,107 +339,26 @@ impl<'a> Reader<'a> {
             for result in group.iter_mut() {
                 let step = self.step.as_ref().map(|step| format!(" of step {step}")).unwrap_or_default();
                 let name = format!("item {}{step}", result.index + 1);
-                if let Some(item) = inputs.next() {
+                let (item, offsets) =
+                    (inputs.next(), self.live.as_mut().map_or([0; 2], |live| live.take(result)));
+                let tag = item.as_ref().map(|item| Printer::tag(result.index, item)).unwrap_or_default();
+                if let Some(item) = item.filter(|_| printer.format == Format::Json) {
                     let mut view = ItemView::new(result, &item);
                     view.attempt.step.clone_from(&self.step);
                     printer.push(Stream::Out, json_line(&view).as_bytes(), self.progress)?;
-                } else if let Err(error) = printer.print(result, &name, chunks, self.progress).await? {
+                } else if let Err(error) =
+                    printer.print(result, (offsets, &tag), chunks, self.progress).await?
+                {
                     self.connection.check()?;
                     self.errors += 1;
                     printer.note(&format!("the output of {name} is incomplete: {error}"), self.progress)?;
+                } else {
+                    printer.note_failure(result, &name, self.progress)?;
                 }
                 (result.end.output, result.end.log) = Default::default();
             }
             printer.flush(self.progress)?;
         }
         Ok(())
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stream {
-    Out,
-    Err,
-}
-
-/// Writes the output of items without interleaving them, and many short outputs with one system call.
-pub(super) struct Printer {
-    format: Format,
-    is_raw: bool,
-    output: RawOutput,
-    is_terminal: bool,
-    stream: Stream,
-    buffer: Vec<u8>,
-}
-
-impl Printer {
-    pub(super) fn new(format: Format, is_raw: bool) -> Self {
-        let (output, is_terminal) = (RawOutput::new(is_raw), io::stdout().is_terminal());
-        Self { format, is_raw, output, is_terminal, stream: Stream::Out, buffer: Vec::new() }
-    }
-
-    /// Prints a result. The inner error is that of a download.
-    async fn print(
-        &mut self,
-        result: &ItemResult,
-        name: &str,
-        chunks: &dyn ChunkStore,
-        progress: &Progress,
-    ) -> Result<Result<(), ContentError>, Failure> {
-        for (stream, content) in [(Stream::Out, &result.end.output), (Stream::Err, &result.end.log)] {
-            let (mut pieces, mut ends_line) = (content.stream(chunks), true);
-            while let Some(piece) = pieces.next().await {
-                let piece = match piece {
-                    Ok(piece) => piece,
-                    Err(error) => return Ok(Err(error)),
-                };
-                ends_line = piece.last().map_or(ends_line, |last| *last == b'\n');
-                self.push(stream, &piece, progress)?;
-            }
-            // Files and pipes get the exact output. On a terminal, the bar would erase an unfinished line.
-            if !ends_line && (stream == Stream::Err || self.is_terminal) {
-                self.push(stream, b"\n", progress)?;
-            }
-        }
-        if let Some(ItemFailure { cause, message, .. }) = &result.end.failure {
-            let (attempt, worker) = (result.attempt, &result.worker);
-            // After an exit, the message only repeats the end of the log.
-            let is_new = !message.is_empty() && !matches!(cause, Cause::Exit(_));
-            let details = if is_new { format!(": {message}") } else { String::new() };
-            self.note(
-                &format!("{name} failed in attempt {attempt} on {worker}: {cause}{details}"),
-                progress,
-            )?;
-        }
-        Ok(Ok(()))
-    }
-
-    fn note(&mut self, text: &str, progress: &Progress) -> Result<(), Failure> {
-        self.push(Stream::Err, format!("phalanx: {}\n", escape::line(text)).as_bytes(), progress)
-    }
-
-    fn push(&mut self, stream: Stream, bytes: &[u8], progress: &Progress) -> Result<(), Failure> {
-        if !bytes.is_empty() {
-            if stream != self.stream || self.buffer.len() >= CHUNK_BYTES {
-                self.flush(progress)?;
-            }
-            self.stream = stream;
-            self.buffer.extend_from_slice(bytes);
-        }
-        Ok(())
-    }
-
-    fn flush(&mut self, progress: &Progress) -> Result<(), Failure> {
-        let written = match self.stream {
-            _ if self.buffer.is_empty() => Ok(()),
-            Stream::Out => progress.suspend(|| self.output.write_out(&self.buffer)),
-            // As with every diagnostic, a closed standard error does not end the command.
-            Stream::Err => progress.suspend(|| self.output.write_err(&self.buffer)).or(Ok(())),
-        };
-        self.buffer.clear();
-        written.map_err(|error| match error.kind() {
-            ErrorKind::BrokenPipe => Failure::new(Exit::BrokenPipe, ""),
-            _ => Failure::failed(format!("cannot write to standard output: {error}")),
-        })
     }
 }

@@ -10,9 +10,12 @@ mod dry_run;
 mod flags;
 mod follow;
 mod held_items;
+mod items;
 pub(super) mod lines;
+mod live;
 mod local;
 mod order;
+mod printer;
 mod progress;
 mod records;
 mod results;
@@ -27,13 +30,14 @@ mod warnings;
 use clap::{Args, Subcommand};
 use phalanx_operator::api::ApiOperation;
 use phalanx_operator::api::batches::{
-    BatchView, CancelBatch, DescribeBatch, ListBatches, PauseBatch, RemoveBatch, ResumeBatch, RetryBatch,
+    BatchView, CancelBatch, CancelBatchItems, DescribeBatch, ListBatches, PauseBatch, RemoveBatch,
+    ResumeBatch, RetryBatch, RetryBatchItems,
 };
 
 pub(crate) use self::definition::Definition;
 pub(crate) use self::flags::ScheduleArguments;
 pub(crate) use self::template::apply_schedule;
-pub(crate) use self::views::{command_line, dependencies, rounded};
+pub(crate) use self::views::{command_line, dependencies, rounded, usage_cells};
 pub(crate) use self::warnings::Warnings;
 use crate::exit::Failure;
 use crate::output::{FormatArguments, print, print_table};
@@ -49,18 +53,20 @@ pub(crate) enum Command {
     Ls(Common),
     /// Show a batch's settings, its failures by cause, and why its items wait
     Describe(Named),
+    /// List a batch's items with their values, state, worker, run time, CPU time and memory
+    Items(items::Items),
     /// Print the standard output and standard error of items
     Logs(results::Logs),
     /// Download the files that a batch's items have written
     Get(results::Get),
     /// Run the failed items and the steps that depend on them again, or continue a cancelled batch
-    Retry(Named),
+    Retry(Selection),
     /// Start no further items; running items finish
     Pause(Named),
     /// Continue a paused batch
     Resume(Named),
     /// Stop the running items and start no further ones; results are kept
-    Cancel(Named),
+    Cancel(Selection),
     /// Add items to a batch that was started with --open, or close it
     Add(add::Add),
     /// Remove a finished batch, with its results and files
@@ -86,8 +92,17 @@ pub(crate) struct Named {
     common: Common,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct Selection {
+    /// Only the items with these numbers, such as 3,17
+    #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
+    item: Vec<u64>,
+    #[command(flatten)]
+    named: Named,
+}
+
 impl Named {
-    async fn change<O>(self, operation: fn(String) -> O) -> Result<(), Failure>
+    async fn change<O>(self, operation: impl FnOnce(String) -> O) -> Result<(), Failure>
     where
         O: ApiOperation<Response = BatchView>,
     {
@@ -101,6 +116,7 @@ impl Command {
         match self {
             Self::Run(run) => Box::pin(run.run()).await,
             Self::Wait(wait) => Box::pin(wait.run()).await,
+            Self::Items(items) => Box::pin(items.run()).await,
             Self::Logs(logs) => Box::pin(logs.run()).await,
             Self::Get(get) => Box::pin(get.run()).await,
             Self::Add(add) => Box::pin(add.run()).await,
@@ -119,10 +135,16 @@ impl Command {
                     }
                 })
             }
-            Self::Retry(named) => named.change(|name| RetryBatch { name }).await,
+            Self::Retry(Selection { item, named }) if !item.is_empty() => {
+                named.change(|name| RetryBatchItems { name, item }).await
+            }
+            Self::Retry(Selection { named, .. }) => named.change(|name| RetryBatch { name }).await,
             Self::Pause(named) => named.change(|name| PauseBatch { name }).await,
             Self::Resume(named) => named.change(|name| ResumeBatch { name }).await,
-            Self::Cancel(named) => named.change(|name| CancelBatch { name }).await,
+            Self::Cancel(Selection { item, named }) if !item.is_empty() => {
+                named.change(|name| CancelBatchItems { name, item }).await
+            }
+            Self::Cancel(Selection { named, .. }) => named.change(|name| CancelBatch { name }).await,
             Self::Rm(Named { batch, common }) => {
                 common.format.done(&common.target.invoke(RemoveBatch { name: batch }).await?)
             }

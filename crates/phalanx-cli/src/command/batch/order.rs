@@ -17,7 +17,7 @@ pub(super) struct ReorderBuffer {
     bytes_max: usize,
     bytes: usize,
     /// The index of the first item that has not been released.
-    next: u64,
+    pub(super) next: u64,
     /// Each result, and the cursor from which it was read.
     held: BTreeMap<u64, (u64, ItemResult)>,
     /// The lowest index and the lowest cursor of the dropped results.

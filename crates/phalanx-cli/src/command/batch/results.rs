@@ -4,19 +4,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use phalanx_batch::internal::{BatchState, Filter, Status};
-use phalanx_operator::api::batches::{BatchView, find, items};
+use phalanx_batch::internal::{BatchState, Filter, ItemResult, Status};
+use phalanx_operator::api::batches::{BatchView, attempts, find, item_index, items};
 use phalanx_operator::forms::TimeSpan;
 use serde_json::json;
 use tokio::time::timeout;
 
 use super::connection::Connection;
 use super::directory::{Directory, REPLACED, Totals};
-use super::follow::{Printer, Reader};
+use super::follow::Reader;
+use super::live::LiveReader;
+use super::printer::Printer;
 use super::progress::Progress;
 use super::views::{self, headline, quote};
 use super::warnings::{self, Warnings};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, RawArguments, escape, plural};
 use crate::size::Size;
 use crate::target::Target;
@@ -178,23 +180,13 @@ pub(super) fn report_files(
 
 /// Returns the filter for the item with this number.
 fn item_filter(status: &Status, item: u64) -> Result<Filter, Failure> {
-    let (name, count) = (&status.spec.name, status.items);
-    if let Some(step) = status.steps.first() {
-        let step = &step.spec.name;
-        return Err(Failure::usage(format!(
-            "each step of {name} numbers its own items: name one, such as {step}"
-        )));
-    }
-    if (1..=count).contains(&item) {
-        return Ok(Filter::Item(item - 1));
-    }
-    let message = format!("batch {name} has no item {item}: it has {count}, which are numbered from 1");
-    Err(Failure::new(Exit::NotFound, message))
+    Ok(Filter::Item(item_index(status, item)?))
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-An item's output is available once the item has ended. With ITEM, failed attempts are shown too.
+With ITEM, shows all of its attempts, including a running or cancelled one.
+With --follow, prints the lines of running items as they are written, unless --keep-order or --failed is given.
 With -o json, prints one line for each result.")]
 pub(crate) struct Logs {
     /// Name or ID of the batch or pipeline, or PIPELINE:STEP
@@ -211,6 +203,9 @@ pub(crate) struct Logs {
     /// Print in the order of the items, instead of the order in which they ended
     #[arg(short, long)]
     keep_order: bool,
+    /// Start each line with the item's values and a tab
+    #[arg(long)]
+    tag: bool,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -228,12 +223,27 @@ impl Logs {
             None if self.failed => Filter::Failed,
             None => Filter::Final,
         };
-        let (progress, printer) =
-            (Progress::new(self.format.output), Printer::new(self.format.output, self.raw.raw));
+        let format = self.format.output;
+        // The bar would erase the unfinished line of a single item, so it is hidden as for JSON.
+        let progress = Progress::new(if self.item.is_some() { Format::Json } else { format });
+        let printer = Printer::new(format, self.raw.raw, self.tag);
+        let mut live = LiveReader::new(&connection, status.id, &progress);
+        live.is_unbuffered = self.item.is_some();
+        let is_live = self.item.is_some() || (self.follow && !self.failed && !self.keep_order);
+        let live = (is_live && format == Format::Table).then_some(live);
         let reader = Reader::new(&connection, status.id, &progress);
         let (upstream, printer) = (Some(filter), Some(printer));
-        let mut reader = Reader { filter, upstream, keeps_order: self.keep_order, printer, ..reader };
+        let mut reader = Reader { filter, upstream, keeps_order: self.keep_order, printer, live, ..reader };
         let status = if self.follow { reader.follow().await? } else { reader.read(&status, false).await? };
+        match (self.item, reader.live.as_mut().zip(reader.printer.as_mut())) {
+            (Some(item), _) if status.state.is_finished() => {
+                let mut stopped = attempts(&connection.cx.batches(), &status, item).await?;
+                stopped.retain(|attempt| attempt.is_cancelled() && !attempt.is_final);
+                reader.print(&mut stopped).await?;
+            }
+            (Some(item), Some((live, printer))) if !self.follow => live.print_once(item - 1, printer).await?,
+            _ => {}
+        }
         if !self.follow && !status.state.is_finished() {
             errln!("phalanx: the batch has not finished; use --follow to wait for further results");
         }
@@ -258,6 +268,9 @@ pub(crate) struct Get {
     /// Only the files of the item with this number, counted from 1
     #[arg(long, value_name = "NUMBER", conflicts_with = "follow")]
     item: Option<u64>,
+    /// Save the files that the item's last failed or cancelled attempt has left, which may be incomplete
+    #[arg(long, requires = "item")]
+    failed: bool,
     /// Keep downloading until the batch has finished; exit with 1 unless all items succeeded
     #[arg(short, long)]
     follow: bool,
@@ -269,6 +282,21 @@ pub(crate) struct Get {
     format: FormatArguments,
 }
 
+/// Returns an item's last failed attempt that has left files.
+async fn failed_attempt(connection: &Connection, status: &Status, item: u64) -> Result<ItemResult, Failure> {
+    for mut attempt in attempts(&connection.cx.batches(), status, item).await?.into_iter().rev() {
+        attempt
+            .end
+            .load_partial_files(&connection.chunks(status.id))
+            .await
+            .map_err(|error| Failure::failed(error.to_string()))?;
+        if attempt.end.failure.is_some() && !attempt.end.files.is_empty() {
+            return Ok(attempt);
+        }
+    }
+    Err(Failure::failed(format!("no files of a failed or cancelled attempt of item {item} are recorded")))
+}
+
 impl Get {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let connection = Connection::open(&self.target).await?;
@@ -277,12 +305,19 @@ impl Get {
         let (directory, progress) = (Directory::open(&self.directory)?, Progress::new(self.format.output));
         let mut reader =
             Reader { filter, directory: Some(&directory), ..Reader::new(&connection, status.id, &progress) };
-        let status = if self.follow { reader.follow().await? } else { reader.read(&status, false).await? };
+        let status = match self.item.filter(|_| self.failed) {
+            Some(item) => reader
+                .save(&[failed_attempt(&connection, &status, item).await?], None)
+                .await
+                .map(|()| status)?,
+            None if self.follow => reader.follow().await?,
+            None => reader.read(&status, false).await?,
+        };
         let (errors, name) = (reader.errors, &status.spec.name);
         drop(progress);
         let Totals { files, bytes, unchanged, replaced } = directory.totals.get();
         let is_done = status.state == BatchState::Succeeded || self.item.is_some() && !directory.is_unused();
-        let complete = is_done && errors == 0;
+        let complete = is_done && errors == 0 && !self.failed;
         let batch = BatchView::from(&status);
         let view = json!({
             "name": name, "files": files, "bytes": bytes, "unchanged": unchanged, "complete": complete,
@@ -292,6 +327,9 @@ impl Get {
             report_files(&connection, &directory, &self.directory, self.item.is_none().then_some(&status));
             Ok(())
         })?;
+        if self.item.is_some() && !is_done {
+            errln!("phalanx: to save the files of a failed or cancelled attempt, add --failed");
+        }
         let is_finished = status.state.is_finished();
         let reports_end = self.follow || !is_done && is_finished && directory.is_unused();
         if !is_done && !reports_end {

@@ -4,7 +4,6 @@ use std::ffi::OsString;
 use std::mem::take;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::pin::pin;
 
 use clap::Args;
 use phalanx::{Entropy, SystemEntropy};
@@ -20,8 +19,10 @@ use super::definition::Definition;
 use super::directory::{Directory, refuse_url};
 use super::dry_run;
 use super::flags::{ProgramArguments, ScheduleArguments, SchedulingArguments};
-use super::follow::{Printer, Reader, is_final};
+use super::follow::{Reader, is_final};
+use super::live::LiveReader;
 use super::local::{Local, Options};
+use super::printer::Printer;
 use super::progress::Progress;
 use super::results::{check_downloads, replacement_warning, report_files, summarize};
 use super::source::SourceArguments;
@@ -82,6 +83,12 @@ pub(crate) struct Run {
     /// Print outputs in the order of the items, instead of the order in which they end
     #[arg(short, long, conflicts_with_all = ["detach", "every"])]
     keep_order: bool,
+    /// Print whole lines while the items run, instead of each item's output when it ends
+    #[arg(long, alias = "lb", conflicts_with_all = ["detach", "every"])]
+    line_buffer: bool,
+    /// Start each line with the item's values and a tab
+    #[arg(long, conflicts_with_all = ["detach", "every"])]
+    tag: bool,
     #[command(flatten)]
     warnings: Warnings,
     #[command(flatten)]
@@ -230,10 +237,13 @@ impl Run {
         interrupts: &mut Interrupts,
     ) -> Result<(), Failure> {
         let (format, progress) = (self.format.output, Progress::new(self.format.output));
-        let printer = Some(Printer::new(format, self.raw.raw));
+        let printer = Some(Printer::new(format, self.raw.raw, self.tag));
+        let live =
+            (self.line_buffer && format == Format::Table).then(|| LiveReader::new(connection, id, &progress));
         let reader = Reader::new(connection, id, &progress);
         let upstream = Some(Filter::Failed);
-        let mut reader = Reader { keeps_order: self.keep_order, printer, directory, upstream, ..reader };
+        let mut reader =
+            Reader { keeps_order: self.keep_order, printer, live, directory, upstream, ..reader };
         let outcome = follow_until_signal(&mut reader, interrupts).await;
         let errors = reader.errors;
         drop(progress);
@@ -280,7 +290,7 @@ async fn follow_until_signal(
     interrupts: &mut Interrupts,
 ) -> Result<Result<Status, Failure>, i32> {
     let (connection, id) = (reader.connection, reader.id);
-    let mut following = pin!(reader.follow());
+    let mut following = Box::pin(reader.follow());
     let outcome = tokio::select! {
         biased;
         signal = interrupts.next() => Err(signal),

@@ -15,6 +15,22 @@ pub(crate) fn rounded(seconds: f64) -> String {
     }
 }
 
+/// Formats an attempt's run time, CPU time and peak memory.
+pub(crate) fn usage_cells(
+    seconds: Option<f64>,
+    cpu_seconds: Option<f64>,
+    peak_memory: Option<u64>,
+) -> [String; 3] {
+    let time =
+        |seconds: f64| if seconds < 1.0 { format!("{:.1}ms", seconds * 1e3) } else { rounded(seconds) };
+    [
+        seconds.map(time),
+        cpu_seconds.map(time),
+        peak_memory.map(|bytes| Size(bytes).to_string().replace(' ', "")),
+    ]
+    .map(|cell| cell.unwrap_or("?".to_owned()))
+}
+
 /// Formats the progress, such as `40 of 100 items succeeded, 2 failed, 8 running, 4.0/s, ETA 15s`.
 pub(super) fn counts(batch: &BatchView) -> String {
     let mut parts = vec![format!("{} of {} succeeded", batch.succeeded, plural(batch.items, "item"))];
@@ -24,10 +40,33 @@ pub(super) fn counts(batch: &BatchView) -> String {
     if batch.state == "failed" && batch.max_failures.is_some_and(|max| batch.failed >= max) {
         parts.push("stopped by --max-failures".to_owned());
     }
-    if let (Some(rate), Some(seconds @ 1..)) = (batch.items_per_second, batch.eta_seconds) {
-        parts.push(format!("{rate:.1}/s, ETA {}", rounded(seconds as f64)));
-    }
+    parts.extend(rate(batch).into_iter().chain(eta(batch)));
     parts.join(", ")
+}
+
+fn eta(batch: &BatchView) -> Option<String> {
+    batch.eta_seconds.filter(|seconds| *seconds > 0).map(|seconds| format!("ETA {}", rounded(seconds as f64)))
+}
+
+/// Formats the rate of results, unless they are too rare for a steady one.
+fn rate(batch: &BatchView) -> Option<String> {
+    batch
+        .items_per_second
+        .filter(|rate| *rate >= 1.0 && batch.eta_seconds > Some(0))
+        .map(|rate| format!("{rate:.1}/s"))
+}
+
+/// Formats the parts of a progress bar's text, the most important first.
+pub(super) fn brief_counts(batch: &BatchView) -> Vec<String> {
+    let parts = [
+        Some(format!("{}/{} succeeded", batch.succeeded, batch.items)),
+        (batch.failed > 0).then(|| format!("{} failed", batch.failed)),
+        eta(batch),
+        batch.running.filter(|count| *count > 0).map(|count| format!("{count} running")),
+        warned(batch).map(|count| format!("{count} with warnings")),
+        rate(batch),
+    ];
+    parts.into_iter().flatten().collect()
 }
 
 /// Returns the number of items with a warning, unless it is zero.
@@ -46,17 +85,21 @@ pub(super) fn noun(batch: &BatchView) -> &'static str {
 
 /// Formats the name, the state and the progress as one line.
 pub(super) fn headline(batch: &BatchView) -> String {
-    format!("{} {} {}: {}", noun(batch), batch.name, batch.state, counts(batch))
+    format!("{} {} {}: {}", noun(batch), batch.name, batch.display_state, counts(batch))
 }
 
 /// Formats the state and the progress of each step of a pipeline as aligned lines.
 pub(super) fn step_lines(pipeline: &BatchView) -> Vec<String> {
+    step_labels(pipeline).map(|(label, step)| label + &counts(step)).collect()
+}
+
+/// Returns the steps of a pipeline, each with its name and state in aligned columns.
+pub(super) fn step_labels(pipeline: &BatchView) -> impl Iterator<Item = (String, &BatchView)> {
     let name = |step: &BatchView| step.step.clone().unwrap_or_default();
     let names = pipeline.steps.iter().map(|step| name(step).len()).max().unwrap_or(0);
     let states = pipeline.steps.iter().map(|step| step.state.len()).max().unwrap_or(0);
-    let line =
-        |step: &BatchView| format!("  {:names$}  {:states$}  {}", name(step), step.state, counts(step));
-    pipeline.steps.iter().map(|step| escape::line(&line(step)).into_owned()).collect()
+    let label = move |step: &BatchView| format!("  {:names$}  {:states$}  ", name(step), step.state);
+    pipeline.steps.iter().map(move |step| (escape::line(&label(step)).into_owned(), step))
 }
 
 /// Formats the dependencies of a step, such as `each convert; after fetch, clean`.
@@ -89,7 +132,7 @@ pub(super) fn table(batches: &[BatchView]) -> Table {
     for batch in batches.iter().flat_map(|batch| [batch].into_iter().chain(&batch.steps)) {
         let cells = [
             batch.name.clone(),
-            batch.state.clone(),
+            batch.display_state.clone(),
             batch.items.to_string(),
             batch.succeeded.to_string(),
             batch.failed.to_string(),
@@ -108,7 +151,7 @@ pub(super) fn table(batches: &[BatchView]) -> Table {
 pub(super) fn step_table(pipeline: &BatchView) -> Table {
     let mut table = Table::new(&["STEP", "STATE", "DEPENDS", "PROGRESS"]).key_columns(&["STEP", "STATE"]);
     for step in &pipeline.steps {
-        table.row([step.name.clone(), step.state.clone(), dependencies(step), counts(step)]);
+        table.row([step.name.clone(), step.display_state.clone(), dependencies(step), counts(step)]);
     }
     table
 }
@@ -138,13 +181,43 @@ fn settings(batch: &BatchView) -> Vec<(&'static str, Option<String>)> {
     ]
 }
 
+/// Returns the peak memory, the stragglers and the suspect workers of a batch or step.
+fn diagnosis(batch: &BatchView) -> Vec<(&'static str, String)> {
+    let peak = batch.peak_memory.zip(batch.peak_memory_item).map(|(bytes, item)| {
+        let request = match batch.needs.get("memory").filter(|need| **need > 0.0) {
+            Some(need) => {
+                format!("{:.0} % of the requested {}", bytes as f64 * 100.0 / need, Size(*need as u64))
+            }
+            None => "none requested with --memory".to_owned(),
+        };
+        format!("{} in item {item}, {request}", Size(bytes))
+    });
+    let mut lines = vec![("peak memory", peak.unwrap_or("not measured".to_owned()))];
+    lines.extend(batch.stragglers.is_none().then(|| ("stragglers", "unknown".to_owned())));
+    for it in batch.stragglers.iter().flatten() {
+        let (age, usual) = (rounded(it.seconds), rounded(batch.busy_seconds / batch.succeeded as f64));
+        lines.push((
+            "straggler",
+            format!("item {} has run for {age} on {}; the mean is {usual}", it.item, it.worker),
+        ));
+    }
+    for it in &batch.suspect_workers {
+        let share = format!("{} of its last {} attempts", it.failed, it.attempts);
+        lines.push(("suspect", format!("worker {} has failed {share}, far more than the others", it.worker)));
+    }
+    lines
+}
+
 pub(super) fn description(batch: &BatchView) -> String {
     let workers: Vec<String> =
         batch.workers.iter().map(|(worker, count)| format!("{worker} ({count})")).collect();
     let is_queue = batch.open && batch.steps.is_empty();
     let mut fields = vec![
         (noun(batch), Some(format!("{} ({})", batch.name, batch.id))),
-        ("state", Some(format!("{}{}", batch.state, if is_queue { ", open for more items" } else { "" }))),
+        (
+            "state",
+            Some(format!("{}{}", batch.display_state, if is_queue { ", open for more items" } else { "" })),
+        ),
         ("progress", Some(counts(batch))),
         ("retried", (batch.retried > 0).then(|| plural(batch.retried, "attempt"))),
         ("run time", Some(format!("{} in all", rounded(batch.busy_seconds)))),
@@ -161,10 +234,14 @@ pub(super) fn description(batch: &BatchView) -> String {
     fields.extend(batch.warnings.iter().map(|warning| ("warning", Some(warning.message.clone()))));
     let line = |group: &FailureView| failure(group, |item| item.to_string());
     if batch.steps.is_empty() {
+        fields.extend(diagnosis(batch).into_iter().map(|(field, text)| (field, Some(text))));
         fields.extend(batch.failures.iter().map(|group| ("failed", Some(line(group)))));
     }
     for step in &batch.steps {
         let name = step.step.as_deref().unwrap_or_default();
+        fields.extend(
+            diagnosis(step).into_iter().map(|(field, text)| (field, Some(format!("{name}: {text}")))),
+        );
         fields.extend(step.failures.iter().map(|group| ("failed", Some(format!("{name}: {}", line(group))))));
     }
     escape::lines(fields.into_iter().filter_map(|(name, value)| Some(format!("{name:<13} {}", value?))))

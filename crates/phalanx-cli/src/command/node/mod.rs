@@ -158,7 +158,9 @@ fn usage(usage: &UsageView) -> String {
     known.collect::<Vec<_>>().join(", ")
 }
 
-fn fields(NodeDescription { node, lost, version, error, resources, .. }: &NodeDescription) -> Vec<String> {
+fn fields(
+    NodeDescription { node, lost, version, error, resources, items, .. }: &NodeDescription,
+) -> Vec<String> {
     let mut lines = Vec::new();
     let mut field = |name: &str, value: &str| lines.push(format!("{name:<10}{value}").trim_end().to_owned());
     field("node", &node.node);
@@ -173,6 +175,9 @@ fn fields(NodeDescription { node, lost, version, error, resources, .. }: &NodeDe
     }
     if !resources.is_empty() {
         field("reserved", &resources.to_string());
+        if items.is_none() {
+            field("items", "unknown: the node does not respond, or is too old to list them");
+        }
     }
     match (lost.as_deref(), node.last_seen.as_ref().zip(node.since.as_ref())) {
         (_, Some((seen, since))) => {
@@ -206,6 +211,17 @@ fn description(description: &NodeDescription, width: Option<usize>) -> String {
         let mut tasks = Table::new(&["TASK", "CLASS"]).key_columns(&["TASK"]);
         description.tasks.iter().for_each(|task| tasks.row([task.task.clone(), task.class.clone()]));
         text.push_str(&format!("\n{}", tasks.render_in(width, false)));
+    }
+    if let Some(items) = description.items.as_ref().filter(|items| !items.is_empty()) {
+        let mut table = Table::new(&["BATCH", "ITEM", "ATTEMPT", "TIME", "CPU", "MEMORY"])
+            .key_columns(&["BATCH", "ITEM"]);
+        for it in items {
+            let usage = super::batch::usage_cells(Some(it.seconds), it.cpu_seconds, it.peak_memory);
+            table.row(
+                [it.batch.clone(), it.item.to_string(), it.attempt.to_string()].into_iter().chain(usage),
+            );
+        }
+        text.push_str(&format!("\n{}", table.render_in(width, false)));
     }
     if let Some(seen) = description.node.last_seen.as_ref().filter(|seen| !seen.running.is_empty()) {
         let mut tasks =

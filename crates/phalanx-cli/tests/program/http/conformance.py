@@ -68,6 +68,9 @@ GET /batches
 GET /batch?name=done
 GET /batch/results?name=done
 GET /batch/timeline?name=done
+GET /batch/items?name=done
+GET /batch/live?name=done&item=1
+GET /resources
 GET /batch/logs?name=done&item=1
 GET /batch/output?name=done&item=1
 POST /batch/retry?name=done
@@ -77,6 +80,8 @@ POST /batch/resume?name=queue
 POST /batch/close?name=queue
 POST /batch {{"name": "steps", "steps": {{"a": {{"command": ["sleep", "600"]}}}}}}
 GET /batch?name=steps
+POST /batch/items/cancel?name=steps:a&item=1
+POST /batch/items/retry?name=steps:a&item=1
 POST /batch/cancel?name=steps
 POST /schedule/run?name=yearly
 POST /schedule/pause?name=yearly

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use phalanx_jobs::items::{
-    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, STOP_GRACE, StopListener,
+    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, NamedFile, STOP_GRACE, StopListener,
 };
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
@@ -34,7 +34,8 @@ use super::images;
 use super::policy::Permit;
 use super::run::Run;
 use crate::items::{
-    Capture, GRACE, ITEM_BYTES_MAX, Invocation, Template, before_start, not_started, thread_limits,
+    Capture, FIRST_SAMPLE, GRACE, ITEM_BYTES_MAX, Invocation, Template, before_start, not_started,
+    thread_limits,
 };
 use crate::output::Stream;
 
@@ -157,20 +158,34 @@ impl ContainerLauncher {
             stop_signal: STOP_SIGNAL.into(),
         };
         let mut capture = Capture::new(self.spools.clone(), invocation.stdout_file.clone(), ITEM_BYTES_MAX);
-        let files = async {
-            watch((&control, is_wrapped), output, &mut capture, item, stop).await?;
-            let mut files =
-                files::collect(api, container, &*item.store, &self.spools, ITEM_BYTES_MAX).await?;
-            wrapper::take_report(&mut files, &mut capture)?;
-            if files.iter().all(|file| file.content.size() == 0) {
-                let leftover = files::leftover(api, container, (template, &invocation), modified).await?;
-                capture.explain_empty_result(template, &files, leftover.as_deref());
-            }
-            Ok(files)
-        };
-        let files = Box::pin(files).await;
+        let watched = Box::pin(watch((&control, is_wrapped), output, &mut capture, item, stop)).await;
+        let staged = (template, &invocation, modified);
+        let files = Box::pin(self.collect(&control, watched, &mut capture, staged, item)).await;
         removal.remove_exited().await;
         capture.finish(files, &*item.store).await
+    }
+
+    /// Stores the files of a container that has ended. The staged files have the time `modified`.
+    async fn collect(
+        &self,
+        ContainerControl { api, container, .. }: &ContainerControl,
+        watched: Result<(), ItemFailure>,
+        capture: &mut Capture,
+        (template, invocation, modified): (&Template, &Invocation, u64),
+        item: &ItemRun,
+    ) -> Result<Vec<NamedFile>, ItemFailure> {
+        let collect = |limit| files::collect(api, container, &*item.store, &self.spools, limit);
+        if let Err(failure) = watched {
+            capture.salvage(&failure, collect).await;
+            return Err(failure);
+        }
+        let mut files = collect(ITEM_BYTES_MAX).await?;
+        wrapper::take_report(&mut files, capture)?;
+        if files.iter().all(|file| file.content.size() == 0) {
+            let leftover = files::leftover(api, container, (template, invocation), modified).await?;
+            capture.explain_empty_result(template, &files, leftover.as_deref());
+        }
+        Ok(files)
     }
 }
 
@@ -182,6 +197,7 @@ async fn watch(
     item: &ItemRun,
     mut stop: StopListener,
 ) -> Result<(), ItemFailure> {
+    capture.publish(item);
     {
         let mut ending = pin!(async { tokio::try_join!(read(output, capture), exited(control)) });
         let expiry = async {
@@ -194,6 +210,7 @@ async fn watch(
             biased;
             ended = &mut ending => ended.map(|_| None)?,
             () = stop.requested() => Some((STOP_GRACE, ItemFailure::new(Cause::Cancelled, ""))),
+            never = measure(control, item) => match never {},
             () = expiry => Some((GRACE, ItemFailure::timeout(item.timeout.unwrap_or_default()))),
         };
         if let Some((grace, failure)) = stopped {
@@ -204,7 +221,9 @@ async fn watch(
                 }
                 ending.await
             };
-            let _ = timeout(grace, terminated).await;
+            if timeout(grace, terminated).await.is_err() {
+                let _ = timeout(GRACE, control.kill("SIGKILL")).await;
+            }
             return Err(failure);
         }
     }
@@ -215,6 +234,20 @@ async fn watch(
         Some(code) => Err(capture.failure(Cause::Exit(code as i32))),
         None => {
             Err(ItemFailure::new(Cause::Aborted, "the Docker daemon did not report the container's exit"))
+        }
+    }
+}
+
+/// Samples a container's usage at growing intervals. The daemon has no numbers after the exit.
+async fn measure(control: &ContainerControl, item: &ItemRun) -> std::convert::Infallible {
+    let mut interval = FIRST_SAMPLE * 5;
+    loop {
+        sleep(interval).await;
+        interval = (interval + FIRST_SAMPLE).min(FIRST_SAMPLE * 50);
+        if let Some(sample) = super::exec::sample(&control.api, &control.container).await {
+            let usage = &mut item.probe.lock().usage;
+            usage.cpu_us = Some(sample.cpu.as_micros() as u64);
+            usage.peak_memory = usage.peak_memory.max(Some(sample.memory_bytes));
         }
     }
 }

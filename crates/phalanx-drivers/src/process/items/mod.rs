@@ -10,6 +10,7 @@ mod background;
 mod directory;
 mod files;
 mod memory_kills;
+mod meter;
 mod pool;
 mod python;
 mod site;
@@ -245,6 +246,13 @@ impl ProcessLauncher {
             Ok(Outcome::Exited { exit, .. }) => Err(blame_disk(capture.failure(cause(exit)), &slot.site)),
             outcome => outcome.map(|_| Vec::new()),
         };
+        if let (Err(failure), true) = (&files, slot.has_files) {
+            let directory = slot.site.directory.clone();
+            capture
+                .salvage(failure, |limit| files::collect(directory, &*run.store, policy.user, limit))
+                .await;
+            slot.send(&Request::Reset).await;
+        }
         batch.put(slot, run);
         capture.finish(files, &*run.store).await
     }
@@ -266,7 +274,7 @@ impl ProcessLauncher {
             capture.warn(WarningKind::KilledProcess, &name);
         }
         let mut files = Vec::new();
-        if remains.has_files {
+        if std::mem::take(&mut slot.has_files) {
             let (directory, policy) = (slot.site.directory.clone(), &self.policy);
             let collected =
                 Box::pin(files::collect(directory, &*run.store, policy.user, policy.item_bytes_max)).await;

@@ -19,22 +19,27 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::activity::{Activity, activity};
 use super::directory::give;
 use super::memory_kills::MemoryKills;
+use super::meter::Meter;
 use super::pool::{Exchange, stray_output};
 use super::site::{Site, reap};
 use super::supervision::{Remains, Report, Request, Setup};
 use crate::fault::reported;
-use crate::items::{Capture, GRACE, blocking, not_started};
+use crate::items::{Capture, FIRST_SAMPLE, GRACE, blocking, not_started};
 use crate::output::Stream;
 use crate::process::class::Exit;
 use crate::process::policy::Policy;
 use crate::process::protocol::{Resources, encode, take};
 use crate::process::supervisor::SUPERVISE_ITEMS;
+use crate::process::usage::sample_below;
 
 /// How long a supervisor may take to start, to read a request or to reset its directory.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The shortest time between two measurements of an item's disk usage.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a supervisor may take to report that it has killed an item.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The disk usage up to which an item is not blamed for a full disk.
 const SMALL_BYTES: u64 = 64 << 20;
@@ -81,6 +86,9 @@ pub(super) struct Slot {
     buffer: Box<[u8]>,
     bytes_max: u64,
     kills: MemoryKills,
+    meter: Meter,
+    /// Whether the last program has exited and left files in `out/`. They stay until a reset is requested.
+    pub(super) has_files: bool,
     /// When the directory and the kills were last checked.
     checked_at: Instant,
     /// The state in which a pooled process was found after its last line. Only one that reads can be checked.
@@ -153,6 +161,8 @@ impl Slot {
             bytes_max: policy.item_bytes_max,
             kills: MemoryKills::open(&site.groups),
             checked_at: Instant::now(),
+            meter: Meter::new(),
+            has_files: false,
             idle_activity: None,
             is_spent: false,
             site,
@@ -203,6 +213,12 @@ impl Slot {
     /// Collects an item's output until it ends. After a failure, none of its processes is left.
     pub(super) async fn watch(&mut self, mut attempt: Attempt<'_>) -> Result<Outcome, ItemFailure> {
         let (started, mut stop) = (Instant::now(), attempt.run.stop.listen());
+        self.meter.start_item();
+        self.has_files = false;
+        // The item of a pooled process is published with its first sample, so that a short one costs nothing.
+        if attempt.exchange.is_none() {
+            attempt.capture.publish(attempt.run);
+        }
         let ended = tokio::select! {
             biased;
             () = stop.requested() => Err(ItemFailure::new(Cause::Cancelled, "")),
@@ -221,9 +237,15 @@ impl Slot {
             // The item has failed, whatever it does in its grace period.
             let grace = if failure.cause == Cause::Timeout { GRACE } else { STOP_GRACE };
             self.send(&Request::Terminate).await;
-            let _ = self.pump(&mut attempt, Instant::now() + grace).await;
+            if let Ok(None) = self.pump(&mut attempt, Instant::now() + grace).await {
+                self.send(&Request::Kill).await;
+                let _ = self.pump(&mut attempt, Instant::now() + KILL_TIMEOUT).await;
+            }
         }
-        self.kill().await;
+        self.is_spent = true;
+        if !self.has_files {
+            self.kill().await;
+        }
         let _ = self.drain(Stream::Stdout, &mut attempt).await;
         let _ = self.drain(Stream::Stderr, &mut attempt).await;
         self.check_disturbance(attempt.capture).and(Err(failure))
@@ -249,11 +271,14 @@ impl Slot {
     /// Waits for the item's end, and enforces its time limit and its disk limit.
     async fn follow(&mut self, attempt: &mut Attempt<'_>, started: Instant) -> Result<Outcome, ItemFailure> {
         let deadline = attempt.run.timeout.and_then(|limit| started.checked_add(limit));
-        let mut interval = MEASURE_INTERVAL;
+        let mut interval = FIRST_SAMPLE;
         loop {
             let alarm = deadline.into_iter().fold(Instant::now() + interval, Instant::min);
             if let Some(outcome) = self.pump(attempt, alarm).await? {
                 self.complete(attempt).await?;
+                if interval > FIRST_SAMPLE && matches!(outcome, Outcome::Responded) {
+                    self.sample(attempt, started).await;
+                }
                 // In a stream of short items, a later item finds an extra line.
                 let is_streaming = attempt.run.is_followed
                     && self.idle_activity.is_some()
@@ -271,9 +296,24 @@ impl Slot {
                 return Err(failure);
             }
             let before = Instant::now();
+            self.sample(attempt, started).await;
+            if before < started + MEASURE_INTERVAL {
+                interval += FIRST_SAMPLE;
+                continue;
+            }
             self.check_disk(attempt.capture.len()).await?;
             // Measuring a large tree must not take more than a small share of the time.
             interval = MEASURE_INTERVAL.max((Instant::now() - before) * 20);
+        }
+    }
+
+    /// Publishes the item's output and its usage so far.
+    async fn sample(&mut self, attempt: &Attempt<'_>, started: Instant) {
+        attempt.capture.publish(attempt.run);
+        if let Some(supervisor) = self.site.supervisor.as_ref().map(std::process::Child::id)
+            && let Ok(Some(sample)) = blocking(move || Ok(sample_below(supervisor.into()))).await
+        {
+            self.meter.add(sample, Instant::now() - started, &mut attempt.run.probe.lock().usage);
         }
     }
 
@@ -350,7 +390,13 @@ impl Slot {
             let has_unsent = attempt.exchange.as_ref().is_some_and(|exchange| !exchange.unsent().is_empty());
             let stream = tokio::select! {
                 biased;
-                report = self.control.next() => return outcome(report).map(Some),
+                report = self.control.next() => {
+                    if let Ok(Report::Exited { remains, .. }) = &report {
+                        self.has_files = remains.has_files;
+                        remains.reaped.inspect(|it| self.meter.add_exit(*it, &mut attempt.run.probe.lock().usage));
+                    }
+                    return outcome(report).map(Some);
+                }
                 () = &mut alarm => return Ok(None),
                 Some(_) = async { Some(self.stdin.as_ref()?.writable().await) }, if has_unsent => continue,
                 _ = self.pipes[1].readable() => Stream::Stderr,

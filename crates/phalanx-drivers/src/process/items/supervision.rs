@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use super::background::{Background, Straggler, has_children, wait_for_exit};
 use super::directory::{Directory, Owner, as_path};
+use super::meter::Reaped;
 use crate::items::is_incidental;
 use crate::process::class::Exit;
 use crate::process::protocol::{Resources, encode, read};
@@ -60,6 +61,8 @@ pub(super) enum Request {
     Start(Spawn),
     /// Send SIGTERM to the program and its descendants.
     Terminate,
+    /// Kill the program and its descendants, but keep their files.
+    Kill,
     /// Give a pooled process, whose input has ended, a moment to exit by itself.
     Finish,
     /// Remove what the last item has left. The response is [`Report::Ready`] or [`Report::Failed`].
@@ -89,7 +92,7 @@ pub(super) enum Report {
     Failed(String),
 }
 
-/// The files and processes that a successful program has left.
+/// The files and processes that a program has left.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Remains {
     /// Whether `out/` has something to collect.
@@ -97,6 +100,7 @@ pub(super) struct Remains {
     /// A new or changed file outside `out/`.
     pub(super) leftover: Option<String>,
     pub(super) straggler: Option<Straggler>,
+    pub(super) reaped: Option<Reaped>,
 }
 
 /// A running program, and the path and fingerprint of its input file at the start.
@@ -223,6 +227,10 @@ pub(in crate::process) fn run() -> i32 {
                     }
                 }
                 Request::Terminate => current.iter().for_each(|tree| background.terminate(tree)),
+                Request::Kill => {
+                    background.abandon();
+                    current.iter().for_each(|tree| tree.kill());
+                }
                 Request::Finish => wait_for_exit(),
                 Request::Reset => _ = jobs.send(None),
             }
@@ -277,11 +285,11 @@ fn finish_items(
                 if has_children() && !sweep() {
                     return Err(io::Error::other("cannot kill all of the item's processes"));
                 }
-                if out.is_some() {
+                if workspace.out.is_some() {
                     (remains, is_fresh) = workspace.survey(input.as_ref());
                 }
                 let exit = status.signal().map_or(Exit::Code(status.code().unwrap_or(-1)), Exit::Signal);
-                Ok(Report::Exited { exit, remains: Remains { straggler, ..remains } })
+                Ok(Report::Exited { exit, remains: Remains { straggler, reaped: Reaped::read(), ..remains } })
             });
             let resets = matches!(&exited, Ok(Report::Exited { remains, .. }) if !remains.has_files);
             report(socket, exited);

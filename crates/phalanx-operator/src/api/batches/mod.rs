@@ -4,8 +4,10 @@
 
 mod file;
 mod form;
+mod listing;
 mod plan;
 mod results;
+mod running;
 mod submit;
 mod views;
 
@@ -20,7 +22,14 @@ use tokio::time::Instant;
 
 pub use self::file::{BATCH_FILE_BYTES_MAX, BatchFile};
 pub use self::form::{BatchForm, FormError, ItemValues, LocalFiles, PoolFraming, pages};
-pub use self::results::{GetBatchLogs, GetBatchTimeline, ListBatchResults, OutputReader, attempts, items};
+pub use self::listing::{ITEM_STATES, ItemLister, ItemRow, ListBatchItems};
+pub use self::results::{
+    GetBatchLogs, GetBatchTimeline, ListBatchResults, OutputReader, attempts, item_index, items,
+};
+pub(super) use self::running::worker_items;
+pub use self::running::{
+    ALL_ITEMS, CancelBatchItems, RetryBatchItems, WorkerItemView, running_items, stopped_attempts,
+};
 pub use self::submit::{AddBatchItems, AddedItems, SubmitBatch, SubmittedBatch};
 pub(super) use self::submit::{Submission, discard};
 pub use self::views::{AttemptView, BatchView, FailureView, FileView, ItemView, WarningView, state_name};
@@ -33,8 +42,10 @@ pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListBatches>(),
     Entry::of::<DescribeBatch>(),
     Entry::of::<WaitBatch>(),
+    Entry::of::<ListBatchItems>(),
     Entry::of::<ListBatchResults>(),
     Entry::of::<GetBatchLogs>(),
+    Entry::of::<running::GetBatchLiveOutput>(),
     Entry::of::<GetBatchTimeline>(),
     Entry::of::<SubmitBatch>(),
     Entry::of::<AddBatchItems>(),
@@ -43,6 +54,8 @@ pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<PauseBatch>(),
     Entry::of::<ResumeBatch>(),
     Entry::of::<CancelBatch>(),
+    Entry::of::<CancelBatchItems>(),
+    Entry::of::<RetryBatchItems>(),
     Entry::of::<RemoveBatch>(),
 ];
 
@@ -83,6 +96,11 @@ pub async fn find(cx: &Context, name: &str) -> Result<Status, ApiError> {
         cx.notify(Notice::Stale);
     }
     Ok(status)
+}
+
+/// Returns the steps of a pipeline, or else the batch itself.
+fn parts(batch: &Status) -> &[Status] {
+    if batch.steps.is_empty() { std::slice::from_ref(batch) } else { &batch.steps }
 }
 
 /// List the batches and pipelines, sorted by name.
@@ -136,7 +154,13 @@ impl ApiOperation for DescribeBatch {
     type Response = BatchView;
 
     async fn run(self, cx: &Context) -> Result<BatchView, ApiError> {
-        Ok(BatchView::from(&find(cx, &self.name).await?))
+        let batch = find(cx, &self.name).await?;
+        let mut view = BatchView::from(&batch);
+        let views = if view.steps.is_empty() { std::slice::from_mut(&mut view) } else { &mut view.steps[..] };
+        for (view, part) in views.iter_mut().zip(parts(&batch)).filter(|(view, _)| view.running > Some(0)) {
+            view.add_running(&running_items(&cx.batches(), part.id, ALL_ITEMS).await?);
+        }
+        Ok(view)
     }
 }
 
@@ -170,9 +194,16 @@ impl ApiOperation for WaitBatch {
 
 /// Changes a batch, and returns its state afterwards.
 async fn apply(cx: &Context, name: &str, change: fn(&Status) -> Change) -> Result<BatchView, ApiError> {
-    let (batches, batch) = (cx.batches(), find(cx, name).await?);
-    batches.call(Request::Change(batch.id, change(&batch))).await?;
-    Ok(BatchView::from(&status(&batches, Request::Status { id: batch.id, wait: Duration::ZERO }).await?))
+    let batch = find(cx, name).await?;
+    match Request::Change(batch.id, change(&batch)) {
+        request @ Request::Change(_, Change::Cancel) => running::cancel(cx, &batch, request).await?,
+        request => cx.batches().call(request).await?,
+    };
+    current(cx, &batch).await
+}
+
+async fn current(cx: &Context, batch: &Status) -> Result<BatchView, ApiError> {
+    Ok(BatchView::from(&status(&cx.batches(), Request::Status { id: batch.id, wait: Duration::ZERO }).await?))
 }
 
 /// Declares an operation that applies a [`Change`] to a batch.

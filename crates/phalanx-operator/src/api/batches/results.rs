@@ -15,8 +15,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use super::running::{ALL_ITEMS, running_items, stopped_attempts};
 use super::views::{AttemptView, ItemView};
-use super::{find, unexpected};
+use super::{find, parts, unexpected};
 use crate::api::{ApiOperation, Context, Method, Notice, Spec};
 use crate::forms::{ApiError, Code};
 
@@ -24,7 +25,7 @@ use crate::forms::{ApiError, Code};
 const ATTEMPTS_MAX: usize = 20;
 
 /// The size of the end of a log that is returned as text.
-const TAIL_BYTES: usize = 64 << 10;
+pub(super) const TAIL_BYTES: usize = 64 << 10;
 
 /// The size of the largest log that is read to find its end.
 const SCAN_BYTES_MAX: u64 = 16 << 20;
@@ -33,7 +34,7 @@ const SCAN_BYTES_MAX: u64 = 16 << 20;
 const INDEXES_MAX: usize = 4_096;
 
 /// Returns the attempts from `cursor` on that fit one response, and the next cursor if more are recorded.
-async fn page(
+pub(super) async fn page(
     batches: &Batches,
     id: BatchId,
     cursor: u64,
@@ -86,12 +87,33 @@ pub async fn items(batches: &Batches, id: BatchId, indexes: &[u64]) -> Result<Ve
 /// # Errors
 /// Fails if the batch has no such item, the caller may not run its class, or the node is unreachable.
 pub async fn attempts(batches: &Batches, batch: &Status, number: u64) -> Result<Vec<ItemResult>, ApiError> {
+    let index = item_index(batch, number)?;
+    let mut attempts = latest(batches, batch, 0, Filter::Item(index), ATTEMPTS_MAX).await?;
+    for stopped in stopped_attempts(batches, batch.id, index..number).await? {
+        let has_result = attempts.last().is_some_and(|last| last.is_final && last.round >= stopped.round);
+        attempts.extend((!has_result).then_some(stopped));
+    }
+    Ok(attempts)
+}
+
+pub(super) fn check_not_pipeline(batch: &Status) -> Result<(), ApiError> {
+    let Some(step) = batch.steps.first() else { return Ok(()) };
+    let (name, step) = (&batch.spec.name, &step.spec.name);
+    Err(ApiError::usage(format!("each step of {name} numbers its own items: name one, such as {step}")))
+}
+
+/// Returns the index of the item with this number.
+///
+/// # Errors
+/// Fails if the batch has no such item, or is a pipeline.
+pub fn item_index(batch: &Status, number: u64) -> Result<u64, ApiError> {
+    check_not_pipeline(batch)?;
     if !(1..=batch.items).contains(&number) {
         let (name, count) = (&batch.spec.name, batch.items);
         let message = format!("batch {name} has no item {number}: it has {count}, which are numbered from 1");
         return Err(ApiError::new(Code::NotFound, message));
     }
-    latest(batches, batch, 0, Filter::Item(number - 1), ATTEMPTS_MAX).await
+    Ok(number - 1)
 }
 
 /// An item's standard output, standard error or file, of any size.
@@ -102,6 +124,7 @@ pub struct OutputReader {
 
 impl OutputReader {
     /// Opens the collected `file` of an item's latest attempt, or else its log if `is_log`, or else its output.
+    /// The file of a failed attempt needs `is_partial`.
     ///
     /// # Errors
     /// Like [`attempts`], and if no attempt is recorded or the file does not exist.
@@ -109,14 +132,17 @@ impl OutputReader {
         cx: &Context,
         name: &str,
         number: u64,
-        file: Option<&str>,
+        (file, is_partial): (Option<&str>, bool),
         is_log: bool,
     ) -> Result<Self, ApiError> {
         let (batches, batch) = (cx.batches(), find(cx, name).await?);
         let missing =
             |what| ApiError::new(Code::NotFound, format!("item {number} of batch {name} has {what}"));
-        let end =
+        let mut end =
             attempts(&batches, &batch, number).await?.pop().ok_or_else(|| missing("no result yet"))?.end;
+        if is_partial {
+            end.load_partial_files(&*batches.chunks(batch.id)).await.map_err(ApiError::failed)?;
+        }
         let content = match file {
             Some(path) => {
                 let file = end.files.into_iter().find(|file| String::from_utf8_lossy(&file.path) == path);
@@ -218,7 +244,7 @@ impl ApiOperation for ListBatchResults {
     }
 }
 
-/// Get the last 20 attempts of an item, each with the last 64 KiB of its standard error.
+/// Get the last 20 attempts of an item, each with the last 64 KiB of its standard output and standard error.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetBatchLogs {
@@ -237,11 +263,15 @@ impl ApiOperation for GetBatchLogs {
         let results = attempts(&batches, &batch, self.item).await?;
         let item = items(&batches, batch.id, &[self.item - 1]).await?.pop().unwrap_or_default();
         let (store, mut views) = (batches.chunks(batch.id), Vec::new());
-        for result in results {
-            views.push(ItemView {
-                log: tail(&result.end.log, &*store).await?,
-                ..ItemView::new(&result, &item)
-            });
+        for mut result in results {
+            let mut view = ItemView::new(&result, &item);
+            (view.output_tail, view.log) =
+                (tail(&result.end.output, &*store).await?, tail(&result.end.log, &*store).await?);
+            if result.end.failure.is_some() {
+                result.end.load_partial_files(&*store).await.map_err(ApiError::failed)?;
+                view.partial_files = ItemView::new(&result, &item).files;
+            }
+            views.push(view);
         }
         Ok(views)
     }
@@ -267,6 +297,9 @@ pub struct GetBatchTimeline {
     pub name: String,
     /// The number of attempts. Defaults to 100, and is at most 1000.
     pub limit: Option<usize>,
+    /// Also list up to as many running attempts, with the outcome running.
+    #[serde(default)]
+    pub running: bool,
 }
 
 impl ApiOperation for GetBatchTimeline {
@@ -276,11 +309,15 @@ impl ApiOperation for GetBatchTimeline {
     async fn run(self, cx: &Context) -> Result<Vec<AttemptView>, ApiError> {
         let (batches, batch) = (cx.batches(), find(cx, &self.name).await?);
         let (limit, mut attempts) = (self.limit.unwrap_or(100), Vec::new());
-        if batch.steps.is_empty() {
-            return Ok(timings(&batches, &batch, limit).await?.iter().map(AttemptView::from).collect());
-        }
-        for status in batch.steps.iter().filter(|status| status.pages > 0) {
-            let step = status.spec.step.as_ref().map(|step| step.name.clone());
+        let mut running = Vec::new();
+        for status in parts(&batch) {
+            let step =
+                status.spec.step.as_ref().filter(|_| status.id != batch.id).map(|step| step.name.clone());
+            if self.running && status.activity.is_some() {
+                let found = running_items(&batches, status.id, ALL_ITEMS).await?;
+                let views = found.items.iter().filter_map(|item| AttemptView::running(item, found.now_ms));
+                running.extend(views.map(|view| AttemptView { step: step.clone(), ..view }));
+            }
             attempts.extend(timings(&batches, status, limit).await?.iter().map(|result| {
                 let end_ms = result.started_ms.saturating_add(result.duration_us / 1_000);
                 (end_ms, AttemptView { step: step.clone(), ..result.into() })
@@ -288,7 +325,7 @@ impl ApiOperation for GetBatchTimeline {
             attempts.sort_by_key(|(end_ms, _)| *end_ms);
             attempts.drain(..attempts.len().saturating_sub(limit));
         }
-        Ok(attempts.into_iter().map(|(_, attempt)| attempt).collect())
+        Ok(attempts.into_iter().map(|(_, attempt)| attempt).chain(running.into_iter().take(limit)).collect())
     }
 }
 

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use phalanx::BatchState;
-use phalanx_batch::internal::{FailureGroup, ItemResult, Spec, Status, Strict, WarningGroup};
+use phalanx_batch::internal::{
+    FailureGroup, ItemResult, RunningItem, RunningItems, Spec, Status, Strict, WarningGroup,
+};
 use phalanx_jobs::items::{Command, Content, Item, WarningKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,8 +13,17 @@ use serde::{Deserialize, Serialize};
 use crate::forms::batch::show_word;
 use crate::forms::{TimeSpan, class, hex, time};
 
+/// A straggler has run for this many times the run time per succeeded item, and for at least this many seconds.
+const STRAGGLER_FACTOR: f64 = 3.0;
+const STRAGGLER_SECONDS: f64 = 5.0;
+const STRAGGLERS_MAX: usize = 5;
+
+pub(super) fn seconds(microseconds: u64) -> f64 {
+    microseconds as f64 / 1e6
+}
+
 /// A batch, a pipeline or one of its steps, and its progress. The counts of a pipeline are the sums over its steps.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct BatchView {
     pub name: String,
     pub id: String,
@@ -22,6 +33,9 @@ pub struct BatchView {
     /// One of submitting, running, paused, succeeded, failed and cancelled. A step can also be waiting for earlier
     /// steps, or upstream-failed if one of them failed or was cancelled.
     pub state: String,
+    /// Like `state`, but waiting for a running batch of which no item has started yet.
+    #[serde(default)]
+    pub display_state: String,
     /// Whether items can still be added, by a client or by the step in `each`.
     pub open: bool,
     /// Whether the node has no quorum, so that this view may be out of date.
@@ -53,6 +67,14 @@ pub struct BatchView {
     pub stalled: bool,
     /// The items that could start if a worker had the resources, or null if the scheduler did not respond.
     pub unplaced: Option<u64>,
+    /// The five longest of the attempts that run far longer than usual, or null if they are unknown, as in a list.
+    pub stragglers: Option<Vec<AttemptView>>,
+    /// The workers on which failures concentrate.
+    #[serde(default)]
+    pub suspect_workers: Vec<SuspectWorkerView>,
+    /// The highest measured memory of an attempt in bytes, and the number of its item.
+    pub peak_memory: Option<u64>,
+    pub peak_memory_item: Option<u64>,
     /// The failed items by cause.
     pub failures: Vec<FailureView>,
     /// The reasons to doubt the results, by kind. A pipeline has those of all its steps.
@@ -88,6 +110,14 @@ pub struct BatchView {
     pub each: Option<String>,
     /// The steps of a pipeline, without their commands. They have the settings, and the pipeline shows defaults.
     pub steps: Vec<BatchView>,
+}
+
+/// A worker's attempts since its first failure.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct SuspectWorkerView {
+    pub worker: String,
+    pub failed: u64,
+    pub attempts: u64,
 }
 
 /// The items that have failed for one cause.
@@ -143,7 +173,7 @@ pub(in crate::api) fn command_of(spec: &Spec) -> Option<Command> {
 
 impl From<&Status> for BatchView {
     fn from(status: &Status) -> Self {
-        let view = Self::without_steps(status);
+        let view = Self::without_steps(status).with_diagnosis(status);
         if status.steps.is_empty() {
             view
         } else {
@@ -153,6 +183,43 @@ impl From<&Status> for BatchView {
 }
 
 impl BatchView {
+    fn with_diagnosis(self, Status { totals, state, round, .. }: &Status) -> Self {
+        let is_unstarted =
+            self.running == Some(0) && self.succeeded + self.failed + self.retried == 0 && *round == 0;
+        let shown = if *state == BatchState::Running && is_unstarted { BatchState::Waiting } else { *state };
+        let suspects = totals.suspect_workers().map(|(worker, failed, attempts)| SuspectWorkerView {
+            worker: worker.to_string(),
+            failed,
+            attempts,
+        });
+        let (peak_memory, peak_memory_item) =
+            totals.peak_memory().map(|(bytes, index)| (bytes, index + 1)).unzip();
+        let stragglers = (self.running == Some(0)).then(Vec::new);
+        Self {
+            display_state: state_name(shown),
+            stragglers,
+            suspect_workers: suspects.collect(),
+            peak_memory,
+            peak_memory_item,
+            ..self
+        }
+    }
+
+    /// Adds the stragglers, and the memory of the running items.
+    pub(super) fn add_running(&mut self, running: &RunningItems) {
+        let mut attempts: Vec<_> =
+            running.items.iter().filter_map(|it| AttemptView::running(it, running.now_ms)).collect();
+        let peaks = attempts.iter().map(|it| it.peak_memory.zip(Some(it.item)));
+        (self.peak_memory, self.peak_memory_item) =
+            peaks.fold(self.peak_memory.zip(self.peak_memory_item), Ord::max).unzip();
+        let is_known = running.is_known && attempts.len() == running.items.len();
+        let limit = STRAGGLER_SECONDS.max(STRAGGLER_FACTOR * self.busy_seconds / self.succeeded as f64);
+        attempts.retain(|it| self.succeeded > 0 && it.seconds > limit);
+        attempts.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
+        attempts.truncate(STRAGGLERS_MAX);
+        self.stragglers = (is_known || !attempts.is_empty()).then_some(attempts);
+    }
+
     fn with_steps(self, steps: Vec<Self>) -> Self {
         // Nothing predicts a step that has not started, or whose number of items still grows.
         let unfinished = steps.iter().filter(|step| step.finished.is_none());
@@ -171,7 +238,7 @@ impl BatchView {
         let workers: BTreeMap<_, u32> = running.map(|(node, count)| (node.to_string(), *count)).collect();
         let is_known = activity.is_some() || !matches!(state, BatchState::Running | BatchState::Paused);
         let rate = activity.map(|activity| activity.items_per_second);
-        let is_advancing = |rate: &f64| *rate > 0.0 && *state == BatchState::Running && !status.is_stale;
+        let is_advancing = *state == BatchState::Running && !status.is_stale;
         let reasons = activity.map_or(&[][..], |activity| &activity.waiting);
         let mut waiting: Vec<String> = reasons.iter().map(|reason| reason.text.clone()).collect();
         if !is_known {
@@ -193,7 +260,7 @@ impl BatchView {
             running: is_known.then(|| workers.values().copied().map(u64::from).sum()),
             retried: totals.retried,
             items_per_second: rate,
-            eta_seconds: rate.filter(is_advancing).map(|rate| (remaining as f64 / rate).ceil() as u64),
+            eta_seconds: activity.filter(|_| is_advancing).and_then(|it| it.seconds_left(remaining)),
             busy_seconds: totals.busy_us as f64 / 1e6,
             created: time(status.created_ms),
             finished: status.finished_ms.map(time),
@@ -220,7 +287,7 @@ impl BatchView {
             step: step.map(|step| step.name.clone()),
             after: step.map(|step| step.after.clone()).unwrap_or_default(),
             each: step.and_then(|step| step.each.clone()),
-            steps: Vec::new(),
+            ..Self::default()
         }
     }
 }
@@ -260,18 +327,40 @@ pub struct AttemptView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
     pub attempt: u32,
-    /// One of succeeded, failed, and retried for a failure that another attempt follows.
+    /// One of succeeded, failed, running, and retried for a failure that another attempt follows.
     pub outcome: String,
     /// The category of the failure, such as `exit code 1`.
     pub cause: Option<String>,
     pub worker: String,
     pub started: String,
     pub seconds: f64,
+    /// The CPU time, or null if it was not measured.
+    pub cpu_seconds: Option<f64>,
+    /// The highest memory in bytes, or null if it was not measured.
+    pub peak_memory: Option<u64>,
+}
+
+impl AttemptView {
+    /// Returns `None` if the worker has reported no details.
+    pub(super) fn running(item: &RunningItem, now_ms: u64) -> Option<Self> {
+        item.live.map(|live| Self {
+            item: item.index + 1,
+            step: None,
+            attempt: live.attempt,
+            outcome: "running".to_owned(),
+            cause: None,
+            worker: item.worker.to_string(),
+            started: time(now_ms.saturating_sub(live.age_us / 1_000)),
+            seconds: seconds(live.age_us),
+            cpu_seconds: live.usage.cpu_us.map(seconds),
+            peak_memory: live.usage.peak_memory,
+        })
+    }
 }
 
 impl From<&ItemResult> for AttemptView {
     fn from(result: &ItemResult) -> Self {
-        let outcome = match (&result.end.failure, result.is_final) {
+        let outcome = match (&result.end.failure, result.is_final || result.is_cancelled()) {
             (None, _) => "succeeded",
             (Some(_), true) => "failed",
             (Some(_), false) => "retried",
@@ -284,7 +373,9 @@ impl From<&ItemResult> for AttemptView {
             cause: result.end.failure.as_ref().map(|failure| failure.cause.to_string()),
             worker: result.worker.to_string(),
             started: time(result.started_ms),
-            seconds: result.duration_us as f64 / 1e6,
+            seconds: seconds(result.duration_us),
+            cpu_seconds: result.end.usage().cpu_us.map(seconds),
+            peak_memory: result.end.usage().peak_memory,
         }
     }
 }
@@ -309,6 +400,12 @@ pub struct ItemView {
     pub log: Option<String>,
     pub log_bytes: u64,
     pub files: Vec<FileView>,
+    /// The end of the standard output. Only the route `batch/logs` has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output_tail: Option<String>,
+    /// The files that a failed attempt has left. Only the route `batch/logs` has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub partial_files: Vec<FileView>,
 }
 
 /// A file that an item has written.
@@ -341,6 +438,8 @@ impl ItemView {
             log: inline(&end.log).as_deref().map(lossy),
             log_bytes: end.log.size(),
             files: files.collect(),
+            output_tail: None,
+            partial_files: Vec::new(),
         }
     }
 }

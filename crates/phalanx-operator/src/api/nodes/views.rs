@@ -4,6 +4,7 @@ use phalanx::{Instance, Labels, Usage};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::batches::WorkerItemView;
 use crate::api::cluster::MemberView;
 use crate::api::{NodeRecords, Text};
 use crate::forms::{ResourcesView, job_classes, time, word};
@@ -78,6 +79,9 @@ pub struct NodeDescription {
     pub lost: Option<String>,
     pub version: Option<String>,
     pub tasks: Vec<NodeTask>,
+    /// The running batch items. Absent if they are unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub items: Option<Vec<WorkerItemView>>,
     #[serde(default, skip_serializing_if = "ResourcesView::is_empty")]
     pub resources: ResourcesView,
     /// Why the worker's version and tasks are absent.
@@ -159,6 +163,7 @@ impl NodeDescription {
             lost,
             version,
             tasks: tasks.into_iter().map(|task| NodeTask { task: task.task, class: task.class }).collect(),
+            items: None,
             resources: ResourcesView::default(),
             error,
         }

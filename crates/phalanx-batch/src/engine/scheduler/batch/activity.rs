@@ -1,13 +1,16 @@
 //! Explains what a batch is doing, and why its items wait.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use phalanx_base::NodeId;
 use phalanx_base::fields::Fields;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{Batch, Post};
 use crate::catalog::Phase;
+use crate::engine::ranges::Ranges;
 use crate::model::{Activity, WaitReason};
 
 /// The limit on the workers that one reason names, and on the reasons that workers give.
@@ -21,7 +24,40 @@ fn normal(text: String) -> WaitReason {
     WaitReason { text, is_stalled: false }
 }
 
+/// The workers that run some items of a batch.
+#[derive(Default, Serialize, Deserialize)]
+pub(in crate::engine) struct Placement {
+    pub(in crate::engine) workers: Vec<WorkerPlacement>,
+    /// Whether every worker that may have a grant has reported.
+    pub(in crate::engine) is_known: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::engine) struct WorkerPlacement {
+    pub(in crate::engine) worker: NodeId,
+    pub(in crate::engine) is_unreachable: bool,
+    /// The items that ran at the last report, and all that may run by now.
+    pub(in crate::engine) running: Ranges,
+    pub(in crate::engine) active: Ranges,
+}
+
 impl Batch {
+    pub(in crate::engine::scheduler) fn placement(&self, indexes: &Range<u64>) -> Placement {
+        let open = |items: &Ranges| {
+            items.within(indexes.clone()).collect::<Ranges>().difference(&self.journal.live.done)
+        };
+        let workers = self.posts.iter().map(|(worker, post)| WorkerPlacement {
+            worker: worker.clone(),
+            is_unreachable: post.is_silent,
+            running: open(&post.running),
+            active: open(&post.held.iter().chain(post.active.iter()).collect()),
+        });
+        Placement {
+            workers: workers.filter(|it| !it.active.is_empty()).collect(),
+            is_known: self.awaited.is_empty(),
+        }
+    }
+
     pub(in crate::engine::scheduler) fn activity(
         &self,
         now: Instant,

@@ -36,7 +36,10 @@ impl Batch {
         if kills {
             for index in affected.iter().flatten() {
                 let attempts = self.journal.live.retries.get(&index).map_or(0, |retry| retry.attempts);
-                self.record_cancellation(now, me, index, attempts + 1);
+                let holder = self.posts.iter().find(|(_, post)| post.held.contains(index));
+                let last = self.journal.live.retries.get(&index).map_or(me, |retry| &retry.worker);
+                let worker = holder.map_or(last, |(worker, _)| worker).clone();
+                self.record_cancellation(now, &worker, index, attempts + 1);
             }
         }
         let concerns = |held: &Ranges| !affected.intersection(held).is_empty();

@@ -19,9 +19,11 @@ use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::{BatchId, Cause, WarningKind};
 use tokio::time::Instant;
 
+pub(in crate::engine) use self::activity::{Placement, WorkerPlacement};
 use self::estimate::RunTimes;
 use self::health::Outcomes;
 use self::tickets::Verdict;
+pub(in crate::engine) use self::tickets::is_genuine;
 use super::journal::{Checkpoint, Journal};
 use super::pool::{Pages, Pool, backoff};
 use crate::catalog::{Commit, Header, Phase, Progress};
@@ -177,7 +179,7 @@ impl Batch {
         let (checkpoint, progress) = state;
         let (workers, is_reopened) = (checkpoint.workers.clone(), progress.round < header.round);
         let run_times = RunTimes::new(&progress.totals, header.round);
-        let journal = Journal::new(now, checkpoint, progress, header.round, header.items);
+        let journal = Journal::new(now, checkpoint, progress, &header);
         let (mut pool, fence) = (Pool::default(), journal.granted);
         let first = if planted!("grant-lost-at-takeover") { fence } else { 0 };
         pool.put(now, &std::iter::once(first..header.items).collect(), &journal.live);
@@ -460,7 +462,8 @@ impl Batch {
         let (index, end, live) = (finished.index, bounded(finished.end), &self.journal.live);
         let (attempts, losses) =
             live.retries.get(&index).map_or((0, 0), |retry| (retry.attempts, retry.losses));
-        let is_counted = ticket.round != live.round || ticket.attempt <= attempts;
+        let rounds = self.header.first_round(index)..=live.round;
+        let is_counted = !rounds.contains(&ticket.round) || ticket.attempt <= attempts;
         if live.done.contains(index) || (end.failure.is_some() && is_counted) {
             return;
         }

@@ -4,9 +4,12 @@
 //! ones. So a ticket's MAC covers its items, and a scheduler loads them to verify a ticket that it has not issued.
 
 use phalanx_base::NodeId;
+use phalanx_jobs::items::BatchId;
 
 use super::{Batch, Post};
+use crate::catalog::Header;
 use crate::engine::protocol::{Report, Ticket};
+use crate::engine::scheduler::pool::Pages;
 use crate::model::Items;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -18,10 +21,28 @@ pub(super) enum Verdict {
     Pending,
 }
 
+fn sign(id: BatchId, header: &Header, worker: &NodeId, ticket: &Ticket, items: &Items) -> [u8; 16] {
+    ticket.sign(&header.key, id, worker, &(items, header.spec.step.as_ref().map(|step| &step.inputs)))
+}
+
+/// Returns whether a scheduler of any version has issued a ticket, given the page that has its items.
+pub(in crate::engine) fn is_genuine(
+    id: BatchId,
+    header: &Header,
+    worker: &NodeId,
+    ticket: &Ticket,
+    (first, page): (u64, Items),
+) -> bool {
+    let mut pages = Pages::default();
+    pages.insert(first, page);
+    let items = pages.slice(&ticket.indexes, usize::MAX);
+    items.is_some_and(|items| ticket.has_mac(sign(id, header, worker, ticket, &items)))
+        || ticket.has_mac(ticket.sign(&header.key, id, worker, &()))
+}
+
 impl Batch {
     pub(super) fn sign(&self, worker: &NodeId, ticket: &Ticket, items: &Items) -> [u8; 16] {
-        let inputs = self.header.spec.step.as_ref().map(|step| &step.inputs);
-        ticket.sign(&self.header.key, self.id, worker, &(items, inputs))
+        sign(self.id, &self.header, worker, ticket, items)
     }
 
     fn judge(&self, worker: &NodeId, ticket: &Ticket) -> Verdict {

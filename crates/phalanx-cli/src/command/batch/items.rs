@@ -1,0 +1,173 @@
+//! `phalanx batch items`: the table of a batch's items.
+
+use clap::{Args, ValueEnum};
+use phalanx_operator::api::batches::{ITEM_STATES, ItemLister, ItemRow, ListBatchItems};
+
+use super::views::usage_cells;
+use crate::exit::Failure;
+use crate::output::{Table, escape, print_json_lines_while_read, print_while_read, terminal_width};
+use crate::target::Target;
+
+/// The columns of CSV that follow the item's number and values.
+const COLUMNS: [&str; 9] =
+    ["state", "worker", "attempt", "started", "seconds", "cpu_seconds", "peak_memory", "cause", "output"];
+
+/// The width to which a table truncates an item's output.
+const RESULT_WIDTH: usize = 40;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Format {
+    /// Human-readable text
+    Table,
+    /// Comma-separated values, with a column for each of the items' values
+    Csv,
+    /// Machine-readable JSON; keys may be added, but never change
+    Json,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Each row shows the item's latest attempt. An unknown value is ? in the table, empty in CSV, and null in JSON.
+Examples: phalanx batch items sweep --state running
+          phalanx batch items sweep -o csv > results.csv")]
+pub(crate) struct Items {
+    /// Name or ID of the batch, or PIPELINE:STEP
+    batch: String,
+    /// Only the items in these states; failed includes cancelled
+    #[arg(long, value_delimiter = ',', value_parser = ITEM_STATES)]
+    state: Vec<String>,
+    /// Only the items whose latest attempt is on this worker
+    #[arg(long, value_name = "NAME")]
+    worker: Option<String>,
+    /// Only the items with a greater number
+    #[arg(long, value_name = "NUMBER")]
+    after: Option<u64>,
+    /// Maximum number of items [default: all]
+    #[arg(long, value_name = "NUMBER")]
+    limit: Option<usize>,
+    #[command(flatten)]
+    target: Target,
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "table", value_name = "FORMAT")]
+    output: Format,
+}
+
+impl Items {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let Self { batch: name, state, worker, after, limit, target, output } = self;
+        let query = ListBatchItems { name, state, worker, after, limit };
+        let mut lister = ItemLister::open(&target.context().await?, query).await?;
+        let (mut rows, mut is_first) = (lister.next_page().await?, true);
+        let (names, width) = (lister.batch.spec.columns.clone(), lister.batch.spec.values);
+        let width = width.or(rows.first().map(|row| row.values.len())).unwrap_or(0).max(names.len());
+        while is_first || !rows.is_empty() {
+            match output {
+                Format::Table => {
+                    let text = table(&rows, &names).render_in(terminal_width(), false);
+                    print_while_read(
+                        text.split_once('\n').filter(|_| !is_first).map_or(&text, |(_, rows)| rows),
+                    )?;
+                }
+                Format::Csv => {
+                    let header = is_first.then(|| csv_header(&names, width));
+                    let lines = header.into_iter().chain(rows.into_iter().map(|row| csv_row(row, width)));
+                    print_while_read(&lines.collect::<String>())?;
+                }
+                Format::Json => {
+                    let lines: Vec<_> = rows.iter().flat_map(serde_json::to_string).collect();
+                    print_json_lines_while_read(format!(
+                        "{}\n{}",
+                        if is_first { "[" } else { "," },
+                        lines.join(",\n")
+                    ))?;
+                }
+            }
+            (rows, is_first) = (lister.next_page().await?, false);
+        }
+        if output == Format::Json {
+            print_while_read("\n]\n")?;
+        }
+        Ok(lister.check_complete()?)
+    }
+}
+
+fn table(rows: &[ItemRow], names: &[String]) -> Table {
+    let header = ["ITEM", "STATE", "WORKER", "ATTEMPT", "TIME", "CPU", "MEMORY", "VALUES", "RESULT"];
+    let mut table = Table::new(&header).key_columns(&["ITEM", "STATE"]);
+    for row in rows {
+        let mut cells = vec![row.item.to_string(), row.state.clone()];
+        if let Some(worker) = &row.worker {
+            cells.extend([worker.clone(), row.attempt.map_or("?".to_owned(), |number| number.to_string())]);
+            cells.extend(usage_cells(row.seconds, row.cpu_seconds, row.peak_memory));
+        }
+        cells.resize(header.len() - 2, String::new());
+        let named = |(at, value): (usize, &String)| {
+            names.get(at).map_or(value.clone(), |name| format!("{name}={value}"))
+        };
+        cells.push(row.values.iter().enumerate().map(named).collect::<Vec<_>>().join(" "));
+        let unread = if row.state == "succeeded" { "…" } else { "" };
+        let result = row.cause.as_deref().or(row.output.as_deref()).unwrap_or(unread);
+        cells.push(escape::truncate(&escape::line(result.trim_end()), RESULT_WIDTH).into_owned());
+        table.row(cells);
+    }
+    table
+}
+
+fn csv_header(names: &[String], width: usize) -> String {
+    let name = |at: usize| match names.get(at).filter(|name| !name.is_empty()) {
+        Some(name) if name == "item" || COLUMNS.contains(&name.as_str()) => format!("value_{name}"),
+        Some(name) => name.clone(),
+        None => format!("value_{}", at + 1),
+    };
+    csv_line(["item".to_owned()].into_iter().chain((0..width).map(name)).chain(COLUMNS.map(str::to_owned)))
+}
+
+fn csv_row(mut row: ItemRow, width: usize) -> String {
+    fn text(value: Option<impl ToString>) -> String {
+        value.map(|value| value.to_string()).unwrap_or_default()
+    }
+    row.values.resize(width, String::new());
+    let rest = [
+        row.state,
+        text(row.worker),
+        text(row.attempt),
+        text(row.started),
+        text(row.seconds),
+        text(row.cpu_seconds),
+        text(row.peak_memory),
+        text(row.cause),
+        text(row.output.as_deref().map(|output| output.trim_end_matches(['\r', '\n']))),
+    ];
+    csv_line([row.item.to_string()].into_iter().chain(row.values).chain(rest))
+}
+
+/// Formats a record. A cell that a spreadsheet would evaluate gets a leading apostrophe, unless it is a number.
+fn csv_line(cells: impl Iterator<Item = String>) -> String {
+    let format = |mut cell: String| {
+        let is_formula =
+            cell.starts_with(['\t', '\r']) || cell.trim_start().starts_with(['=', '+', '-', '@']);
+        if is_formula && !cell.parse().is_ok_and(f64::is_finite) {
+            cell.insert(0, '\'');
+        }
+        if cell.contains([',', ';', '"', '\t', '\r', '\n']) {
+            format!("\"{}\"", cell.replace('"', "\"\""))
+        } else {
+            cell
+        }
+    };
+    cells.map(format).collect::<Vec<_>>().join(",") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_cell_is_a_formula_and_numbers_stay_numbers() {
+        let cells = ["=1+1", " @a", "-1e-3", "-1+A1", "-inf", "a\",=b"].map(str::to_owned);
+        assert_eq!(csv_line(cells.into_iter()), "'=1+1,' @a,-1e-3,'-1+A1,'-inf,\"a\"\",=b\"\n");
+        assert!(
+            csv_header(&["state".into(), "=a".into()], 3).starts_with("item,value_state,'=a,value_3,state,")
+        );
+    }
+}

@@ -1,0 +1,251 @@
+//! Prints the output of running items.
+//!
+//! A worker keeps all output of an attempt, so the reader polls by offset, and prints the rest from the recorded result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use phalanx::NodeId;
+use phalanx_batch::internal::{ItemResult, LiveAttempt, Request, Response, RunningItem};
+use phalanx_jobs::items::{BatchId, LIVE_BYTES_MAX, STOP_GRACE};
+use phalanx_operator::api::batches::{items, running_items, stopped_attempts};
+use tokio::time::{Instant, sleep};
+
+use super::connection::Connection;
+use super::printer::{Printer, Stream};
+use super::progress::Progress;
+use crate::exit::Failure;
+
+/// The time between two polls that have read everything.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long the last output of a cancelled attempt may take to be recorded.
+const STOP_WAIT: Duration = STOP_GRACE.saturating_add(Duration::from_secs(3));
+
+/// How long the running items may be unknown without a note, as they are at the start and during a takeover.
+const SCHEDULER_WAIT: Duration = Duration::from_secs(5);
+
+const CONCURRENCY: usize = 16;
+
+/// An attempt whose output is being printed.
+struct Followed {
+    live: LiveAttempt,
+    tag: Option<String>,
+    /// The bytes of each stream that were printed, and those that were fetched. An unfinished line is fetched again.
+    printed: [u64; 2],
+    fetched: [u64; 2],
+    /// The end of the wait for the last output, once the attempt is cancelled.
+    deadline: Option<Instant>,
+}
+
+/// The index of an item, the number of its attempt, and the worker.
+type Key = (u64, u32, NodeId);
+
+fn key_of(result: &ItemResult) -> Key {
+    (result.index, result.attempt, result.worker.clone())
+}
+
+pub(super) struct LiveReader<'a> {
+    connection: &'a Connection,
+    id: BatchId,
+    progress: &'a Progress,
+    /// Whether unfinished lines are printed too, because no other item's output can come between.
+    pub(super) is_unbuffered: bool,
+    followed: BTreeMap<Key, Followed>,
+    /// The notes about delayed output that were printed.
+    reported: BTreeSet<String>,
+    /// The last time at which the running items were known.
+    known_at: Instant,
+    next_poll: Instant,
+}
+
+impl<'a> LiveReader<'a> {
+    pub(super) fn new(connection: &'a Connection, id: BatchId, progress: &'a Progress) -> Self {
+        let (followed, reported, next_poll) = (BTreeMap::new(), BTreeSet::new(), Instant::now());
+        Self {
+            connection,
+            id,
+            progress,
+            is_unbuffered: false,
+            followed,
+            reported,
+            known_at: next_poll,
+            next_poll,
+        }
+    }
+
+    /// Returns the time until the next poll is due.
+    pub(super) fn wait(&self) -> Duration {
+        self.next_poll - Instant::now()
+    }
+
+    pub(super) fn note_delay(&mut self, reason: String) {
+        if !self.reported.contains(&reason) {
+            self.progress
+                .suspend(|| errln!("phalanx: output may appear only once its item has ended: {reason}"));
+            self.reported.insert(reason);
+        }
+    }
+
+    /// Prints what a running item has written so far.
+    pub(super) async fn print_once(&mut self, index: u64, printer: &mut Printer) -> Result<(), Failure> {
+        self.known_at = self.known_at.checked_sub(SCHEDULER_WAIT).unwrap_or(self.known_at);
+        self.poll(index..index + 1, printer).await?;
+        let size = self.followed.values().filter_map(|it| it.live.sizes).flatten().max().unwrap_or(0);
+        for _ in 0..size / LIVE_BYTES_MAX as u64 {
+            self.poll(index..index + 1, printer).await?;
+        }
+        self.finish(false, printer).await
+    }
+
+    pub(super) fn has_printed(&self, result: &ItemResult) -> bool {
+        self.followed.get(&key_of(result)).is_some_and(|it| it.printed != [0; 2])
+    }
+
+    /// Ends the attempt of a result. Returns the offsets from which the result's streams have yet to be printed.
+    pub(super) fn take(&mut self, result: &ItemResult) -> [u64; 2] {
+        if let Some(followed) =
+            self.followed.get_mut(&key_of(result)).filter(|_| result.is_cancelled() && result.is_final)
+        {
+            followed.deadline.get_or_insert(Instant::now() + STOP_WAIT);
+            return [u64::MAX; 2];
+        }
+        // The number of an attempt is used again after a retry, and after a stop of its worker.
+        let was_cancelled = |it: &Followed| it.deadline.is_some() || it.printed == [u64::MAX; 2];
+        let is_same = |it: &Followed| {
+            it.live.age_us <= result.duration_us && (result.is_cancelled() || !was_cancelled(it))
+        };
+        let followed = self.followed.remove(&key_of(result)).filter(is_same);
+        if result.is_final && result.attempt > 1 {
+            self.followed.retain(|key, it| key.0 != result.index || it.deadline.is_some());
+        }
+        followed.map_or([0; 2], |it| it.printed)
+    }
+
+    /// Prints the new output of the running items among `indexes`. The reader of the results reports an outage.
+    pub(super) async fn poll(&mut self, indexes: Range<u64>, printer: &mut Printer) -> Result<(), Failure> {
+        self.next_poll = Instant::now() + INTERVAL;
+        self.print_stopped(printer).await?;
+        let running =
+            running_items(&self.connection.cx.batches(), self.id, indexes).await.unwrap_or_default();
+        if running.is_known {
+            self.known_at = Instant::now();
+        } else if Instant::now() >= self.known_at + SCHEDULER_WAIT {
+            self.note_delay(
+                "the batch's scheduler does not respond, waits for workers, or is too old".to_owned(),
+            );
+        }
+        // The workers keep answering while the batch has no scheduler.
+        let mut due: BTreeSet<Key> = self.followed.keys().filter(|_| !running.is_known).cloned().collect();
+        for RunningItem { index, worker, live, .. } in running.items {
+            if live.is_none() {
+                self.note_delay(format!("worker {worker} does not respond, or is too old"));
+            }
+            let Some((live, sizes)) = live.and_then(|live| Some((live, live.sizes?))) else { continue };
+            let key = (index, live.attempt, worker);
+            let known = self.followed.remove(&key).filter(|it| it.live.run == live.run);
+            let known = known.unwrap_or(Followed {
+                live,
+                tag: None,
+                printed: [0; 2],
+                fetched: [0; 2],
+                deadline: None,
+            });
+            due.extend((sizes[0] > known.fetched[0] || sizes[1] > known.fetched[1]).then(|| key.clone()));
+            self.followed.insert(key, Followed { live, ..known });
+        }
+        let (connection, id) = (self.connection, self.id);
+        let requests = due.into_iter().map(|key| {
+            let Followed { live, printed, .. } = self.followed[&key];
+            let request = Request::Output { id, worker: key.2.clone(), run: live.run, offsets: printed };
+            async move { (key, connection.call(request).await) }
+        });
+        let requests: Vec<_> = requests.collect();
+        self.load_tags(printer).await;
+        let mut responses = stream::iter(requests).buffer_unordered(CONCURRENCY);
+        let _turn = self.progress.output.lock().await;
+        while let Some((key, response)) = responses.next().await {
+            if let Ok(Response::Output(Some([output, log]))) = response {
+                self.print(&key, Stream::Out, &output, printer)?;
+                self.print(&key, Stream::Err, &log, printer)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn load_tags(&mut self, printer: &Printer) {
+        let untagged: Vec<_> =
+            self.followed.iter_mut().filter(|(_, it)| printer.tags && it.tag.is_none()).collect();
+        let indexes: Vec<u64> = untagged.iter().map(|(key, _)| key.0).collect();
+        let inputs = items(&self.connection.cx.batches(), self.id, &indexes).await.unwrap_or_default();
+        untagged
+            .into_iter()
+            .zip(inputs)
+            .for_each(|((key, it), item)| it.tag = Some(Printer::tag(key.0, &item)));
+    }
+
+    fn print(
+        &mut self,
+        key: &Key,
+        stream: Stream,
+        piece: &[u8],
+        printer: &mut Printer,
+    ) -> Result<(), Failure> {
+        let Some(it) = self.followed.get_mut(key).filter(|it| it.tag.is_some() == printer.tags) else {
+            return Ok(());
+        };
+        let lines = piece.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+        let (at, end) = (stream as usize, if self.is_unbuffered { piece.len() } else { lines });
+        it.fetched[at] = it.printed[at] + piece.len() as u64;
+        it.printed[at] += end as u64;
+        match (piece.len(), end) {
+            // A line that exceeds one read waits for the result, so that no other line can split it.
+            (LIVE_BYTES_MAX, 0) => it.fetched[at] = u64::MAX,
+            (LIVE_BYTES_MAX, _) => self.next_poll = Instant::now(),
+            _ => {}
+        }
+        printer.write(stream, &piece[..end], it.tag.as_deref().unwrap_or_default(), self.progress)?;
+        printer.flush(self.progress)
+    }
+
+    /// Prints the last output of the cancelled attempts that have been recorded.
+    async fn print_stopped(&mut self, printer: &mut Printer) -> Result<(), Failure> {
+        let (batches, chunks) = (self.connection.cx.batches(), self.connection.chunks(self.id));
+        let mut cancelled =
+            self.followed.iter().filter(|(_, it)| it.deadline.is_some()).map(|(key, _)| key.0);
+        let Some(first) = cancelled.next() else { return Ok(()) };
+        let indexes = first..cancelled.next_back().unwrap_or(first) + 1;
+        for attempt in stopped_attempts(&batches, self.id, indexes).await.unwrap_or_default() {
+            let Some(it) = self.followed.get_mut(&key_of(&attempt)) else { continue };
+            let (_turn, start) =
+                (self.progress.output.lock().await, std::mem::replace(&mut it.printed, [u64::MAX; 2]));
+            it.deadline = None;
+            let tag = it.tag.as_deref().unwrap_or_default();
+            if let Err(error) = printer.print(&attempt, (start, tag), &chunks, self.progress).await? {
+                printer.note(
+                    &format!("the output of item {} is incomplete: {error}", attempt.index + 1),
+                    self.progress,
+                )?;
+            }
+            printer.flush(self.progress)?;
+        }
+        self.followed.retain(|_, it| it.deadline.is_none_or(|deadline| Instant::now() < deadline));
+        Ok(())
+    }
+
+    /// Waits for the last output of cancelled attempts. If `is_cut_short`, the batch's end has stopped all attempts.
+    pub(super) async fn finish(&mut self, is_cut_short: bool, printer: &mut Printer) -> Result<(), Failure> {
+        // An attempt that ends just before its stop is never recorded, so only those with output are awaited.
+        for it in self.followed.values_mut().filter(|it| is_cut_short && it.fetched != [0; 2]) {
+            it.deadline.get_or_insert(Instant::now() + STOP_WAIT);
+        }
+        while self.followed.values().any(|it| it.deadline.is_some()) {
+            sleep(INTERVAL).await;
+            self.print_stopped(printer).await?;
+        }
+        printer.end(Stream::Out, self.progress).and(printer.end(Stream::Err, self.progress))?;
+        printer.flush(self.progress)
+    }
+}

@@ -1,0 +1,105 @@
+//! The output and the resource usage of an attempt while it runs, and the files of one that has failed.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx_base::extensions::Extension;
+use serde::{Deserialize, Serialize};
+
+use super::{ChunkStore, Content, ContentError, END_BYTES_MAX, ItemEnd, NamedFile};
+
+/// The resources that an attempt has used. `None` was not measured.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ItemUsage {
+    /// The CPU time in microseconds.
+    pub cpu_us: Option<u64>,
+    /// The highest resident memory in bytes.
+    pub peak_memory: Option<u64>,
+}
+
+impl Extension for ItemUsage {
+    const TAG: u16 = 2;
+    const IS_CRITICAL: bool = false;
+}
+
+/// The encoded list of a failed attempt's files. A client of 0.1.13 would take [`ItemEnd::files`] for results.
+#[derive(Serialize, Deserialize)]
+pub(super) struct PartialFiles(Content);
+
+impl Extension for PartialFiles {
+    const TAG: u16 = 3;
+    const IS_CRITICAL: bool = false;
+}
+
+/// The standard output and the standard error of a running attempt, in this order.
+pub trait LiveOutput: Send + Sync {
+    /// Returns the number of bytes so far.
+    fn sizes(&self) -> [u64; 2];
+
+    /// Returns up to [`LIVE_BYTES_MAX`] of each stream from these offsets on, or `None` if the disk fails.
+    fn read(&self, offsets: [u64; 2]) -> BoxFuture<'_, Option<[Bytes; 2]>>;
+}
+
+/// The size limit of one read of a running attempt's stream.
+pub const LIVE_BYTES_MAX: usize = 128 << 10;
+
+/// The runner's view into one attempt, which the launcher updates.
+#[derive(Clone, Default)]
+pub struct Probe(Arc<Mutex<Readings>>);
+
+/// The contents of a [`Probe`].
+#[derive(Default)]
+pub struct Readings {
+    /// The output, once the program has started. The runner then lets a cancelled attempt store its output and files.
+    pub output: Option<Arc<dyn LiveOutput>>,
+    /// The usage so far.
+    pub usage: ItemUsage,
+}
+
+impl Probe {
+    /// Locks the readings.
+    pub fn lock(&self) -> MutexGuard<'_, Readings> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ItemEnd {
+    /// Returns the attempt's usage.
+    #[must_use]
+    pub fn usage(&self) -> ItemUsage {
+        self.fields.get().ok().flatten().unwrap_or_default()
+    }
+
+    /// Sets the attempt's usage, unless nothing was measured.
+    pub fn set_usage(&mut self, usage: ItemUsage) {
+        if usage != ItemUsage::default() {
+            // Two numbers always fit.
+            let _ = self.fields.set(&usage);
+        }
+    }
+
+    /// Attaches the files that a failed attempt has left, unless their list cannot be stored.
+    pub async fn set_partial_files(&mut self, files: &[NamedFile], store: &dyn ChunkStore) {
+        if !files.is_empty()
+            && let Ok(list) = postcard::to_extend(files, Vec::new())
+            && let Ok(list) = Content::write(store, &list).await
+        {
+            let _ = self.fields.set(&PartialFiles(list));
+        }
+    }
+
+    /// Moves the files that a failed attempt has left into `files`.
+    ///
+    /// # Errors
+    /// Fails if their list is lost or invalid.
+    pub async fn load_partial_files(&mut self, store: &dyn ChunkStore) -> Result<(), ContentError> {
+        let Ok(Some(PartialFiles(list))) = self.fields.get() else { return Ok(()) };
+        let invalid = || ContentError("the list of the attempt's files is invalid".to_owned());
+        if list.size() > END_BYTES_MAX as u64 {
+            return Err(invalid());
+        }
+        self.files = postcard::from_bytes(&list.read(store).await?).map_err(|_| invalid())?;
+        Ok(())
+    }
+}

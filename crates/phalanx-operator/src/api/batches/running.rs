@@ -1,0 +1,238 @@
+//! Operations on the running items of a batch: reading their output, cancelling them, and retrying single ones.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+use phalanx::OperatorRole::{Logs, Run};
+use phalanx::{BatchError, BatchErrorKind, Batches, NodeId};
+use phalanx_batch::internal::{ItemResult, Request, Response, RunningItems, Status};
+use phalanx_jobs::items::BatchId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::results::{TAIL_BYTES, item_index};
+use super::views::{AttemptView, BatchView, seconds};
+use super::{current, find, parts, unexpected};
+use crate::api::{ApiOperation, Context, Method, Spec};
+use crate::forms::ApiError;
+
+/// The indexes of all items.
+pub const ALL_ITEMS: Range<u64> = 0..u64::MAX;
+
+/// How long a cancellation waits for the output of its attempts, and how often it looks.
+const OUTPUT_WAIT: Duration = Duration::from_secs(3);
+const OUTPUT_POLL: Duration = Duration::from_millis(50);
+
+/// Sends a request that 0.1.13 lacks, and returns `None` if the control node is that old.
+async fn call_if_supported(batches: &Batches, request: Request) -> Result<Option<Response>, BatchError> {
+    match batches.call(request).await {
+        Err(error) if error.kind() == BatchErrorKind::Unsupported => Ok(None),
+        response => response.map(Some),
+    }
+}
+
+/// Returns all running items among `indexes`.
+///
+/// # Errors
+/// Fails if the batch does not exist, or the node is unreachable.
+pub async fn running_items(
+    batches: &Batches,
+    id: BatchId,
+    indexes: Range<u64>,
+) -> Result<RunningItems, ApiError> {
+    let mut all = RunningItems { next: Some(indexes.start), is_known: true, ..RunningItems::default() };
+    while let Some(first) = all.next {
+        let page = match call_if_supported(batches, Request::RunningItems(id, first..indexes.end)).await? {
+            Some(Response::RunningItems(page)) => page,
+            _ => RunningItems::default(),
+        };
+        all.items.extend(page.items);
+        (all.next, all.is_known, all.now_ms) =
+            (page.next, all.is_known && page.is_known, all.now_ms.max(page.now_ms));
+    }
+    Ok(all)
+}
+
+/// Returns the attempts among `indexes` that a cancellation has stopped.
+///
+/// # Errors
+/// Fails like [`running_items`].
+pub async fn stopped_attempts(
+    batches: &Batches,
+    id: BatchId,
+    mut indexes: Range<u64>,
+) -> Result<Vec<ItemResult>, ApiError> {
+    let mut all = Vec::new();
+    while !indexes.is_empty()
+        && let Some(Response::Stopped(page)) =
+            call_if_supported(batches, Request::Stopped(id, indexes.clone())).await?
+        && let Some(last) = page.last()
+    {
+        indexes.start = last.index + 1;
+        all.extend(page);
+    }
+    Ok(all)
+}
+
+/// Sends a cancellation, and waits a moment until the output of the attempts that it stops can be read.
+pub(super) async fn cancel(cx: &Context, batch: &Status, request: Request) -> Result<Response, ApiError> {
+    let (batches, mut awaited) = (cx.batches(), Vec::new());
+    let is_selected =
+        |index: &u64| !matches!(&request, Request::CancelItems { indexes, .. } if !indexes.contains(index));
+    for part in parts(batch).iter().filter(|part| part.spec.lease.is_none() && part.activity.is_some()) {
+        let running = running_items(&batches, part.id, ALL_ITEMS).await?.items.into_iter();
+        // A short item may finish before the cancellation reaches it.
+        let mean_us = part.totals.busy_us.checked_div(part.totals.succeeded).unwrap_or(0).min(1_000_000);
+        let lasting =
+            running.filter(|item| item.live.is_some_and(|it| it.sizes.is_some() && it.age_us > mean_us));
+        awaited.extend(lasting.map(|item| item.index).filter(is_selected).map(|index| (part.id, index)));
+    }
+    let response = batches.call(request).await?;
+    let collected = async {
+        for (id, index) in awaited {
+            while stopped_attempts(&batches, id, index..index + 1).await.is_ok_and(|found| found.is_empty()) {
+                sleep(OUTPUT_POLL).await;
+            }
+        }
+    };
+    let _ = timeout(OUTPUT_WAIT, collected).await;
+    Ok(response)
+}
+
+fn item_indexes(batch: &Status, numbers: &[u64]) -> Result<Vec<u64>, ApiError> {
+    BTreeSet::from_iter(numbers).into_iter().map(|number| item_index(batch, *number)).collect()
+}
+
+/// Cancel single items of a batch, which then count as failed. Running ones are stopped.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CancelBatchItems {
+    /// The name or ID of the batch. A step of a pipeline is named PIPELINE:STEP.
+    pub name: String,
+    /// The numbers of the items, counted from 1.
+    pub item: Vec<u64>,
+}
+
+impl ApiOperation for CancelBatchItems {
+    const SPEC: Spec = Spec::post("cancel_batch_items", "batch/items/cancel", Run).in_caller();
+    type Response = BatchView;
+
+    async fn run(self, cx: &Context) -> Result<BatchView, ApiError> {
+        let batch = find(cx, &self.name).await?;
+        let indexes = item_indexes(&batch, &self.item)?;
+        let request = Request::CancelItems { id: batch.id, indexes: indexes.clone(), kills: true, cursor: 0 };
+        let Response::Indexes(cancelled) = cancel(cx, &batch, request).await? else {
+            return Err(unexpected());
+        };
+        let missed = indexes.iter().filter(|index| !cancelled.iter().any(|range| range.contains(index)));
+        match missed.map(|index| (index + 1).to_string()).collect::<Vec<_>>().join(", ").as_str() {
+            "" => current(cx, &batch).await,
+            numbers => Err(ApiError::failed(format!(
+                "these items of batch {} were not cancelled, because they or the batch had already ended: {numbers}",
+                batch.spec.name
+            ))),
+        }
+    }
+}
+
+/// Run single failed or cancelled items of a batch again. Its other failures stay.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RetryBatchItems {
+    /// The name or ID of the batch. A step of a pipeline is named PIPELINE:STEP.
+    pub name: String,
+    /// The numbers of the items, counted from 1.
+    pub item: Vec<u64>,
+}
+
+impl ApiOperation for RetryBatchItems {
+    const SPEC: Spec = Spec::post("retry_batch_items", "batch/items/retry", Run).in_caller();
+    type Response = BatchView;
+
+    async fn run(self, cx: &Context) -> Result<BatchView, ApiError> {
+        let batch = find(cx, &self.name).await?;
+        let indexes = item_indexes(&batch, &self.item)?;
+        cx.batches().call(Request::RetryItems { id: batch.id, round: batch.round, indexes }).await?;
+        current(cx, &batch).await
+    }
+}
+
+/// Get the running attempt of an item, with the last 64 KiB of its standard output and standard error.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GetBatchLiveOutput {
+    /// The name or ID of the batch. A step of a pipeline is named PIPELINE:STEP.
+    pub name: String,
+    /// The item's number, counted from 1.
+    pub item: u64,
+}
+
+/// The running attempt of an item. A value is null if the item does not run, or its worker does not report the value.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub(super) struct LiveOutputView {
+    /// Whether the item runs, or null if that is unknown.
+    pub running: Option<bool>,
+    pub attempt: Option<AttemptView>,
+    pub output: Option<String>,
+    pub log: Option<String>,
+}
+
+impl ApiOperation for GetBatchLiveOutput {
+    const SPEC: Spec = Spec::new("get_batch_live_output", Method::Get, "batch/live", Logs).in_caller();
+    type Response = LiveOutputView;
+
+    async fn run(self, cx: &Context) -> Result<LiveOutputView, ApiError> {
+        let (batches, batch) = (cx.batches(), find(cx, &self.name).await?);
+        let (id, index) = (batch.id, item_index(&batch, self.item)?);
+        // This checks the permission even if the item does not run.
+        batches.call(Request::Items(id, Vec::new())).await?;
+        let RunningItems { mut items, is_known, now_ms, .. } =
+            running_items(&batches, id, index..index + 1).await?;
+        let mut view =
+            LiveOutputView { running: is_known.then_some(false), attempt: None, output: None, log: None };
+        let Some(item) = items.pop() else { return Ok(view) };
+        (view.running, view.attempt) =
+            ((!item.is_unreachable).then_some(true), AttemptView::running(&item, now_ms));
+        let Some((run, sizes)) = item.live.and_then(|live| Some((live.run, live.sizes?))) else {
+            return Ok(view);
+        };
+        let offsets = sizes.map(|size| size.saturating_sub(TAIL_BYTES as u64));
+        if let Response::Output(Some(pieces)) =
+            batches.call(Request::Output { id, worker: item.worker, run, offsets }).await?
+        {
+            [view.output, view.log] = pieces.map(|piece| Some(String::from_utf8_lossy(&piece).into_owned()));
+        }
+        Ok(view)
+    }
+}
+
+/// A batch item that a worker runs.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct WorkerItemView {
+    pub batch: String,
+    /// The item's number, counted from 1.
+    pub item: u64,
+    pub attempt: u32,
+    pub seconds: f64,
+    pub cpu_seconds: Option<f64>,
+    /// The highest measured memory in bytes.
+    pub peak_memory: Option<u64>,
+}
+
+/// Returns the items that a worker runs, or `None` if they are unknown.
+pub(in crate::api) async fn worker_items(cx: &Context, worker: NodeId) -> Option<Vec<WorkerItemView>> {
+    let Ok(Response::WorkerItems(items)) = cx.batches().call(Request::WorkerItems(worker)).await else {
+        return None;
+    };
+    let views = items?.into_iter().map(|(batch, index, live)| WorkerItemView {
+        batch,
+        item: index.saturating_add(1),
+        attempt: live.attempt,
+        seconds: seconds(live.age_us),
+        cpu_seconds: live.usage.cpu_us.map(seconds),
+        peak_memory: live.usage.peak_memory,
+    });
+    Some(views.collect())
+}
