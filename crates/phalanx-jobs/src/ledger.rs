@@ -435,40 +435,40 @@ mod tests {
     }
 
     proptest! {
-            #[test]
-            fn nothing_is_overbooked_or_leaked(
-                steps in prop::collection::vec((0..5_u64, 0..9_u64, any::<bool>(), 0..12_usize), 0..60),
-            ) {
-                let total = resources("cores=2,gpu=3");
-                let (ledger, mut taken) = (Ledger::new(total.clone()), Vec::<(Reservation, u64, u64)>::new());
-                for (cores, gpu, is_task, dropped) in steps {
-                    let (cores, gpu) = (cores * 250, gpu * 250);
-                    let needs = Resources::new().with_thousandths("cores", cores).with_thousandths("gpu", gpu);
-                    let before = ledger.free();
-                    let reservation = ledger.take(&mut ledger.state(), &needs, is_task);
-    match reservation {
-                        Some(reservation) => taken.push((reservation, cores, gpu)),
-                        None => prop_assert!(ledger.free() == before && (gpu > 0 || before.fits(&needs) == 0)),
-                    }
-                    if dropped < taken.len() {
-                        taken.remove(dropped);
-                    }
-                    let mut devices = BTreeMap::<String, u64>::new();
-                    for (reservation, _, gpu) in taken.iter().filter(|(_, _, gpu)| *gpu > 0) {
-                        let mut left = *gpu;
-                        for id in gpus(reservation).split(',') {
-                            *devices.entry(id.to_owned()).or_default() += left.min(DEVICE);
-                            left -= left.min(DEVICE);
-                        }
-                        prop_assert_eq!(left, 0);
-                    }
-                    let cores: u64 = taken.iter().map(|(_, cores, _)| cores).sum();
-                    prop_assert!(cores <= 2_000 && devices.values().all(|used| *used <= DEVICE));
-                    let used = Resources::new().with_thousandths("cores", cores);
-                    prop_assert_eq!(ledger.usage().used, used.with_thousandths("gpu", devices.values().sum()));
+        #[test]
+        fn nothing_is_overbooked_or_leaked(
+            steps in prop::collection::vec((0..5_u64, 0..9_u64, any::<bool>(), 0..12_usize), 0..60),
+        ) {
+            let total = resources("cores=2,gpu=3");
+            let (ledger, mut taken) = (Ledger::new(total.clone()), Vec::<(Reservation, u64, u64)>::new());
+            for (cores, gpu, is_task, dropped) in steps {
+                let (cores, gpu) = (cores * 250, gpu * 250);
+                let needs = Resources::new().with_thousandths("cores", cores).with_thousandths("gpu", gpu);
+                let before = ledger.free();
+                let reservation = ledger.take(&mut ledger.state(), &needs, is_task);
+                match reservation {
+                    Some(reservation) => taken.push((reservation, cores, gpu)),
+                    None => prop_assert!(ledger.free() == before && (gpu > 0 || before.fits(&needs) == 0)),
                 }
-                taken.clear();
-                prop_assert_eq!(ledger.free(), total);
+                if dropped < taken.len() {
+                    taken.remove(dropped);
+                }
+                let mut devices = BTreeMap::<String, u64>::new();
+                for (reservation, _, gpu) in taken.iter().filter(|(_, _, gpu)| *gpu > 0) {
+                    let mut left = *gpu;
+                    for id in gpus(reservation).split(',') {
+                        *devices.entry(id.to_owned()).or_default() += left.min(DEVICE);
+                        left -= left.min(DEVICE);
+                    }
+                    prop_assert_eq!(left, 0);
+                }
+                let cores: u64 = taken.iter().map(|(_, cores, _)| cores).sum();
+                prop_assert!(cores <= 2_000 && devices.values().all(|used| *used <= DEVICE));
+                let used = Resources::new().with_thousandths("cores", cores);
+                prop_assert_eq!(ledger.usage().used, used.with_thousandths("gpu", devices.values().sum()));
             }
+            taken.clear();
+            prop_assert_eq!(ledger.free(), total);
         }
+    }
 }
