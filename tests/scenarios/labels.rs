@@ -104,7 +104,10 @@ async fn forget_clears_labels_only_of_disconnected_worker() {
     let control = cluster.control(&other).clone();
     control.set_labels(id("drop-w"), labels("core")).await.unwrap();
     wait_for_labels(&cluster, "drop-w", "core").await;
+    let mut forgotten = control.subscribe_forgotten();
     assert_eq!(control.forget(id("drop-w")).await, Forgotten::Connected, "elsewhere");
+    assert_eq!(control.forget(id("other")).await, Forgotten::Unknown);
+    assert_eq!(forgotten.recv().await, Ok(id("other")), "a refusal must not reach the supervisors");
     assert_eq!(control.labels_of(id("drop-w")).await, Some(labels("core")));
     drop(cluster.take_worker("drop-w"));
     until("the worker's labels are forgotten", async || {

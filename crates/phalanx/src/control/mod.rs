@@ -501,12 +501,15 @@ impl Control {
     /// be forgotten.
     pub async fn forget(&self, worker: impl Borrow<NodeId>) -> Forgotten {
         let worker = worker.borrow();
-        let here = self.node.control().service.forget(worker).await;
+        // A supervisor that is notified replaces the worker's tasks, even if another node still hosts it.
+        let host = self.node.control().service.host_of(worker).await;
+        let here = match host {
+            Ok(_) => Forgotten::Connected,
+            Err(_) => self.node.control().service.forget(worker).await,
+        };
         if here == Forgotten::Connected {
             return here;
         }
-        // Query the other control nodes first, because they no longer know the worker once they are notified.
-        let host = self.node.control().service.host_of(worker).await;
         let was_missing = self.node.service::<Missing>().forget(worker).await;
         self.node.news.forget(worker.clone());
         let mut was_drained = false;
@@ -518,12 +521,8 @@ impl Control {
                 }
             }
         }
-        here.max(match host {
-            Ok(_) => Forgotten::Connected,
-            Err(_) if was_missing || was_drained => Forgotten::Dropped,
-            Err(Reason::NotConnected) => Forgotten::Dropped,
-            Err(_) => Forgotten::Unknown,
-        })
+        let was_known = was_missing || was_drained || host == Err(Reason::NotConnected);
+        if was_known { Forgotten::Dropped } else { here }
     }
 }
 
