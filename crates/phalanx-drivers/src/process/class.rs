@@ -230,7 +230,7 @@ pub enum ProcessError {
     )]
     StdinFull,
     /// The program's standard input is closed or was never open. Nothing was queued.
-    #[error("the standard input of the program is closed: start it with `open_stdin` to write to it")]
+    #[error("the standard input of the program is closed: start it with `--stdin` or `open_stdin`")]
     StdinClosed,
     /// The signal number is invalid.
     #[error("unknown signal {0}: use a number from 1 to 64")]

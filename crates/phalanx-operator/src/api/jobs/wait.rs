@@ -284,6 +284,7 @@ async fn until_ended(cx: &Context, name: &JobName, limit: Duration) -> Result<()
 }
 
 fn timed_out(name: &JobName, progress: &str, limit: Duration) -> ApiError {
+    let progress = if progress.is_empty() { "the job's state has not been read yet" } else { progress };
     let limit = humantime::format_duration(limit);
     ApiError::failed(format!(
         "{progress}; timed out after {limit}, but the cluster keeps working on the job: see `phalanx \
