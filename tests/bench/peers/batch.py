@@ -103,7 +103,7 @@ def failover(program: str) -> None:
             time.sleep(0.05)
         survivor = next(node for node in CONTROLS if node != scheduler)
         arrivals = []
-        with ours.spawn("batch logs failover --follow", survivor, stdout=subprocess.PIPE) as follow:
+        with ours.spawn("batch logs failover --follow -o json", survivor, stdout=subprocess.PIPE) as follow:
             for _ in follow.stdout or []:
                 arrivals.append(time.monotonic())
                 if len(arrivals) == 500:

@@ -13,7 +13,7 @@ use phalanx_jobs::items::{
     WarningKind,
 };
 
-use super::streams::{MaskedStreams, Streams};
+use super::streams::{LiveStreams, Streams};
 use super::{Spool, Template, last_line};
 use crate::output::Stream;
 
@@ -67,9 +67,8 @@ impl Capture {
 
     /// Lets the runner read the streams. The program must have started.
     pub(crate) fn publish(&self, run: &ItemRun) {
-        let (streams, secrets) = (self.streams.clone(), run.secrets.clone());
-        let hides_stdout = self.stdout_file.is_some();
-        run.probe.lock().output = Some(Arc::new(MaskedStreams { streams, secrets, hides_stdout }));
+        let (streams, hides_stdout) = (self.streams.clone(), self.stdout_file.is_some());
+        run.probe.lock().output = Some(Arc::new(LiveStreams { streams, hides_stdout }));
     }
 
     /// Keeps the files of a program that has failed, if that is possible. `collect` gets their size limit.

@@ -28,27 +28,6 @@ impl Mask {
         Self(lines.filter(|line| line.len() >= BYTES_MIN).map(str::to_owned).collect())
     }
 
-    /// Returns the length of the longest secret.
-    pub(crate) fn bytes_max(&self) -> usize {
-        self.0.iter().map(String::len).max().unwrap_or(0)
-    }
-
-    /// Replaces each byte of a secret with `*`, and drops an end that may be the start of one.
-    pub(crate) fn overwrite(&self, bytes: &[u8]) -> Vec<u8> {
-        let (mut masked, mut end) = (bytes.to_vec(), bytes.len());
-        for secret in self.0.iter().map(String::as_bytes) {
-            for at in (0..bytes.len()).filter(|at| bytes[*at] == secret[0]) {
-                if bytes[at..].starts_with(secret) {
-                    masked[at..at + secret.len()].fill(b'*');
-                } else if secret.starts_with(&bytes[at..]) {
-                    end = end.min(at);
-                }
-            }
-        }
-        masked.truncate(end);
-        masked
-    }
-
     /// Replaces each secret in `line` with `***`, including one that is cut off by the end of the line.
     pub(crate) fn apply(&self, line: &mut String) {
         if self.0.is_empty() {

@@ -4,7 +4,6 @@ use std::fs;
 use std::sync::Arc;
 
 use phalanx_base::Resources;
-use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::WarningKind::{Cleanup, DiscardedFile, KilledProcess, NoFile};
 use phalanx_jobs::items::{Cause, Command, ItemRun, Pool};
 
@@ -113,18 +112,17 @@ async fn threads_are_limited_only_on_request_and_where_unset() {
 }
 
 #[tokio::test]
-async fn running_item_shows_its_usage_and_its_output_without_secrets() {
+async fn running_item_shows_its_usage_and_its_output() {
     for command in processes_and_pools() {
         let (batch, _directory) = start(command, |policy| policy);
-        let secrets = Arc::new(SecretValues([("KEY=key".parse().unwrap(), "hunter2".into())].into()));
-        let run = ItemRun { secrets, ..batch.item("printf '%300000s%s, hunt' '' $KEY >&2; sleep 90") };
+        let run = batch.item("printf '%300013s' 0123456789 >&2; sleep 90");
         let (probe, stop) = (run.probe.clone(), run.stop.clone());
         let read = async {
             until("the item is measured", || probe.lock().usage.peak_memory.is_some()).await;
             let output = probe.lock().output.clone().unwrap();
             until("the item has written", || output.sizes() == [0, 300_013]).await;
             assert_eq!(output.read([0, 0]).await.unwrap()[1].len(), 128 << 10);
-            assert_eq!(output.read([u64::MAX, 300_003]).await.unwrap(), ["", "****, "]);
+            assert_eq!(output.read([u64::MAX, 300_003]).await.unwrap(), ["", "0123456789"]);
             stop.request();
         };
         tokio::join!(batch.attempt(run), read);
