@@ -40,6 +40,13 @@ impl Ranges {
         if range.is_empty() {
             return;
         }
+        // Most results extend the range before them.
+        if let Some((_, end)) = self.ends.range_mut(..=range.end).next_back()
+            && *end == range.start
+        {
+            (*end, self.len) = (range.end, self.len + (range.end - range.start));
+            return;
+        }
         while let Some((&start, &end)) = self.ends.range(..=range.end).next_back()
             && end >= range.start
         {

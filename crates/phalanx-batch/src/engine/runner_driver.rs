@@ -282,6 +282,7 @@ impl Driver {
             input_root: spec.input_root(),
             limits_threads: spec.has::<ThreadLimit>(),
             is_followed,
+            reactor: tokio::runtime::Handle::current(),
             stop: stop.clone(),
             probe: probe.clone(),
         };

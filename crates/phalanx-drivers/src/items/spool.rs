@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ContentWriter, ItemFailure};
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ContentWriter, INLINE_BYTES_MAX, ItemFailure};
 
 use super::{blocking, disk_failure, unused_name};
 
@@ -83,6 +83,11 @@ impl Spool {
         mut range: Range<u64>,
         store: &dyn ChunkStore,
     ) -> Result<Content, ItemFailure> {
+        if self.file_len == 0 && range.end <= INLINE_BYTES_MAX as u64 {
+            return Ok(Content::Inline(Bytes::copy_from_slice(
+                &self.buffer[range.start as usize..range.end as usize],
+            )));
+        }
         let mut writer = ContentWriter::new(store);
         while let Some(piece) = self.read(&mut range).await? {
             writer.write(&piece).await?;

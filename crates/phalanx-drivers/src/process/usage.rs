@@ -13,6 +13,9 @@ use crate::usage::Sample;
 /// The maximum number of processes that are read for one sample. The usage of a larger tree is unknown.
 const PROCESSES_MAX: usize = 4_096;
 
+/// The memory beside the largest process that an item's sample may count twice.
+const SHARED_BYTES_MIN: u64 = 8 << 20;
+
 /// The fields of `/proc/PID/stat` that a sample needs. See proc_pid_stat(5).
 #[derive(Debug, PartialEq, Eq)]
 struct Stat {
@@ -49,22 +52,44 @@ pub(super) fn own_memory() -> Option<u64> {
 /// Measures the program whose main process is `leader`. Returns `None` if `/proc` does not show it. Blocks.
 pub(super) fn sample(leader: u64) -> Option<Sample> {
     let supervisor = Stat::read(leader)?.parent;
-    children(supervisor).contains(&leader).then(|| sample_below(supervisor))?
+    children(supervisor).contains(&leader).then(|| Some(sample_below(supervisor)?.0))?
 }
 
-/// Measures the descendants of a supervisor. The CPU time includes its earlier programs. Blocks.
-pub(super) fn sample_below(supervisor: u64) -> Option<Sample> {
-    let (mut ticks, mut pages) = (Stat::read(supervisor)?.reaped_ticks, 0);
+/// Like [`sample_below`], but counts the pages that forked processes share only once. The kernel walks their page tables
+/// for that, so it is skipped if one process has nearly all the memory.
+pub(super) fn sample_item(supervisor: u64) -> Option<Sample> {
+    let (mut sample, sizes) = sample_below(supervisor)?;
+    let largest = sizes.iter().map(|(_, bytes)| *bytes).max()?;
+    if sample.memory_bytes - largest > SHARED_BYTES_MIN.max(largest / 10) {
+        let shares = sizes.into_iter().map(|(pid, bytes)| proportional_size(pid).unwrap_or(bytes));
+        sample.memory_bytes = largest.max(shares.sum());
+    }
+    Some(sample)
+}
+
+/// Returns a process's share of its resident memory, which is 0 once it has exited. See proc_pid_smaps(5).
+fn proportional_size(pid: u64) -> Option<u64> {
+    let Ok(text) = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")) else {
+        return Stat::read(pid).is_none_or(|stat| stat.resident_pages == 0).then_some(0);
+    };
+    let line = text.lines().find_map(|line| line.strip_prefix("Pss:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
+/// Measures the descendants of a supervisor, and lists each with its resident bytes. The CPU time includes the
+/// supervisor's earlier programs. Blocks.
+fn sample_below(supervisor: u64) -> Option<(Sample, Vec<(u64, u64)>)> {
+    let (mut ticks, mut sizes) = (Stat::read(supervisor)?.reaped_ticks, Vec::new());
     let mut waiting = Some(children(supervisor)).filter(|children| !children.is_empty())?;
     for _ in 0..=PROCESSES_MAX {
         let Some(pid) = waiting.pop() else {
             let cpu = Duration::from_millis((ticks * 1_000).checked_div(clock_ticks_per_second())?);
-            return Some(Sample { cpu, memory_bytes: pages * page_size() as u64 });
+            return Some((Sample { cpu, memory_bytes: sizes.iter().map(|(_, bytes)| bytes).sum() }, sizes));
         };
         // A parent is read before its children, so a process that is reaped meanwhile never counts twice.
         if let Some(stat) = Stat::read(pid) {
             ticks += stat.own_ticks + stat.reaped_ticks;
-            pages += stat.resident_pages;
+            sizes.push((pid, stat.resident_pages * page_size() as u64));
             waiting.extend(children(pid));
         }
     }

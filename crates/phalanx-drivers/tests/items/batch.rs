@@ -95,6 +95,7 @@ impl Batch {
             input_root: None,
             limits_threads: false,
             is_followed: false,
+            reactor: tokio::runtime::Handle::current(),
             stop: Default::default(),
             probe: Default::default(),
             store: self.chunks.clone(),

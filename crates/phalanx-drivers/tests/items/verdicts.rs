@@ -129,3 +129,21 @@ async fn running_item_shows_its_usage_and_its_output() {
         assert!(probe.lock().usage.cpu_us.is_some());
     }
 }
+
+#[tokio::test]
+async fn memory_that_forked_processes_share_counts_once() {
+    let command = processes_and_pools().into_iter().next().unwrap();
+    let (batch, _directory) = start(command, |policy| policy);
+    let run =
+        batch.item("x=$(printf %10000000s); for i in $(seq 20); do (sleep 90; :) & done; echo >&2; wait");
+    let (probe, stop) = (run.probe.clone(), run.stop.clone());
+    let read = async {
+        until("the item has forked", || probe.lock().output.as_ref().is_some_and(|it| it.sizes()[1] > 0))
+            .await;
+        probe.lock().usage.peak_memory = None;
+        until("the item is measured", || probe.lock().usage.peak_memory.is_some()).await;
+        assert!(probe.lock().usage.peak_memory < Some(150 << 20));
+        stop.request();
+    };
+    tokio::join!(batch.attempt(run), read);
+}

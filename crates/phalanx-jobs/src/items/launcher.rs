@@ -62,6 +62,9 @@ pub struct ItemRun {
     pub limits_threads: bool,
     /// Whether enough items of the batch are queued that another one will follow this one at once.
     pub is_followed: bool,
+    /// The runner's runtime. An attempt that waits for a pipe which is registered there resumes without a change of
+    /// threads, which would cost a large part of a short item.
+    pub reactor: tokio::runtime::Handle,
     /// The request to stop the attempt, which then has no result.
     #[cfg(feature = "tokio")]
     pub stop: super::StopSignal,

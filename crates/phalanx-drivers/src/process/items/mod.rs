@@ -343,7 +343,7 @@ impl ProcessLauncher {
         let batch = self.batch(run).map_err(not_started)?;
         match batch.template.command.pool {
             Some(pool) => self.run_pooled(&batch, run, pool).await,
-            None => self.run_process(&batch, run).await,
+            None => Box::pin(self.run_process(&batch, run)).await,
         }
     }
 }
@@ -364,7 +364,7 @@ async fn start_slot(
     }
     files::stage_uploads(&site, template, &*run.store, policy.user).await.map_err(before_start)?;
     let resources = policy.rlimits(limits, &site.groups);
-    let slot = Slot::start(site, policy, resources, template.command.pool.is_some()).await;
+    let slot = Slot::start(site, policy, resources, template.command.pool.is_some(), &run.reactor).await;
     slot.map(Box::new).map_err(|error| {
         not_started(described(format!("cannot start the item's supervisor process: {error}"), error))
     })

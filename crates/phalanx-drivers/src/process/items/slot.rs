@@ -14,6 +14,7 @@ use rustix::io::ioctl_fionread;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
+use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::activity::{Activity, activity};
@@ -30,7 +31,7 @@ use crate::process::class::Exit;
 use crate::process::policy::Policy;
 use crate::process::protocol::{Resources, encode, take};
 use crate::process::supervisor::SUPERVISE_ITEMS;
-use crate::process::usage::sample_below;
+use crate::process::usage::sample_item;
 
 /// How long a supervisor may take to start, to read a request or to reset its directory.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -122,6 +123,7 @@ impl Slot {
         policy: &Policy,
         resources: Resources,
         is_pool: bool,
+        reactor: &Handle,
     ) -> io::Result<Self> {
         let ((socket, theirs), stdout, stderr) =
             (std::os::unix::net::UnixStream::pair()?, io::pipe()?, io::pipe()?);
@@ -150,12 +152,13 @@ impl Slot {
             no_new_privileges: policy.no_new_privileges,
         };
         socket.set_nonblocking(true)?;
+        let stdout = {
+            let _entered = is_pool.then(|| reactor.enter());
+            pipe::Receiver::from_owned_fd(stdout.0.into())?
+        };
         let mut slot = Self {
             control: Control { socket: UnixStream::from_std(socket)?, buffer: BytesMut::new() },
-            pipes: [
-                pipe::Receiver::from_owned_fd(stdout.0.into())?,
-                pipe::Receiver::from_owned_fd(stderr.0.into())?,
-            ],
+            pipes: [stdout, pipe::Receiver::from_owned_fd(stderr.0.into())?],
             stdin,
             buffer: vec![0; READ_BYTES].into(),
             bytes_max: policy.item_bytes_max,
@@ -311,7 +314,7 @@ impl Slot {
     async fn sample(&mut self, attempt: &Attempt<'_>, started: Instant) {
         attempt.capture.publish(attempt.run);
         if let Some(supervisor) = self.site.supervisor.as_ref().map(std::process::Child::id)
-            && let Ok(Some(sample)) = blocking(move || Ok(sample_below(supervisor.into()))).await
+            && let Ok(Some(sample)) = blocking(move || Ok(sample_item(supervisor.into()))).await
         {
             self.meter.add(sample, Instant::now() - started, &mut attempt.run.probe.lock().usage);
         }
