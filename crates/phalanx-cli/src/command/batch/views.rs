@@ -117,9 +117,11 @@ pub(crate) fn command_line(words: &[String]) -> String {
 pub(super) fn failure(group: &FailureView, label: impl Fn(u64) -> String) -> String {
     let mut items: Vec<String> = group.items.iter().copied().map(label).collect();
     let others = group.count.saturating_sub(items.len() as u64);
-    items.extend((others > 0).then(|| format!("{others} more")));
+    items.extend((others > 0).then(|| format!("and {others} more")));
     let noun = if group.count == 1 { "item" } else { "items" };
-    let message = if group.message.is_empty() { String::new() } else { format!(": {}", group.message) };
+    let example = if others > 0 { ", for example" } else { "" };
+    let message =
+        if group.message.is_empty() { String::new() } else { format!("{example}: {}", group.message) };
     let items = if items.is_empty() { String::new() } else { format!(" for {noun} {}", items.join(", ")) };
     escape::line(&format!("{}{items}{message}", group.cause)).into_owned()
 }
@@ -272,6 +274,6 @@ mod tests {
         let (cause, message) = ("exit code 1".to_owned(), "a\n\u{1b}[2J".to_owned());
         let line =
             failure(&FailureView { cause, count: 9, items: vec![3, 5], message }, |item| item.to_string());
-        assert_eq!(line, r"exit code 1 for items 3, 5, 7 more: a\n\u{1b}[2J");
+        assert_eq!(line, r"exit code 1 for items 3, 5, and 7 more, for example: a\n\u{1b}[2J");
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use phalanx::OperatorRole::{Logs, Run};
 use phalanx::{BatchError, BatchErrorKind, Batches, NodeId};
-use phalanx_batch::internal::{ItemResult, Request, Response, RunningItems, Status};
-use phalanx_jobs::items::BatchId;
+use phalanx_batch::internal::{ItemResult, Request, Response, RunningItem, RunningItems, Status};
+use phalanx_jobs::items::{BatchId, STOP_GRACE};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -76,22 +76,41 @@ pub async fn stopped_attempts(
     Ok(all)
 }
 
-/// Sends a cancellation, and waits a moment until the output of the attempts that it stops can be read.
+/// Sends a cancellation, and waits until the attempts that it stops have exited and their output can be read. A retry
+/// that follows then does not overlap them.
 pub(super) async fn cancel(cx: &Context, batch: &Status, request: Request) -> Result<Response, ApiError> {
     let (batches, mut awaited) = (cx.batches(), Vec::new());
     let is_selected =
         |index: &u64| !matches!(&request, Request::CancelItems { indexes, .. } if !indexes.contains(index));
     for part in parts(batch).iter().filter(|part| part.spec.lease.is_none() && part.activity.is_some()) {
-        let running = running_items(&batches, part.id, ALL_ITEMS).await?.items.into_iter();
+        let mut running = running_items(&batches, part.id, ALL_ITEMS).await?.items;
+        running.retain(|item| is_selected(&item.index));
+        for worker in BTreeSet::from_iter(running.iter().filter(|it| it.live.is_none()).map(|it| &it.worker))
+        {
+            cx.warn(format!(
+                "items may still run on worker {worker}, which does not respond or is too old to confirm"
+            ));
+        }
         // A short item may finish before the cancellation reaches it.
         let mean_us = part.totals.busy_us.checked_div(part.totals.succeeded).unwrap_or(0).min(1_000_000);
-        let lasting =
-            running.filter(|item| item.live.is_some_and(|it| it.sizes.is_some() && it.age_us > mean_us));
-        awaited.extend(lasting.map(|item| item.index).filter(is_selected).map(|index| (part.id, index)));
+        running.retain(|item| item.live.is_some_and(|it| it.sizes.is_some() && it.age_us > mean_us));
+        awaited.extend(running.into_iter().map(|item| (part.id, item)));
     }
     let response = batches.call(request).await?;
+    let exited = async {
+        let runs = BTreeSet::from_iter(awaited.iter().filter_map(|(_, it)| Some((&it.worker, it.live?.run))));
+        for worker in BTreeSet::from_iter(runs.iter().map(|(worker, _)| *worker)) {
+            while let Ok(Response::WorkerItems(Some(left))) =
+                batches.call(Request::WorkerItems(worker.clone())).await
+                && left.iter().any(|(.., live)| runs.contains(&(worker, live.run)))
+            {
+                sleep(OUTPUT_POLL).await;
+            }
+        }
+    };
+    let _ = timeout(STOP_GRACE + OUTPUT_WAIT, exited).await;
     let collected = async {
-        for (id, index) in awaited {
+        for (id, RunningItem { index, .. }) in awaited {
             while stopped_attempts(&batches, id, index..index + 1).await.is_ok_and(|found| found.is_empty()) {
                 sleep(OUTPUT_POLL).await;
             }

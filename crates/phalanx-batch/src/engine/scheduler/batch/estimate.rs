@@ -37,12 +37,15 @@ impl RunTimes {
         self.items += f64::from(is_final);
     }
 
-    /// `ages` has the seconds that the item in each slot has run. Returns `None` unless the items are known to be long.
+    /// `ages` has the seconds that the item in each slot has run. Returns `None` if the rate predicts better.
     fn seconds_left(&self, ages: &[f64], waiting: u64) -> Option<SecondsLeft> {
         let (slots, elapsed) = (ages.len() as u64, ages.iter().sum::<f64>());
         // The shortest items end first, so the running ones may already prove the mean to be higher.
         let mean = (self.seconds / self.items).max((self.seconds + elapsed) / (self.items + slots as f64));
-        if self.items == 0.0 || mean < LONG_ITEM {
+        let is_overdue = waiting == 0 && ages.iter().all(|age| *age > mean.max(LONG_ITEM));
+        if self.items == 0.0 || is_overdue {
+            return Some(SecondsLeft(None));
+        } else if mean < LONG_ITEM {
             return None;
         }
         let mut free_in: Vec<f64> = ages.iter().map(|age| (mean - age).max(0.0)).collect();
@@ -123,6 +126,8 @@ mod tests {
         assert_eq!(timeline(2, std::iter::repeat_n(1, 20)), []);
         let times = RunTimes { seconds: 1_200.0, items: 10.0 };
         assert_eq!(times.seconds_left(&[900.0], 0).unwrap().0, None);
+        assert_eq!(RunTimes { seconds: 4.0, items: 40.0 }.seconds_left(&[10.0], 0).unwrap().0, None);
+        assert_eq!(RunTimes::default().seconds_left(&[1.0], 9).unwrap().0, None);
         assert_eq!(times.seconds_left(&[], 5).unwrap().0, None);
     }
 }

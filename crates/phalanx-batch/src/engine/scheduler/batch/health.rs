@@ -27,7 +27,7 @@ const STREAK_FACTOR: u64 = 10;
 /// The outcomes of one batch's attempts on one worker.
 #[derive(Default)]
 pub(super) struct Outcomes {
-    successes: u64,
+    pub(super) successes: u64,
     failures: u64,
     streak: Option<Streak>,
 }

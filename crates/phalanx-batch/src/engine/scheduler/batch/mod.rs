@@ -490,8 +490,11 @@ impl Batch {
             Some(_) if end.warning().is_some_and(|warning| warning.kind == WarningKind::ExtraLine) => true,
             Some(_) => ticket.attempt.saturating_sub(losses) > retries,
         };
-        self.run_times.add(finished.duration_us, is_final);
         post.outcomes.add(now.at, &end, Duration::from_micros(finished.duration_us));
+        // The instant failures of a broken worker say nothing about the remaining items.
+        if post.outcomes.successes > 0 {
+            self.run_times.add(finished.duration_us, is_final);
+        }
         if is_final {
             self.failed_on.remove(&index);
         } else {
