@@ -29,11 +29,15 @@ impl Catalog {
         self.0.clock.unix_ms()
     }
 
-    /// Records a stopped attempt in place of any earlier one of its item.
+    /// Records a stopped attempt in place of any earlier one of its item. These records are not in a batch's size, so
+    /// none is written once half of the cluster state's quota is in use.
     pub(crate) async fn record_stopped(&self, id: BatchId, attempt: &ItemResult) -> Result<(), BatchError> {
         let (stored, key) = (self.get(id)?, numbered_key(id, STOPPED, attempt.index));
         let order = (attempt.round, attempt.attempt);
-        if self.value::<Record>(key.clone()).await?.is_some_and(|known| known.1 >= order) {
+        let state = self.0.state.local_status();
+        if state.bytes > state.quota / 2
+            || self.value::<Record>(key.clone()).await?.is_some_and(|known| known.1 >= order)
+        {
             return Ok(());
         }
         let mut space = self.page_space(&stored).min(INLINE_BYTES_MAX);
