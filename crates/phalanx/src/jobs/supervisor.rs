@@ -94,7 +94,7 @@ pub(crate) struct SupervisorDriver {
     followed: BTreeMap<(Tag, NodeId), Follower>,
     /// The ended attempts whose workers retain their resources, and have not been sent a decision yet.
     undecided: Vec<(Tag, NodeId)>,
-    /// The ended attempts whose workers have been told to expect a successor.
+    /// The ended attempts for which a successor has been announced.
     retained: Vec<(Tag, NodeId)>,
     work: FuturesUnordered<BoxFuture<'static, Completion>>,
     poll_at: Option<Instant>,
@@ -488,7 +488,7 @@ impl SupervisorDriver {
     }
 }
 
-// Tells workers how long to retain the resources of ended attempts.
+// Announces successors, so that workers retain the resources of ended attempts for long enough.
 
 impl SupervisorDriver {
     fn note_end(&mut self, tag: &Tag, node: &NodeId) {

@@ -170,7 +170,7 @@ pub(crate) async fn send_stop_grace(worker: WorkerHandle, task: TaskId, (grace, 
     }
 }
 
-/// Tells a worker whether and when a successor follows `ended`. Gives up after a few tries, because the worker frees
+/// Announces whether and when a successor follows `ended`. The retries are limited, because the worker frees
 /// the retained resources by itself.
 pub(crate) async fn send_successor(worker: WorkerHandle, ended: Tag, backoff: Option<Duration>) {
     let Ok(ended) = instance_of(&ended) else { return };
