@@ -126,6 +126,11 @@ fn csv_row(mut row: ItemRow, width: usize) -> String {
     fn text(value: Option<impl ToString>) -> String {
         value.map(|value| value.to_string()).unwrap_or_default()
     }
+    // The header is printed already, and a queue's later items may have more values. The last column takes them all.
+    let surplus = row.values.split_off(width.min(row.values.len()));
+    if let Some(last) = row.values.last_mut() {
+        last.extend(surplus.iter().flat_map(|value| ["\t", value]));
+    }
     row.values.resize(width, String::new());
     let rest = [
         row.state,
@@ -161,6 +166,13 @@ fn csv_line(cells: impl Iterator<Item = String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn csv_keeps_the_values_that_have_no_column() {
+        let row =
+            ItemRow { item: 2, values: ["a", "b", "c"].map(str::to_owned).into(), ..ItemRow::default() };
+        assert!(csv_row(row, 2).starts_with("2,a,\"b\tc\","));
+    }
 
     #[test]
     fn no_cell_is_a_formula_and_numbers_stay_numbers() {
