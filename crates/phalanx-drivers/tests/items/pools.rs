@@ -1,10 +1,11 @@
 //! Items that a pooled process reads from its standard input.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_jobs::items::{Cause, Command, ItemRun, Pool, WarningKind};
 
-use crate::batch::{ID, command, failure};
+use crate::batch::{ID, command, failure, warning};
 use crate::fixture::{is_running, start, until};
 
 fn pool(pool: Pool, script: &str) -> Command {
@@ -102,6 +103,28 @@ async fn process_that_cannot_be_seen_to_wait_is_tested_once() {
         let (batch, _directory) = start(pool(Pool::Lines, &format!("cat | {EVALUATE}")), |policy| policy);
         assert_eq!(batch.run(line).await.warning().map(|warning| warning.kind), kind);
         assert!(kind.is_some() || batch.output(line).await == batch.output(line).await);
+    }
+}
+
+#[tokio::test]
+async fn last_item_checks_what_the_processes_still_do() {
+    let opaque = format!("cat | {EVALUATE}");
+    let with_summary = format!("({EVALUATE}); echo summary");
+    for (script, line, kind) in [
+        (&*opaque, "echo", None),
+        (&with_summary, "echo", None),
+        (&opaque, "echo retrying; cat; echo", Some(WarningKind::ExtraLine)),
+        (EVALUATE, "(sleep 60; : > result) & echo", Some(WarningKind::KilledProcess)),
+    ] {
+        // With another device, the last item gets a process of its own.
+        for devices in [Vec::new(), vec![("GPU".into(), "1".into())]] {
+            let (batch, _directory) = start(pool(Pool::Lines, script), |policy| policy);
+            let (earlier, last) = if devices.is_empty() { ("echo", line) } else { (line, "echo") };
+            batch.output("echo").await;
+            batch.output(earlier).await;
+            let run = ItemRun { devices, is_last: Arc::new(true.into()), ..batch.item(last) };
+            assert_eq!(warning(&batch.attempt(run).await), kind, "{script}: {earlier}, {last}");
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use phalanx_base::{Boot, Resources};
@@ -79,6 +80,9 @@ pub(super) struct Lane {
     /// The share of the worker that stays idle for the batch's next item, while the batch reserves.
     pub(super) reserved: Option<f64>,
     pub(super) is_reserved_elsewhere: bool,
+    pub(super) is_ending: bool,
+    /// Whether the batch is ending and the queue is empty. The running attempts read this.
+    pub(super) is_last: Arc<AtomicBool>,
     pub(super) condition: Condition,
     /// The runner's version at the last change that the scheduler must learn of.
     pub(super) version: u64,
@@ -129,6 +133,8 @@ impl Lane {
             has_demand: false,
             reserved: None,
             is_reserved_elsewhere: false,
+            is_ending: false,
+            is_last: Arc::default(),
             condition: Condition::default(),
             version: 0,
             used: 0.0,
@@ -147,6 +153,10 @@ impl Lane {
             samples: 0,
             finished_at: now,
         }
+    }
+
+    pub(super) fn update_is_last(&self) {
+        self.is_last.store(self.is_ending && self.queue.is_empty(), Ordering::Relaxed);
     }
 
     /// Returns the number of items for which resources are reserved.

@@ -65,18 +65,18 @@ impl Background {
     }
 
     /// Waits for the remaining processes after the program's exit, and returns one that is still running. `out` is
-    /// the output directory, if the item's result depends on them.
-    pub(super) fn wait(&self, out: Option<&Path>) -> Option<Straggler> {
-        let mut waited = Duration::ZERO;
+    /// the output directory, if the item's result depends on them. Those of a pooled process get only a short time.
+    pub(super) fn wait(&self, out: Option<&Path>, is_pool: bool) -> Option<Straggler> {
+        let (mut waited, limit) = (Duration::ZERO, if is_pool { DETACHED_WAIT } else { WRITER_WAIT });
         while has_children() && !self.is_abandoned.load(Ordering::SeqCst) {
             if !self.is_terminated.load(Ordering::SeqCst) {
                 let out = out?;
                 if waited >= DETACHED_WAIT
-                    && let Some(straggler) = overdue(out, waited)
+                    && let Some(straggler) = overdue(out, waited >= limit)
                 {
                     // The process may have been exiting, or handing its work to another one.
                     std::thread::sleep(INTERVAL_MAX);
-                    if has_children() && overdue(out, waited).is_some() {
+                    if has_children() && overdue(out, waited >= limit).is_some() {
                         return Some(straggler);
                     }
                 }
@@ -109,7 +109,7 @@ pub(super) fn has_children() -> bool {
 }
 
 /// Returns the process with the most important open file, if its time is up.
-fn overdue(out: &Path, waited: Duration) -> Option<Straggler> {
+fn overdue(out: &Path, is_late: bool) -> Option<Straggler> {
     let [stdout, stderr] = ["/proc/self/fd/1", "/proc/self/fd/2"].map(|path| fs::read_link(path).ok());
     let open_file = |pid: u64| {
         let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
@@ -125,5 +125,5 @@ fn overdue(out: &Path, waited: Duration) -> Option<Straggler> {
         (kinds.max(), name)
     };
     let (open, name) = descendants("self").into_iter().map(open_file).max().unwrap_or_default();
-    (open.is_none() || waited >= WRITER_WAIT).then_some(Straggler { name, open })
+    (open.is_none() || is_late).then_some(Straggler { name, open })
 }

@@ -31,7 +31,7 @@ use crate::process::class::Exit;
 use crate::process::policy::Policy;
 use crate::process::protocol::{Resources, encode, take};
 use crate::process::supervisor::SUPERVISE_ITEMS;
-use crate::process::usage::sample_item;
+use crate::process::usage::{descendants, sample_item};
 
 /// How long a supervisor may take to start, to read a request or to reset its directory.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,6 +84,7 @@ pub(super) struct Slot {
     pipes: [pipe::Receiver; 2],
     /// The standard input of a pooled process.
     stdin: Option<pipe::Sender>,
+    exit_deadline: Option<Instant>,
     buffer: Box<[u8]>,
     bytes_max: u64,
     kills: MemoryKills,
@@ -107,6 +108,15 @@ pub(super) enum Outcome {
     },
     /// A pooled process has responded, and keeps running.
     Responded,
+}
+
+impl Outcome {
+    /// Warns if a pooled process has exited and left a process or a file, because neither is kept.
+    pub(super) fn warn_of_remains(&self, capture: &mut Capture) {
+        let Self::Exited { remains, .. } = self else { return };
+        remains.straggler.iter().for_each(|it| capture.warn(WarningKind::KilledProcess, &it.name));
+        remains.leftover.iter().for_each(|path| capture.warn(WarningKind::DiscardedFile, path));
+    }
 }
 
 /// The state of one item while it runs.
@@ -160,6 +170,7 @@ impl Slot {
             control: Control { socket: UnixStream::from_std(socket)?, buffer: BytesMut::new() },
             pipes: [stdout, pipe::Receiver::from_owned_fd(stderr.0.into())?],
             stdin,
+            exit_deadline: None,
             buffer: vec![0; READ_BYTES].into(),
             bytes_max: policy.item_bytes_max,
             kills: MemoryKills::open(&site.groups),
@@ -175,10 +186,13 @@ impl Slot {
         Ok(slot)
     }
 
-    /// Waits until the supervisor has verified that the directory is fresh.
-    pub(super) async fn ready(&mut self) -> io::Result<()> {
-        match timeout(RESPONSE_TIMEOUT, self.control.next()).await?? {
-            Report::Ready => Ok(()),
+    /// Waits until the supervisor has reset the directory. Returns `false` if uploads have to be restored.
+    pub(super) async fn ready(&mut self) -> io::Result<bool> {
+        // The supervisor looks at each upload.
+        let limit = RESPONSE_TIMEOUT + Duration::from_millis(self.site.uploads as u64);
+        match timeout(limit, self.control.next()).await?? {
+            Report::Ready => Ok(true),
+            Report::Incomplete => Ok(false),
             Report::Failed(why) => Err(reported(&why)),
             Report::Exited { .. } => Err(ErrorKind::InvalidData.into()),
         }
@@ -345,24 +359,41 @@ impl Slot {
         Ok(())
     }
 
-    /// Tests a process that cannot be seen to wait: ends its input, and checks that it exits without another line.
+    /// Returns whether a pooled process that writes lines cannot be seen to wait for its input.
+    pub(super) fn is_opaque(&self) -> bool {
+        self.idle_activity.is_some_and(|activity| activity != Activity::Reading)
+    }
+
+    /// Returns whether a pooled process may still be working on an item for which it has written a result.
+    pub(super) fn may_be_busy(&self) -> bool {
+        self.is_opaque() || self.site.supervisor.as_ref().is_some_and(|it| descendants(it.id()).len() > 1)
+    }
+
+    /// Ends the input of a pooled process, unless it has ended. Returns the time by which the process should exit.
+    pub(super) fn end_input(&mut self) -> Instant {
+        (self.stdin, self.is_spent) = (None, true);
+        *self.exit_deadline.get_or_insert_with(|| Instant::now() + CONFIRM_TIMEOUT)
+    }
+
+    /// Ends the input of a pooled process, and checks that it exits without another line, file or process.
     pub(super) async fn confirm_by_exit(
         &mut self,
         capture: &mut Capture,
         run: &ItemRun,
     ) -> Result<(), ItemFailure> {
-        (self.stdin, self.is_spent) = (None, true);
+        let deadline = self.end_input();
         let mut rest = Capture::new(self.site.spools.clone(), None, self.bytes_max);
         let mut attempt = Attempt { capture: &mut rest, exchange: None, run };
-        let has_exited = self.pump(&mut attempt, Instant::now() + CONFIRM_TIMEOUT).await?.is_some();
+        let outcome = self.pump(&mut attempt, deadline).await?;
         self.drain(Stream::Stdout, &mut attempt).await?;
         // An idle event loop may print a summary at the end of its input, or keep running.
-        match (rest.has_output(), self.idle_activity == Some(Activity::Polling)) {
+        match (rest.has_output() && self.is_opaque(), self.idle_activity == Some(Activity::Polling)) {
             (true, false) => return Err(stray_output()),
-            (false, is_polling) if is_polling || has_exited => {}
+            (false, is_polling) if is_polling || outcome.is_some() => {}
             (true, true) => capture.warn(WarningKind::ExtraLine, ""),
             (false, _) => capture.warn(WarningKind::BusyProcess, ""),
         }
+        outcome.inspect(|outcome| outcome.warn_of_remains(capture));
         Ok(())
     }
 
@@ -445,8 +476,13 @@ impl Slot {
 
     /// Fails if the item uses more than its limit, or more than nine tenths of the space that it could get.
     async fn check_disk(&self, spooled: u64) -> Result<(), ItemFailure> {
-        let directory = self.site.directory.clone();
-        let (used, free) = blocking(move || directory.usage()).await?;
+        let (directory, cache) = (self.site.directory.clone(), self.site.cache.clone());
+        let measure = move || {
+            let used = directory.usage();
+            cache.make_space(if used + spooled > SMALL_BYTES { (used + spooled) / 9 } else { 0 });
+            directory.free_bytes().map(|free| (used, free))
+        };
+        let (used, free) = blocking(measure).await?;
         let used = used + spooled;
         let advice = match used {
             used if used > self.bytes_max => "more than the worker allows (`item-bytes-max`)",
@@ -482,7 +518,7 @@ fn outcome(report: io::Result<Report>) -> Result<Outcome, ItemFailure> {
     match report {
         Ok(Report::Exited { exit, remains }) => Ok(Outcome::Exited { exit, remains }),
         Ok(Report::Failed(why)) => Err(not_started(reported(&why))),
-        Ok(Report::Ready) | Err(_) => Err(ItemFailure::new(
+        Ok(Report::Ready | Report::Incomplete) | Err(_) => Err(ItemFailure::new(
             Cause::WorkerLost,
             "the item's supervisor process died: check the worker's machine",
         )),
