@@ -320,10 +320,21 @@ pub fn parse_range(text: &str) -> Result<Items, ApiError> {
     })
 }
 
-/// Returns the warning for an argument that starts with a misspelled `{in}`, `{out}` or `{outdir}`.
+/// Returns the warning for an argument that starts with a misspelled `{in}`, `{out}` or `{outdir}`, or has a number
+/// that is the position of one column and the name of another.
 #[must_use]
 pub fn spelling_warning(word: &[u8], values: Values<'_>) -> Option<String> {
-    let name = str::from_utf8(word).ok()?.strip_prefix('{')?.split_once('}')?.0;
+    let text = str::from_utf8(word).ok()?;
+    for (position, name) in (1..).zip(values.columns) {
+        let is_other = name.parse().is_ok_and(|it| it != position && (1..=values.count).contains(&it));
+        if is_other && text.contains(&format!("{{{name}}}")) {
+            return Some(format!(
+                "{{{name}}} is the column at position {name}, and not the one with that name: rename the columns \
+                 with --columns"
+            ));
+        }
+    }
+    let name = text.strip_prefix('{')?.split_once('}')?.0;
     likely_meant(name, ["in", "input", "infile", "out", "output", "outfile", "outdir"])?;
     (!name.contains('{') && placeholder(word, values).is_none()).then(|| {
         format!("{{{name}}} is not a placeholder, and stays as it is: use {{in}}, {{out}} or {{outdir}}")

@@ -51,7 +51,8 @@ pub(super) fn open(mut lines: Lines, has_header: bool, warnings: Warnings) -> Re
     }
     let mut first = table.row()?;
     let values: Vec<String> = first.iter().flat_map(|row| &row.1).map(text).collect();
-    let is_header_doubtful = columns.iter().zip(&values).any(|(name, value)| resembles_data(name, value));
+    let is_header_doubtful = columns.iter().zip(&values).any(|(name, value)| resembles_data(name, value))
+        || are_plain_words(&columns, &values);
     let (width, model) = if has_header { (columns.len(), "header") } else { (values.len(), "first row") };
     let rows = move || match if first.is_some() { first.take() } else { table.row()? } {
         Some((line, values)) if values.len() != width => {
@@ -71,6 +72,16 @@ fn resembles_data(name: &str, value: &str) -> bool {
         || !name.is_empty() && name == value
         || extensions.is_some_and(|((_, one), (_, other))| !one.is_empty() && one == other)
         || ['/', '@'].iter().any(|mark| name.contains(*mark) && value.contains(*mark))
+}
+
+/// Returns whether the first two rows are only words, none of which marks the first one as a header.
+fn are_plain_words(columns: &[String], values: &[String]) -> bool {
+    const LABELS: [&str; 10] =
+        ["name", "id", "key", "value", "sample", "file", "host", "model", "label", "type"];
+    let is_word = |text: &String| text.len() > 1 && text.chars().all(|it| it.is_alphabetic() || it == ' ');
+    !columns.is_empty()
+        && columns.iter().chain(values).all(is_word)
+        && !columns.iter().any(|name| LABELS.iter().any(|label| name.eq_ignore_ascii_case(label)))
 }
 
 /// Returns a tab if the line has one outside quotes, and otherwise the more frequent of comma and semicolon.
