@@ -19,7 +19,7 @@ pub(super) fn queue(program: &Path, seed: Option<u32>) -> Result<(), String> {
 /// Runs a script whose first arguments are the xtask executable and the lab's directory.
 fn run_script(program: &Path, script: &str, timeout: &str, arguments: &[String]) -> Result<(), String> {
     let lab = Lab::new(&format!("check-{}", std::process::id()));
-    let _cleanup = lab.up(program, PROGRAMS, &[])?;
+    let _cleanup = lab.up(program, &["--allow-programs", PROGRAMS], &[])?;
     // The prelude is `$0`, so that errors have the script's own line numbers.
     let (prelude, script) = (include_str!("prelude.sh"), format!("eval \"$0\"; BASH_ARGV0=lab; {script}"));
     let bash = ["setpriv", "--pdeathsig", "TERM", "timeout", timeout, "bash", "-c", &script, prelude];

@@ -68,6 +68,18 @@ exits 1 connects laptop2 1
 lab link laptop2 0 0
 eventually connects laptop2 1
 
+step "block, unblock and disk"
+lab block c3 w2
+exits 1 connects w2 3
+eventually connects w2 1
+lab unblock c3 w2
+eventually connects w2 3
+lab disk w1 64
+prints 'No space left' on w1 fallocate --length 65M large
+lab disk w1 256
+on w1 fallocate --length 65M large
+eventually runs_programs w1
+
 step "freeze and thaw"
 lab freeze w1
 eventually prints 'State:.*stopped' cat "/proc/$(< w1/pid)/status"

@@ -79,8 +79,13 @@ impl Lab {
         Ok(launcher)
     }
 
-    /// Creates the hosts and the cluster. Workers allow `programs`, and control nodes get `init_flags`.
-    pub(super) fn up(&self, program: &Path, programs: &str, init_flags: &[&str]) -> Result<Cleanup, String> {
+    /// Creates the hosts and the cluster. Workers get `worker_flags`, and control nodes get `init_flags`.
+    pub(super) fn up(
+        &self,
+        program: &Path,
+        worker_flags: &[&str],
+        init_flags: &[&str],
+    ) -> Result<Cleanup, String> {
         let (name, directory) = (&self.name, self.directory.display());
         // The cleanup needs the lock, so it is declared first and dropped last.
         let cleanup = Cleanup::new(self)?;
@@ -97,7 +102,7 @@ impl Lab {
         let line = first.run("phalanx invite workers")?.out;
         let token = line.split_whitespace().find(|word| word.starts_with("phalanx-join-"));
         let token = token.ok_or("`phalanx invite workers` printed no join token")?;
-        let join = ["phalanx", "init", "--allow-programs", programs, "--allow-uploads", "--join", token];
+        let join = [&["phalanx", "init", "--allow-uploads", "--join", token], worker_flags].concat();
         for machine in self.machines() {
             match machine.role {
                 Role::Control => {}

@@ -39,6 +39,8 @@ const FROZEN: &str = "frozen";
 const COMMAND: &str = "command";
 const CUT: &str = "cut";
 const LINK: &str = "link";
+const BLOCKED: &str = "blocked";
+const DISK_SIZE: &str = "disk-size";
 
 #[derive(Debug)]
 pub(super) struct Machine<'a> {
@@ -66,9 +68,7 @@ impl Machine<'_> {
         match self.limitation {
             None => {}
             Some(Limitation::Nat) => drop(host.add_nat(&[])?),
-            Some(Limitation::SmallDisk { mebibytes }) => {
-                self.script(&format!("mount -t tmpfs -o size={mebibytes}m lab disk"))?;
-            }
+            Some(Limitation::SmallDisk { mebibytes }) => self.set_disk(mebibytes)?,
             Some(Limitation::MissingProgram(name)) => {
                 self.script(&format!("mkdir -m 755 memory/whiteouts; mknod memory/whiteouts/{name} c 0 0"))?;
             }
@@ -217,6 +217,36 @@ impl Machine<'_> {
         Ok(was_running)
     }
 
+    /// Sets the size of the disk. A disk without a limit first moves into memory, while the host is stopped.
+    pub(super) fn set_disk(&self, mebibytes: u32) -> Result<(), String> {
+        if mebibytes == 0 {
+            return Err("a disk needs at least 1 MiB".to_owned());
+        }
+        let record = format!("echo {mebibytes} > {DISK_SIZE}");
+        if self.read(DISK_SIZE).is_some() {
+            return self.script(&format!("mount -o remount,size={mebibytes}m disk; {record}"));
+        }
+        let was_running = self.node()?.is_some();
+        self.stop()?;
+        let moved = self.script(&format!(
+            "mv disk old; mkdir disk; mount -t tmpfs -o size={mebibytes}m lab disk
+             cp -a old/. disk || {{ umount disk; mv -T old disk; exit 1; }}
+             rm -rf old; {record}"
+        ));
+        if was_running { self.restart().and(moved) } else { moved }
+    }
+
+    /// Drops the packets from `other` without a response, as a firewall does.
+    pub(super) fn block(&self, other: &Self) -> Result<(), String> {
+        self.host.namespace.run(&format!("iptables --wait -A INPUT -s {} -j DROP", other.host.ip))?;
+        self.script(&format!("printf '{} ' >> {BLOCKED}", other.name))
+    }
+
+    pub(super) fn unblock(&self) -> Result<(), String> {
+        self.host.namespace.run("iptables --wait -F INPUT")?;
+        self.script(&format!("rm -f {BLOCKED}"))
+    }
+
     /// Moves the host to a switch of its own, which it shares with the other hosts that this process cuts off.
     /// The link stays up, so the host notices only that packets are lost.
     pub(super) fn cut(&self) -> Result<(), String> {
@@ -293,12 +323,13 @@ impl Machine<'_> {
             Role::Worker(cores) => format!("{cores}-core worker"),
             Role::Laptop(role) => format!("login with role {role}"),
         };
-        let description = match self.limitation {
+        let mut description = match self.limitation {
             Some(Limitation::Nat) => format!("{role} behind NAT"),
-            Some(Limitation::SmallDisk { mebibytes }) => format!("{role} with a {mebibytes} MiB disk"),
             Some(Limitation::MissingProgram(name)) => format!("{role} without {name}"),
-            Some(Limitation::SlowLink { .. }) | None => role,
+            Some(Limitation::SlowLink { .. } | Limitation::SmallDisk { .. }) | None => role,
         };
+        description.extend(self.read(DISK_SIZE).map(|size| format!(" with a {size} MiB disk")));
+        description.extend(self.read(BLOCKED).map(|hosts| format!("; blocks {hosts}")));
         Ok([self.name.to_owned(), self.host.ip.to_string(), state.to_owned(), link, description])
     }
 }

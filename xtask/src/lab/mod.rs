@@ -21,7 +21,7 @@ const NAME_BYTES_MAX: usize = 32;
 
 const USAGE: &str = "cargo xtask lab COMMAND [--name LAB]
 
-  up [--program PATH] [--allow-programs LIST] [--no-strict-state] [FLAG]…
+  up [--program PATH] [--allow-programs LIST] [--store-files SIZE] [--no-strict-state] [FLAG]…
                               start the lab; each FLAG goes to `phalanx init` on the control nodes
   status                      list the hosts
   down                        remove the lab with all its processes and files
@@ -34,6 +34,8 @@ const USAGE: &str = "cargo xtask lab COMMAND [--name LAB]
   freeze HOST…, thaw HOST…    suspend or resume all processes
   cut HOST…, reconnect HOST…  separate this group of hosts from all others, or undo that
   link HOST KBIT MS           set the rate in kbit/s and the added round-trip time; 0 removes either
+  block HOST…, unblock HOST…  drop all packets between these hosts, which still reach the others, or undo that
+  disk HOST MIB               set the size of the disk; the first time, this restarts a host whose disk had no limit
   snapshot HOST… [--label L]  copy the disks
   restore HOST… [--label L]   kill the hosts, put the copies back, and start the nodes that were running
   check [--program PATH]      test all of this on a temporary lab
@@ -78,7 +80,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
             let mut flags = flags.to_vec();
             let programs = take_option(&mut flags, "--allow-programs")?.unwrap_or(layout::PROGRAMS);
             let program = program(take_option(&mut flags, "--program")?)?;
-            lab.up(&program, programs, &[flags, command].concat())?.cancel();
+            let mut worker_flags = vec!["--allow-programs", programs];
+            worker_flags.extend(
+                take_option(&mut flags, "--store-files")?.iter().flat_map(|size| ["--store-files", size]),
+            );
+            lab.up(&program, &worker_flags, &[flags, command].concat())?.cancel();
             lab.print_status()?;
         }
         (["check"], []) => check::run(&program(None)?)?,
@@ -121,7 +127,8 @@ fn operate(lab: &Lab, mut words: Vec<&str>, command: &[&str]) -> Result<(), Stri
         }
         hosts.iter().map(|host| lab.machine(host)).collect::<Result<Vec<_>, _>>()?.iter().try_for_each(action)
     };
-    let number = |text: &str| text.parse().map_err(|_| format!("link needs whole numbers, not {text:?}"));
+    let number =
+        |text: &str| text.parse().map_err(|_| format!("{} needs whole numbers, not {text:?}", words[0]));
     match (&words[..], command) {
         (["status"], []) => lab.check_up().and_then(|()| lab.print_status()),
         (["put", host, paths @ ..], []) if !paths.is_empty() => each(&[host], &|it| it.put(paths)),
@@ -129,6 +136,13 @@ fn operate(lab: &Lab, mut words: Vec<&str>, command: &[&str]) -> Result<(), Stri
             each(hosts, &|_| Ok(())).and_then(|()| lab.install(path.as_ref(), hosts))
         }
         (["link", host, rate, delay], []) => each(&[host], &|it| it.set_link(number(rate)?, number(delay)?)),
+        (["disk", host, size], []) => each(&[host], &|it| it.set_disk(number(size)?)),
+        (["block", hosts @ ..], []) if hosts.len() > 1 => each(hosts, &|it| {
+            lab.machines()
+                .filter(|other| other.name != it.name && hosts.contains(&other.name))
+                .try_for_each(|other| it.block(&other))
+        }),
+        (["unblock", hosts @ ..], []) => each(hosts, &|it| it.unblock()),
         (["start", hosts @ ..], _) => {
             each(hosts, &|it| it.start(command).and_then(|()| it.save_command(command)))
         }
