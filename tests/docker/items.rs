@@ -20,8 +20,9 @@ use test_kit::docker::IMAGE;
 async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
     let fixture = Fixture::start().await;
     let name = NodeId::new("items-w").unwrap();
-    let containers =
-        Containers::open(fixture.policy(), CLUSTER_NAME, &name, &SystemEntropy::new()).await.unwrap();
+    let cache = tempfile::tempdir().unwrap();
+    let policy = fixture.policy().cache_in(cache.path());
+    let containers = Containers::open(policy, CLUSTER_NAME, &name, &SystemEntropy::new()).await.unwrap();
     let command_in = |image: &str, command| Command { image: Some(image.to_owned()), ..command };
     let (launcher, chunks) = (containers.launcher().unwrap(), Arc::default());
     let mut batch = Batch { launcher, command: command_in("alpine", scripts()), chunks };
@@ -52,7 +53,19 @@ async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
     end.load_partial_files(&*batch.chunks).await.unwrap();
     assert_eq!(batch.text(&end.files[0].content).await, "part");
     check_verdicts(&batch).await;
+    check_trees(&batch).await;
     fixture.shutdown().await;
+}
+
+/// Runs two batches with the same uploads and shared files, of which only the first fetches them.
+async fn check_trees(batch: &Batch) {
+    let trees = batch.sample_trees().await;
+    let script = "cat src/link src/large data/model && [ src/small -ot src/large ] && ! echo > data/model";
+    for store in [batch.chunks.clone(), Arc::default()] {
+        batch.launcher.release(batch::ID);
+        let end = batch.attempt(ItemRun { uploads: Some(trees.clone()), store, ..batch.item(script) }).await;
+        assert_eq!((warning(&end), end.output.size()), (Some(WarningKind::NoFile), 304_000));
+    }
 }
 
 /// Runs items that exit with 0, although their results may be wrong or missing.

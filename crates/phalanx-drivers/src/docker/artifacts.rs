@@ -6,7 +6,7 @@ use phalanx_jobs::items::artifact::{Artifact, BYTES_MAX};
 
 use super::class::Docker;
 use super::error::DockerError;
-use super::items::files::{Archive, DIRECTORY};
+use super::items::archive::{Archive, DIRECTORY};
 use super::run::Run;
 use crate::items::artifacts::{ArtifactCache, Shipment, describe, expand};
 use crate::options::RunOptions;
@@ -38,7 +38,7 @@ pub(super) async fn fetch(
 /// Copies the artifacts into a container that has not started.
 pub(super) async fn copy(shipment: Option<&Shipment>, api: &Api, container: &str) -> Result<(), DockerError> {
     let Some(shipment) = shipment else { return Ok(()) };
-    let copied = Archive::of_artifacts(shipment).copy_into(api, container).await;
+    let copied = Box::pin(Archive::new(None).copy_artifacts((api, container), shipment)).await;
     copied
         .map_err(|failure| DockerError::Invalid(format!("cannot unpack an artifact: {}", describe(&failure))))
 }

@@ -1,20 +1,17 @@
-//! Collects the output and the files of an attempt within their limits, and builds its result.
+//! Collects the output of an attempt within its limits, and builds its result.
 
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx_jobs::items::{
-    Cause, ChunkStore, Content, INLINE_BYTES_MAX, ItemEnd, ItemFailure, ItemRun, ItemWarning, NamedFile,
-    WarningKind,
+    Cause, ChunkStore, Content, ItemEnd, ItemFailure, ItemRun, ItemWarning, NamedFile, WarningKind,
 };
 
 use super::streams::{LiveStreams, Streams};
-use super::{Spool, Template, last_line};
+use super::{Collected, Template, last_line};
 use crate::output::Stream;
 
 /// The size limits of standard output, unless it goes to a file, and of standard error.
@@ -27,15 +24,6 @@ const EXCERPT_BYTES: u64 = 64 << 10;
 /// How much of the end of standard error is searched for the last line.
 const TAIL_BYTES: usize = 2 << 10;
 
-/// The limits on the number of files, the sum of their paths and the sum of their inline contents. Together
-/// they keep a result below `END_BYTES_MAX`.
-const FILES_MAX: usize = 1_000;
-const PATHS_BYTES_MAX: usize = 64 << 10;
-const INLINE_FILES_MAX: usize = 8;
-
-/// The number of an item's files that are stored at once.
-const STORES_MAX: usize = 8;
-
 /// The limits on the size of the files that are kept of a failed attempt, and on the time to store them.
 const PARTIAL_BYTES_MAX: u64 = 256 << 20;
 const PARTIAL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,7 +33,7 @@ const PARTIAL_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Capture {
     directory: Arc<Path>,
     streams: Arc<Streams>,
-    partial_files: Vec<NamedFile>,
+    partial_files: Collected,
     stdout_file: Option<Bytes>,
     tail: Vec<u8>,
     pub(crate) warning: Option<ItemWarning>,
@@ -74,7 +62,7 @@ impl Capture {
     /// Keeps the files of a program that has failed, if that is possible. `collect` gets their size limit.
     pub(crate) async fn salvage<F>(&mut self, failure: &ItemFailure, collect: impl FnOnce(u64) -> F)
     where
-        F: Future<Output = Result<Vec<NamedFile>, ItemFailure>>,
+        F: Future<Output = Result<Collected, ItemFailure>>,
     {
         if let Cause::Exit(_) | Cause::Signal(_) | Cause::Timeout | Cause::OutOfMemory | Cause::Cancelled =
             failure.cause
@@ -129,7 +117,7 @@ impl Capture {
     pub(crate) fn explain_empty_result(
         &mut self,
         template: &Template,
-        files: &[NamedFile],
+        files: &Collected,
         leftover: Option<&str>,
     ) {
         // Beside a collected standard output, a file in the working directory is probably temporary.
@@ -144,10 +132,13 @@ impl Capture {
     /// Stores the streams, and returns the result of an attempt that has failed or has produced these files.
     pub(crate) async fn finish(
         mut self,
-        outcome: Result<Vec<NamedFile>, ItemFailure>,
+        outcome: Result<Collected, ItemFailure>,
         store: &dyn ChunkStore,
     ) -> Result<ItemEnd, ItemFailure> {
-        let mut end = outcome.map_or_else(ItemEnd::from, |files| ItemEnd { files, ..ItemEnd::default() });
+        let (mut end, mut files) = match outcome {
+            Ok(files) => (ItemEnd::default(), files),
+            Err(failure) => (failure.into(), Vec::new()),
+        };
         let is_excessive = end
             .failure
             .as_ref()
@@ -157,19 +148,27 @@ impl Capture {
         let [stdout, stderr] = &*streams.spools.read().await;
         end.output = stdout.store(0..stdout.len().min(kept), store).await?;
         end.log = stderr.store(stderr.len().saturating_sub(kept)..stderr.len(), store).await?;
-        end.set_partial_files(&self.partial_files, store).await;
+        if !self.partial_files.is_empty() {
+            Box::pin(end.set_partial_files(std::mem::take(&mut self.partial_files), store)).await;
+        }
         if let Some(path) = self.stdout_file.take().filter(|_| end.failure.is_none()) {
-            if let Some(position) = end.files.iter().position(|file| file.path == path)
-                && end.files.remove(position).content != end.output
+            let content = std::mem::take(&mut end.output);
+            // Equal files of a local run have different handles.
+            let differs = |other: Content| match (&other, store.whole_files()) {
+                (Content::Stored { len, .. }, Some(_)) => *len != content.size(),
+                _ => other != content,
+            };
+            if let Some(position) = files.iter().position(|(file, _)| file.path == path)
+                && differs(files.remove(position).0.content)
             {
                 let detail = format!("out/{}, which --stdout replaced", String::from_utf8_lossy(&path));
                 self.warn(WarningKind::DiscardedFile, &detail);
             }
-            end.files.push(NamedFile {
-                path,
-                is_executable: false,
-                content: std::mem::take(&mut end.output),
-            });
+            let newest = files.iter().map(|(_, modified)| *modified).max().unwrap_or_default();
+            files.push((NamedFile { path, is_executable: false, content }, newest));
+        }
+        if !files.is_empty() {
+            Box::pin(end.set_files(files, store)).await?;
         }
         if let Some(warning) =
             self.warning.filter(|it| end.failure.is_none() || it.kind == WarningKind::ExtraLine)
@@ -177,74 +176,5 @@ impl Capture {
             end.set_warning(&warning);
         }
         Ok(end)
-    }
-}
-
-/// The list of an attempt's output files. `T` locates a file's bytes.
-pub(crate) struct FileQuota<T> {
-    files: Vec<(Bytes, bool, T)>,
-    paths_bytes: usize,
-    bytes: u64,
-    bytes_max: u64,
-}
-
-impl<T> FileQuota<T> {
-    pub(crate) fn new(bytes_max: u64) -> Self {
-        Self { files: Vec::new(), paths_bytes: 0, bytes: 0, bytes_max }
-    }
-
-    pub(crate) fn add(&mut self, path: &[u8], mode: u32, len: u64, location: T) -> Result<(), ItemFailure> {
-        self.paths_bytes += path.len();
-        self.bytes = self.bytes.saturating_add(len);
-        let excess = if self.files.len() == FILES_MAX {
-            format!("out/ has more than {FILES_MAX} files: pack them into an archive")
-        } else if self.paths_bytes > PATHS_BYTES_MAX {
-            format!(
-                "the paths in out/ total more than {PATHS_BYTES_MAX} bytes: pack the files into an archive"
-            )
-        } else if self.bytes > self.bytes_max {
-            format!("the files in out/ total more than {} bytes: split the item", self.bytes_max)
-        } else {
-            self.files.push((Bytes::copy_from_slice(path), mode & 0o100 != 0, location));
-            return Ok(());
-        };
-        Err(ItemFailure::new(Cause::OutputLimit, &excess))
-    }
-
-    /// Stores the files, ordered by path. `open` returns the bytes of each.
-    pub(crate) async fn store<F>(
-        mut self,
-        store: &dyn ChunkStore,
-        open: impl Fn(Bytes, T) -> F,
-    ) -> Result<Vec<NamedFile>, ItemFailure>
-    where
-        F: Future<Output = Result<(Arc<Spool>, Range<u64>), ItemFailure>>,
-    {
-        self.files.sort_by(|one, other| one.0.cmp(&other.0));
-        let (mut stores, mut inline_bytes) = (Vec::new(), 0);
-        for (path, is_executable, location) in self.files {
-            let opening = open(path.clone(), location);
-            stores.push(async move {
-                let (spool, range) = opening.await?;
-                Ok::<_, ItemFailure>(NamedFile {
-                    path,
-                    is_executable,
-                    content: spool.store(range, store).await?,
-                })
-            });
-        }
-        let mut files: Vec<NamedFile> = stream::iter(stores).buffered(STORES_MAX).try_collect().await?;
-        let mut puts = Vec::new();
-        for file in &mut files {
-            let Content::Inline(bytes) = &file.content else { continue };
-            inline_bytes += bytes.len();
-            // Bytes that are no longer than their hash would not shrink the result.
-            if inline_bytes > INLINE_FILES_MAX * INLINE_BYTES_MAX && bytes.len() > blake3::OUT_LEN {
-                puts.push(store.put(bytes.clone()));
-                file.content = Content::Stored { len: bytes.len() as u64, hash: blake3::hash(bytes).into() };
-            }
-        }
-        stream::iter(puts).buffer_unordered(STORES_MAX).try_collect::<()>().await?;
-        Ok(files)
     }
 }

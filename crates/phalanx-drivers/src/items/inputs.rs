@@ -5,19 +5,14 @@ use std::collections::BTreeSet;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use phalanx_jobs::items::{
-    ChunkStore, Content, ContentError, END_BYTES_MAX, ItemFailure, ItemRun, NamedFile,
-};
+use phalanx_jobs::items::{ContentError, END_BYTES_MAX, ItemFailure, ItemRun, NamedFile, TreeEntry};
 
-use super::not_started;
+use super::stage::Entries;
 use super::template::valid;
+use super::{Source, not_started};
 
 /// The limit on the files, each of which takes about 30 bytes of memory.
 const FILES_MAX: usize = 2_000_000;
-
-/// The number of small files that are downloaded at a time, and their size limit.
-const PREFETCHED_MAX: usize = 16;
-const PREFETCHED_BYTES_MAX: u64 = 256 << 10;
 
 struct Reader<'a> {
     pieces: BoxStream<'a, Result<Bytes, ContentError>>,
@@ -28,12 +23,14 @@ struct Reader<'a> {
     bytes_max: u64,
 }
 
-/// Returns an attempt's input files, with valid and distinct paths that are relative to its directory. A path that ends
-/// with `/` is a directory. The files may have `bytes_max` bytes in total.
-pub(crate) fn read_inputs(run: &ItemRun, bytes_max: u64) -> BoxStream<'_, Result<NamedFile, ItemFailure>> {
-    let (Some(list), store) = (&run.inputs, &*run.store) else { return stream::empty().boxed() };
+/// Returns an attempt's input files, with valid and distinct paths that are relative to its directory. The files may
+/// have `bytes_max` bytes in total.
+///
+/// `source` must not also read the files, because the list occupies its threads even while it is not polled.
+pub(crate) fn read_inputs<'a>(run: &ItemRun, source: &'a Source, bytes_max: u64) -> Entries<'a> {
+    let Some(list) = &run.inputs else { return stream::empty().boxed() };
     let reader = Reader {
-        pieces: list.stream(store),
+        pieces: list.stream(source),
         buffer: BytesMut::new(),
         seen: BTreeSet::new(),
         bytes: 0,
@@ -42,18 +39,11 @@ pub(crate) fn read_inputs(run: &ItemRun, bytes_max: u64) -> BoxStream<'_, Result
     let files = stream::try_unfold(reader, |mut reader| async move {
         Ok(reader.next().await?.map(|file| (file, reader)))
     });
-    files.map_ok(move |file| prefetch(store, file)).try_buffered(PREFETCHED_MAX).boxed()
-}
-
-async fn prefetch(store: &dyn ChunkStore, mut file: NamedFile) -> Result<NamedFile, ItemFailure> {
-    if file.content.size() <= PREFETCHED_BYTES_MAX {
-        file.content = Content::Inline(file.content.read(store).await?);
-    }
-    Ok(file)
+    files.boxed()
 }
 
 impl Reader<'_> {
-    async fn next(&mut self) -> Result<Option<NamedFile>, ItemFailure> {
+    async fn next(&mut self) -> Result<Option<TreeEntry>, ItemFailure> {
         let damaged = || not_started("the list of the step's input files is damaged");
         loop {
             let len = self.buffer.first_chunk().map(|len| u32::from_le_bytes(*len) as usize);
@@ -61,9 +51,10 @@ impl Reader<'_> {
                 return Err(damaged());
             }
             if let Some((len, entry)) = len.and_then(|len| Some((len, self.buffer[4..].get(..len)?))) {
-                let file = postcard::from_bytes(entry).map_err(|_| damaged())?;
+                let (file, rest) = postcard::take_from_bytes(entry).map_err(|_| damaged())?;
+                let age = postcard::from_bytes(rest).unwrap_or_default();
                 self.buffer.advance(4 + len);
-                return self.admit(file).map(Some).map_err(not_started);
+                return self.admit(file, age).map(Some).map_err(not_started);
             }
             match self.pieces.try_next().await? {
                 Some(piece) => self.buffer.extend_from_slice(&piece),
@@ -73,7 +64,7 @@ impl Reader<'_> {
         }
     }
 
-    fn admit(&mut self, file: NamedFile) -> Result<NamedFile, String> {
+    fn admit(&mut self, file: NamedFile, age: u32) -> Result<TreeEntry, String> {
         let path = valid(file.path.strip_suffix(b"/").unwrap_or(&file.path))?;
         self.bytes = self.bytes.saturating_add(file.content.size());
         if self.bytes > self.bytes_max || self.seen.len() >= FILES_MAX {
@@ -89,6 +80,10 @@ impl Reader<'_> {
                 "two items have written the input \"{path}\": name their files with {{out}}"
             ));
         }
-        Ok(NamedFile { path: [b"inputs/", &file.path[..]].concat().into(), ..file })
+        let path = [b"inputs/", path].concat().into();
+        Ok(match file.path.ends_with(b"/") {
+            true => TreeEntry::Directory(path),
+            false => TreeEntry::File(NamedFile { path, ..file }, age),
+        })
     }
 }

@@ -1,22 +1,39 @@
 //! The parts of running a batch item that programs and containers share: templates, uploads and results.
 
+#![cfg_attr(
+    not(all(feature = "process", target_os = "linux")),
+    allow(dead_code, reason = "containers have no directory on the worker")
+)]
+
 pub(crate) mod artifacts;
+mod cache;
 mod capture;
+pub(crate) mod directory;
 mod inputs;
+mod outputs;
+mod share;
+mod source;
 mod spool;
+pub(crate) mod stage;
 mod streams;
 mod template;
+mod uploads;
 
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use phalanx_jobs::items::{Cause, ItemEnd, ItemFailure, ItemRun};
 
 use crate::fault::Fault;
-pub(crate) use capture::{Capture, FileQuota};
+pub(crate) use cache::Cache;
+pub(crate) use capture::Capture;
 pub(crate) use inputs::read_inputs;
+pub(crate) use outputs::{Collected, Output, Outputs};
+pub(crate) use share::Share;
+pub(crate) use source::{Scope, Source};
 pub(crate) use spool::Spool;
 pub(crate) use template::{Invocation, Template};
 
@@ -99,6 +116,20 @@ pub(crate) fn not_a_file(path: &[u8]) -> ItemFailure {
         String::from_utf8_lossy(path)
     );
     ItemFailure::new(Cause::Aborted, &message)
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[allow(clippy::disallowed_methods, reason = "the times of files come from the real clock")]
+fn wall_clock() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+/// Returns the modification time for staged files. It is in the past, so that a write changes it despite a coarse clock.
+pub(crate) fn staging_time() -> SystemTime {
+    UNIX_EPOCH + Duration::from_secs(wall_clock().as_secs().saturating_sub(2))
 }
 
 /// Runs file operations on a thread that may block.

@@ -8,7 +8,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ContentWriter, INLINE_BYTES_MAX, ItemFailure};
 
 use super::{blocking, disk_failure, unused_name};
@@ -23,9 +22,12 @@ pub(crate) struct Spool {
 
 impl Spool {
     /// Wraps the first `file_len` bytes of an existing file.
-    #[cfg(all(feature = "process", target_os = "linux"))]
     pub(crate) fn from_file(file: File, file_len: u64) -> Self {
         Self { file: Some(Arc::new(file)), file_len, buffer: Vec::new() }
+    }
+
+    pub(crate) fn from_bytes(buffer: Vec<u8>) -> Self {
+        Self { buffer, ..Self::default() }
     }
 
     pub(crate) fn len(&self) -> u64 {
@@ -35,9 +37,11 @@ impl Spool {
     /// Appends bytes. The file is created in `directory`.
     pub(crate) async fn write(&mut self, bytes: &[u8], directory: &Path) -> Result<(), ItemFailure> {
         self.buffer.extend_from_slice(bytes);
-        if self.buffer.len() < CHUNK_BYTES {
-            return Ok(());
-        }
+        if self.buffer.len() < CHUNK_BYTES { Ok(()) } else { self.flush(directory).await }
+    }
+
+    /// Moves the bytes in memory to the file.
+    pub(super) async fn flush(&mut self, directory: &Path) -> Result<(), ItemFailure> {
         let file = match &self.file {
             Some(file) => file.clone(),
             None => self.file.insert(Arc::new(unnamed_file(directory).map_err(disk_failure)?)).clone(),
@@ -46,20 +50,6 @@ impl Spool {
         self.file_len +=
             blocking(move || file.write_all_at(&buffer, offset).map(|()| buffer.len() as u64)).await?;
         Ok(())
-    }
-
-    /// Appends `content`, and returns its range.
-    pub(crate) async fn fetch(
-        &mut self,
-        content: &Content,
-        store: &dyn ChunkStore,
-        directory: &Path,
-    ) -> Result<Range<u64>, ItemFailure> {
-        let (start, mut pieces) = (self.len(), content.stream(store));
-        while let Some(piece) = pieces.try_next().await? {
-            self.write(&piece, directory).await?;
-        }
-        Ok(start..self.len())
     }
 
     /// Returns the first piece of `range` and removes it from the range, or `None` if the range is empty.
@@ -88,6 +78,15 @@ impl Spool {
                 &self.buffer[range.start as usize..range.end as usize],
             )));
         }
+        if let Some(files) = store.whole_files().filter(|_| range.end - range.start > INLINE_BYTES_MAX as u64)
+        {
+            let [start, end] = [range.start, range.end].map(|at| at.saturating_sub(self.file_len) as usize);
+            let (file, tail) = (self.file.clone(), self.buffer[start..end].to_vec());
+            let head = range.start.min(self.file_len)..range.end.min(self.file_len);
+            if let Some(content) = blocking(move || files.keep(file.as_deref(), head, &tail)).await? {
+                return Ok(content);
+            }
+        }
         let mut writer = ContentWriter::new(store);
         while let Some(piece) = self.read(&mut range).await? {
             writer.write(&piece).await?;
@@ -97,6 +96,14 @@ impl Spool {
 }
 
 fn unnamed_file(directory: &Path) -> io::Result<File> {
+    // Unlike a removed file, such a file can get a name later, which saves a local run a copy.
+    #[cfg(target_os = "linux")]
+    if let flags = rustix::fs::OFlags::TMPFILE.bits() as i32
+        && let Ok(file) =
+            File::options().read(true).write(true).custom_flags(flags).mode(0o600).open(directory)
+    {
+        return Ok(file);
+    }
     let path = directory.join(unused_name(directory, "phalanx-spool"));
     let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
     fs::remove_file(path)?;

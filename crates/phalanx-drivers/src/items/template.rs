@@ -1,15 +1,13 @@
-//! Validates a batch's command template, expands it for an item, and caches its uploads.
+//! Validates a batch's command template, and expands it for an item.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use phalanx_jobs::items::{ChunkStore, Command, Item, ItemFailure, ItemRun, Piece, Word};
-use tokio::sync::OnceCell;
+use phalanx_jobs::items::{Command, Item, ItemFailure, ItemRun, NamedFile, Piece, TreeEntry, Word};
 
-use super::{Spool, not_started};
+use super::uploads::BatchFiles;
+use super::{Cache, not_started};
 
 /// The limits on the length of a path and of each of its components, as on Linux.
 const PATH_BYTES_MAX: usize = 4_095;
@@ -20,7 +18,7 @@ const NAME_BYTES_MAX: usize = 255;
 pub(crate) struct Template {
     pub(crate) command: Command,
     bytes_max: u64,
-    uploads: OnceCell<(Arc<Spool>, Vec<Range<u64>>)>,
+    pub(crate) files: BatchFiles,
 }
 
 /// A template after substitution. Paths are valid, and relative to the attempt's directory.
@@ -38,27 +36,13 @@ pub(crate) struct Invocation {
 
 impl Template {
     /// Decodes a template. The uploads and the input file may each have `bytes_max` bytes.
-    pub(crate) fn decode(template: &[u8], bytes_max: u64) -> Result<Self, String> {
+    pub(crate) fn decode(template: &[u8], bytes_max: u64, cache: &Arc<Cache>) -> Result<Self, String> {
         let command: Command = postcard::from_bytes(template).map_err(
             |_| "cannot decode the batch's command: submit a command, with a client of this version",
         )?;
-        let mut paths = BTreeSet::new();
-        for upload in &command.uploads {
-            let path = valid(&upload.path)?;
-            let top = path.split(|byte| *byte == b'/').next().unwrap_or_default();
-            let is_reserved = matches!(top, b"in" | b"out") || (top == b"inputs" && command.reads_inputs());
-            if is_reserved || !paths.insert(path) {
-                let path = path.escape_ascii();
-                return Err(format!(
-                    "the upload \"{path}\" collides with another upload, in/, inputs/ or out/: rename it"
-                ));
-            }
-        }
-        if command.uploads.iter().fold(0, |sum, upload| upload.content.size().saturating_add(sum)) > bytes_max
-        {
-            return Err(format!("the uploads exceed the worker's limit of {bytes_max} bytes for an item"));
-        }
-        let template = Self { command, bytes_max, uploads: OnceCell::new() };
+        let template = Self { command, bytes_max, files: BatchFiles::new(cache) };
+        template
+            .check_uploads(template.command.uploads.iter().map(|file| (&*file.path, file.content.size())))?;
         let has_placeholders = template.command.pieces().any(|piece| !matches!(piece, Piece::Text(_)));
         if template.command.pool.is_some() && (has_placeholders || template.command.stdout_file.is_some()) {
             return Err(
@@ -67,6 +51,30 @@ impl Template {
             );
         }
         Ok(template)
+    }
+
+    /// Checks the paths and the sizes of uploads.
+    pub(super) fn check_uploads<'a>(
+        &self,
+        uploads: impl Iterator<Item = (&'a [u8], u64)>,
+    ) -> Result<(), String> {
+        let (mut paths, mut bytes, bytes_max) = (BTreeSet::new(), 0, self.bytes_max);
+        for (path, size) in uploads {
+            let top = valid(path)?.split(|byte| *byte == b'/').next().unwrap_or_default();
+            let is_reserved =
+                matches!(top, b"in" | b"out") || (top == b"inputs" && self.command.reads_inputs());
+            if is_reserved || !paths.insert(path) {
+                let path = path.escape_ascii();
+                return Err(format!(
+                    "the upload \"{path}\" collides with another upload, in/, inputs/ or out/: rename it"
+                ));
+            }
+            bytes = size.saturating_add(bytes);
+        }
+        if bytes > bytes_max {
+            return Err(format!("the uploads exceed the worker's limit of {bytes_max} bytes for an item"));
+        }
+        Ok(())
     }
 
     /// Returns the words and environment variables for an item without values, to check what all items share.
@@ -126,21 +134,16 @@ impl Template {
         }
         Ok(invocation)
     }
+}
 
-    /// Returns the bytes of all uploads and the range of each. The first successful call fetches them.
-    pub(crate) async fn uploads(
-        &self,
-        store: &dyn ChunkStore,
-        directory: &Path,
-    ) -> Result<&(Arc<Spool>, Vec<Range<u64>>), ItemFailure> {
-        let fetch = async {
-            let (mut spool, mut ranges) = (Spool::default(), Vec::new());
-            for upload in &self.command.uploads {
-                ranges.push(spool.fetch(&upload.content, store, directory).await?);
-            }
-            Ok((Arc::new(spool), ranges))
-        };
-        self.uploads.get_or_try_init(|| fetch).await
+impl Invocation {
+    /// Returns the entries that only this attempt has: its input file, and the directories of its output paths.
+    pub(crate) fn entries(&self, run: &ItemRun) -> Vec<TreeEntry> {
+        let file =
+            |(path, content): (Vec<u8>, _)| NamedFile { path: path.into(), is_executable: false, content };
+        let input = self.input.clone().zip(run.item.file.clone()).map(|it| TreeEntry::File(file(it), 0));
+        let directories = self.directories.iter().filter(|path| *path != b"out");
+        directories.map(|path| TreeEntry::Directory(path.clone().into())).chain(input).collect()
     }
 }
 

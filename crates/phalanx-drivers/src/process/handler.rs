@@ -131,7 +131,8 @@ impl Programs {
         interpreter: &str,
         idle_timeout: Duration,
     ) -> Result<Interpreters, ProcessError> {
-        Interpreters::new(self.shared.policy.clone(), interpreter, idle_timeout).await
+        Interpreters::new(self.shared.policy.clone(), self.launcher.cache.clone(), interpreter, idle_timeout)
+            .await
     }
 
     async fn resume(&self, cx: &Arc<TaskContext<Process>>, run: Run) -> Result<Finished, ProcessError> {

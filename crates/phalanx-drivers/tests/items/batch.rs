@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use futures_util::future::BoxFuture;
 use phalanx_jobs::items::{
     BatchId, Cause, ChunkHash, ChunkStore, Command, Content, ContentError, END_BYTES_MAX, Item, ItemEnd,
-    ItemRun, Launcher, NamedFile, Piece, Transform, WarningKind, Word,
+    ItemRun, Launcher, NamedFile, Piece, Transform, TreeEntry, Uploads, WarningKind, Word, write_tree,
 };
 
 pub(crate) const ID: BatchId = BatchId(0xba7c);
@@ -79,6 +80,25 @@ impl Batch {
         self.command.uploads.push(NamedFile { path: path.into(), is_executable: true, content });
     }
 
+    /// Stores the upload `src` and the shared directory `data`, in six chunks.
+    pub(crate) async fn sample_trees(&self) -> Uploads {
+        let store = &*self.chunks;
+        let file = async |path: &'static str, byte, len, age| {
+            let content = Content::write(store, &vec![byte; len]).await.unwrap();
+            TreeEntry::File(NamedFile { path: path.into(), is_executable: false, content }, age)
+        };
+        let tree = [
+            TreeEntry::Shared("data".into()),
+            file("src/inline", b'i', 1_000, 0).await,
+            file("src/large", b'l', 300_000, 0).await,
+            TreeEntry::Link { path: "src/link".into(), target: "small".into() },
+            file("src/small", b's', 2_000, 1).await,
+        ];
+        let shared = [file("data/model", b'm', 2_000, 0).await, file("data/same", b'm', 2_000, 1).await];
+        let shared = Some(write_tree(&shared, store).await.unwrap());
+        Uploads { tree: write_tree(&tree, store).await.unwrap(), shared, ..Uploads::default() }
+    }
+
     pub(crate) fn item(&self, value: impl AsRef<[u8]>) -> ItemRun {
         ItemRun {
             secrets: Default::default(),
@@ -88,6 +108,7 @@ impl Batch {
             index: 6,
             item: Item { values: vec![Bytes::copy_from_slice(value.as_ref())], file: None },
             inputs: None,
+            uploads: None,
             attempt: 2,
             timeout: None,
             needs: Arc::default(),
@@ -95,6 +116,7 @@ impl Batch {
             input_root: None,
             limits_threads: false,
             is_followed: false,
+            is_last: Arc::default(),
             reactor: tokio::runtime::Handle::current(),
             stop: Default::default(),
             probe: Default::default(),
@@ -146,7 +168,7 @@ impl Batch {
     pub(crate) async fn files(&self, end: &ItemEnd) -> Vec<String> {
         assert_eq!(end.failure, None);
         let mut files = Vec::new();
-        for file in &end.files {
+        for (file, _) in end.read_files(&*self.chunks).try_collect::<Vec<_>>().await.unwrap() {
             files.push(format!("{}={}", file.path.escape_ascii(), self.text(&file.content).await));
         }
         files

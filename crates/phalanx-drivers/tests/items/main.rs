@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod batch;
+mod cache;
 mod fixture;
 mod handlers;
 mod pools;

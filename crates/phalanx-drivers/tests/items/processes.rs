@@ -89,7 +89,8 @@ async fn many_small_files_fit_in_a_result() {
     let script = |count| format!("for n in $(seq {count}); do printf %0900d $n > out/$n; done");
     let files = batch.files(&batch.run(script(1_000)).await).await;
     assert_eq!((files.len(), &files[999]), (1_000, &format!("999={:0900}", 999)));
-    assert_eq!(failure(&batch.run(script(1_001)).await).0, Cause::OutputLimit);
+    let end = batch.run(script(1_200)).await;
+    assert!(end.tree().is_some() && batch.files(&end).await.len() == 1_200);
 }
 
 #[tokio::test]

@@ -81,6 +81,7 @@ async fn items_run_as_the_configured_user_who_owns_their_files() {
     assert_eq!(batch.files(&end).await, ["a/b=one"]);
     assert_eq!(batch.text(&end.output).await, "65534 65534 54322 onetwo\n");
 
+    batch.launcher.release(ID);
     let base = fs::read_dir(directory.path().join("root")).unwrap().next().unwrap().unwrap().path();
     assert!(!base.join("x").exists());
     std::os::unix::fs::chown(base, Some(65_534), None).unwrap();

@@ -1,6 +1,7 @@
 //! Runs each batch item in its own container.
 
-pub(super) mod files;
+pub(super) mod archive;
+mod files;
 mod tar;
 mod wrapper;
 
@@ -8,7 +9,7 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::path::Path;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bollard::Docker as Api;
 use bollard::container::LogOutput;
@@ -18,12 +19,12 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use phalanx_jobs::items::{
-    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, NamedFile, STOP_GRACE, StopListener,
+    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, STOP_GRACE, StopListener,
 };
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
-use self::files::{Archive, DIRECTORY};
+use self::archive::{Archive, DIRECTORY, SHARED};
 use self::wrapper::Image;
 use super::cleanup::RemovalGuard;
 use super::control::{ContainerControl, Output, attach};
@@ -32,10 +33,10 @@ use super::error::DockerError;
 use super::handler::{STOP_SIGNAL, Shared};
 use super::images;
 use super::policy::Permit;
-use super::run::Run;
+use super::run::{Mount, MountSource, Run};
 use crate::items::{
-    Capture, FIRST_SAMPLE, GRACE, ITEM_BYTES_MAX, Invocation, Template, before_start, not_started,
-    thread_limits,
+    Cache, Capture, Collected, FIRST_SAMPLE, GRACE, ITEM_BYTES_MAX, Invocation, Share, Template,
+    before_start, lock, not_started, thread_limits,
 };
 use crate::output::Stream;
 
@@ -47,7 +48,8 @@ const MEMORY_BYTES_MIN: u64 = 6 << 20;
 pub(super) struct ContainerLauncher {
     shared: Arc<Shared>,
     batches: Mutex<BTreeMap<BatchId, Arc<Batch>>>,
-    /// The directory for uploads and output that do not fit in memory.
+    cache: Arc<Cache>,
+    /// The directory for input and output that do not fit in memory.
     spools: Arc<Path>,
 }
 
@@ -57,12 +59,17 @@ struct Batch {
     image: OnceCell<Image>,
 }
 
-fn decode(template: &[u8]) -> Result<Template, String> {
-    let template = Template::decode(template, ITEM_BYTES_MAX)?;
+fn decode(template: &[u8], cache: &Arc<Cache>) -> Result<Template, String> {
+    let template = Template::decode(template, ITEM_BYTES_MAX, cache)?;
     match template.command.image.is_some() && template.command.pool.is_none() {
         true => Ok(template),
         false => Err("a batch of the class `docker` needs an image, and cannot use a pool".to_owned()),
     }
+}
+
+fn mount(share: &Share) -> Mount {
+    let source = MountSource::Host(share.path.to_string_lossy().into_owned());
+    Mount { source, target: SHARED.to_owned(), read_only: true }
 }
 
 fn interrupted(error: Error) -> ItemFailure {
@@ -71,11 +78,15 @@ fn interrupted(error: Error) -> ItemFailure {
 
 impl ContainerLauncher {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, batches: Mutex::default(), spools: std::env::temp_dir().into() }
+        let (owner, user) = (&shared.owner, rustix::process::geteuid().as_raw());
+        let hash = blake3::hash(format!("{user}/{}/{}", owner.cluster, owner.worker).as_bytes());
+        let path = shared.policy.cache_parent.join(format!(".phalanx-cache-{:.16}", hash.to_hex().as_str()));
+        let cache = Cache::open(std::path::absolute(&path).unwrap_or(path), None);
+        Self { shared, cache, batches: Mutex::default(), spools: std::env::temp_dir().into() }
     }
 
     fn batches(&self) -> MutexGuard<'_, BTreeMap<BatchId, Arc<Batch>>> {
-        self.batches.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.batches)
     }
 
     fn batch(&self, run: &ItemRun) -> Result<Arc<Batch>, String> {
@@ -83,7 +94,8 @@ impl ContainerLauncher {
         if let Some(batch) = batches.get(&run.batch) {
             return Ok(batch.clone());
         }
-        let batch = Batch { template: decode(&run.template)?, image: OnceCell::new() };
+        let mut batch = Batch { template: decode(&run.template, &self.cache)?, image: OnceCell::new() };
+        batch.template.files.trees.clone_from(&run.uploads);
         Ok(batches.entry(run.batch).or_insert(Arc::new(batch)).clone())
     }
 
@@ -133,8 +145,8 @@ impl ContainerLauncher {
         let image = image.await.map_err(not_started)?;
         run.environment.extend(thread_limits(item, |name| image.variables.contains(name)));
         let is_wrapped = image.wrap(&mut run);
-        let archive =
-            Archive::fetch(template, &invocation, item, &self.spools).await.map_err(before_start)?;
+        let share = Box::pin(template.share(item)).await.map_err(before_start)?;
+        permit.mounts.extend(share.as_deref().map(mount));
 
         let registered = shared.tasks.register_item(shared.container_name());
         let container = &registered.container;
@@ -145,8 +157,10 @@ impl ContainerLauncher {
         // A need is a limit only where the daemon can enforce one.
         created.warnings.retain(|warning| requires_memory_limit || !warning.contains("memory limit"));
         super::handler::check_limits(&created.warnings).map_err(not_started)?;
+        let archive = Archive::new(share.as_deref());
         let modified = archive.modified;
-        archive.copy_into(api, container).await.map_err(before_start)?;
+        let copying = archive.copy_item((api, container), (template, &invocation), item, &self.spools);
+        Box::pin(copying).await.map_err(before_start)?;
         let failed = |error| not_started(to_docker_error(error));
         let output = attach(api, container).await.map_err(failed)?;
         let stop = item.stop.listen();
@@ -158,7 +172,10 @@ impl ContainerLauncher {
             stop_signal: STOP_SIGNAL.into(),
         };
         let mut capture = Capture::new(self.spools.clone(), invocation.stdout_file.clone(), ITEM_BYTES_MAX);
-        let watched = Box::pin(watch((&control, is_wrapped), output, &mut capture, item, stop)).await;
+        let mut watched = Box::pin(watch((&control, is_wrapped), output, &mut capture, item, stop)).await;
+        if let Some(share) = share {
+            watched = watched.and(share.check().await);
+        }
         let staged = (template, &invocation, modified);
         let files = Box::pin(self.collect(&control, watched, &mut capture, staged, item)).await;
         removal.remove_exited().await;
@@ -173,7 +190,7 @@ impl ContainerLauncher {
         capture: &mut Capture,
         (template, invocation, modified): (&Template, &Invocation, u64),
         item: &ItemRun,
-    ) -> Result<Vec<NamedFile>, ItemFailure> {
+    ) -> Result<Collected, ItemFailure> {
         let collect = |limit| files::collect(api, container, &*item.store, &self.spools, limit);
         if let Err(failure) = watched {
             capture.salvage(&failure, collect).await;
@@ -181,7 +198,7 @@ impl ContainerLauncher {
         }
         let mut files = collect(ITEM_BYTES_MAX).await?;
         wrapper::take_report(&mut files, capture)?;
-        if files.iter().all(|file| file.content.size() == 0) {
+        if files.iter().all(|(file, _)| file.content.size() == 0) {
             let leftover = files::leftover(api, container, (template, invocation), modified).await?;
             capture.explain_empty_result(template, &files, leftover.as_deref());
         }
@@ -275,7 +292,7 @@ async fn exited(control: &ContainerControl) -> Result<(), ItemFailure> {
 
 impl Launcher for ContainerLauncher {
     fn check(&self, template: &Bytes) -> Result<(), String> {
-        let template = decode(template)?;
+        let template = decode(template, &self.cache)?;
         self.permit(&template, &template.sample()).map(drop).map_err(|error| error.to_string())
     }
 

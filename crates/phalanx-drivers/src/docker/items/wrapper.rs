@@ -8,12 +8,12 @@ use bollard::exec::StartExecOptions;
 use bollard::models::ExecConfig;
 use bollard::query_parameters::DownloadFromContainerOptionsBuilder;
 use futures_util::StreamExt;
-use phalanx_jobs::items::{Content, ItemFailure, NamedFile, WarningKind};
+use phalanx_jobs::items::{Content, ItemFailure, WarningKind};
 
-use super::files::DIRECTORY;
+use super::archive::DIRECTORY;
 use crate::docker::daemon::is_not_found;
 use crate::docker::run::Run;
-use crate::items::{Capture, DETACHED_WAIT, WRITER_WAIT, killed_writer};
+use crate::items::{Capture, Collected, DETACHED_WAIT, WRITER_WAIT, killed_writer};
 
 const SHELL: &str = "/bin/sh";
 
@@ -75,9 +75,9 @@ pub(super) async fn terminate(api: &Api, container: &str) -> Result<(), Error> {
 }
 
 /// Removes the wrapper's report from the collected files, and turns it into a failure or a warning.
-pub(super) fn take_report(files: &mut Vec<NamedFile>, capture: &mut Capture) -> Result<(), ItemFailure> {
-    if let Some(position) = files.iter().position(|file| file.path == REPORT) {
-        if files.remove(position).content == Content::Inline("output".into()) {
+pub(super) fn take_report(files: &mut Collected, capture: &mut Capture) -> Result<(), ItemFailure> {
+    if let Some(position) = files.iter().position(|(file, _)| file.path == REPORT) {
+        if files.remove(position).0.content == Content::Inline("output".into()) {
             return Err(killed_writer("a background process"));
         }
         capture.warn(WarningKind::KilledProcess, "");

@@ -71,6 +71,7 @@ pub struct Policy {
     pub(super) log_bytes_max: u64,
     pub(super) daemon_away_max: Duration,
     pub(super) on_orphans: OnOrphans,
+    pub(super) cache_parent: PathBuf,
 }
 
 /// An error in a Docker [`Policy`].
@@ -134,6 +135,7 @@ impl Policy {
             log_bytes_max: LOG_BYTES_MAX,
             daemon_away_max: DAEMON_RECONNECT_TIMEOUT,
             on_orphans: OnOrphans::default(),
+            cache_parent: std::env::temp_dir(),
         }
     }
 
@@ -267,6 +269,14 @@ impl Policy {
     #[must_use]
     pub fn on_orphans(mut self, on_orphans: OnOrphans) -> Self {
         self.on_orphans = on_orphans;
+        self
+    }
+
+    /// Sets the directory below which the files of batches are cached. The daemon mounts shared files from there, so it
+    /// must see the same path. Default: the temporary directory.
+    #[must_use]
+    pub fn cache_in(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.cache_parent = directory.into();
         self
     }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -193,11 +193,7 @@ async fn unpack(
             EntryKind::File { is_executable, .. } => {
                 top.create(path.as_ref(), is_executable, owner).map(Some)
             }
-            EntryKind::Link(target) => {
-                let (parent, name) = path.rsplit_once('/').unwrap_or(("", &path));
-                let parent = top.descend(parent.as_ref(), Some(owner))?;
-                symlink(target, parent.entry(name)).map(|()| None)
-            }
+            EntryKind::Link(target) => top.link(path.as_ref(), target.as_ref(), owner).map(|()| None),
         };
         let Some(mut file) = blocking(create).await? else { continue };
         while let Some(piece) = spool.read(&mut range).await? {

@@ -1,20 +1,26 @@
 //! Copies uploads and inputs into a slot's directory, and collects the files below `out/`.
 
+use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
-use phalanx_jobs::items::{ChunkStore, ItemFailure, ItemRun, NamedFile};
+use futures_util::{FutureExt, StreamExt, stream};
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ItemFailure, ItemRun, TreeEntry};
 
-use super::directory::{Directory, Owner, as_path, backdate};
+use super::directory::{Directory, Owner, as_path};
 use super::site::Site;
+use crate::items::stage::{Stager, size};
 use crate::items::{
-    FileQuota, Invocation, Spool, Template, blocking, disk_failure, is_incidental, not_a_file, read_inputs,
+    Collected, Invocation, Output, Outputs, Scope, Source, Spool, Template, blocking, disk_failure,
+    is_incidental, not_a_file, read_inputs, staging_time,
 };
+
+/// The number of outputs that are opened by the thread that lists them, which saves a change of threads for each.
+const EAGER_FILES_MAX: usize = 8;
 
 pub(super) async fn create(
     site: &Site,
@@ -32,97 +38,91 @@ pub(super) async fn append(mut file: File, piece: Bytes) -> Result<File, ItemFai
 
 /// Fails if `bytes` exceed the size of the disk, so that the item does not wait for free space.
 pub(super) fn check_capacity(site: &Site, bytes: u64) -> Result<(), ItemFailure> {
-    let disk =
-        rustix::fs::fstatvfs(&site.directory.0).map_err(|error| disk_failure(std::io::Error::from(error)))?;
-    match disk.f_blocks.saturating_mul(disk.f_frsize) {
-        // Some file systems report no sizes.
-        capacity if capacity == 0 || bytes <= capacity => Ok(()),
-        capacity => Err(disk_failure(format!("they have {bytes} bytes, but the disk holds only {capacity}"))),
+    if bytes <= CHUNK_BYTES as u64 {
+        Ok(())
+    } else {
+        site.directory.check_capacity(bytes).map_err(disk_failure)
     }
 }
 
-/// Gives a new slot its own copy of the uploads.
+fn stager(site: &Site, source: Source) -> Stager {
+    let shared = site.share.as_ref().map(|share| share.path.clone()).unwrap_or_default();
+    Stager { source, directory: site.directory.clone(), owner: site.owner, newest: staging_time(), shared }
+}
+
+/// Gives a slot its own copy of the uploads.
 pub(super) async fn stage_uploads(
     site: &Site,
     template: &Template,
-    store: &dyn ChunkStore,
-    owner: Owner,
+    run: &ItemRun,
 ) -> Result<(), ItemFailure> {
-    let sizes = template.command.uploads.iter().map(|upload| upload.content.size());
-    check_capacity(site, sizes.fold(0, u64::saturating_add))?;
-    let (spool, ranges) = template.uploads(store, &site.spools).await?;
-    for (upload, range) in template.command.uploads.iter().zip(ranges) {
-        let (mut file, mut range) =
-            (create(site, &upload.path, upload.is_executable, owner).await?, range.clone());
-        while let Some(piece) = spool.read(&mut range).await? {
-            file = append(file, piece).await?;
-        }
-        blocking(move || backdate(&file)).await?;
-    }
-    Ok(())
+    let uploads = template.uploads(run).await?;
+    check_capacity(site, uploads.iter().map(size).fold(0, u64::saturating_add))?;
+    write_uploads(site, template.source(run, Scope::Uploads), uploads).await
+}
+
+/// Replaces the uploads that the supervisor has removed because an item changed them.
+pub(super) async fn restore_uploads(
+    site: &Site,
+    template: &Template,
+    run: &ItemRun,
+) -> Result<(), ItemFailure> {
+    let (directory, uploads) = (site.directory.clone(), template.known_uploads());
+    let find_missing = move || {
+        let (mut present, input) = (BTreeSet::new(), TreeEntry::Directory("in".into()));
+        directory.walk(&mut |_, path, _| Ok(present.insert(path.as_os_str().as_bytes().to_vec())))?;
+        Ok(uploads.iter().chain([&input]).filter(|it| !present.contains(&**it.path())).cloned().collect())
+    };
+    let missing: Vec<_> = blocking(find_missing).await?;
+    write_uploads(site, template.source(run, Scope::Uploads), &missing).await
+}
+
+async fn write_uploads(site: &Site, source: Source, entries: &[TreeEntry]) -> Result<(), ItemFailure> {
+    let newest = site.share.as_ref().map_or(site.staged_at, |share| share.newest);
+    Stager { newest, ..stager(site, source) }
+        .stage(stream::iter(entries.iter().cloned().map(Ok)).boxed())
+        .await
 }
 
 /// Writes an item's input file, and creates the directories of its output paths.
 pub(super) async fn stage_input(
     site: &Site,
+    template: &Template,
     invocation: &Invocation,
     run: &ItemRun,
-    owner: Owner,
 ) -> Result<(), ItemFailure> {
-    if let (Some(path), Some(content)) = (&invocation.input, &run.item.file) {
-        check_capacity(site, content.size())?;
-        let (mut file, mut pieces) = (create(site, path, false, owner).await?, content.stream(&*run.store));
-        while let Some(piece) = pieces.try_next().await? {
-            file = append(file, piece).await?;
-        }
-        blocking(move || backdate(&file)).await?;
-    }
-    if invocation.directories.iter().all(|path| path == b"out") {
+    let entries = invocation.entries(run);
+    if entries.is_empty() {
         return Ok(());
     }
-    let (directory, paths) = (site.directory.clone(), invocation.directories.clone());
-    blocking(move || {
-        paths.iter().try_for_each(|path| directory.descend(as_path(path), Some(owner)).map(drop))
-    })
-    .await
+    check_capacity(site, entries.iter().map(size).sum())?;
+    Box::pin(stager(site, template.source(run, Scope::Item)).stage(stream::iter(entries).map(Ok).boxed()))
+        .await
 }
 
 /// Writes the files of the steps that the item's step waits for.
 pub(super) async fn stage_step_inputs(
     site: &Site,
+    template: &Template,
     run: &ItemRun,
-    owner: Owner,
     bytes_max: u64,
 ) -> Result<(), ItemFailure> {
-    let (mut inputs, mut bytes) = (read_inputs(run, bytes_max), 0);
-    while let Some(NamedFile { path, is_executable, content }) = inputs.try_next().await? {
-        if path.ends_with(b"/") {
-            let directory = site.directory.clone();
-            blocking(move || directory.descend(as_path(&path), Some(owner))).await?;
-            continue;
-        }
-        bytes += content.size();
-        check_capacity(site, bytes)?;
-        let (mut file, mut pieces) =
-            (create(site, &path, is_executable, owner).await?, content.stream(&*run.store));
-        while let Some(piece) = pieces.try_next().await? {
-            file = append(file, piece).await?;
-        }
-    }
-    Ok(())
+    let (list, mut bytes) = (template.source(run, Scope::Inputs), 0);
+    let inputs = read_inputs(run, &list, bytes_max).map(move |entry| {
+        bytes += entry.as_ref().map_or(0, size);
+        check_capacity(site, bytes).and(entry)
+    });
+    stager(site, template.source(run, Scope::Inputs)).stage(inputs.boxed()).await
 }
 
 /// Returns a file that a pooled process has created in its directory.
 pub(super) async fn leftover(site: &Site, template: &Template) -> Option<String> {
-    let (directory, uploads) = (site.directory.clone(), template.command.uploads.clone());
+    let (directory, uploads) = (site.directory.clone(), template.known_uploads());
     let search = move || {
-        let mut found = None;
+        let (mut found, uploads) = (None, uploads.iter().map(|it| &**it.path()).collect::<BTreeSet<_>>());
         directory.walk(&mut |_, path, metadata| {
             let bytes = path.as_os_str().as_bytes();
-            if metadata.is_file()
-                && !is_incidental(bytes)
-                && uploads.iter().all(|upload| upload.path != bytes)
-            {
+            if metadata.is_file() && !is_incidental(bytes) && !uploads.contains(bytes) {
                 found = Some(path.to_string_lossy().into_owned());
             }
             Ok(found.is_none() && !is_incidental(bytes))
@@ -132,34 +132,80 @@ pub(super) async fn leftover(site: &Site, template: &Template) -> Option<String>
     blocking(search).await.ok()?
 }
 
-/// Stores the files below `out/`. A link or another special file fails the item.
-pub(super) async fn collect(
-    directory: Arc<Directory>,
-    store: &dyn ChunkStore,
+/// An output file that a local run has taken over, or whose bytes are still to be stored.
+enum Opened {
+    Kept(Content),
+    Bytes(Spool),
+}
+
+type Location = Option<Box<Opened>>;
+
+/// Opens an output. A small one is read and closed, because thousands are stored at a time. Blocks.
+fn open(
+    out: &Directory,
+    output: &Output<Location>,
     owner: Owner,
-    bytes_max: u64,
-) -> Result<Vec<NamedFile>, ItemFailure> {
-    let list = move || {
-        let (out, mut files) = (directory.descend("out".as_ref(), None)?, FileQuota::new(bytes_max));
-        let mut added = Ok(());
-        let walked = out.walk(&mut |_, path, metadata| {
-            if metadata.is_file() {
-                added =
-                    files.add(path.as_os_str().as_bytes(), metadata.mode(), metadata.len(), metadata.len());
-            } else if !metadata.is_dir() {
-                added = Err(not_a_file(&[b"out/", path.as_os_str().as_bytes()].concat()));
-            }
-            if added.is_ok() { Ok(true) } else { Err(io::Error::from(ErrorKind::QuotaExceeded)) }
-        });
-        match added {
-            Ok(()) => walked.map(|()| Ok((Arc::new(out), files))),
-            Err(failure) => Ok(Err(failure)),
+    store: &dyn ChunkStore,
+) -> io::Result<Opened> {
+    let (mut file, len) = (out.read(as_path(&output.path), owner)?, output.len);
+    if let Some(files) = store.whole_files()
+        && let Some(content) = files.keep(Some(&file), 0..len, &[])?
+    {
+        return Ok(Opened::Kept(content));
+    } else if len > CHUNK_BYTES as u64 {
+        return Ok(Opened::Bytes(Spool::from_file(file, len)));
+    }
+    let mut bytes = vec![0; len as usize];
+    file.read_exact(&mut bytes).map(|()| Opened::Bytes(Spool::from_bytes(bytes)))
+}
+
+/// Lists the files in `out`. A link or another special file fails the item. Blocks.
+fn list(out: &Directory, bytes_max: u64) -> Result<Outputs<Location>, ItemFailure> {
+    let (mut outputs, mut added) = (Outputs::new(bytes_max), Ok(()));
+    let walked = out.walk(&mut |_, path, metadata| {
+        let path = Bytes::copy_from_slice(path.as_os_str().as_bytes());
+        if metadata.is_file() {
+            let (mode, len, modified) =
+                (metadata.mode(), metadata.len(), (metadata.mtime(), metadata.mtime_nsec()));
+            added = outputs.add(Output { path, mode, len, modified, location: None });
+        } else if !metadata.is_dir() {
+            added = Err(not_a_file(&[b"out/", &*path].concat()));
         }
+        if added.is_ok() { Ok(true) } else { Err(io::Error::from(ErrorKind::QuotaExceeded)) }
+    });
+    added.and(walked.map_err(disk_failure)).map(|()| outputs)
+}
+
+/// Stores the files below `out/`, and moves the large ones into the cache.
+pub(super) async fn collect(
+    site: &Site,
+    template: &Template,
+    run: &ItemRun,
+    bytes_max: u64,
+) -> Result<Collected, ItemFailure> {
+    let (directory, owner, store) = (site.directory.clone(), site.owner, run.store.clone());
+    let prepare = move || {
+        let out = directory.descend("out".as_ref(), None)?;
+        let mut outputs = list(&out, bytes_max);
+        for output in outputs.iter_mut().flat_map(|outputs| &mut outputs.files).take(EAGER_FILES_MAX) {
+            output.location = Some(Box::new(open(&out, output, owner, &*store)?));
+        }
+        Ok((Arc::new(out), outputs))
     };
-    let (out, files) = blocking(list).await??;
-    let open = move |path: Bytes, len: u64| {
-        let out = out.clone();
-        blocking(move || Ok((Arc::new(Spool::from_file(out.read(as_path(&path), owner)?, len)), 0..len)))
+    let (out, outputs) = blocking(prepare).await?;
+    let (out, source) = (&out, &template.source(run, Scope::Item));
+    let save = move |mut output: Output<Location>| async move {
+        let (path, directory, store) = (output.path.clone(), out.clone(), run.store.clone());
+        let opened = match output.location.take() {
+            Some(opened) => *opened,
+            None => source.blocking(move || open(&directory, &output, owner, &*store)).await?,
+        };
+        let content = match opened {
+            Opened::Kept(content) => content,
+            Opened::Bytes(spool) => spool.store(0..spool.len(), &*run.store).await?,
+        };
+        source.adopt(&content, out, as_path(&path)).await;
+        Ok(content)
     };
-    files.store(store, open).await
+    outputs?.store(&*run.store, move |output| save(output).boxed()).await
 }

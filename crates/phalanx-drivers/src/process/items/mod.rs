@@ -7,7 +7,6 @@
 mod activity;
 pub(super) mod artifacts;
 mod background;
-mod directory;
 mod files;
 mod memory_kills;
 mod meter;
@@ -22,17 +21,16 @@ use std::io::ErrorKind;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_jobs::items::{
-    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, NamedFile, Piece, Pool, WarningKind,
+    BatchId, Cause, ChunkHash, ItemEnd, ItemFailure, ItemRun, Launcher, Piece, Pool, WarningKind,
 };
 use tokio::time::{Instant, sleep};
 
-use self::activity::Activity;
 use self::background::{OpenFile, Straggler};
 use self::directory::as_path;
 use self::pool::{Exchange, stray_output};
@@ -45,7 +43,8 @@ use super::class::{Exit, Limits, ProcessError, Run};
 use super::policy::{Permit, Policy, SEARCH};
 use crate::fault::{Fault, described, reported};
 use crate::items::{
-    Capture, Invocation, Template, before_start, blocking, killed_writer, not_started, thread_limits,
+    Cache, Capture, Collected, Invocation, Template, before_start, blocking, directory, killed_writer, lock,
+    not_started, thread_limits,
 };
 use crate::output::Stream;
 use crate::secrets::SecretStore;
@@ -56,6 +55,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The [`Launcher`] of the process class.
 pub(super) struct ProcessLauncher {
     policy: Arc<Policy>,
+    pub(super) cache: Arc<Cache>,
     batches: Mutex<BTreeMap<BatchId, Arc<Batch>>>,
 }
 
@@ -79,10 +79,6 @@ struct IdleSlot {
     devices: Vec<(String, String)>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Batch {
     fn take(&self, run: &ItemRun) -> Option<Box<Slot>> {
         let mut idle = lock(&self.idle);
@@ -90,6 +86,20 @@ impl Batch {
         idle.iter()
             .rposition(|idle| fits(idle) && idle.slot.site.secrets.0 == run.secrets)
             .map(|position| idle.remove(position).slot)
+            .filter(|slot| slot.site.share.as_ref().is_none_or(|share| share.is_usable()))
+    }
+
+    /// Waits until a slot's directory is reset, and restores changed uploads. Returns whether the slot is usable.
+    async fn refresh(&self, slot: &mut Slot, run: &ItemRun) -> bool {
+        match slot.ready().await {
+            Ok(_) if !slot.is_intact() || slot.site.is_disk_full() => false,
+            Ok(false) if !slot.site.was_cleaned() => {
+                let restored = Box::pin(files::restore_uploads(&slot.site, &self.template, run)).await;
+                slot.send(&Request::Record).await;
+                restored.is_ok() && slot.ready().await.is_ok()
+            }
+            is_ready => is_ready.unwrap_or_default(),
+        }
     }
 
     fn put(&self, slot: Box<Slot>, run: &ItemRun) {
@@ -98,7 +108,7 @@ impl Batch {
         }
     }
 
-    /// Checks a pooled process after its first result.
+    /// Checks a pooled process after its first or last result.
     async fn inspect(
         &self,
         slot: &mut Slot,
@@ -106,13 +116,25 @@ impl Batch {
         run: &ItemRun,
     ) -> Result<(), ItemFailure> {
         let leftover = files::leftover(&slot.site, &self.template).await;
-        if slot.idle_activity.is_some_and(|it| it != Activity::Reading)
-            && !self.is_tested.load(Ordering::Relaxed)
-        {
+        if run.is_last.load(Ordering::Relaxed) {
+            // No later item would notice what the batch's processes still do.
+            let is_doubtful = |idle: &mut IdleSlot| idle.slot.has_output() || idle.slot.may_be_busy();
+            let mut others: Vec<_> = lock(&self.idle).extract_if(.., is_doubtful).collect();
+            if others.iter().any(|other| other.slot.has_output()) {
+                return Err(stray_output());
+            }
+            others.iter_mut().for_each(|other| _ = other.slot.end_input());
+            for mut other in others {
+                other.slot.confirm_by_exit(capture, run).await?;
+            }
+            if slot.may_be_busy() {
+                slot.confirm_by_exit(capture, run).await?;
+            }
+        } else if slot.is_opaque() && !self.is_tested.load(Ordering::Relaxed) {
             slot.confirm_by_exit(capture, run).await?;
             self.is_tested.store(true, Ordering::Relaxed);
         }
-        capture.explain_empty_result(&self.template, &[], leftover.as_deref());
+        capture.explain_empty_result(&self.template, &Vec::new(), leftover.as_deref());
         Ok(())
     }
 
@@ -120,7 +142,8 @@ impl Batch {
         loop {
             sleep(IDLE_TIMEOUT).await;
             let Some(batch) = batch.upgrade() else { return };
-            lock(&batch.idle).retain(|slot| Instant::now() < slot.since + IDLE_TIMEOUT);
+            // The next item reports a late line.
+            lock(&batch.idle).retain(|it| Instant::now() < it.since + IDLE_TIMEOUT || it.slot.has_output());
         }
     }
 }
@@ -133,11 +156,13 @@ impl ProcessLauncher {
         {
             tracing::warn!(%error, "cannot remove the directories of earlier batch items");
         }
-        Self { policy: Arc::new(policy), batches: Mutex::default() }
+        let cache =
+            Cache::open(site::worker_directory(&policy, ".phalanx-cache-").unwrap_or_default(), policy.user);
+        Self { policy: Arc::new(policy), cache, batches: Mutex::default() }
     }
 
     fn decode(&self, template: &[u8]) -> Result<Template, String> {
-        let template = Template::decode(template, self.policy.item_bytes_max)?;
+        let template = Template::decode(template, self.policy.item_bytes_max, &self.cache)?;
         if template.command.words.is_empty() || template.command.image.is_some() {
             return Err("a batch of the class `process` needs a program and no image".to_owned());
         }
@@ -149,11 +174,9 @@ impl ProcessLauncher {
         if let Some(batch) = batches.get(&run.batch) {
             return Ok(batch.clone());
         }
-        let batch = Arc::new(Batch {
-            template: self.decode(&run.template)?,
-            idle: Mutex::default(),
-            is_tested: false.into(),
-        });
+        let mut template = self.decode(&run.template)?;
+        template.files.trees.clone_from(&run.uploads);
+        let batch = Arc::new(Batch { template, idle: Mutex::default(), is_tested: false.into() });
         tokio::spawn(Batch::end_idle_slots(Arc::downgrade(&batch)));
         batches.insert(run.batch, batch.clone());
         Ok(batch)
@@ -174,11 +197,11 @@ impl ProcessLauncher {
             invocation.environment.iter().map(|(name, value)| (name.clone(), text(value))).collect();
         run.folder.clone_from(&template.command.directory);
         let name = invocation.words.first().and_then(|program| program.strip_prefix(b"./"));
-        let upload = name.and_then(|name| template.command.uploads.iter().find(|upload| upload.path == name));
+        let upload = name.filter(|name| template.is_upload(name));
         if upload.is_none() {
             self.policy.check_item_program(&run)?;
         }
-        self.policy.check_program(&run, upload.map(|upload| directory.join(as_path(&upload.path))))
+        self.policy.check_program(&run, upload.map(|upload| directory.join(as_path(upload))))
     }
 
     fn spawn_request(
@@ -197,7 +220,7 @@ impl ProcessLauncher {
         add_default_variables(&mut environment, &self.policy, site);
         let limits = thread_limits(run, |name| environment.contains_key(name));
         environment.extend(limits.into_iter().map(|(name, count)| (name, count.into())));
-        let is_in_place = self.policy.runs_items_in_place() && template.command.uploads.is_empty();
+        let is_in_place = self.policy.runs_items_in_place() && site.uploads == 0;
         let is_fresh = template.command.directory.is_none() && !is_in_place;
         let directory = if is_fresh { site.path.clone() } else { permit.directory };
         Ok(Request::Start(Spawn {
@@ -211,9 +234,12 @@ impl ProcessLauncher {
     }
 
     async fn new_slot(&self, template: &Template, run: &ItemRun) -> Result<Box<Slot>, ItemFailure> {
-        // Nothing is created or fetched for an item that the policy refuses.
-        let permit =
-            self.permit(template, &template.expand(run, b"")?, Path::new("")).map_err(not_started)?;
+        let invocation = template.expand(run, b"")?;
+        if invocation.words.first().is_some_and(|program| program.starts_with(b"./")) {
+            template.uploads(run).await?;
+        }
+        // No file is created or fetched for an item that the policy refuses.
+        let permit = self.permit(template, &invocation, Path::new("")).map_err(not_started)?;
         let mut slot = start_slot(&self.policy, permit.limits, template, run).await?;
         let files = SecretStore::new(&self.policy.logs).write("", &run.secrets, self.policy.user);
         slot.site.secrets = (run.secrets.clone(), files.map_err(not_started)?);
@@ -224,33 +250,36 @@ impl ProcessLauncher {
         let (policy, template) = (&self.policy, &batch.template);
         let mut slot = loop {
             let Some(mut slot) = batch.take(run) else { break Box::pin(self.new_slot(template, run)).await? };
-            if slot.ready().await.is_ok() && slot.is_intact() && !slot.site.is_disk_full() {
+            if batch.refresh(&mut slot, run).await {
                 break slot;
             }
         };
         let invocation = template.expand(run, slot.site.path.as_os_str().as_bytes())?;
         let mut capture =
             Capture::new(slot.site.spools.clone(), invocation.stdout_file.clone(), policy.item_bytes_max);
-        files::stage_input(&slot.site, &invocation, run, policy.user).await.map_err(before_start)?;
+        files::stage_input(&slot.site, template, &invocation, run).await.map_err(before_start)?;
         if run.inputs.is_some() {
-            let staged = files::stage_step_inputs(&slot.site, run, policy.user, policy.item_bytes_max);
+            let staged = files::stage_step_inputs(&slot.site, template, run, policy.item_bytes_max);
             Box::pin(staged).await.map_err(before_start)?;
         }
         let request = self.spawn_request(template, invocation, &slot.site, run)?;
         slot.send(&request).await;
         let outcome = slot.watch(Attempt { capture: &mut capture, exchange: None, run }).await;
-        let files = match outcome {
+        let mut files = match check_share(outcome, &mut slot).await {
             Ok(Outcome::Exited { exit, remains }) if exit.is_success() => {
                 self.collect(&mut slot, remains, &mut capture, template, run).await
             }
             Ok(Outcome::Exited { exit, .. }) => Err(blame_disk(capture.failure(cause(exit)), &slot.site)),
             outcome => outcome.map(|_| Vec::new()),
         };
+        if let Err(failure @ ItemFailure { lacks_resources: true, cause: Cause::Storage, .. }) = &mut files
+            && self.cache.yield_to(&template.files.lease).await
+        {
+            // The item has filled the disk faster than the cache could make way.
+            failure.cause = Cause::Shortage;
+        }
         if let (Err(failure), true) = (&files, slot.has_files) {
-            let directory = slot.site.directory.clone();
-            capture
-                .salvage(failure, |limit| files::collect(directory, &*run.store, policy.user, limit))
-                .await;
+            capture.salvage(failure, |limit| files::collect(&slot.site, template, run, limit)).await;
             slot.send(&Request::Reset).await;
         }
         batch.put(slot, run);
@@ -265,7 +294,7 @@ impl ProcessLauncher {
         capture: &mut Capture,
         template: &Template,
         run: &ItemRun,
-    ) -> Result<Vec<NamedFile>, ItemFailure> {
+    ) -> Result<Collected, ItemFailure> {
         if let Some(Straggler { name, open }) = remains.straggler {
             if open == Some(OpenFile::Output) {
                 slot.is_spent = true;
@@ -275,20 +304,19 @@ impl ProcessLauncher {
         }
         let mut files = Vec::new();
         if std::mem::take(&mut slot.has_files) {
-            let (directory, policy) = (slot.site.directory.clone(), &self.policy);
             let collected =
-                Box::pin(files::collect(directory, &*run.store, policy.user, policy.item_bytes_max)).await;
+                Box::pin(files::collect(&slot.site, template, run, self.policy.item_bytes_max)).await;
             slot.send(&Request::Reset).await;
             files = slot.site.check_present().and(collected)?;
         }
-        if files.iter().all(|file| file.content.size() == 0) {
+        if files.iter().all(|(file, _)| file.content.size() == 0) {
             capture.explain_empty_result(template, &files, remains.leftover.as_deref());
         }
         Ok(files)
     }
 
     async fn run_pooled(&self, batch: &Batch, run: &ItemRun, pool: Pool) -> Result<ItemEnd, ItemFailure> {
-        let template = &batch.template;
+        let (template, mut earlier_warning) = (&batch.template, None);
         loop {
             let mut exchange = Exchange::new(pool, run)?;
             let (mut slot, is_reused) = match batch.take(run) {
@@ -309,7 +337,10 @@ impl ProcessLauncher {
             } else {
                 slot.watch(Attempt { capture: &mut capture, exchange: Some(&mut exchange), run }).await
             };
-            if !is_reused && matches!(outcome, Ok(Outcome::Responded)) {
+            capture.warning = capture.warning.take().or(earlier_warning.take());
+            outcome.iter().for_each(|outcome| outcome.warn_of_remains(&mut capture));
+            let is_first_or_last = !is_reused || run.is_last.load(Ordering::Relaxed);
+            if is_first_or_last && matches!(outcome, Ok(Outcome::Responded)) {
                 outcome = Box::pin(batch.inspect(&mut slot, &mut capture, run)).await.and(outcome);
             }
             // Only a violation of the protocol aborts an exchange. The number in a frame protects other items.
@@ -317,11 +348,13 @@ impl ProcessLauncher {
                 capture.warning = None;
                 capture.warn(WarningKind::ExtraLine, "");
             }
+            let outcome = check_share(outcome, &mut slot).await;
             slot.is_spent |= !matches!(outcome, Ok(Outcome::Responded));
             let (output, failure) = match outcome {
                 Ok(Outcome::Exited { exit, .. }) if !exchange.is_complete => {
                     // A process that exits between two items fails neither.
                     if is_reused && slot.unread() == exchange.sent as u64 {
+                        earlier_warning = capture.warning.take();
                         continue;
                     }
                     let mut failure = capture.failure(cause(exit));
@@ -348,6 +381,14 @@ impl ProcessLauncher {
     }
 }
 
+/// Replaces an item's outcome by a failure if its shared files have changed, so that it may have read wrong data.
+async fn check_share(outcome: Result<Outcome, ItemFailure>, slot: &mut Slot) -> Result<Outcome, ItemFailure> {
+    let Some(share) = &slot.site.share else { return outcome };
+    let checked = Box::pin(share.check()).await;
+    slot.is_spent |= checked.is_err();
+    outcome.and_then(|outcome| checked.map(|()| outcome))
+}
+
 /// Starts a slot with the template's uploads. Its cgroup also limits the memory to the item's need.
 async fn start_slot(
     policy: &Arc<Policy>,
@@ -357,12 +398,15 @@ async fn start_slot(
 ) -> Result<Box<Slot>, ItemFailure> {
     let need = run.needs.get("memory").map(|bytes| bytes as u64).filter(|bytes| *bytes > 0);
     let (shared, own) = (policy.clone(), limits.min(Limits { memory_bytes: need, ..Limits::default() }));
-    let site = blocking(move || Site::create(&shared, own)).await.map_err(before_start)?;
+    let cache = template.files.cache.clone();
+    let mut site = blocking(move || Site::create(&shared, own, cache)).await.map_err(before_start)?;
     if let Some(root) = policy.roots().first().filter(|_| site.is_disk_full()) {
         let message = format!("the worker's disk is full; free space or inodes in {}", root.display());
         return Err(ItemFailure::new(Cause::Shortage, &message));
     }
-    files::stage_uploads(&site, template, &*run.store, policy.user).await.map_err(before_start)?;
+    site.uploads = template.uploads(run).await?.len();
+    site.share = Box::pin(template.share(run)).await.map_err(before_start)?;
+    files::stage_uploads(&site, template, run).await.map_err(before_start)?;
     let resources = policy.rlimits(limits, &site.groups);
     let slot = Slot::start(site, policy, resources, template.command.pool.is_some(), &run.reactor).await;
     slot.map(Box::new).map_err(|error| {
@@ -392,7 +436,7 @@ fn blame_disk(failure: ItemFailure, site: &Site) -> ItemFailure {
         return failure;
     }
     let message = format!("{} with a full disk: {}", failure.cause, failure.message);
-    ItemFailure::new(Cause::Storage, message.trim_end_matches(": "))
+    ItemFailure { lacks_resources: true, ..ItemFailure::new(Cause::Storage, message.trim_end_matches(": ")) }
 }
 
 fn cause(exit: Exit) -> Cause {
@@ -415,6 +459,10 @@ impl Launcher for ProcessLauncher {
 
     fn takes_secrets(&self) -> bool {
         true
+    }
+
+    fn cached(&self, owner: &str) -> Vec<(u64, ChunkHash)> {
+        self.cache.large_blobs(owner)
     }
 
     fn items_max(&self) -> Option<usize> {

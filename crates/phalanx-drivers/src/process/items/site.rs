@@ -1,19 +1,19 @@
 //! The directories and cgroups of slots, and their removal.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::{Cause, ItemFailure};
 
-use super::directory::Directory;
+use super::directory::{self, Directory, Owner};
 use super::supervision::THREADS;
-use crate::items::unused_name;
+use crate::items::{Cache, Share, staging_time, unused_name};
 use crate::process::cgroup::Cgroups;
 use crate::process::class::Limits;
 use crate::process::orphans;
@@ -41,25 +41,12 @@ pub(super) fn worker_directory(policy: &Policy, prefix: &str) -> io::Result<Path
 }
 
 pub(super) fn open_base(path: &Path, policy: &Policy) -> io::Result<Directory> {
-    let base = Directory::open(path)?;
-    // The items' user can usually write to the root, and so could have supplied this directory.
-    if policy.user.is_some() && base.0.metadata()?.uid() != rustix::process::geteuid().as_raw() {
-        return Err(io::Error::other("the directory belongs to another user: remove it"));
-    }
-    Ok(base)
+    // The items' user can usually write to the root.
+    directory::open_base(path, policy.user.is_some())
 }
 
 pub(super) fn create_base(path: &Path, policy: &Policy) -> io::Result<Directory> {
-    let base = match DirBuilder::new().mode(0o700).create(path) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-        _ => open_base(path, policy),
-    };
-    let base =
-        base.map_err(|error| crate::fault::described(format!("{}: {error}", path.display()), error))?;
-    if policy.user.is_some() {
-        base.0.set_permissions(Permissions::from_mode(0o711))?;
-    }
-    Ok(base)
+    directory::create_base(path, policy.user.is_some(), policy.user)
 }
 
 /// Kills the processes, and removes the files and cgroups, that the worker's previous process has left.
@@ -84,6 +71,12 @@ pub(super) struct Site {
     pub(super) base: Arc<Directory>,
     /// A path of `base` for spool files.
     pub(super) spools: Arc<Path>,
+    pub(super) owner: Owner,
+    pub(super) cache: Arc<Cache>,
+    pub(super) share: Option<Arc<Share>>,
+    /// The modification time of the newest uploads, and the number of all.
+    pub(super) staged_at: SystemTime,
+    pub(super) uploads: usize,
     /// The canary and `out/`.
     sentinels: Vec<fs::File>,
     pub(super) groups: Cgroups,
@@ -94,7 +87,8 @@ pub(super) struct Site {
 
 impl Site {
     /// Creates a directory with `in/` and `out/`, and the cgroups for `limits`. Blocks.
-    pub(super) fn create(policy: &Policy, limits: Limits) -> io::Result<Self> {
+    pub(super) fn create(policy: &Policy, limits: Limits, cache: Arc<Cache>) -> io::Result<Self> {
+        cache.make_space(0);
         let path = base_path(policy)?;
         let base = create_base(&path, policy)?;
         // The cgroups have this name too, and workers may share their parent.
@@ -105,6 +99,11 @@ impl Site {
         let groups = policy.parent.as_ref().map(|parent| Cgroups::create(parent, &name, &limits));
         let (spools, groups) = (base.entry("").into(), groups.unwrap_or_default());
         let mut site = Self {
+            owner: policy.user,
+            cache,
+            share: None,
+            staged_at: staging_time(),
+            uploads: 0,
             sentinels: Vec::new(),
             path: path.join(name),
             directory,
@@ -133,15 +132,12 @@ impl Site {
 
     /// Fails if another program has deleted or moved the directory. The item then runs again.
     pub(super) fn check_present(&self) -> Result<(), ItemFailure> {
-        match (fs::symlink_metadata(&self.path), self.directory.0.metadata()) {
-            (Ok(named), Ok(open)) if named.ino() == open.ino() => Ok(()),
-            _ => {
-                let path = self.path.display();
-                let message =
-                    format!("the item's directory {path} was deleted: exclude it from cleanup jobs");
-                Err(ItemFailure::new(Cause::WorkerLost, &message))
-            }
+        if self.directory.is_at(&self.path) {
+            return Ok(());
         }
+        let path = self.path.display();
+        let message = format!("the item's directory {path} was deleted: exclude it from cleanup jobs");
+        Err(ItemFailure::new(Cause::WorkerLost, &message))
     }
 
     /// Returns whether `out/` or the canary was deleted, even if it was created again.

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Write};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -15,8 +15,8 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustix::fs::{OFlags, fcntl_setfl};
@@ -25,9 +25,9 @@ use rustix::process::{Pid, getpid, set_child_subreaper};
 use serde::{Deserialize, Serialize};
 
 use super::background::{Background, Straggler, has_children, wait_for_exit};
-use super::directory::{Directory, Owner, as_path};
+use super::directory::{Directory, Fingerprint, Owner, as_path, fingerprint};
 use super::meter::Reaped;
-use crate::items::is_incidental;
+use crate::items::{is_incidental, lock};
 use crate::process::class::Exit;
 use crate::process::protocol::{Resources, encode, read};
 use crate::process::supervisor::{LIMIT, OWN_PROGRAM};
@@ -65,8 +65,10 @@ pub(super) enum Request {
     Kill,
     /// Give a pooled process, whose input has ended, a moment to exit by itself.
     Finish,
-    /// Remove what the last item has left. The response is [`Report::Ready`] or [`Report::Failed`].
+    /// Remove what the last item has left. The response is [`Report::Ready`], [`Report::Incomplete`] or [`Report::Failed`].
     Reset,
+    /// Take the restored directory as the state with which items start. The response is as for the setup.
+    Record,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -90,6 +92,8 @@ pub(super) enum Report {
     Exited { exit: Exit, remains: Remains },
     /// The slot cannot be used again.
     Failed(String),
+    /// The directory is as it was at the setup, but lacks the entries that the item has changed or removed.
+    Incomplete,
 }
 
 /// The files and processes that a program has left.
@@ -106,46 +110,50 @@ pub(super) struct Remains {
 /// A running program, and the path and fingerprint of its input file at the start.
 type Program = (Arc<Tree>, Option<(PathBuf, Fingerprint)>);
 
-/// The metadata by which a change of a staged entry is detected.
-type Fingerprint = (u64, u32, Option<[i64; 5]>);
-
-fn fingerprint(metadata: &Metadata) -> Fingerprint {
-    let (size, modified, changed) = (metadata.size() as i64, metadata.mtime(), metadata.ctime());
-    let content = [size, modified, metadata.mtime_nsec(), changed, metadata.ctime_nsec()];
-    (metadata.ino(), metadata.mode(), (!metadata.is_dir()).then_some(content))
-}
-
 /// The slot's directory, and the entries with which each item starts.
 struct Workspace {
     directory: Directory,
-    /// The real path of `out/`, unless the slot is for a pooled process.
-    out: Option<PathBuf>,
+    /// The real path of `out/`.
+    out: PathBuf,
+    is_pool: bool,
     mode: u32,
-    staged: BTreeMap<PathBuf, Fingerprint>,
+    staged: Mutex<BTreeMap<OsString, Fingerprint>>,
 }
 
 impl Workspace {
     fn open(path: &Path, is_pool: bool) -> io::Result<Self> {
-        let (directory, mut staged) = (Directory::open(path)?, BTreeMap::new());
-        directory.walk(&mut |_, path, metadata| {
-            Ok(staged.insert(path.to_owned(), fingerprint(metadata)).is_none())
-        })?;
-        let out = Some(path.canonicalize()?.join("out")).filter(|_| !is_pool);
-        Ok(Self { mode: directory.0.metadata()?.mode(), directory, out, staged })
+        let (directory, out) = (Directory::open(path)?, path.canonicalize()?.join("out"));
+        let mode = directory.0.metadata()?.mode();
+        let workspace = Self { mode, directory, out, is_pool, staged: Mutex::default() };
+        workspace.record().map(|()| workspace)
     }
 
-    /// Removes all new and changed entries, and fails unless the staged ones are intact.
+    fn record(&self) -> io::Result<()> {
+        let mut staged = lock(&self.staged);
+        staged.clear();
+        self.directory
+            .walk(&mut |_, path, metadata| Ok(staged.insert(path.into(), fingerprint(metadata)).is_none()))
+    }
+
+    fn staged(&self, path: &Path) -> Option<Fingerprint> {
+        lock(&self.staged).get(path.as_os_str()).copied()
+    }
+
+    /// Removes all new and changed entries.
     fn reset(&self) -> io::Result<Report> {
         let mut intact = 0;
         self.directory.walk(&mut |parent, path, metadata| {
-            let is_intact = self.staged.get(path) == Some(&fingerprint(metadata));
+            let is_intact = self.staged(path) == Some(fingerprint(metadata));
             intact += usize::from(is_intact);
             if is_intact { Ok(true) } else { parent.remove(path).map(|()| false) }
         })?;
-        if !self.is_complete(intact) {
-            return Err(io::Error::other("the item changed its uploads or directories"));
+        if self.is_complete(intact) {
+            Self::ready()
+        } else if self.directory.0.metadata()?.mode() == self.mode {
+            Ok(Report::Incomplete)
+        } else {
+            Err(io::Error::other("the item changed the permissions of its directory"))
         }
-        Self::ready()
     }
 
     fn ready() -> io::Result<Report> {
@@ -156,7 +164,8 @@ impl Workspace {
     }
 
     fn is_complete(&self, intact: usize) -> bool {
-        intact == self.staged.len() && self.directory.0.metadata().is_ok_and(|it| it.mode() == self.mode)
+        intact == lock(&self.staged).len()
+            && self.directory.0.metadata().is_ok_and(|it| it.mode() == self.mode)
     }
 
     fn input(&self, spawn: &Spawn) -> Option<(PathBuf, Fingerprint)> {
@@ -171,9 +180,9 @@ impl Workspace {
             |(inode, _, times): &Fingerprint| (*inode, times.map(|[size, at, nanos, ..]| [size, at, nanos]));
         let (mut remains, mut intact, mut entries) = (Remains::default(), 0, 0);
         let walked = self.directory.walk(&mut |_, path, metadata| {
-            let (now, staged) = (fingerprint(metadata), self.staged.get(path));
-            (intact, entries) = (intact + usize::from(staged == Some(&now)), entries + 1);
-            let before = staged.or(input.filter(|input| input.0 == path).map(|input| &input.1));
+            let (now, staged) = (fingerprint(metadata), self.staged(path));
+            (intact, entries) = (intact + usize::from(staged == Some(now)), entries + 1);
+            let before = staged.as_ref().or(input.filter(|input| input.0 == path).map(|input| &input.1));
             let is_ignored = path.starts_with("inputs") || is_incidental(path.as_os_str().as_bytes());
             if path.starts_with("out") {
                 remains.has_files |= !metadata.is_dir();
@@ -232,6 +241,7 @@ pub(in crate::process) fn run() -> i32 {
                     current.iter().for_each(|tree| tree.kill());
                 }
                 Request::Finish => wait_for_exit(),
+                Request::Record => report(socket, workspace.record().and_then(|()| Workspace::ready())),
                 Request::Reset => _ = jobs.send(None),
             }
         }
@@ -279,15 +289,15 @@ fn finish_items(
         let mut is_fresh = false;
         if let Some((tree, input)) = program {
             let exited = tree.wait_for_leader().and_then(|status| {
-                let out = workspace.out.as_deref().filter(|_| status.success());
-                let (straggler, mut remains) = (background.wait(out), Remains::default());
+                let out = Some(&*workspace.out).filter(|_| status.success() || workspace.is_pool);
+                let straggler = background.wait(out, workspace.is_pool);
                 // Asking the kernel first saves a scan of `/proc` for most items.
                 if has_children() && !sweep() {
                     return Err(io::Error::other("cannot kill all of the item's processes"));
                 }
-                if workspace.out.is_some() {
-                    (remains, is_fresh) = workspace.survey(input.as_ref());
-                }
+                let (mut remains, is_unchanged) = workspace.survey(input.as_ref());
+                remains.has_files &= !workspace.is_pool;
+                is_fresh = is_unchanged;
                 let exit = status.signal().map_or(Exit::Code(status.code().unwrap_or(-1)), Exit::Signal);
                 Ok(Report::Exited { exit, remains: Remains { straggler, reaped: Reaped::read(), ..remains } })
             });

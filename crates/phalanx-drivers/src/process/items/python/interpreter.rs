@@ -77,14 +77,14 @@ impl Interpreter {
         let (owner, is_new_batch) = (self.owner, self.batch.replace(run.batch) != Some(run.batch));
         let site = &self.slot.site;
         if is_new_batch {
-            files::stage_uploads(site, function, &*run.store, owner).await.map_err(before_start)?;
+            Box::pin(files::stage_uploads(site, function, run)).await.map_err(before_start)?;
         }
         let is_in_file = run.item.file.is_some() || held_len(run).is_some();
         if let Some(len) = held_len(run) {
             Box::pin(deliveries.stage(site, (ITEM, len), run, owner)).await.map_err(before_start)?;
         } else if is_in_file {
             let input = Invocation { input: Some(ITEM.to_vec()), ..Invocation::default() };
-            files::stage_input(site, &input, run, owner).await.map_err(before_start)?;
+            files::stage_input(site, function, &input, run).await.map_err(before_start)?;
         }
         let item = run.item.values.first().filter(|_| !is_in_file).cloned().unwrap_or_default();
         let flags = Bytes::from(vec![is_new_batch.into(), is_in_file.into()]);

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::deliveries::Deliveries;
 use super::interpreter::{Interpreter, Response};
-use crate::items::{Capture, THREAD_VARIABLES, Template, not_started, threads};
+use crate::items::{Cache, Capture, THREAD_VARIABLES, Template, not_started, threads};
 use crate::output::Stream;
 use crate::process::items::supervision::{Request, Spawn};
 use crate::process::items::{IDLE_TIMEOUT, add_default_variables, lock, start_slot};
@@ -36,6 +36,7 @@ pub(super) struct PythonLauncher {
     pub(super) version: String,
     pub(super) deliveries: Deliveries,
     policy: Arc<Policy>,
+    cache: Arc<Cache>,
     permit: Permit,
     idle_timeout: Duration,
     /// The number of idle interpreters at which a new one evicts the oldest.
@@ -93,11 +94,18 @@ impl Key {
 }
 
 impl PythonLauncher {
-    pub(super) fn new(policy: Policy, permit: Permit, version: String, idle_timeout: Duration) -> Self {
+    pub(super) fn new(
+        policy: Policy,
+        cache: Arc<Cache>,
+        permit: Permit,
+        version: String,
+        idle_timeout: Duration,
+    ) -> Self {
         Self {
             version,
             deliveries: Deliveries::default(),
             policy: Arc::new(policy),
+            cache,
             permit,
             idle_timeout,
             idle_max: std::thread::available_parallelism().map_or(1, usize::from) * 2,
@@ -108,7 +116,7 @@ impl PythonLauncher {
 
     fn decode(&self, template: &[u8]) -> Result<Batch, String> {
         let part = |is_function: bool| {
-            let mut part = Template::decode(template, self.policy.item_bytes_max)?;
+            let mut part = Template::decode(template, self.policy.item_bytes_max, &self.cache)?;
             part.command.uploads.retain(|upload| (upload.path == FUNCTION) == is_function);
             part.command.pool = Some(Pool::Frames);
             Ok::<_, String>(part)

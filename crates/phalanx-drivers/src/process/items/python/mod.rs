@@ -18,7 +18,7 @@ use phalanx_jobs::{JobHandler, Nothing, TaskContext, job_class};
 use tokio::time::timeout;
 
 use self::launcher::PythonLauncher;
-use crate::items::last_line;
+use crate::items::{Cache, last_line};
 use crate::process::class::{ProcessError, Run};
 use crate::process::policy::Policy;
 
@@ -44,6 +44,7 @@ pub struct Interpreters(Arc<PythonLauncher>);
 impl Interpreters {
     pub(in crate::process) async fn new(
         policy: Policy,
+        cache: Arc<Cache>,
         interpreter: &str,
         idle_timeout: Duration,
     ) -> Result<Self, ProcessError> {
@@ -52,7 +53,7 @@ impl Interpreters {
         let version = probe(&permit.program, &policy).await.map_err(|why| {
             ProcessError::CannotStart(format!("{} is not a usable Python: {why}", permit.program.display()))
         })?;
-        Ok(Self(Arc::new(PythonLauncher::new(policy, permit, version, idle_timeout))))
+        Ok(Self(Arc::new(PythonLauncher::new(policy, cache, permit, version, idle_timeout))))
     }
 
     /// Returns the interpreter's major and minor version, such as `3.12`.

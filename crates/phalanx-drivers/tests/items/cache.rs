@@ -1,0 +1,118 @@
+//! Trees, shared files and the worker's cache. Writing to a read-only file needs root.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::join_all;
+use phalanx_jobs::items::{CHUNK_BYTES, Cause, ItemRun, Pool, Uploads};
+use tempfile::TempDir;
+
+use crate::batch::{Batch, ID, command, failure, scripts};
+use crate::fixture::{start, start_in};
+
+/// Prints `SAMPLE` if the files of [`Batch::sample_trees`] are intact.
+const READ: &str = "head -qc 2 src/large src/link data/model data/same; [ src/small -ot src/large ]";
+const SAMPLE: &str = "llssmmmm";
+
+fn cache(directory: &TempDir) -> PathBuf {
+    let mut paths = fs::read_dir(directory.path().join("root")).unwrap().map(|entry| entry.unwrap().path());
+    paths.find(|path| path.join("blobs").exists()).unwrap()
+}
+
+/// Returns the number of chunks that were fetched since the last call.
+fn reads(batch: &Batch) -> usize {
+    batch.chunks.reads.swap(0, Ordering::Relaxed)
+}
+
+fn item(batch: &Batch, trees: &Uploads, script: &str) -> ItemRun {
+    ItemRun { uploads: Some(trees.clone()), ..batch.item(script) }
+}
+
+async fn output(batch: &Batch, trees: &Uploads, script: &str) -> String {
+    let end = batch.attempt(item(batch, trees, script)).await;
+    assert_eq!(end.failure, None, "{script}");
+    batch.text(&end.output).await
+}
+
+#[tokio::test]
+async fn blobs_are_fetched_once_for_each_user_even_across_restarts() {
+    let (first, directory) = start(scripts(), |policy| policy);
+    let trees = first.sample_trees().await;
+    assert_eq!(join_all([READ; 4].map(|script| output(&first, &trees, script))).await, [SAMPLE; 4]);
+    assert_eq!(reads(&first), 6);
+    first.launcher.release(ID);
+    assert_eq!((&*output(&first, &trees, READ).await, reads(&first)), (SAMPLE, 0));
+
+    let mut batch = Batch { chunks: first.chunks.clone(), ..start_in(directory.path(), scripts(), |it| it) };
+    assert_eq!((&*output(&batch, &trees, READ).await, reads(&batch)), (SAMPLE, 0));
+    batch.launcher.release(ID);
+    batch.chunks = Default::default();
+    let end = batch.attempt(ItemRun { owner: "another".into(), ..item(&batch, &trees, READ) }).await;
+    assert_eq!(failure(&end), (Cause::Storage, "no chunk"));
+}
+
+#[tokio::test]
+async fn damaged_or_deleted_cache_is_filled_again() {
+    let (batch, directory) = start(scripts(), |policy| policy);
+    let trees = batch.sample_trees().await;
+    let read = async || {
+        assert_eq!(output(&batch, &trees, READ).await, SAMPLE);
+        batch.launcher.release(ID);
+        reads(&batch)
+    };
+    let all = read().await;
+    let blobs = cache(&directory).join("blobs");
+    for blob in fs::read_dir(&blobs).unwrap() {
+        fs::File::options().write(true).open(blob.unwrap().path()).unwrap().write_all_at(b"?", 1).unwrap();
+    }
+    assert_eq!([read().await, read().await], [all, 0]);
+    fs::remove_dir_all(blobs).unwrap();
+    assert_eq!([read().await, read().await], [all, 0]);
+}
+
+#[tokio::test]
+async fn only_changed_uploads_are_restored() {
+    let (batch, _directory) = start(scripts(), |policy| policy);
+    let (trees, state) = (batch.sample_trees().await, format!("echo $PPID; stat -c %z src/large; {READ}"));
+    let first = output(&batch, &trees, &state).await;
+    for change in ["chmod 0 src/small", "echo > src/link", "rm -r data in src/link; mkdir data", "true"] {
+        assert_eq!(output(&batch, &trees, &format!("{state} && {change}")).await, first);
+    }
+}
+
+#[tokio::test]
+async fn change_to_a_shared_file_fails_the_item_but_not_the_next() {
+    let mut pooled = command(&["sh", "-c", "while read -r line; do eval \"$line\"; echo; done"]);
+    pooled.pool = Some(Pool::Lines);
+    for command in [scripts(), pooled] {
+        let (batch, _directory) = start(command, |policy| policy);
+        let trees = batch.sample_trees().await;
+        for change in ["printf x 1<> data/model", "rm data/same", "touch data/new"] {
+            let end = batch.attempt(item(&batch, &trees, change)).await;
+            assert!(failure(&end).1.contains("use --upload"), "{end:?}");
+            assert_eq!(output(&batch, &trees, READ).await.trim(), SAMPLE);
+        }
+    }
+}
+
+/// Needs root.
+#[tokio::test]
+async fn items_of_another_user_can_only_read_their_shared_files() {
+    let (batch, _directory) = start(scripts(), |policy| policy.run_as(65_534, 65_534));
+    let script = format!("! touch data/model && ! rm -f data/same && ! ls data/../../blobs && {READ}");
+    assert_eq!(output(&batch, &batch.sample_trees().await, &script).await, SAMPLE);
+}
+
+#[tokio::test]
+async fn large_output_is_cached_unless_it_has_another_name() {
+    let (batch, _directory) = start(command(&["sh", "-c", "{}"]), |policy| policy);
+    let len = 5 * CHUNK_BYTES;
+    let end = batch.run(format!("yes | head -c {len} > out/a; yes n | head -c {len} > b; ln b out")).await;
+    assert_eq!([batch.launcher.cached("").len(), batch.launcher.cached("another").len()], [1, 0]);
+    let mut next = batch.item("cd in; wc -c < \"$PHALANX_ITEM\"");
+    next.item.file = Some(end.files[0].content.clone());
+    let end = batch.attempt(next).await;
+    assert_eq!((batch.text(&end.output).await, reads(&batch)), (format!("{len}\n"), 0));
+}
