@@ -14,6 +14,7 @@ use crate::artifact_model::ArtifactRequest;
 use crate::error::BatchError;
 use crate::model::{ItemResult, Items, LiveAttempt, RunId, RunningItems, Spec, Status};
 use crate::schedule_model::{ScheduleRequest, ScheduleRun, ScheduleStatus};
+use crate::storage_model::{StorageRequest, StorageResponse};
 
 /// The longest time for which a request waits for a batch.
 pub const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -25,6 +26,9 @@ pub const CANCELLED_MAX: usize = 4_096;
 pub trait Backend: Send + Sync {
     /// Sends a request once.
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, BatchError>>;
+
+    /// Starts to connect for the transfer of chunks, in parallel with the requests that precede it.
+    fn prepare_transfers(&self) {}
 }
 
 /// The operator on whose behalf a request is served.
@@ -182,6 +186,14 @@ pub enum Request {
         /// The items, each of which must have failed.
         indexes: Vec<u64>,
     },
+    /// Adds to a batch those of at most 1,024 chunks that its owner has already stored. Returns the `Hashes` of the
+    /// others, or `Done` if there is nothing to link from, now or later.
+    Link(BatchId, Vec<ChunkHash>),
+    /// A request about stored files. Returns `Storage`.
+    Storage(StorageRequest),
+    /// Returns a `Route` for reading a batch's chunks, or with `true` for adding some, or `Done` if it does not use
+    /// storage workers. Without a batch, the route is empty, and only shows that the cluster has storage workers.
+    Route(Option<(BatchId, bool)>),
 }
 
 /// The end of a batch's submission.
@@ -289,6 +301,10 @@ pub enum Response {
     Output(Option<[Bytes; 2]>),
     /// Attempts that a cancellation has stopped and no retry has superseded, sorted by index.
     Stopped(Vec<ItemResult>),
+    /// The response to a request about stored files.
+    Storage(StorageResponse),
+    /// The encoded addresses of the storage workers, with tickets.
+    Route(Bytes),
 }
 
 #[cfg(test)]

@@ -11,11 +11,13 @@ mod error;
 mod files;
 mod model;
 mod options;
+mod pipe;
 mod pipeline;
 mod schedule;
 mod schedule_model;
 mod server;
 mod statistics;
+mod storage_model;
 mod timetable;
 
 pub use client::{Batch, BatchBuilder, BatchProgress, BatchResults, Batches, ItemError, Schedules};
@@ -34,10 +36,14 @@ pub mod internal {
     pub use crate::artifact_model::{ArtifactRequest, HASHES_MAX};
     pub use crate::backend::*;
     pub use crate::catalog::ItemLoss;
+    pub use crate::files::is_storage_worker;
+    pub use crate::files::with_direct_transfers;
     pub use crate::model::*;
     pub use crate::options::{InputRoot, Strict, ThreadLimit, WarningGroup};
+    pub use crate::pipe::{Pipe, PipeError};
     pub use crate::pipeline::{STEPS_MAX, StepError, StepPlan, plan_pipeline};
     pub use crate::schedule_model::ScheduleRequest;
     pub use crate::server::{BatchService, start_on_control, start_on_worker};
+    pub use crate::storage_model::*;
     pub use crate::timetable::Timetable;
 }

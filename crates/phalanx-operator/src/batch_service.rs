@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use phalanx::{BatchError, BatchErrorKind, OperatorRole, Schedule};
 use phalanx_batch::internal::{
-    ArtifactRequest, Backend, Change, Identity, Principal, Request, Response, ScheduleRequest,
+    ArtifactRequest, Backend, Change, Identity, Pipe, Principal, Request, Response, ScheduleRequest,
+    StorageRequest,
 };
 use tokio::time::timeout;
 
@@ -79,12 +80,19 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
         Request::Artifact { hash, request: ArtifactRequest::Begin, .. } => {
             return Some(("upload_artifact", phalanx_base::hex::encode(hash)));
         }
+        Request::Storage(StorageRequest::Abandon(id)) => ("remove_batch", id),
+        Request::Storage(StorageRequest::Change(node, _)) => {
+            return Some(("store_on_node", node.to_string()));
+        }
         Request::Schedule(request) => return schedule_audit_action(request),
         // Every request is named, because one without an action needs only the role `read`.
         Request::Check(_)
         | Request::Artifact { .. }
+        | Request::Link(..)
+        | Request::Storage(StorageRequest::Describe(_) | StorageRequest::Workers)
         | Request::PutChunk(..)
         | Request::GetChunk(..)
+        | Request::Route(_)
         | Request::Renew(_)
         | Request::Running(_)
         | Request::RunningItems(..)
@@ -115,22 +123,36 @@ fn schedule_audit_action(request: &ScheduleRequest) -> Option<(&'static str, Str
     })
 }
 
+fn decode_request(bytes: &[u8]) -> Result<Request, BatchError> {
+    wire::decode(VERSION, bytes, REPLY_BYTES_MAX).map_err(|error| {
+        let message = format!("{error}: upgrade the node, which may be older than the client");
+        BatchError::new(BatchErrorKind::Unsupported, message)
+    })
+}
+
 impl Service {
     /// Confirms the switch, and answers requests until the operator disconnects or is idle for too long.
-    pub(crate) async fn serve_batches(&self, channel: &mut Channel, peer: Peer) -> io::Result<()> {
+    pub(crate) async fn serve_batches(&self, mut channel: Channel, peer: Peer) -> io::Result<()> {
         channel.allow_large_requests();
         channel.deliver(ReplyV2::Output(GREETING.into()).encode()).await?;
+        if peer.has_pipe {
+            let respond = |bytes: bytes::Bytes| {
+                let request = decode_request(&bytes);
+                (!matches!(request, Ok(Request::PutChunk(..))), async move {
+                    let result = async { self.call(request?).await }.await;
+                    let failed =
+                        |error| peer.encode_response(&Err(BatchError::new(BatchErrorKind::Invalid, error)));
+                    peer.encode_response(&result).or_else(failed).unwrap_or_default()
+                })
+            };
+            Box::pin(Pipe::serve(channel.into_frames(), respond)).await;
+            return Ok(());
+        }
         while let Some(bytes) = timeout(IDLE_TIMEOUT, channel.receive()).await.map_err(io::Error::other)?? {
-            let result = match wire::decode(VERSION, &bytes, REPLY_BYTES_MAX) {
-                Ok(request) => tokio::select! {
-                    biased;
-                    result = self.call(request) => result,
-                    _ = channel.receive() => break,
-                },
-                Err(error) => {
-                    let message = format!("{error}: upgrade the node, which may be older than the client");
-                    Err(BatchError::new(BatchErrorKind::Unsupported, message))
-                }
+            let result = tokio::select! {
+                biased;
+                result = async { self.call(decode_request(&bytes)?).await } => result,
+                _ = channel.receive() => break,
             };
             channel.deliver(peer.encode_response(&result)).await?;
         }

@@ -16,7 +16,7 @@ use crate::wire::{self, WireError};
 pub(crate) const VERSION: u8 = 3;
 
 /// This version as a [`Peer`].
-pub(crate) const GREETING: &str = r#"{"reads_fields":true}"#;
+pub(crate) const GREETING: &str = r#"{"reads_fields":true,"has_pipe":true}"#;
 
 type Outcome = Result<Response, BatchError>;
 
@@ -25,6 +25,8 @@ type Outcome = Result<Response, BatchError>;
 #[serde(default)]
 pub(crate) struct Peer {
     reads_fields: bool,
+    /// Whether the connection continues as a [`Pipe`](phalanx_batch::internal::Pipe).
+    pub(crate) has_pipe: bool,
 }
 
 impl Peer {
@@ -40,6 +42,12 @@ impl Peer {
     }
 
     pub(crate) fn encode_response(self, outcome: &Outcome) -> Result<Bytes, WireError> {
+        if let (false, Ok(Response::Results { results, .. })) = (self.reads_fields, outcome)
+            && let Some(result) = results.iter().find(|result| result.end.tree().is_some())
+        {
+            let message = format!("item {} has too many files for this client; upgrade it", result.index + 1);
+            return self.encode(&Outcome::Err(BatchError::new(BatchErrorKind::Unsupported, message)));
+        }
         match self.encode(outcome) {
             Err(WireError::Malformed) if is_view(outcome) => {
                 wire::frame(VERSION, fields::encode_view(outcome), REPLY_BYTES_MAX)

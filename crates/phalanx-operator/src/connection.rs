@@ -90,7 +90,7 @@ impl Service {
                 Ok(Response::Events(since)) => return stream_events(channel, &self.node, since).await,
                 Ok(Response::Messages(messages)) => return stream_messages(channel, messages).await,
                 Ok(Response::Calls(wire)) => return self.serve_calls(owned, wire).await,
-                Ok(Response::Batches(peer)) => return self.serve_batches(channel, peer).await,
+                Ok(Response::Batches(peer)) => return self.serve_batches(owned, peer).await,
                 Ok(Response::Leave(leave)) => {
                     send(channel, &Reply::Leaving).await?;
                     leave.cancel();

@@ -2,12 +2,13 @@
 
 mod batch;
 mod builder;
+mod link;
 mod pipeline;
 mod results;
 mod schedules;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -120,7 +121,31 @@ impl Batches {
     #[doc(hidden)]
     #[must_use]
     pub fn chunks(&self, id: BatchId) -> Arc<dyn ChunkStore> {
-        Arc::new(Chunks { batches: self.clone(), id })
+        self.chunks_with_outage(id, None)
+    }
+
+    /// With `outage`, transfers retry for five minutes. The error that ends them is kept there, and fails later ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn chunks_with_outage(
+        &self,
+        id: BatchId,
+        outage: Option<Arc<OnceLock<BatchError>>>,
+    ) -> Arc<dyn ChunkStore> {
+        Arc::new(Chunks { batches: self.clone(), id, outage })
+    }
+
+    /// Wraps the chunks of a batch, so that those which its owner has stored before are not sent again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn linked(&self, id: BatchId, store: Arc<dyn ChunkStore>) -> Arc<dyn ChunkStore> {
+        Arc::new(link::Linker { batches: self.clone(), id, store, queue: Arc::default() })
+    }
+
+    /// Starts to connect for the transfer of chunks.
+    #[doc(hidden)]
+    pub fn prepare_transfers(&self) {
+        self.backend.prepare_transfers();
     }
 
     async fn repeat(&self, request: Request, limit: Duration) -> Result<Response, BatchError> {
@@ -162,11 +187,21 @@ fn unexpected() -> BatchError {
 struct Chunks {
     batches: Batches,
     id: BatchId,
+    outage: Option<Arc<OnceLock<BatchError>>>,
 }
 
 impl Chunks {
     async fn call(&self, request: Request) -> Result<Response, ContentError> {
-        self.batches.call(request).await.map_err(|error| ContentError(error.to_string()))
+        let response = match self.outage.as_ref().map(|outage| (outage, outage.get())) {
+            None => self.batches.call(request).await,
+            Some((_, Some(error))) => Err(error.clone()),
+            Some((outage, None)) => self.batches.repeat(request, OUTAGE_TIMEOUT).await.inspect_err(|error| {
+                if error.kind() == BatchErrorKind::Unavailable {
+                    outage.get_or_init(|| error.clone());
+                }
+            }),
+        };
+        response.map_err(|error| ContentError(error.to_string()))
     }
 }
 

@@ -1,18 +1,21 @@
 //! Both ends of the channel through which the items on a worker put and get chunks.
 //!
 //! The scheduler polls the worker for requests, and names the ones that it is already serving. The worker keeps no
-//! state about schedulers, so a new one receives every unanswered request. A request carries no chunk: the scheduler
-//! fetches that once it has memory for it.
+//! state about schedulers, so a new one receives every unanswered request. A request carries only a small chunk: the
+//! scheduler fetches a larger one once it has memory for it.
+//!
+//! Version 0.1.13 ignores the bytes after a message. An [`Exchange`] therefore follows an empty poll, and its reply
+//! follows an empty list of requests. An old worker answers just the poll, and is then served one chunk at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, InputRequest};
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, ChunkStore, ContentError, InputRequest};
 use phalanx_jobs::{JobHandler, Nothing, RequestContext};
 use phalanx_node::internal::{NodeContext, builtin_class};
 use serde::{Deserialize, Serialize};
@@ -22,15 +25,22 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::transfer::{Transfer, TransferStore, encode};
 use crate::error::{BatchError, BatchErrorKind};
 
-/// The number of one worker's requests for one batch that are served concurrently.
+/// The number of an old worker's requests for one batch that are served concurrently.
 pub(super) const WINDOW: usize = 16;
+
+/// The same for a worker that supports exchanges.
+pub(super) const OFFERS_MAX: usize = 1 << 10;
+
+/// The size up to which chunks share a message, and the size of an entry without its chunk.
+pub(super) const SMALL_BYTES: usize = 64 << 10;
+pub(super) const ENTRY_BYTES: usize = 48;
 
 /// How long a poll waits at the worker for a request, and how long the scheduler waits for the poll's reply.
 const POLL_WAIT: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a request rests after a temporary failure.
-const BACKOFF: Duration = Duration::from_millis(500);
+pub(super) const BACKOFF: Duration = Duration::from_millis(500);
 
 builtin_class! {
     /// The class through which schedulers fetch and answer a worker's chunk requests.
@@ -65,8 +75,67 @@ enum Summary {
 /// Some requests, with their IDs.
 type Requests = Vec<(u64, Summary)>;
 
+/// A scheduler's message to a worker from 0.1.14.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Exchange {
+    pub(super) answers: Vec<Answer>,
+    /// The put and the part of its chunk to return.
+    pub(super) fetch: Option<(u64, Range<usize>)>,
+    pub(super) poll: Option<Poll>,
+}
+
+pub(super) type Answer = (u64, Result<Piece, ContentError>);
+
+/// A part of a request's result.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Piece {
+    pub(super) offset: usize,
+    pub(super) is_last: bool,
+    pub(super) bytes: Bytes,
+}
+
+/// Asks for the requests whose IDs are not in the sorted ranges of `served`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Poll {
+    pub(super) served: Vec<Range<u64>>,
+    pub(super) bytes_max: usize,
+}
+
+/// The reply to an [`Exchange`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Exchanged {
+    pub(super) fetched: Option<Bytes>,
+    pub(super) offers: Vec<(u64, Offer)>,
+    /// How long the poll has waited, which is not part of the link's latency.
+    pub(super) held: Duration,
+}
+
+/// A [`Transfer`], with only the length of a large chunk.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Offer {
+    Put(Bytes),
+    LargePut(usize),
+    Get(ChunkHash),
+    Input(InputRequest),
+}
+
+impl Offer {
+    pub(super) fn size(&self) -> usize {
+        ENTRY_BYTES + if let Self::Put(chunk) = self { chunk.len() } else { 0 }
+    }
+}
+
+/// Why an [`Exchange`] has no reply.
+#[derive(PartialEq, Eq)]
+pub(super) enum NoExchange {
+    Unreachable,
+    OldWorker,
+}
+
 struct Pending {
     transfer: Transfer,
+    /// The pieces of the result so far.
+    received: Vec<u8>,
     /// How often the request was handed out. Requests that keep failing must not hold up the others.
     tries: u32,
     done: oneshot::Sender<Result<Bytes, ContentError>>,
@@ -96,8 +165,9 @@ struct Ticket(Courier, (BatchId, u64));
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.0.queue().pending.remove(&self.1);
-        self.0.0.changed.notify_waiters();
+        if self.0.queue().pending.remove(&self.1).is_some() {
+            self.0.0.changed.notify_waiters();
+        }
     }
 }
 
@@ -135,7 +205,7 @@ impl Courier {
             let mut queue = self.queue();
             queue.last_id += 1;
             let (key, is_first) = ((batch, queue.last_id), queue.pending.range(keys(batch)).next().is_none());
-            queue.pending.insert(key, Pending { transfer, tries: 0, done });
+            queue.pending.insert(key, Pending { transfer, received: Vec::new(), tries: 0, done });
             (key, is_first)
         };
         self.0.changed.notify_waiters();
@@ -176,27 +246,90 @@ impl Courier {
         requests.collect()
     }
 
+    fn offer(&self, batch: BatchId, Poll { served, bytes_max }: &Poll) -> Vec<(u64, Offer)> {
+        let is_served =
+            |id: u64| served.get(served.partition_point(|it| it.end <= id)).is_some_and(|it| it.start <= id);
+        let (mut queue, mut offers, mut bytes) = (self.queue(), Vec::new(), 0);
+        let mut waiting: Vec<_> =
+            queue.pending.range_mut(keys(batch)).filter(|(key, _)| !is_served(key.1)).collect();
+        waiting.sort_by_key(|(_, pending)| pending.tries);
+        for ((_, id), pending) in waiting.into_iter().take(OFFERS_MAX) {
+            let offer = match &pending.transfer {
+                Transfer::Put(chunk) if chunk.len() > SMALL_BYTES.min(*bytes_max) => {
+                    Offer::LargePut(chunk.len())
+                }
+                Transfer::Put(chunk) => Offer::Put(chunk.clone()),
+                Transfer::Get(hash) => Offer::Get(*hash),
+                Transfer::Input(request) => Offer::Input(*request),
+            };
+            bytes += offer.size();
+            if bytes > *bytes_max && !offers.is_empty() {
+                break;
+            }
+            pending.tries = pending.tries.saturating_add(1);
+            offers.push((*id, offer));
+        }
+        offers
+    }
+
+    /// Adds a piece to a request's result. Two schedulers may send overlapping pieces, whose bytes are the same.
+    fn receive(&self, batch: BatchId, (id, piece): Answer) -> Option<()> {
+        let mut queue = self.queue();
+        let result = match piece {
+            Err(error) => Err(error),
+            Ok(Piece { offset: 0, is_last: true, bytes }) => Ok(bytes),
+            Ok(Piece { offset, is_last, bytes }) => {
+                let received = &mut queue.pending.get_mut(&(batch, id))?.received;
+                let new = bytes.get(received.len().checked_sub(offset)?..);
+                received.extend_from_slice(new.filter(|new| received.len() + new.len() <= CHUNK_BYTES)?);
+                Ok(is_last.then(|| std::mem::take(received))?.into())
+            }
+        };
+        queue.pending.remove(&(batch, id))?.done.send(result).ok()
+    }
+
+    fn chunk(&self, batch: BatchId, id: u64) -> Option<Bytes> {
+        match &self.queue().pending.get(&(batch, id))?.transfer {
+            Transfer::Put(chunk) => Some(chunk.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns the first requests that `select` finds, or none after [`POLL_WAIT`].
+    async fn wait_for<T>(&self, select: impl Fn() -> Vec<T>) -> Vec<T> {
+        let deadline = Instant::now() + POLL_WAIT;
+        loop {
+            let (changed, requests) = (self.0.changed.notified(), select());
+            if !requests.is_empty() || timeout_at(deadline, changed).await.is_err() {
+                return requests;
+            }
+        }
+    }
+
+    async fn exchange(&self, batch: BatchId, Exchange { answers, fetch, poll }: Exchange) -> Exchanged {
+        let started = Instant::now();
+        answers.into_iter().for_each(|answer| _ = self.receive(batch, answer));
+        let fetched = fetch.and_then(|(id, range)| {
+            let chunk = self.chunk(batch, id)?;
+            Some(chunk.slice_ref(chunk.get(range)?))
+        });
+        let offers = match poll {
+            Some(poll) => self.wait_for(|| self.offer(batch, &poll)).await,
+            None => Vec::new(),
+        };
+        Exchanged { fetched, offers, held: started.elapsed() }
+    }
+
     /// Handles a scheduler's message, or returns `None` if it cannot be decoded.
     pub(super) async fn respond(&self, message: &[u8]) -> Option<Bytes> {
-        let (batch, message) = postcard::from_bytes(message).ok()?;
+        let ((batch, message), rest) = postcard::take_from_bytes(message).ok()?;
         Some(match message {
-            Message::Poll(served) => {
-                let deadline = Instant::now() + POLL_WAIT;
-                loop {
-                    let (changed, requests) = (self.0.changed.notified(), self.hand_out(batch, &served));
-                    if !requests.is_empty() || timeout_at(deadline, changed).await.is_err() {
-                        break encode(&requests);
-                    }
-                }
+            Message::Poll(_) if !rest.is_empty() => {
+                encode(&(Requests::new(), self.exchange(batch, postcard::from_bytes(rest).ok()?).await))
             }
+            Message::Poll(served) => encode(&self.wait_for(|| self.hand_out(batch, &served)).await),
             Message::List => encode(&self.queue().pending.keys().map(|key| key.0).collect::<BTreeSet<_>>()),
-            Message::Fetch(id) => {
-                let chunk = match self.queue().pending.get(&(batch, id)) {
-                    Some(Pending { transfer: Transfer::Put(chunk), .. }) => Some(chunk.clone()),
-                    _ => None,
-                };
-                encode(&chunk)
-            }
+            Message::Fetch(id) => encode(&self.chunk(batch, id)),
             Message::Answer(id, result) => {
                 let pending = self.queue().pending.remove(&(batch, id));
                 drop(pending.map(|pending| pending.done.send(result)));
@@ -229,8 +362,14 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    /// Serves requests until the worker has had none for a moment, or is unreachable.
-    pub(super) async fn run(self) {
+    pub(super) async fn exchange(&self, exchange: &Exchange) -> Result<Exchanged, NoExchange> {
+        let reply = (self.worker)(encode(&(self.batch, Message::Poll(BTreeSet::new()), exchange))).await;
+        let reply = postcard::from_bytes::<(Requests, _)>(&reply.map_err(|_| NoExchange::Unreachable)?);
+        reply.map(|(_, reply)| reply).map_err(|_| NoExchange::OldWorker)
+    }
+
+    /// Like [`run`](Self::run), with the messages of 0.1.13.
+    pub(super) async fn run_for_old_worker(&self) {
         let (mut served, mut transfers) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
             // A worker's window excludes the requests whose answers it has, and the worker may ignore the window.

@@ -7,7 +7,7 @@ use phalanx_data::Copies;
 use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
 
-use super::validation::{check_items, check_spec};
+use super::validation::{check_items, check_spec, fit};
 use crate::artifact::Artifacts;
 use crate::backend::{Change, Principal, Request, Response, Start};
 use crate::catalog::{Catalog, Stored};
@@ -16,6 +16,9 @@ use crate::error::{BatchError, BatchErrorKind};
 use crate::files::Files;
 use crate::model::{Items, Spec, Step};
 use crate::schedule::ScheduleService;
+
+/// The size above which a list of uploads enters the cluster state only if a node of 0.1.13 may need it.
+const UPLOAD_LIST_BYTES_MAX: usize = 4 << 10;
 
 /// The components of a control node that serve requests.
 #[derive(Clone)]
@@ -37,11 +40,12 @@ impl Session {
         let catalog = &self.parts.catalog;
         match request {
             Request::Check(spec) => {
+                let spec = fit(spec);
                 self.admit(&spec).await?;
                 self.check(&spec).await.map(Response::Warnings)
             }
             Request::Create { id, spec, items, start } => {
-                Box::pin(self.create(id, &spec, &items, start)).await
+                Box::pin(self.create(id, &fit(spec), &items, start)).await
             }
             Request::Add { id, key, items, is_last } => {
                 let stored = self.own_batch(id).await?;
@@ -52,6 +56,8 @@ impl Session {
             }
             Request::Change(id, change) => self.change(id, change).await.map(|()| Response::Done),
             Request::PutChunk(id, chunk) => self.put_chunk(id, chunk).await,
+            Request::Link(id, hashes) => self.link(id, &*self.writable(id).await?, hashes).await,
+            Request::Route(scope) => Ok(self.route(scope).await?.map_or(Response::Done, Response::Route)),
             Request::GetChunk(id, hash) => {
                 let stored = self.batch(id, |_| true).await?;
                 let spec = &stored.entry.header.spec;
@@ -66,6 +72,7 @@ impl Session {
                 self.principal.may_run(&class).map_err(denied)?;
                 Box::pin(self.parts.artifacts.serve(hash, request)).await
             }
+            Request::Storage(request) => Box::pin(self.storage(request)).await,
             Request::List(after) => self.list(&after).await,
             Request::Find(name) => self.find(&name).await,
             Request::Status { id, wait } => self.wait(id, wait).await,
@@ -220,20 +227,44 @@ impl Session {
             return Ok(Response::Warnings(checked.unwrap_or_default()));
         }
         let warnings = checked?;
-        catalog.create(id, spec, owner, items, start).await?;
+        let mut short = spec
+            .without_upload_list()
+            .filter(|it| it.template.len() + UPLOAD_LIST_BYTES_MAX < spec.template.len());
+        if short.is_some()
+            && !(self.parts.files.is_upgraded() && self.parts.schedulers.all_read_trees(spec).await)
+        {
+            short = None;
+        }
+        catalog.create(id, short.as_ref().unwrap_or(spec), owner, items, start).await?;
         Ok(Response::Warnings(warnings))
     }
 
-    async fn put_chunk(&self, id: BatchId, chunk: Bytes) -> Result<Response, BatchError> {
+    /// Returns a batch to which the principal may add chunks.
+    pub(super) async fn writable(&self, id: BatchId) -> Result<Arc<Stored>, BatchError> {
         let stored = self.batch(id, |stored| stored.entry.check_accepts_items().is_ok()).await?;
         self.may_change(&stored)?;
         self.may_submit(&stored.entry.header.spec)?;
         stored.entry.check_accepts_items()?;
+        Ok(stored)
+    }
+
+    async fn route(&self, scope: Option<(BatchId, bool)>) -> Result<Option<Bytes>, BatchError> {
+        let Some((id, writes)) = scope else { return Ok(self.parts.files.empty_route()) };
+        let stored = if writes { self.writable(id).await? } else { self.batch(id, |_| true).await? };
+        let spec = &stored.entry.header.spec;
+        if !writes {
+            self.may_read_output(spec)?;
+        }
+        Ok(self.parts.files.client_route(self.principal.name(), id, spec, writes).await)
+    }
+
+    async fn put_chunk(&self, id: BatchId, chunk: Bytes) -> Result<Response, BatchError> {
+        let stored = self.writable(id).await?;
         let spec = &stored.entry.header.spec;
         if spec.lease.is_some() && spec.data_set.is_none() {
             self.parts.files.put_unsynced(id, chunk).await?;
         } else {
-            self.parts.files.put(spec.group_id(id), spec.data_set.as_deref(), chunk).await?;
+            self.parts.files.put_file(spec.group_id(id), spec.data_set.as_deref(), chunk).await?;
         }
         Ok(Response::Done)
     }

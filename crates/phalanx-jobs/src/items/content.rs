@@ -18,7 +18,7 @@ pub const INLINE_BYTES_MAX: usize = 1 << 10;
 const IN_FLIGHT: usize = if cfg!(test) { 4 } else { 16 };
 
 /// The number of hashes in a full inner chunk. Tests use a small number to get deep trees.
-const FAN_OUT: usize = if cfg!(test) { 3 } else { 1 << 10 };
+pub(super) const FAN_OUT: usize = if cfg!(test) { 3 } else { 1 << 10 };
 
 /// The BLAKE3 hash of a chunk.
 pub type ChunkHash = [u8; 32];
@@ -42,12 +42,27 @@ pub trait ChunkStore: Send + Sync {
     /// Stores a chunk of at most [`CHUNK_BYTES`], and returns once it is durable.
     fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>>;
 
+    /// Like [`put`](Self::put), for a caller that has already hashed the chunk.
+    fn put_hashed(&self, _hash: ChunkHash, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        self.put(chunk)
+    }
+
     /// Returns a chunk, which the caller verifies.
     fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>>;
+
+    /// Returns a better store for reading the files that every worker of the batch needs, if there is one.
+    fn common(&self) -> Option<std::sync::Arc<dyn ChunkStore>> {
+        None
+    }
 
     /// Returns once the batch's scheduler has the request. It may be lost on its way to the client, so repeat it.
     fn request_input(&self, _request: InputRequest) -> BoxFuture<'_, Result<(), ContentError>> {
         Box::pin(async { Err(ContentError("the item's input is on a client that cannot be asked".into())) })
+    }
+
+    /// Returns the files that bypass the chunks, if the batch runs inside its client.
+    fn whole_files(&self) -> Option<std::sync::Arc<dyn super::WholeFiles>> {
+        None
     }
 }
 
@@ -82,6 +97,19 @@ impl Content {
         }
     }
 
+    /// Returns the hash of the stored content whose pieces of [`CHUNK_BYTES`] have these hashes.
+    #[must_use]
+    pub fn root_hash(mut hashes: Vec<ChunkHash>) -> Option<ChunkHash> {
+        let parent = |parts: &[ChunkHash]| match parts {
+            [only] => *only,
+            _ => blake3::hash(parts.as_flattened()).into(),
+        };
+        while hashes.len() > 1 {
+            hashes = hashes.chunks(FAN_OUT).map(parent).collect();
+        }
+        hashes.pop()
+    }
+
     /// Stores `bytes`.
     ///
     /// # Errors
@@ -101,6 +129,9 @@ impl Content {
                 starts.map(move |start| Ok(bytes.slice(start..bytes.len().min(start + CHUNK_BYTES)))).boxed()
             }
             Self::Stored { len, hash } => {
+                if let Some(pieces) = store.whole_files().and_then(|files| files.stream(self)) {
+                    return pieces;
+                }
                 let chunks = leaves(store, len, hash).map_ok(move |(len, hash)| get(store, len, hash));
                 chunks.try_buffered(IN_FLIGHT).boxed()
             }
@@ -245,7 +276,7 @@ impl<'a> ContentWriter<'a> {
             self.puts.try_next().await?;
         }
         let hash = blake3::hash(&chunk).into();
-        self.puts.push(self.store.put(chunk));
+        self.puts.push(self.store.put_hashed(hash, chunk));
         // A put starts only when it is polled.
         while let Some(Some(done)) = self.puts.next().now_or_never() {
             done?;
@@ -255,7 +286,7 @@ impl<'a> ContentWriter<'a> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::collections::BTreeMap;
     use std::future::{pending, ready};
     use std::sync::Mutex;
@@ -263,7 +294,7 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Memory {
+    pub(crate) struct Memory {
         chunks: Mutex<BTreeMap<ChunkHash, Bytes>>,
         is_stalled: bool,
         is_full: bool,
@@ -305,6 +336,10 @@ mod tests {
             let content = writer.finish().await.unwrap();
             assert!(content.read(&store).await.unwrap() == bytes, "{len}");
             assert_eq!(content, Content::write(&store, bytes).await.unwrap());
+            if let Content::Stored { hash, .. } = content {
+                let hashes = bytes.chunks(CHUNK_BYTES).map(|chunk| blake3::hash(chunk).into());
+                assert_eq!(Content::root_hash(hashes.collect()), Some(hash));
+            }
             assert_eq!(matches!(content, Content::Inline(_)), len <= INLINE_BYTES_MAX);
         }
     }

@@ -3,12 +3,14 @@
 use std::ffi::OsString;
 
 use clap::Args;
+use futures_util::TryStreamExt;
 use phalanx::{Entropy, SystemEntropy};
 use phalanx_batch::internal::{Change, Items, Request, Spec};
 use phalanx_operator::api::batches::find;
 use serde_json::json;
 
 use super::connection::Connection;
+use super::content::send_pages;
 use super::progress::Progress;
 use super::source::{LIST, Source, SourceArguments, check_separators};
 use super::submit::Submission;
@@ -59,7 +61,12 @@ impl Add {
             source.check_header(self.warnings).map_err(Failure::usage)?;
         }
         let mut submission = Submission::new(&connection, status.id);
-        let first = self.add(&mut submission, &status.spec, source).await.map_err(|failure| {
+        let progress = Progress::new(self.format.output);
+        let first = progress
+            .transfer("uploaded", Box::pin(self.add(&mut submission, &status.spec, source, &progress)))
+            .await;
+        drop(progress);
+        let first = first.map_err(|failure| {
             let added = plural(submission.items, "item");
             match (submission.items - self.already_added(&submission), &self.key) {
                 (0, _) => failure,
@@ -105,7 +112,8 @@ impl Add {
         &self,
         submission: &mut Submission<'_>,
         spec: &Spec,
-        mut source: Source,
+        source: Source,
+        progress: &Progress,
     ) -> Result<Option<u64>, Failure> {
         let hash = |key: &String| blake3::hash(key.as_bytes()).as_bytes().first_chunk().copied();
         let mut key = self
@@ -113,8 +121,10 @@ impl Add {
             .as_ref()
             .and_then(hash)
             .map_or_else(|| SystemEntropy::new().bits128(), u128::from_le_bytes);
-        let (progress, mut first) = (Progress::new(self.format.output), None);
-        let (positions, mut next) = (positions(spec, &source.columns)?, source.pages.next().await?);
+        let (positions, chunks) = (positions(spec, &source.columns)?, submission.chunks(progress));
+        progress.expect_directory(source.root.as_deref());
+        let mut pages = send_pages(&chunks, source.root.as_deref(), source.pages.into_stream());
+        let (mut first, mut next) = (None, pages.try_next().await?);
         while let Some(mut page) = next.take() {
             if let (Some(positions), Items::List(items)) = (&positions, &mut page) {
                 for item in items {
@@ -123,13 +133,12 @@ impl Add {
             }
             // A key covers the end of the input. A stream must not wait for its next page.
             if self.key.is_some() {
-                next = source.pages.next().await?;
+                next = pages.try_next().await?;
             }
-            let root = source.root.as_deref();
-            first = first.or(Some(submission.add(key, page, next.is_none(), root, &progress).await?));
+            first = first.or(Some(submission.add(key, page, next.is_none(), progress).await?));
             key = key.wrapping_add(1);
             if self.key.is_none() {
-                next = source.pages.next().await?;
+                next = pages.try_next().await?;
             }
         }
         Ok(first)

@@ -18,7 +18,9 @@ use memmap2::MmapMut;
 use phalanx::{BatchError, BatchErrorKind, JobClass, NodeStatus};
 use phalanx_base::Resources;
 use phalanx_batch::internal::{Change, Filter, Items, Request, Response, Spec, Start, WAIT_MAX};
-use phalanx_jobs::items::{BatchId, Command, Content, ContentError, Item, NamedFile, Piece, Word};
+use phalanx_jobs::items::{
+    BatchId, CHUNK_BYTES, Command, Content, ContentError, Item, NamedFile, Piece, Word,
+};
 use phalanx_jobs::wire::ClassId;
 use phalanx_placement::Selector;
 use serde::Deserialize;
@@ -72,7 +74,7 @@ impl Arguments {
         }
         socket.set_nonblocking(true)?;
         let socket = UnixStream::from_std(socket)?;
-        let options = Options { lasting: &[], parallelism: self.cores, has_image: false };
+        let options = Options { lasting: &[], parallelism: self.cores, has_image: false, has_files: false };
         let local = self.local.then(|| Local::prepare(&mut self.target, &options)).transpose()?;
         let serving = Box::pin(serve(&self.target, socket));
         match local {
@@ -247,7 +249,11 @@ impl Bridge {
             Operation::Create(settings) => self.create(connection, *settings, payload).await?,
             Operation::Put(id) => match self.held.hold(id, &payload) {
                 Some(key) => json!({ "held": key }),
-                None => json!(Content::write(&connection.chunks(id), &payload).await.map_err(storage)?),
+                None => {
+                    let chunks = connection.chunks(id);
+                    let chunks = if payload.len() > CHUNK_BYTES { chunks.linked() } else { chunks };
+                    json!(Content::write(&chunks, &payload).await.map_err(storage)?)
+                }
             },
             Operation::Get(id, content) => {
                 let chunks = connection.chunks(id);

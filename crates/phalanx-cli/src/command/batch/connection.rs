@@ -1,18 +1,20 @@
 //! The requests about batches that are not operations, because they carry bulk data or wait.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, TryFutureExt};
 use phalanx::{BatchError, BatchErrorKind, Batches};
 use phalanx_batch::internal::{Request, Response, Status};
-use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
+use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, WholeFiles};
 use phalanx_operator::api::Context;
 use phalanx_operator::forms::ApiError;
 use tokio::time::{Instant, sleep};
 
+use super::meter::Meter;
 use crate::exit::Failure;
+use crate::local_files::LocalFiles;
 use crate::target::Target;
 
 /// How long a transfer or a wait outlasts the loss of the network or of all known control nodes.
@@ -26,15 +28,22 @@ pub(super) struct Connection {
     pub(super) cx: Context,
     /// Whether the cluster ends with this process, so that no hint may name another command.
     pub(super) is_local: bool,
+    pub(super) local_files: Option<Arc<LocalFiles>>,
     batches: Batches,
     /// The error of the first request that timed out. Later ones fail at once.
-    outage: OnceLock<BatchError>,
+    outage: Arc<OnceLock<BatchError>>,
 }
 
 impl Connection {
     pub(super) async fn open(target: &Target) -> Result<Self, Failure> {
         let cx = target.context().await?;
-        Ok(Self { batches: cx.batches(), cx, is_local: target.is_embedded(), outage: OnceLock::new() })
+        Ok(Self {
+            batches: cx.batches(),
+            cx,
+            is_local: target.is_embedded(),
+            local_files: target.local_files(),
+            outage: Arc::default(),
+        })
     }
 
     /// Sends a request, and retries it only briefly.
@@ -53,7 +62,13 @@ impl Connection {
     /// Returns the same connection without its memory of an outage, for a client that outlives one.
     pub(super) fn renewed(&self) -> Self {
         let (cx, batches) = (self.cx.clone(), self.batches.clone());
-        Self { cx, is_local: self.is_local, batches, outage: OnceLock::new() }
+        Self {
+            cx,
+            is_local: self.is_local,
+            local_files: self.local_files.clone(),
+            batches,
+            outage: Arc::default(),
+        }
     }
 
     /// Sends a request, and retries it throughout an outage.
@@ -97,7 +112,13 @@ impl Connection {
     }
 
     pub(super) fn chunks(&self, id: BatchId) -> Chunks<'_> {
-        Chunks(self, id)
+        let store = self.batches.chunks_with_outage(id, Some(self.outage.clone()));
+        Chunks { connection: self, id, store, meter: None }
+    }
+
+    /// Starts to connect for the transfer of files, which takes several round trips.
+    pub(super) fn prepare_transfers(&self) {
+        self.batches.prepare_transfers();
     }
 }
 
@@ -107,25 +128,43 @@ pub(super) fn unexpected() -> Failure {
 }
 
 /// The chunks of one batch, whose transfers outlast an outage.
-pub(super) struct Chunks<'a>(&'a Connection, BatchId);
+pub(super) struct Chunks<'a> {
+    connection: &'a Connection,
+    id: BatchId,
+    store: Arc<dyn ChunkStore>,
+    meter: Option<&'a Meter>,
+}
 
-impl Chunks<'_> {
-    async fn send(&self, request: Request) -> Result<Response, ContentError> {
-        self.0.persist(request).await.map_err(|failure| ContentError(failure.to_string()))
+impl<'a> Chunks<'a> {
+    /// Skips the chunks that the cluster already has, at the cost of a round trip.
+    pub(super) fn linked(self) -> Self {
+        Self { store: self.connection.batches.linked(self.id, self.store), ..self }
+    }
+
+    pub(super) fn counted(self, meter: &'a Meter) -> Self {
+        Self { meter: Some(meter), ..self }
+    }
+
+    fn count(&self, bytes: usize) {
+        self.meter.inspect(|meter| meter.counts().done += bytes as u64);
     }
 }
 
 impl ChunkStore for Chunks<'_> {
     fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
-        Box::pin(async move { self.send(Request::PutChunk(self.1, chunk)).await.map(drop) })
+        self.put_hashed(blake3::hash(&chunk).into(), chunk)
+    }
+
+    fn put_hashed(&self, hash: ChunkHash, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        let bytes = chunk.len();
+        Box::pin(self.store.put_hashed(hash, chunk).inspect_ok(move |()| self.count(bytes)))
+    }
+
+    fn whole_files(&self) -> Option<Arc<dyn WholeFiles>> {
+        Some(self.connection.local_files.clone()?)
     }
 
     fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
-        Box::pin(async move {
-            match self.send(Request::GetChunk(self.1, hash)).await? {
-                Response::Chunk(chunk) => Ok(chunk),
-                _ => Err(ContentError(unexpected().to_string())),
-            }
-        })
+        Box::pin(self.store.get(hash).inspect_ok(|chunk| self.count(chunk.len())))
     }
 }

@@ -1,11 +1,23 @@
 //! Turns local files into a batch's content.
 
-use std::fs::File;
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
-use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter};
+use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt, TryStreamExt};
+use phalanx_batch::internal::Items;
+use phalanx_jobs::items::{
+    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, Item, transfer_files,
+};
+
+use super::source::unreadable;
+use crate::compat::remote_failure;
+use crate::exit::Failure;
 
 /// A store that keeps nothing, for computing the hash of content.
 pub(super) struct Discard;
@@ -20,14 +32,111 @@ impl ChunkStore for Discard {
     }
 }
 
-/// Stores the bytes of a file.
-pub(super) async fn store_file(store: &dyn ChunkStore, file: &File) -> io::Result<Content> {
-    let (mut writer, mut buffer) = (ContentWriter::new(store), Vec::new());
-    while file.take(CHUNK_BYTES as u64).read_to_end(&mut buffer)? > 0 {
-        writer.write(&buffer).await.map_err(io::Error::other)?;
-        buffer.clear();
+/// Stores the bytes of a file of about `size` bytes. A file of one chunk is closed before this waits.
+pub(super) async fn store_file(store: &dyn ChunkStore, file: File, size: u64) -> io::Result<Content> {
+    let (mut writer, piece) = (ContentWriter::new(store), CHUNK_BYTES as u64);
+    let mut buffer = Vec::with_capacity(size.min(piece) as usize + 1);
+    // One further byte shows whether the file continues.
+    while (&file)
+        .take(piece + 1 - buffer.len() as u64)
+        .read_to_end(&mut buffer)
+        .map(|_| buffer.len() > CHUNK_BYTES)?
+    {
+        writer.write(&buffer[..CHUNK_BYTES]).await.map_err(io::Error::other)?;
+        buffer.drain(..CHUNK_BYTES);
         // Hashing a large file never waits, and would otherwise keep Ctrl-C from being handled.
         tokio::task::consume_budget().await;
     }
+    drop(file);
+    writer.write(&buffer).await.map_err(io::Error::other)?;
+    drop(buffer);
     writer.finish().await.map_err(io::Error::other)
+}
+
+/// Stores a file, and returns whether it is executable. Fails if the file changes or vanishes meanwhile.
+pub(super) async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool), Failure> {
+    let unreadable = |error| Failure::usage(unreadable(path, &error));
+    let version = |it: Metadata| (it.ino(), it.len(), it.modified().ok(), it.ctime(), it.ctime_nsec());
+    let metadata = fs::metadata(path).map_err(unreadable)?;
+    if !metadata.is_file() {
+        return Err(Failure::usage(format!("{} is not a regular file", path.display())));
+    }
+    let content = match store.whole_files() {
+        Some(files) => Ok(files.refer(path).map_err(unreadable)?),
+        None => store_file(store, File::open(path).map_err(unreadable)?, metadata.len()).await,
+    };
+    let content = content
+        .map_err(|error| remote_failure(&format!("cannot upload {}", path.display()), &error.to_string()))?;
+    let is_executable = metadata.mode() & 0o100 != 0;
+    if version(fs::metadata(path).map_err(unreadable)?) != version(metadata) {
+        return Err(Failure::failed(format!("{} changed during the upload", path.display())));
+    }
+    tokio::task::consume_budget().await;
+    Ok((content, is_executable))
+}
+
+/// Stores the items' files from below `root`, and yields the pages with their contents. Works ahead across pages.
+pub(super) fn send_pages<'a>(
+    store: &'a dyn ChunkStore,
+    root: Option<&'a Path>,
+    pages: impl Stream<Item = Result<Items, Failure>> + 'a,
+) -> LocalBoxStream<'a, Result<Items, Failure>> {
+    let Some(root) = root else { return pages.boxed_local() };
+    // `None` ends a page.
+    let entries =
+        pages.map_ok(|page| stream::iter((0..=page.count()).map(move |at| Ok(page.get(at))))).try_flatten();
+    let transfers = entries.map(move |entry: Result<Option<Item>, Failure>| {
+        let name = entry.iter().flatten().find_map(|item| item.values.first());
+        let path = root.join(OsStr::from_bytes(name.map_or(&[][..], |name| name)));
+        (fs::metadata(&path).map_or(0, |it| it.len()), async move {
+            let Some(item) = entry? else { return Ok(None) };
+            Ok(Some(Item { file: Some(send_file(store, &path).await?.0), ..item }))
+        })
+    });
+    let mut page = Vec::new();
+    let collect = move |item: Option<Item>| {
+        let is_end = item.is_none();
+        page.extend(item);
+        ready(Ok(is_end.then(|| Items::List(std::mem::take(&mut page)))))
+    };
+    transfer_files(transfers).try_filter_map(collect).boxed_local()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Calls a function for each put.
+    struct Hook<F>(F);
+
+    impl<F: Fn() + Send + Sync> ChunkStore for Hook<F> {
+        fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+            self.0();
+            Discard.put(chunk)
+        }
+
+        fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+            Discard.get(hash)
+        }
+    }
+
+    #[tokio::test]
+    async fn file_that_changes_or_vanishes_fails_the_upload_by_name() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("input");
+        let changes: [fn(&Path) -> io::Result<()>; 2] =
+            [|path| fs::write(path, "new"), |path| fs::remove_file(path)];
+        for (len, change) in
+            [CHUNK_BYTES, 2 * CHUNK_BYTES + 1].into_iter().flat_map(|len| changes.map(|it| (len, it)))
+        {
+            let bytes: Vec<u8> = (0..251).cycle().take(len).collect();
+            fs::write(&path, &bytes).unwrap();
+            assert_eq!(
+                send_file(&Discard, &path).await.unwrap().0,
+                Content::write(&Discard, &bytes).await.unwrap()
+            );
+            let failure = send_file(&Hook(|| drop(change(&path))), &path).await.unwrap_err();
+            assert!(failure.to_string().contains(path.to_str().unwrap()), "{failure}");
+        }
+    }
 }

@@ -7,8 +7,10 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
 
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use phalanx::{Entropy, SystemEntropy};
 use phalanx_jobs::items::{ChunkStore, Content, NamedFile};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
@@ -16,6 +18,7 @@ use rustix::io::Errno;
 
 use super::content::{Discard, store_file};
 use crate::exit::Failure;
+use crate::local_files::{Entry, LocalFiles};
 
 /// The subdirectory that keeps the files that results have replaced.
 pub(super) const REPLACED: &str = ".replaced";
@@ -33,6 +36,7 @@ pub(super) fn refuse_url(path: &Path) -> Result<(), Failure> {
 /// An output directory, and the totals of the files that were saved in it.
 pub(super) struct Directory {
     root: OwnedFd,
+    local_files: Option<Arc<LocalFiles>>,
     /// The index of the item to which each path belongs. Paths are hashed, because there may be millions.
     owners: RefCell<BTreeMap<[u8; 16], u64>>,
     pub(super) totals: Cell<Totals>,
@@ -63,7 +67,17 @@ impl Directory {
         };
         let unusable =
             |error| Failure::usage(format!("cannot write to the directory {}: {error}", path.display()));
-        Ok(Self { root: open().map_err(unusable)?, owners: RefCell::default(), totals: Cell::default() })
+        Ok(Self {
+            root: open().map_err(unusable)?,
+            local_files: None,
+            owners: RefCell::default(),
+            totals: Cell::default(),
+        })
+    }
+
+    /// Moves the outputs of a local run into the directory, instead of streaming them.
+    pub(super) fn with_local_files(self, local_files: Option<Arc<LocalFiles>>) -> Self {
+        Self { local_files, ..self }
     }
 
     /// Returns whether no item has had a file to save.
@@ -92,16 +106,36 @@ impl Directory {
         }
     }
 
-    /// Saves a file, unless it is already there. The file appears only once it is complete and verified.
-    pub(super) async fn save(&self, index: u64, file: &NamedFile, store: &dyn ChunkStore) -> io::Result<()> {
+    /// Returns the current time of the directory's file system.
+    pub(super) fn now(&self) -> io::Result<SystemTime> {
+        Temporary::create(&self.root, false)?.file.metadata()?.modified()
+    }
+
+    /// Saves a file, and returns whether it was already there. The file appears only once it is complete and verified.
+    pub(super) async fn save(
+        &self,
+        index: u64,
+        file: &NamedFile,
+        modified: Option<SystemTime>,
+        store: &dyn ChunkStore,
+    ) -> io::Result<bool> {
         self.claim(index, &file.path)?;
         let mut names = file.path.split(|byte| *byte == b'/');
         let name = names.next_back().unwrap_or_default();
-        let parent = names.clone().try_fold(self.root.try_clone()?, |parent, name| enter(&parent, name))?;
-        let is_unchanged = is_present(&parent, name, file).await.unwrap_or(false);
+        let parent = || names.clone().try_fold(self.root.try_clone()?, |parent, name| enter(&parent, name));
+        let local = self.local_files.as_ref().and_then(|files| files.entry(&file.content));
+        let is_unchanged =
+            is_present(&parent()?, name, file, local.as_deref(), modified).await.unwrap_or(false);
         if !is_unchanged {
+            let streamed = if local.is_some() { &Content::default() } else { &file.content };
+            let (mut chunks, mut missing) = (streamed.stream(store).peekable(), streamed.size());
+            // Thousands of small files wait here, so nothing is open yet.
+            std::pin::Pin::new(&mut chunks).peek().await;
+            let parent = parent()?;
             let mut temporary = Temporary::create(&parent, file.is_executable)?;
-            let (mut chunks, mut missing) = (file.content.stream(store), file.content.size());
+            if let Some(local) = local {
+                local.save(&mut temporary.file, &parent, &temporary.name).await?;
+            }
             let wrong_size = || io::Error::other("the stored content does not have its recorded size");
             while let Some(chunk) = chunks.try_next().await.map_err(io::Error::other)? {
                 missing = missing.checked_sub(chunk.len() as u64).ok_or_else(wrong_size)?;
@@ -110,6 +144,7 @@ impl Directory {
             if missing > 0 {
                 return Err(wrong_size());
             }
+            set_time(&temporary.file, modified);
             self.set_aside(&parent, names, name)?;
             renameat(&parent, &temporary.name, &parent, name)?;
         }
@@ -119,7 +154,7 @@ impl Directory {
             bytes: bytes + file.content.size(),
             unchanged: unchanged + u64::from(is_unchanged),
         });
-        Ok(())
+        Ok(is_unchanged)
     }
 
     /// Moves the file `name`, if it exists, to the same `directories` below [`REPLACED`]. Earlier files there stay.
@@ -168,7 +203,19 @@ fn enter(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
     })
 }
 
-async fn is_present(parent: &OwnedFd, name: &[u8], expected: &NamedFile) -> io::Result<bool> {
+/// Sets a file's modification time, unless its owner or its file system prevents that.
+fn set_time(file: &File, modified: Option<SystemTime>) {
+    drop(modified.map(|time| file.set_modified(time)));
+}
+
+/// Returns whether a file has the expected content, and if so, sets its time. Never waits for a small file.
+async fn is_present(
+    parent: &OwnedFd,
+    name: &[u8],
+    expected: &NamedFile,
+    local: Option<&Entry>,
+    modified: Option<SystemTime>,
+) -> io::Result<bool> {
     // Without NONBLOCK, opening a FIFO would wait for a writer.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let mut file = File::from(openat(parent, name, flags, Mode::empty())?);
@@ -179,12 +226,18 @@ async fn is_present(parent: &OwnedFd, name: &[u8], expected: &NamedFile) -> io::
     {
         return Ok(false);
     }
-    if let Content::Inline(expected) = &expected.content {
+    let is_equal = if let Content::Inline(expected) = &expected.content {
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
-        return Ok(*expected == bytes);
-    }
-    Ok(store_file(&Discard, &file).await? == expected.content)
+        *expected == bytes
+    } else if let Some(local) = local {
+        local.equals(&file).await?
+    } else {
+        let content = store_file(&Discard, file.try_clone()?, metadata.len()).await?;
+        content.spill(&Discard).await.is_ok_and(|content| content == expected.content)
+    };
+    set_time(&file, modified.filter(|_| is_equal));
+    Ok(is_equal)
 }
 
 /// A file that is deleted on drop, unless it has been renamed.
@@ -239,7 +292,7 @@ mod tests {
 
     async fn save(directory: &Directory, index: u64, path: &str, text: &'static str) -> Result<(), String> {
         let file = named(path, Content::Inline(text.into()));
-        directory.save(index, &file, &Discard).await.map_err(|error| error.to_string())
+        directory.save(index, &file, None, &Discard).await.map(drop).map_err(|error| error.to_string())
     }
 
     #[tokio::test]
@@ -293,12 +346,12 @@ mod tests {
         let directory = Directory::open(root.path()).unwrap();
         let stored = |len| named("a", Content::Stored { len, hash: *blake3::hash(BYTES).as_bytes() });
         for (len, chunk) in [(2_000, &[8; 2_000][..]), (1_999, BYTES), (2_001, BYTES)] {
-            assert!(directory.save(0, &stored(len), &OneChunk(chunk)).await.is_err());
+            assert!(directory.save(0, &stored(len), None, &OneChunk(chunk)).await.is_err());
             assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
         }
         fs::write(root.path().join("a"), [9; 2_000]).unwrap();
-        directory.save(0, &stored(2_000), &OneChunk(BYTES)).await.unwrap();
-        directory.save(0, &stored(2_000), &Discard).await.unwrap();
+        directory.save(0, &stored(2_000), None, &OneChunk(BYTES)).await.unwrap();
+        directory.save(0, &stored(2_000), None, &Discard).await.unwrap();
         assert_eq!(fs::read(root.path().join("a")).unwrap(), BYTES);
         assert_eq!(directory.totals.get(), Totals { files: 2, bytes: 4_000, unchanged: 1, replaced: 1 });
     }

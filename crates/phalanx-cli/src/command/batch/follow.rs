@@ -1,14 +1,15 @@
 //! Reads the results of a batch or a pipeline in the order of their recording, prints them and saves their files.
 
+use std::cell::OnceCell;
 use std::future::pending;
-use std::io::ErrorKind;
-use std::time::Duration;
+use std::io::{self, ErrorKind};
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::try_join;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx::BatchErrorKind;
 use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Spec, Status};
-use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, NamedFile};
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, ContentError, NamedFile, transfer_files};
 use phalanx_operator::api::batches::{ALL_ITEMS, ItemView, items};
 use phalanx_operator::forms::ApiError;
 use tokio::time::sleep;
@@ -20,7 +21,8 @@ use super::order::{HELD_BYTES_MAX, ReorderBuffer};
 use super::printer::{Printer, Stream};
 use super::progress::{INTERVAL, Progress, is_settled};
 use crate::exit::Failure;
-use crate::output::{Format, escape, json_line, plural};
+use crate::local_files::Use;
+use crate::output::{Format, escape, json_line};
 
 /// How long one request waits for results.
 const POLL: Duration = Duration::from_secs(10);
@@ -28,8 +30,15 @@ const POLL: Duration = Duration::from_secs(10);
 /// The number of results whose short outputs are downloaded before any of them is printed.
 const GROUP: usize = 64;
 
-/// The number of concurrent downloads.
+/// The number of steps that are followed at once.
 const CONCURRENCY: usize = 8;
+
+/// An item's index, and one of its files with the modification time to set.
+type Listed = (u64, Result<(NamedFile, Option<SystemTime>), ContentError>);
+
+fn stored_size((_, file): &Listed) -> u64 {
+    if let Ok((NamedFile { content: Content::Stored { len, .. }, .. }, _)) = file { *len } else { 0 }
+}
 
 /// Returns whether a batch is not a step on which one of `steps` depends.
 pub(super) fn is_final<'a>(spec: &Spec, steps: impl Iterator<Item = &'a Spec>) -> bool {
@@ -162,11 +171,15 @@ impl<'a> Reader<'a> {
         let (mut cursor, mut order) =
             (self.cursor, self.keeps_order.then(|| ReorderBuffer::new(HELD_BYTES_MAX)));
         let (mut is_item_done, printing_step) = (false, self.printing_step().await?);
+        self.note_caught_up(false);
         loop {
             let response = self.next_results(cursor, wait).await?;
             let Response::Results { mut results, cursor: next, is_caught_up, is_end } = response else {
                 return Err(unexpected());
             };
+            if is_caught_up || is_end {
+                self.note_caught_up(is_end);
+            }
             if let (Filter::Item(_), Some(last)) = (filter, results.last()) {
                 is_item_done = last.is_final && !self.is_reopened(last, cursor).await;
             }
@@ -192,7 +205,9 @@ impl<'a> Reader<'a> {
                 Some(order) => order.push(cursor, results, last.is_some()),
                 None => (results, None),
             };
-            self.save(&results, printing_step.as_ref()).await?;
+            let rest = snapshot
+                .map_or(0.0, |it| it.pages.saturating_sub(next) as f64 / next.abs_diff(cursor).max(1) as f64);
+            self.save(&results, printing_step.as_ref(), rest).await?;
             self.print(&mut results).await?;
             if snapshot.is_none() && again.is_none() && is_caught_up {
                 self.print_live(order.as_ref().map(|order| order.next), last.as_ref()).await?;
@@ -205,6 +220,23 @@ impl<'a> Reader<'a> {
                 (None, None) if next == cursor && (is_end || snapshot.is_some()) => sleep(INTERVAL).await,
                 _ => cursor = again.unwrap_or(next),
             }
+        }
+    }
+
+    /// Lets the items of a local run continue, which wait while their reader is far behind.
+    fn note_caught_up(&self, is_end: bool) {
+        let Some(files) = &self.connection.local_files else { return };
+        for purpose in
+            self.directory.map(|_| Use::Save).into_iter().chain(self.printer.as_ref().map(|_| Use::Print))
+        {
+            files.claims.note_caught_up(self.id, purpose, is_end);
+        }
+    }
+
+    /// Frees the space that a result of a local run takes.
+    fn release(connection: &Connection, id: BatchId, purpose: Use, result: &ItemResult) {
+        if let Some(files) = connection.local_files.as_ref().filter(|_| result.is_final) {
+            files.claims.release(id, purpose, result.index);
         }
     }
 
@@ -275,35 +307,78 @@ impl<'a> Reader<'a> {
         Ok(files.collect())
     }
 
+    /// Saves the files of some results. About `rest` times as many follow.
     pub(super) async fn save(
         &mut self,
         results: &[ItemResult],
         printing_step: Option<&Spec>,
+        rest: f64,
     ) -> Result<(), Failure> {
-        let Some(directory) = self.directory else { return Ok(()) };
-        let chunks = &self.connection.chunks(self.id);
-        let prefix = self.step.as_ref().map(|step| format!("{step}/")).unwrap_or_default();
-        let files =
-            results.iter().flat_map(|result| result.end.files.iter().map(|file| (result.index, file)));
+        let (Some(directory), progress) = (self.directory, self.progress) else { return Ok(()) };
+        let lists = &self.connection.chunks(self.id);
         let outputs = match printing_step {
             Some(spec) => self.outputs(results, spec).await?,
             None => Vec::new(),
         };
-        let files = files.chain(outputs.iter().map(|(index, file)| (*index, file)));
-        let saved = stream::iter(files).map(|(index, file)| {
-            let file = NamedFile { path: [prefix.as_bytes(), &file.path].concat().into(), ..file.clone() };
-            async move {
-                let outcome = directory.save(index, &file, chunks).await;
-                (index + 1, file, outcome)
-            }
-        });
-        let mut saved = saved.buffer_unordered(CONCURRENCY);
-        while let Some((item, file, outcome)) = saved.next().await {
-            self.progress.note_if_idle(|| format!("saved {}", plural(directory.totals.get().files, "file")));
-            let Err(error) = outcome else { continue };
+        let now = OnceCell::new();
+        let files = || {
+            let files = stream::iter(results).flat_map(|ItemResult { index, end, .. }| {
+                // Several files of one item keep the order of their modification times.
+                let is_timed = end.files.len() > 1 || end.tree().is_some();
+                let now = is_timed.then(|| *now.get_or_init(|| directory.now().ok())).flatten();
+                let time = move |age: u32| now?.checked_sub(Duration::from_millis(age.into()));
+                end.read_files(lists).map(move |file| (*index, file.map(|(file, age)| (file, time(age)))))
+            });
+            files.chain(stream::iter(&outputs).map(|(index, file)| (*index, Ok((file.clone(), None)))))
+        };
+        if progress.is_shown() {
+            let bytes = files().fold(0, async |sum, file| stored_size(&file).saturating_add(sum)).await;
+            let mut counts = progress.meter.counts();
+            (counts.total, counts.unlisted) =
+                (counts.total.saturating_add(bytes), (bytes as f64 * rest) as u64);
+        }
+        progress.transfer("saved", Box::pin(self.download(directory, files()))).await?;
+        results.iter().for_each(|result| Self::release(self.connection, self.id, Use::Save, result));
+        Ok(())
+    }
+
+    async fn download(
+        &mut self,
+        directory: &Directory,
+        files: impl stream::Stream<Item = Listed>,
+    ) -> Result<(), Failure> {
+        let (meter, is_local) = (&self.progress.meter, self.connection.is_local);
+        let chunks = &self.connection.chunks(self.id).counted(meter);
+        let prefix = &self.step.as_ref().map(|step| format!("{step}/")).unwrap_or_default();
+        let mut saved = transfer_files(files.map(|listed| {
+            let (size, (index, file)) = (stored_size(&listed), listed);
+            (size, async move {
+                let (file, time) =
+                    file.map_err(|error| (index + 1, "the files".into(), io::Error::other(error)))?;
+                let file = NamedFile { path: [prefix.as_bytes(), &file.path].concat().into(), ..file };
+                if directory
+                    .save(index, &file, time, chunks)
+                    .await
+                    .map_err(|error| (index + 1, file.path, error))?
+                    || is_local
+                {
+                    meter.counts().done += size;
+                }
+                Ok::<_, (u64, bytes::Bytes, io::Error)>(())
+            })
+        }));
+        while let Some(outcome) = saved.next().await {
+            tokio::task::consume_budget().await;
+            let Err((item, path, error)) = outcome else { continue };
             self.connection.check()?;
             self.errors += 1;
-            let path = escape::bytes(&file.path);
+            let path = escape::bytes(&path);
+            // A local run keeps no results, so all further work would be lost.
+            if is_local && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+                let message =
+                    format!("cannot save {path} of item {item}: {error}; free space, or use another --out");
+                return Err(Failure::failed(message));
+            }
             let hint = match error.kind() == ErrorKind::AlreadyExists && !self.connection.is_local {
                 true => format!(", or fetch this one with `phalanx batch get BATCH OTHER_DIR --item {item}`"),
                 false => String::new(),
@@ -328,7 +403,7 @@ impl<'a> Reader<'a> {
                 |content| matches!(content, Content::Stored { len, .. } if *len <= CHUNK_BYTES as u64),
             );
             stream::iter(short)
-                .for_each_concurrent(CONCURRENCY, |content| async move {
+                .for_each_concurrent(None, |content| async move {
                     // Printing tries again, and reports the error.
                     if let Ok(bytes) = content.read(chunks).await {
                         *content = Content::Inline(bytes);
@@ -343,7 +418,9 @@ impl<'a> Reader<'a> {
                     (inputs.next(), self.live.as_mut().map_or([0; 2], |live| live.take(result)));
                 let tag = item.as_ref().map(|item| Printer::tag(result.index, item)).unwrap_or_default();
                 if let Some(item) = item.filter(|_| printer.format == Format::Json) {
-                    let mut view = ItemView::new(result, &item);
+                    let unread = |error| Failure::failed(format!("cannot list the files of {name}: {error}"));
+                    let view = ItemView::load(result, &item, chunks).await;
+                    let mut view = view.or_else(|error| self.connection.check().and(Err(unread(error))))?;
                     view.attempt.step.clone_from(&self.step);
                     printer.push(Stream::Out, json_line(&view).as_bytes(), self.progress)?;
                 } else if let Err(error) =
@@ -356,6 +433,7 @@ impl<'a> Reader<'a> {
                     printer.note_failure(result, &name, self.progress)?;
                 }
                 (result.end.output, result.end.log) = Default::default();
+                Self::release(self.connection, self.id, Use::Print, result);
             }
             printer.flush(self.progress)?;
         }

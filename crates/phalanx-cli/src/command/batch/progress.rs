@@ -1,6 +1,7 @@
 //! Shows a batch's progress on standard error: as a bar on a terminal, and elsewhere only why nothing runs.
 
 use std::io::{self, IsTerminal};
+use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -12,12 +13,16 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::Connection;
+use super::meter::Meter;
 use super::views::{brief_counts, step_labels};
 use crate::exit::Failure;
 use crate::output::{Format, escape, width_of};
 
 /// The interval between two updates.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval between two updates of a transfer.
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The time without a status after which the control node is reported as unresponsive.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,6 +65,7 @@ impl Stall {
 /// A progress bar, which appears with its first update and is cleared on drop.
 pub(super) struct Progress {
     bar: ProgressBar,
+    pub(super) meter: Meter,
     /// Held while outputs are printed, so that those of a pipeline's steps do not interleave.
     pub(super) output: Mutex<()>,
 }
@@ -70,7 +76,11 @@ impl Progress {
         let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
         let style = ProgressStyle::with_template("").unwrap_or_else(|_| ProgressStyle::default_bar());
         let bar = ProgressBar::with_draw_target(None, target).with_style(style);
-        Self { bar: bar.with_finish(ProgressFinish::AndClear), output: Mutex::new(()) }
+        Self {
+            bar: bar.with_finish(ProgressFinish::AndClear),
+            meter: Meter::default(),
+            output: Mutex::new(()),
+        }
     }
 
     fn show(&self, template: &str, message: &str) {
@@ -87,8 +97,9 @@ impl Progress {
             let counts = fit(brief_counts(step), width.saturating_sub(label.len()));
             escape::truncate(&(label + &counts), width).into_owned()
         });
-        let lines: Vec<_> =
-            steps.chain((!reason.is_empty()).then(|| escape::line(reason).into_owned())).collect();
+        let saved = self.meter.describe(Instant::now()).map(|text| format!("saved {text}"));
+        let reason = (!reason.is_empty()).then(|| escape::line(reason).into_owned());
+        let lines: Vec<_> = steps.chain(saved).chain(reason).collect();
         self.bar.set_prefix(lines.join("\n"));
         let (template, text) = layout(brief_counts(batch), width);
         self.show(&(template + if lines.is_empty() { "" } else { "\n{prefix}" }), &text);
@@ -99,11 +110,30 @@ impl Progress {
         self.show("{wide_msg}", text);
     }
 
-    /// Shows a line of text, unless the bar shows the progress of the batch.
-    pub(super) fn note_if_idle(&self, text: impl FnOnce() -> String) {
-        if !self.bar.is_hidden() && self.bar.length().is_none() {
-            self.note(&text());
+    pub(super) fn is_shown(&self) -> bool {
+        !self.bar.is_hidden()
+    }
+
+    /// Adds the files below `root` to the meter's total, in the background.
+    pub(super) fn expect_directory(&self, root: Option<&Path>) {
+        if let Some(root) = root.filter(|_| self.is_shown()) {
+            let (meter, root) = (self.meter.clone(), root.to_owned());
+            drop(std::thread::Builder::new().spawn(move || meter.add_directory(&root)));
         }
+    }
+
+    /// Runs a transfer, and shows the meter after `verb` unless the bar shows the progress of the batch.
+    pub(super) async fn transfer<T>(&self, verb: &str, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        while self.is_shown() {
+            if let Some(text) = self.meter.describe(Instant::now()).filter(|_| self.bar.length().is_none()) {
+                self.note(&format!("{verb} {text}"));
+            }
+            if let Ok(output) = timeout(TRANSFER_INTERVAL, &mut work).await {
+                return output;
+            }
+        }
+        work.await
     }
 
     /// Hides the bar while `write` writes to the terminal.
@@ -133,6 +163,7 @@ impl Progress {
                 }
             };
             if is_settled(&status) {
+                self.bar.unset_length();
                 return Ok(status);
             }
             let batch = BatchView::from(&status);

@@ -300,6 +300,7 @@ async fn failed_attempt(connection: &Connection, status: &Status, item: u64) -> 
 impl Get {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let connection = Connection::open(&self.target).await?;
+        connection.prepare_transfers();
         let status = find(&connection.cx, &self.batch).await?;
         let filter = self.item.map_or(Ok(Filter::Final), |item| item_filter(&status, item))?;
         let (directory, progress) = (Directory::open(&self.directory)?, Progress::new(self.format.output));
@@ -307,7 +308,7 @@ impl Get {
             Reader { filter, directory: Some(&directory), ..Reader::new(&connection, status.id, &progress) };
         let status = match self.item.filter(|_| self.failed) {
             Some(item) => reader
-                .save(&[failed_attempt(&connection, &status, item).await?], None)
+                .save(&[failed_attempt(&connection, &status, item).await?], None, 0.0)
                 .await
                 .map(|()| status)?,
             None if self.follow => reader.follow().await?,

@@ -1,29 +1,26 @@
 //! Sends a batch or a pipeline, its items and their files to the cluster.
 
-use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use phalanx_batch::internal::{Change, Items, Request, Response, Spec, Start};
-use phalanx_jobs::items::{BatchId, ChunkStore, Command, Content, NamedFile};
+use phalanx_batch::internal::{
+    Change, Items, PAGE_BYTES_MAX, Request, Response, Spec, Start, StorageRequest,
+};
+use phalanx_jobs::items::{BatchId, Command};
 use tokio::time::timeout;
 
-use super::connection::{Connection, unexpected};
-use super::content::{Discard, store_file};
+use super::connection::{Chunks, Connection, unexpected};
+use super::content::send_pages;
 use super::progress::Progress;
-use super::source::{Source, Walk, unreadable};
-use super::warnings::{self, Warnings};
+use super::source::Source;
+use super::uploads::{UploadPlan, warn_of_lost_links};
+use super::warnings;
 use crate::command::interrupts::Interrupts;
-use crate::compat::remote_failure;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, plural};
 
-/// The number of files that are uploaded concurrently.
-const CONCURRENCY: usize = 16;
+/// The limit on the items of a merged page.
+const MERGED_ITEMS_MAX: usize = 2_048;
 
 /// The timeout for cancelling or removing the batch before the command exits.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,65 +30,24 @@ pub(super) struct Part {
     pub(super) id: BatchId,
     pub(super) spec: Spec,
     pub(super) command: Command,
-    pub(super) uploads: Vec<Upload>,
+    pub(super) uploads: UploadPlan,
     pub(super) source: Source,
     /// Whether the items come from files on this machine.
     pub(super) is_local: bool,
 }
 
-/// A file that every item finds in its directory, and its local path.
-pub(super) struct Upload(PathBuf, pub(super) NamedFile);
-
-/// Hashes the files and directories of `--upload`. A path below `directory` keeps its name on the worker, so
-/// that the command can use it as typed. Any other path keeps its last component.
-pub(super) async fn hash_uploads(
-    directory: &Path,
-    paths: &[PathBuf],
-    warnings: Warnings,
-) -> Result<Vec<Upload>, Failure> {
-    let mut files = Vec::new();
-    for path in paths {
-        let name: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
-        let is_below = name.components().all(|part| matches!(part, Component::Normal(_)));
-        let name = if is_below { name } else { path.file_name().unwrap_or_default().into() };
-        let path = directory.join(path);
-        if !path.is_dir() {
-            files.push((name, path));
-            continue;
+/// Appends `next` to `page` if both fit into one request, and otherwise returns it. Pages of files are cut before it is
+/// known which contents are inline, so most have space left.
+fn merge(page: &mut Items, next: Items) -> Option<Items> {
+    let fits =
+        postcard::to_extend(&(&*page, &next), Vec::new()).is_ok_and(|both| both.len() <= PAGE_BYTES_MAX);
+    match (page, next) {
+        (Items::List(items), Items::List(more)) if fits && items.len() + more.len() <= MERGED_ITEMS_MAX => {
+            items.extend(more);
+            None
         }
-        for below in Walk::new(path.clone(), warnings).map_err(Failure::usage)? {
-            let below = below.map_err(Failure::usage)?;
-            files.push((name.join(&below), path.join(&below)));
-        }
+        (_, next) => Some(next),
     }
-    files.sort();
-    files.dedup();
-    if let Some([(_, one), (_, other)]) = files.array_windows().find(|[one, other]| one.0 == other.0) {
-        let (one, other) = (one.display(), other.display());
-        return Err(Failure::usage(format!("the uploads {one} and {other} would have the same name")));
-    }
-    let mut uploads = Vec::new();
-    for (name, path) in files {
-        let (content, is_executable) = send_file(&Discard, &path).await?;
-        uploads.push(Upload(
-            path,
-            NamedFile { path: name.into_os_string().into_vec().into(), is_executable, content },
-        ));
-    }
-    Ok(uploads)
-}
-
-/// Stores a file, and returns whether it is executable.
-async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool), Failure> {
-    let unreadable = |error| Failure::usage(unreadable(path, &error));
-    let metadata = fs::metadata(path).map_err(unreadable)?;
-    if !metadata.is_file() {
-        return Err(Failure::usage(format!("{} is not a regular file", path.display())));
-    }
-    let content = store_file(store, &File::open(path).map_err(unreadable)?).await;
-    let content = content
-        .map_err(|error| remote_failure(&format!("cannot upload {}", path.display()), &error.to_string()))?;
-    Ok((content, metadata.permissions().mode() & 0o100 != 0))
 }
 
 /// Prints the caveats in the response to `Check` or `Create`.
@@ -134,20 +90,26 @@ pub(super) async fn submit(
         let Some(start) = start else { return Ok(()) };
         connection.persist(Request::Change(id, Change::Start(start))).await.map(drop)
     };
-    let sent = tokio::select! {
+    let (sent, is_interrupted) = tokio::select! {
         biased;
-        sent = send => sent,
-        signal = interrupts.next() => Err(signalled(signal, "the submission was interrupted")),
+        sent = progress.transfer("uploaded", Box::pin(send)) => (sent, false),
+        signal = interrupts.next() => (Err(signalled(signal, "the submission was interrupted")), true),
     };
     drop(progress);
     match sent {
         Ok(()) => Ok(submission.items),
-        Err(failure) if !submission.is_created || connection.is_local || withdraw(connection, id).await => {
-            Err(failure)
-        }
+        Err(failure) if !submission.is_created || connection.is_local => Err(failure),
+        Err(failure) if is_interrupted && abandon(connection, id).await => Err(failure),
+        Err(failure) if withdraw(connection, id).await => Err(failure),
         Err(failure) => Err(failure
             .with_hint(&format!("the batch may still exist: check with `phalanx batch describe {name}`"))),
     }
+}
+
+/// Removes an incomplete submission, but keeps its files for a repetition. Returns whether that is confirmed.
+async fn abandon(connection: &Connection, id: BatchId) -> bool {
+    let request = Request::Storage(StorageRequest::Abandon(id));
+    matches!(timeout(CLEANUP_TIMEOUT / 2, connection.call(request)).await, Ok(Ok(_)))
 }
 
 /// Removes a batch or pipeline, whether or not it has started. Returns whether that is confirmed.
@@ -191,33 +153,40 @@ impl<'a> Submission<'a> {
         if first.is_none() {
             refuse_empty(&spec, start.is_some_and(|start| start.is_open))?;
         }
-        let stored: Vec<_> =
-            uploads.iter().filter(|upload| !matches!(upload.1.content, Content::Inline(_))).collect();
+        warn_of_lost_links(self.connection, &spec).await;
         let empty = Items::List(Vec::new());
-        if second.is_none() && source.root.is_none() && stored.is_empty() {
+        if second.is_none() && source.root.is_none() && uploads.stored_bytes() == 0 {
             let start = start.take_if(|_| spec.step.is_none());
             return self.create(spec, first.unwrap_or(empty), start).await;
         }
+        let root = source.root.as_deref();
+        if root.is_some() || uploads.stored_bytes() > 0 {
+            self.connection.prepare_transfers();
+        }
         self.create(spec, empty, None).await?;
-        let chunks = &self.connection.chunks(self.id);
-        let send = |Upload(path, file): &Upload| {
-            let (path, expected) = (path.clone(), file.content.clone());
-            async move {
-                progress.note(&format!("uploading {}", path.display()));
-                let changed = || Failure::failed(format!("{} changed during the upload", path.display()));
-                (send_file(chunks, &path).await?.0 == expected).then_some(()).ok_or_else(changed)
-            }
-        };
-        stream::iter(stored).map(send).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
-        let (mut page, mut following) = (first, second);
-        while let Some(items) = page {
-            self.add(self.items.into(), items, following.is_none(), source.root.as_deref(), progress).await?;
-            page = following.take();
-            if page.is_some() {
-                following = source.pages.next().await?;
+        let chunks = &self.chunks(progress);
+        progress.meter.counts().total += uploads.stored_bytes();
+        progress.expect_directory(root);
+        uploads.send(chunks).await?;
+        let Some(first) = first else { return Ok(()) };
+        let rest = second.map(|second| stream::iter([Ok(second)]).chain(source.pages.into_stream()));
+        let mut pages =
+            send_pages(chunks, root, stream::iter([Ok(first)]).chain(stream::iter(rest).flatten()));
+        let Some(mut page) = pages.try_next().await? else { return Ok(()) };
+        while let Some(next) = pages.try_next().await? {
+            if let Some(next) = if root.is_some() { merge(&mut page, next) } else { Some(next) } {
+                self.add(self.items.into(), std::mem::replace(&mut page, next), false, progress).await?;
             }
         }
-        Ok(())
+        self.add(self.items.into(), page, true, progress).await.map(drop)
+    }
+
+    /// Returns the store for the batch's files.
+    pub(super) fn chunks<'p>(&self, progress: &'p Progress) -> Chunks<'p>
+    where
+        'a: 'p,
+    {
+        self.connection.chunks(self.id).linked().counted(&progress.meter)
     }
 
     async fn create(&mut self, spec: Spec, items: Items, start: Option<Start>) -> Result<(), Failure> {
@@ -230,29 +199,14 @@ impl<'a> Submission<'a> {
         Ok(())
     }
 
-    /// Uploads the files of a page from below `root`, and adds its items. Returns the index of the first one.
+    /// Adds a page of items whose files are stored. Returns the index of the first one.
     pub(super) async fn add(
         &mut self,
         key: u128,
-        mut items: Items,
+        items: Items,
         is_last: bool,
-        root: Option<&Path>,
         progress: &Progress,
     ) -> Result<u64, Failure> {
-        if let (Some(root), Items::List(items)) = (root, &mut items) {
-            let chunks = &self.connection.chunks(self.id);
-            let files = stream::iter(items).map(|item| async move {
-                let path = root.join(OsStr::from_bytes(item.values.first().map_or(&[][..], |name| name)));
-                item.file = Some(send_file(chunks, &path).await?.0);
-                Ok::<_, Failure>(())
-            });
-            let mut sent = self.items;
-            let count = |()| {
-                sent += 1;
-                progress.note(&format!("uploaded {}", plural(sent, "file")));
-            };
-            files.buffer_unordered(CONCURRENCY).map_ok(count).try_collect::<()>().await?;
-        }
         let count = items.count();
         let Response::Added { first, is_repeated } =
             self.connection.persist(Request::Add { id: self.id, key, items, is_last }).await?
@@ -261,7 +215,9 @@ impl<'a> Submission<'a> {
         };
         self.items += count;
         self.repeated += if is_repeated { count } else { 0 };
-        progress.note(&format!("submitted {}", plural(self.items, "item")));
+        if progress.meter.counts().total == 0 {
+            progress.note(&format!("submitted {}", plural(self.items, "item")));
+        }
         Ok(first)
     }
 }

@@ -1,0 +1,95 @@
+//! Skips the chunks that the cluster already has from another batch, or from an interrupted upload.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
+use tokio::sync::oneshot;
+
+use super::Batches;
+use crate::artifact_model::HASHES_MAX;
+use crate::backend::{Request, Response};
+use crate::error::BatchErrorKind;
+
+/// A store that sends [`Request::Link`] before it puts chunks. Puts that arrive during a request share the next one.
+#[derive(Clone)]
+pub(super) struct Linker {
+    pub(super) batches: Batches,
+    pub(super) id: BatchId,
+    pub(super) store: Arc<dyn ChunkStore>,
+    pub(super) queue: Arc<Mutex<Queue>>,
+}
+
+#[derive(Default)]
+pub(super) struct Queue {
+    /// The waiting puts, each of which learns whether its chunk was linked.
+    waiting: VecDeque<(ChunkHash, oneshot::Sender<bool>)>,
+    is_running: bool,
+    /// Whether the node has nothing to link from, or is too old.
+    is_disabled: bool,
+}
+
+impl Linker {
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn link(&self, hash: ChunkHash) -> bool {
+        let (sender, is_linked) = oneshot::channel();
+        let was_running = {
+            let mut queue = self.queue();
+            if queue.is_disabled {
+                return false;
+            }
+            queue.waiting.push_back((hash, sender));
+            std::mem::replace(&mut queue.is_running, true)
+        };
+        if !was_running {
+            self.batches.spawn.spawn(Box::pin(self.clone().run()));
+        }
+        is_linked.await.unwrap_or(false)
+    }
+
+    fn next_group(&self) -> Option<Vec<(ChunkHash, oneshot::Sender<bool>)>> {
+        let mut queue = self.queue();
+        let count = queue.waiting.len().min(HASHES_MAX);
+        queue.is_running = count > 0;
+        queue.is_running.then(|| queue.waiting.drain(..count).collect())
+    }
+
+    /// Links chunks until none waits. After an error the chunks are sent, and their puts report a lasting one.
+    async fn run(self) {
+        while let Some(group) = self.next_group() {
+            let hashes = group.iter().map(|(hash, _)| *hash).collect();
+            match self.batches.backend.call(Request::Link(self.id, hashes)).await {
+                Ok(Response::Hashes(missing)) => {
+                    let missing = BTreeSet::from_iter(missing);
+                    group.into_iter().for_each(|(hash, put)| _ = put.send(!missing.contains(&hash)));
+                }
+                Err(error) if error.kind() == BatchErrorKind::Unavailable => {}
+                _ => {
+                    drop(group);
+                    *self.queue() = Queue { is_disabled: true, ..Queue::default() };
+                }
+            }
+        }
+    }
+}
+
+impl ChunkStore for Linker {
+    fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        self.put_hashed(blake3::hash(&chunk).into(), chunk)
+    }
+
+    fn put_hashed(&self, hash: ChunkHash, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        Box::pin(async move {
+            if self.link(hash).await { Ok(()) } else { self.store.put_hashed(hash, chunk).await }
+        })
+    }
+
+    fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+        self.store.get(hash)
+    }
+}
