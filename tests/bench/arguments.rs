@@ -7,8 +7,7 @@ use crate::report::{Report, markdown, plot};
 use crate::{Failure, selection};
 
 /// The help text.
-pub(crate) const USAGE: &str =
-    "cargo xtask bench [--all | --row NAME…] [--rounds N] [--json FILE] [--docs DIR] [--check]
+pub(crate) const USAGE: &str = "cargo xtask bench [--all | --row NAME…] [OPTION…]
   compares Phalanx with alternatives and prints a table
     --all           run every row, instead of those in tests/bench/selection.rs
     --row NAME      run the rows whose name starts with NAME; repeatable
@@ -16,6 +15,8 @@ pub(crate) const USAGE: &str =
     --json FILE     also write the rows to FILE as JSON
     --docs DIR      also write the table and a plot to DIR
     --check         exit with 1 if a row misses its target
+    --program PATH  measure this phalanx executable in the batch, files, python, exec and cp rows
+    --released PATH the executable of version 0.1.13, which is the baseline of files_cpu/large
 ";
 
 /// The default number of rounds. The median of three tolerates one disturbed round, and a row whose result
@@ -42,6 +43,10 @@ pub(crate) struct Arguments {
     pub(crate) rounds: usize,
     /// Whether to exit with an error if a row misses its target.
     pub(crate) check: bool,
+    /// The `phalanx` executable, unless it is built beside the benchmark.
+    pub(crate) program: Option<PathBuf>,
+    /// The executable of version 0.1.13.
+    pub(crate) released: Option<PathBuf>,
     json: Option<PathBuf>,
     docs: Option<PathBuf>,
 }
@@ -70,6 +75,8 @@ impl Arguments {
                 "--rounds" => arguments.rounds = value()?.parse::<usize>()?.max(1),
                 "--json" => arguments.json = Some(value()?.into()),
                 "--docs" => arguments.docs = Some(value()?.into()),
+                "--program" => arguments.program = Some(executable(&value()?)?),
+                "--released" => arguments.released = Some(executable(&value()?)?),
                 "--check" => arguments.check = true,
                 "--help" | "-h" => return Ok(Task::Help),
                 unknown => return Err(format!("unknown argument {unknown:?}\n{USAGE}").into()),
@@ -96,6 +103,10 @@ impl Arguments {
         }
         Ok(())
     }
+}
+
+fn executable(path: &str) -> Result<PathBuf, Failure> {
+    fs::canonicalize(path).map_err(|error| format!("{path}: {error}").into())
 }
 
 fn write(path: &Path, text: &str) -> Result<(), Failure> {

@@ -11,6 +11,7 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("erl", "erlang-base"),
     ("mosquitto", "mosquitto"),
     ("rsync", "rsync"),
+    ("parallel", "parallel"),
     ("etcd", "etcd-server"),
     ("sshd", "openssh-server"),
 ];

@@ -48,6 +48,8 @@ pub(crate) enum Unit {
     KilobytesPerClient,
     /// CPU use as a percentage of one core.
     PercentOfACore,
+    /// Traffic or disk space as a multiple of the size of the input.
+    TimesTheInput,
 }
 
 impl fmt::Display for Unit {
@@ -72,6 +74,7 @@ impl fmt::Display for Unit {
             Self::KilobytesPerWorker => "kB per worker",
             Self::KilobytesPerClient => "kB per client",
             Self::PercentOfACore => "% of a core",
+            Self::TimesTheInput => "× the input",
         })
     }
 }

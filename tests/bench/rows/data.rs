@@ -8,7 +8,7 @@ use std::process::{Child, Command};
 
 use tokio::time::Instant;
 
-use super::files::fill;
+use super::directory::fill;
 use super::rounds::{Rounds, in_turn, per_round};
 use crate::Failure;
 use crate::arguments::Arguments;

@@ -1,63 +1,47 @@
-//! Sending many small files in one transfer, compared with one transfer per file.
+//! Batches with files, on hosts of the lab's virtual network: compared with rsync, `xargs` and GNU parallel.
 
-use std::fs;
-use std::path::Path;
+use std::process::Command;
 
-use super::rounds::{Rounds, in_turn, per_round};
+use test_kit::Network;
+
+use super::script::{self, Round, Target};
 use crate::Failure;
 use crate::arguments::Arguments;
-use crate::order::{Measurement, Order};
-use crate::peers::Cluster;
 use crate::report::{Bar, Row, Unit};
 
-/// The number of files in the single transfer.
-const FILES: usize = 10_000;
+/// A client, three control nodes and fifteen workers.
+const HOSTS: usize = 19;
 
-/// The number of files sent individually. This is enough to measure the time per file.
-const INDIVIDUAL_FILES: usize = 1_000;
+const ROWS: [Target; 13] = [
+    ("files_far/upload", "rsync", Unit::Milliseconds, Bar::RatioMax(1.5)),
+    ("files_far/download", "rsync", Unit::Milliseconds, Bar::RatioMax(1.5)),
+    ("files_cpu/small", "xargs", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(4.0)),
+    ("files_local/small", "parallel", Unit::Milliseconds, Bar::RatioMax(0.7)),
+    ("files_local/large", "parallel", Unit::Milliseconds, Bar::RatioMax(1.5)),
+    ("files_share", "", Unit::TimesTheInput, Bar::ValueMax(1.0)),
+    ("files_cached", "", Unit::TimesTheInput, Bar::ValueMax(0.01)),
+    ("files_control", "", Unit::TimesTheInput, Bar::ValueMax(0.1)),
+    ("files_repeat", "", Unit::TimesTheInput, Bar::ValueMax(0.01)),
+    ("files_resume", "", Unit::TimesTheInput, Bar::ValueMax(1.1)),
+    ("files_cpu/large", "0.1.13", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(0.3)),
+    ("files_fanout", "3 workers", Unit::Milliseconds, Bar::RatioMax(2.0)),
+    ("files_scale", "3 workers", Unit::MebibytesPerSecond, Bar::RatioMin(2.0)),
+];
 
-const FILE_BYTES: usize = 10 << 10;
-
-const NAME: &str = "files_10k";
-const PEER: &str = "one put each";
-
-/// Compares uploading a directory of small files in one transfer with uploading the files one at a time.
-pub(super) fn files_10k(arguments: &Arguments) -> Vec<Row> {
-    let (unit, bar) = (Unit::FilesPerSecond, Bar::RatioMin(3.0));
-    vec![match measure(arguments.rounds) {
-        Ok(rounds) => Row::compared(NAME, PEER, unit, bar, &per_round(&rounds, Measurement::rate))
-            .with_note(format!("{FILES} files together, {INDIVIDUAL_FILES} one by one")),
-        Err(error) => Row::missing(NAME, PEER, unit, bar, &error.to_string()),
-    }]
+pub(super) fn files(arguments: &Arguments) -> Vec<Row> {
+    script::tabulate(arguments, measure(arguments), &ROWS)
 }
 
-fn measure(rounds: usize) -> Result<Rounds, Failure> {
-    let directory = tempfile::tempdir()?;
-    let below = |name: &str| directory.path().join(name);
-    let (together, apart, root) = (below("together"), below("apart"), below("root"));
-    fill(&together, FILES)?;
-    fill(&apart, INDIVIDUAL_FILES)?;
-    fs::create_dir(&root)?;
-    let mut pair = Cluster::start(1, Some(&root))?.into_pair();
-    let pair = std::cell::RefCell::new(&mut pair);
-    let put = |order: &Order, to: &str| -> Result<Measurement, Failure> {
-        let figures = pair.borrow_mut().measure(order)?;
-        // Delete the files, because replacing them would be a different workload in the next round.
-        fs::remove_dir_all(root.join(to))?;
-        Ok(figures)
-    };
-    let text = |path: &Path| path.to_string_lossy().into_owned();
-    let one = Order::PutDirectory { from: text(&together), to: "together".into() };
-    let many = Order::PutEach { from: text(&apart), to: "apart".into() };
-    in_turn(rounds, || put(&one, "together"), || put(&many, "apart"))
-}
-
-pub(super) fn fill(directory: &Path, count: usize) -> Result<(), Failure> {
-    fs::create_dir(directory)?;
-    for number in 0..count {
-        // Give each file different content.
-        let content = number.to_le_bytes().repeat(FILE_BYTES / size_of::<usize>());
-        fs::write(directory.join(number.to_string()), content)?;
+fn measure(arguments: &Arguments) -> Result<Vec<Round>, Failure> {
+    let mut python = Command::new("python3");
+    // The local rows need no network, and the script skips the others by name.
+    let network = Network::temporary(1).inspect_err(|error| eprintln!("bench: {error}"));
+    if let Ok(network) = &network {
+        let describe = |it: test_kit::Host| format!("{} {} {}\n", it.namespace.name(), it.ip, it.port);
+        let hosts: Result<String, _> = (0..HOSTS).map(|_| network.add_host(0).map(describe)).collect();
+        python = Command::new("env");
+        python.args(network.switches().wrapper()).arg("python3").env("BENCH_HOSTS", hosts?);
     }
-    Ok(())
+    python.envs(arguments.released.iter().map(|path| ("BENCH_RELEASED", path)));
+    script::run(python, "files.py", arguments)
 }

@@ -6,6 +6,7 @@ mod calls;
 mod calls_during_bulk;
 mod cli;
 mod data;
+mod directory;
 mod files;
 mod fleet;
 mod jobs;
@@ -62,7 +63,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "handlers", measure: calls::handlers },
     Group { name: "calls_beside_bulk", measure: calls_during_bulk::calls_beside_bulk },
     Group { name: "bulk_1gib", measure: bulk::bulk_1gib },
-    Group { name: "files_10k", measure: files::files_10k },
+    Group { name: "directory_10k", measure: directory::directory_10k },
     Group { name: "cp_50mb", measure: cli::cp_50mb },
     Group { name: "exec_true", measure: cli::exec_true },
     Group { name: "data_1gib", measure: data::data_1gib },
@@ -70,6 +71,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "records_64", measure: records::records_64 },
     Group { name: "state", measure: state::state },
     Group { name: "batch", measure: batch::batch },
+    Group { name: "files", measure: files::files },
     Group { name: "python", measure: python::python },
     Group { name: "tasks", measure: tasks::tasks },
     Group { name: "events", measure: tasks::events },
