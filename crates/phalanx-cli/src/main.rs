@@ -17,6 +17,7 @@ mod exit;
 mod features;
 mod ignored_signals;
 mod installation;
+mod local_files;
 mod login;
 #[cfg(test)]
 mod manual;

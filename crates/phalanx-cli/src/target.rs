@@ -17,6 +17,7 @@ use crate::credential::{VARIABLE, secret_text};
 use crate::dev_sockets::{self, DevSockets};
 use crate::exit::{Exit, Failure};
 use crate::installation::{own_nodes, running_nodes};
+use crate::local_files::LocalFiles;
 use crate::login::Logins;
 
 /// The options that select the node to connect to
@@ -81,6 +82,10 @@ impl Target {
     /// Makes all connections go to a cluster inside this process.
     pub(crate) fn embed(&mut self, cluster: Arc<Embedded>) {
         self.embedded = Some(cluster);
+    }
+
+    pub(crate) fn local_files(&self) -> Option<Arc<LocalFiles>> {
+        self.embedded.as_ref()?.files.clone()
     }
 
     pub(crate) fn is_embedded(&self) -> bool {

@@ -3,8 +3,9 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx::{Entropy, NodeStatus, OperatorRole, Permissions, Secret, SystemEntropy};
@@ -18,6 +19,7 @@ use super::traces::Traces;
 use crate::credential::NodeCredential;
 use crate::dev_sockets::{START_TIMEOUT, is_private};
 use crate::exit::Failure;
+use crate::local_files::LocalFiles;
 
 /// The name of the cluster, of its node, and of the node's data directory.
 const NAME: &str = "local";
@@ -29,12 +31,15 @@ const PREFIX: &str = "phalanx-run-";
 /// The lock file. NFS shares an exclusive lock between machines only on a regular file that is open for writing.
 const LOCK: &str = "lock";
 
+/// The start of the name of the worker's cache, which is beside the items' directories and outlives them.
+const CACHE: &[u8] = b".phalanx-cache-";
+
 /// How long the node may take to stop and remove its containers.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often to check that the last items are gone, and to try to remove the directory.
-const CLEANUP_ATTEMPTS: usize = 200;
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const CLEANUP_ATTEMPTS: usize = 1_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// An embedded cluster, which starts with the first connection.
 #[derive(Default)]
@@ -43,6 +48,8 @@ pub(crate) struct Embedded {
     cores_min: usize,
     /// The socket of the Docker daemon, if the batch may run containers.
     docker: Option<PathBuf>,
+    /// The files that bypass the node's store.
+    pub(crate) files: Option<Arc<LocalFiles>>,
     directory: OnceCell<Scratch>,
     node: Mutex<Option<(Node, Door)>>,
     /// Notified when the first connection is requested.
@@ -56,8 +63,8 @@ impl std::fmt::Debug for Embedded {
 }
 
 impl Embedded {
-    pub(crate) fn new(cores_min: usize, docker: Option<PathBuf>) -> Self {
-        Self { cores_min, docker, ..Self::default() }
+    pub(crate) fn new(cores_min: usize, docker: Option<PathBuf>, files: Option<Arc<LocalFiles>>) -> Self {
+        Self { cores_min, docker, files, ..Self::default() }
     }
 
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
@@ -77,6 +84,9 @@ impl Embedded {
         let directory = self.directory.get_or_try_init(|| async { Scratch::create(&parent) }).await?;
         let mut keys = Personal::new(NAME, NAME, directory.path.join(NAME));
         keys.allow_programs(true)?;
+        if let Some(files) = &self.files {
+            files.start(directory.path.join("outputs")).map_err(|error| unusable(&parent, &error))?;
+        }
         if let Some(socket) = &self.docker {
             keys.allow_containers(socket);
         }
@@ -86,7 +96,7 @@ impl Embedded {
         let (settings, _) = keys.read()?;
         super::files::raise_limit();
         let secret = NodeCredential::Shared(Secret::generate(&SystemEntropy::new()).into());
-        let node = Node::start(&settings, secret, &Traces::none()).await?;
+        let node = Node::start(&settings, secret, &Traces::none(), self.files.clone()).await?;
         if let Node::Control(control) = &node {
             // Until the node's own worker has joined, a batch that it would refuse is accepted and waits.
             let joined = async {
@@ -124,6 +134,27 @@ impl Embedded {
     }
 }
 
+fn unusable(parent: &Path, error: &io::Error) -> Failure {
+    Failure::failed(format!(
+        "cannot create a directory in {}: {error}; set TMPDIR to another",
+        parent.display()
+    ))
+}
+
+/// Removes a tree, even if it has read-only directories, as the copy of `--share` does.
+fn remove_tree(root: &Path) -> io::Result<()> {
+    fs::remove_dir_all(root).or_else(|_| {
+        let mut directories = vec![root.to_owned()];
+        while let Some(directory) = directories.pop() {
+            fs::set_permissions(&directory, fs::Permissions::from_mode(0o700)).ok();
+            let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+            directories
+                .extend(entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path()));
+        }
+        fs::remove_dir_all(root)
+    })
+}
+
 /// A private temporary directory, which is locked while it is in use.
 struct Scratch {
     path: PathBuf,
@@ -142,15 +173,13 @@ impl Scratch {
                 && path.join(NAME).join(ITEMS).is_dir()
                 && open_lock(&path).is_ok_and(|lock| lock.try_lock().is_ok())
             {
-                let _ = fs::remove_dir_all(&path);
+                let _ = remove_tree(&path);
             }
         }
         let path = parent.join(format!("{PREFIX}{:016x}", SystemEntropy::new().bits64()));
         let lock = DirBuilder::new().mode(0o700).create(&path).and_then(|()| open_lock(&path));
-        let lock = lock.and_then(|lock| lock.lock().map(|()| lock)).map_err(|error| {
-            let parent = parent.display();
-            Failure::failed(format!("cannot create a directory in {parent}: {error}; set TMPDIR to another"))
-        })?;
+        let lock =
+            lock.and_then(|lock| lock.lock().map(|()| lock)).map_err(|error| unusable(parent, &error))?;
         Ok(Self { path, lock: Mutex::new(Some(lock)) })
     }
 
@@ -158,7 +187,9 @@ impl Scratch {
     fn has_items(&self) -> bool {
         let entries =
             |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
-        entries(self.path.join(NAME).join(ITEMS)).flat_map(entries).next().is_some()
+        let holds_slots =
+            |path: &PathBuf| path.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(CACHE));
+        entries(self.path.join(NAME).join(ITEMS)).filter(holds_slots).flat_map(entries).next().is_some()
     }
 
     async fn remove(&self) -> io::Result<()> {
@@ -171,7 +202,7 @@ impl Scratch {
         // NFS cannot remove a directory that contains an open file.
         *self.lock.lock().await = None;
         for _ in 0..CLEANUP_ATTEMPTS {
-            match fs::remove_dir_all(&self.path) {
+            match remove_tree(&self.path) {
                 Err(error) if error.kind() != ErrorKind::NotFound => sleep(POLL_INTERVAL).await,
                 _ => return Ok(()),
             }

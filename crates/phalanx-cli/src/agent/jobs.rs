@@ -15,6 +15,11 @@ use crate::exit::Failure;
 /// The worker-side handlers of the enabled drivers, ready to be registered.
 #[derive(Default)]
 pub(super) struct Handlers {
+    #[cfg_attr(
+        not(any(feature = "process", feature = "docker")),
+        allow(dead_code, reason = "no driver runs items")
+    )]
+    pub(super) local_files: Option<std::sync::Arc<crate::local_files::LocalFiles>>,
     pub(super) data: Option<phalanx::DataServer>,
     #[cfg(feature = "kv")]
     pub(super) kv: Option<drivers::kv::KvStore>,
@@ -47,6 +52,7 @@ impl Handlers {
             None => (None, None),
         };
         Ok(Self {
+            local_files: None,
             #[cfg(feature = "process")]
             python,
             data: allowed.data.as_ref().map(|allowed| data(allowed, &settings.cluster)).transpose()?,
@@ -61,9 +67,7 @@ impl Handlers {
             process: programs.map(|it| it.port_pool(ports.clone())),
             #[cfg(feature = "docker")]
             docker: match (&allowed.docker, &settings.node) {
-                (Some(allowed), Some(node)) => {
-                    Some(docker(allowed, &container_owner(settings), node).await?.port_pool(ports))
-                }
+                (Some(allowed), Some(node)) => Some(docker(allowed, settings, node).await?.port_pool(ports)),
                 // Validation rejects a configuration that enables Docker without naming the node.
                 _ => None,
             },
@@ -263,11 +267,12 @@ fn container_owner(settings: &Settings) -> String {
 #[cfg(feature = "docker")]
 async fn docker(
     allowed: &crate::config::DockerSettings,
-    cluster: &str,
+    settings: &Settings,
     node: &phalanx::NodeId,
 ) -> Result<drivers::docker::Containers, Failure> {
     use drivers::docker::Containers;
-    let policy = docker_policy(allowed);
+    let policy = settings.data_dir.iter().fold(docker_policy(allowed), drivers::docker::Policy::cache_in);
+    let cluster = &container_owner(settings);
     let containers = Containers::open(policy, cluster, node, &phalanx::SystemEntropy::new()).await;
     containers.map_err(Failure::usage)
 }
@@ -363,7 +368,11 @@ macro_rules! with_jobs {
         }
         #[cfg(feature = "process")]
         if let Some(process) = handlers.process {
-            builder = builder.job::<phalanx_drivers::process::Process>(process);
+            use phalanx_drivers::process::Process;
+            builder = match handlers.local_files.clone() {
+                Some(files) => builder.job::<Process>($crate::local_files::LocalHandler(process, files)),
+                None => builder.job::<Process>(process),
+            };
         }
         #[cfg(feature = "process")]
         if let Some(python) = handlers.python {
@@ -371,7 +380,11 @@ macro_rules! with_jobs {
         }
         #[cfg(feature = "docker")]
         if let Some(docker) = handlers.docker {
-            builder = builder.job::<phalanx_drivers::docker::Docker>(docker);
+            use phalanx_drivers::docker::Docker;
+            builder = match handlers.local_files.clone() {
+                Some(files) => builder.job::<Docker>($crate::local_files::LocalHandler(docker, files)),
+                None => builder.job::<Docker>(docker),
+            };
         }
         #[cfg(feature = "wasm")]
         if let Some(wasm) = handlers.wasm {

@@ -93,7 +93,7 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
     let certificates = (mqtt.certificates(), http.as_ref().and_then(Http::certificate));
     let reload = Reload::listen(&settings, source, filter, certificates, secrets.reload_trigger())?;
     let (audit, traces) = (audit::open(&settings)?, Traces::open(&settings)?);
-    let node = Node::start(&settings, credential, &traces).await?;
+    let node = Node::start(&settings, credential, &traces, None).await?;
     if let Err(failure) = node.open(mqtt).await {
         node.shutdown().await;
         return Err(failure);

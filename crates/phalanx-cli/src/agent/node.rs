@@ -4,6 +4,7 @@ use std::fs::DirBuilder;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx::{
@@ -19,6 +20,7 @@ use super::traces::Traces;
 use crate::config::{Preset, Settings};
 use crate::credential::NodeCredential;
 use crate::exit::Failure;
+use crate::local_files::LocalFiles;
 
 /// File name of the node's store in the data directory.
 const STORE: &str = "node.redb";
@@ -75,9 +77,13 @@ impl Node {
         settings: &Settings,
         node_credential: NodeCredential,
         traces: &Traces,
+        local_files: Option<Arc<LocalFiles>>,
     ) -> Result<Self, Failure> {
         let cluster = settings.cluster.as_str();
-        let handlers = Handlers::open(settings).await?;
+        let handlers = Handlers { local_files, ..Handlers::open(settings).await? };
+        let start_worker = |builder: phalanx::WorkerBuilder| {
+            builder.peer_transfers(settings.peer_transfers).store_files(settings.store_files).start()
+        };
         let started = match (settings.role, node_credential) {
             (Role::Control, NodeCredential::Shared(credential)) => {
                 let mut builder =
@@ -100,11 +106,11 @@ impl Node {
             }
             (_, NodeCredential::Shared(credential)) => {
                 let builder = configure!(Worker::builder(cluster, credential), settings, handlers, traces);
-                builder.start().await.map(Self::Worker)
+                start_worker(builder).await.map(Self::Worker)
             }
             (_, NodeCredential::Invited(invitation)) => {
                 let builder = configure!(Worker::invited(&invitation), settings, handlers, traces);
-                builder.start().await.map(Self::Worker)
+                start_worker(builder).await.map(Self::Worker)
             }
         };
         started.map_err(|error| match error {

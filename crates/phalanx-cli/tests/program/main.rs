@@ -50,6 +50,8 @@ mod jobs;
 mod json_logs;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod kv;
+#[cfg(feature = "process")]
+mod local_files;
 mod logs;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod manual;

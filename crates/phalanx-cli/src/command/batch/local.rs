@@ -4,16 +4,25 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use phalanx_jobs::items::STOP_GRACE;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx_batch::internal::Status;
+use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, STOP_GRACE, WholeFiles};
 use tokio::time::{sleep, timeout};
 
+use super::connection::Connection;
+use super::content::Discard;
 use crate::agent::{Embedded, docker_socket};
 use crate::command::interrupts::Interrupts;
 use crate::exit::{Exit, Failure};
+use crate::local_files::{LocalFiles, is_disk_full, space_hint};
 use crate::target::Target;
 
 /// The interval between checks of the temporary directory's free space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of those intervals without any progress after which a stalled run fails.
+const STALLED_CHECKS: u32 = 3;
 
 /// The time within which two signals count as one. `timeout` signals both its child and its process group.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
@@ -25,6 +34,8 @@ pub(super) struct Options<'a> {
     /// The number of items to run at once, even if the machine has fewer cores.
     pub(super) parallelism: Option<u32>,
     pub(super) has_image: bool,
+    /// Whether files bypass the node's store. The command must then release each result that it has read.
+    pub(super) has_files: bool,
 }
 
 /// The cluster of one local run.
@@ -47,7 +58,11 @@ impl Local {
         }
         let docker = options.has_image.then(docker_socket).transpose();
         let docker = docker.map_err(|why| Failure::usage(format!("cannot run the image: {why}")))?;
-        let cluster = Arc::new(Embedded::new(options.parallelism.unwrap_or(0) as usize, docker));
+        let cluster = Arc::new(Embedded::new(
+            options.parallelism.unwrap_or(0) as usize,
+            docker,
+            options.has_files.then(Arc::default),
+        ));
         target.embed(cluster.clone());
         Ok(Self { cluster, is_attached: Cell::new(false) })
     }
@@ -64,7 +79,7 @@ impl Local {
             let signal = tokio::select! {
                 biased;
                 signal = interrupts.next() => signal,
-                () = warn_when_full() => interrupts.next().await,
+                () = warn_when_full(), if self.cluster.files.is_none() => interrupts.next().await,
             };
             if self.is_attached.get() {
                 errln!(
@@ -99,27 +114,58 @@ impl Local {
 
 /// Returns after printing a warning, once the temporary directory has too little space for results.
 async fn warn_when_full() {
-    let directory = std::env::temp_dir();
     loop {
         sleep(SPACE_INTERVAL).await;
-        let Ok(disk) = rustix::fs::statvfs(&directory) else { continue };
-        let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-        if is_full(free, total) {
-            errln!(
-                "phalanx: warning: the temporary directory {} is almost full ({} MiB free), and large results \
-                 wait for space: free some, or press Ctrl-C and set TMPDIR to a larger directory",
-                directory.display(),
-                free >> 20
-            );
+        if is_disk_full() {
+            errln!("phalanx: warning: large results wait for disk space; {}", space_hint());
             return;
         }
     }
 }
 
-/// Returns whether the node may refuse a write. It reserves 1 GiB or a tenth of the disk, and writes up to 32 MiB
-/// at once. A file system without a limit reports a size of zero.
-fn is_full(free: u64, total: u64) -> bool {
-    total > 0 && free < (total / 10).min(1 << 30) + (32 << 20)
+/// Returns an error once a fault such as a full disk has halted a local run. A cluster would wait for its operator.
+pub(super) async fn stalled(connection: &Connection, id: BatchId) -> Failure {
+    let Some(files) = &connection.local_files else { return std::future::pending().await };
+    let (mut checks, mut succeeded) = (0, 0);
+    loop {
+        sleep(SPACE_INTERVAL).await;
+        if files.claims.has_running_items() {
+            checks = 0;
+            continue;
+        }
+        let fault = match timeout(SPACE_INTERVAL, connection.status(id, Duration::ZERO)).await {
+            Ok(Ok(status)) if std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded => None,
+            Ok(Ok(status)) if !status.is_stale => fault(&status),
+            _ => is_disk_full().then(|| "the disk is full".to_owned()),
+        };
+        checks = if fault.is_some() { checks + 1 } else { 0 };
+        if let Some(fault) = fault.filter(|_| checks >= STALLED_CHECKS) {
+            return Failure::failed(format!("the batch cannot continue: {fault}")).with_hint(&space_hint());
+        }
+    }
+}
+
+fn fault(status: &Status) -> Option<String> {
+    let mut reasons =
+        status.steps.iter().chain([status]).flat_map(|it| &it.activity).flat_map(|it| &it.waiting);
+    reasons.find(|reason| reason.is_stalled).map(|reason| reason.text.trim_end_matches('.').to_owned())
+}
+
+/// Like [`Discard`], but a local run refers to its files instead of hashing them.
+pub(super) struct PlanningStore(pub(super) Option<Arc<LocalFiles>>);
+
+impl ChunkStore for PlanningStore {
+    fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        Discard.put(chunk)
+    }
+
+    fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+        Discard.get(hash)
+    }
+
+    fn whole_files(&self) -> Option<Arc<dyn WholeFiles>> {
+        Some(self.0.clone()?)
+    }
 }
 
 /// Returns the error for an option that needs a cluster that outlives the command.
@@ -127,15 +173,4 @@ fn needs_cluster(option: &str) -> Failure {
     Failure::usage(format!(
         "{option} needs a cluster that outlives this command: start one with `phalanx dev`, and remove --local"
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn disk_is_full_shortly_before_its_reserve() {
-        assert!(is_full(4 << 20, 8 << 20) && is_full(1 << 30, 1 << 40));
-        assert!(!is_full(2 << 30, 1 << 40) && !is_full(0, 0));
-    }
 }

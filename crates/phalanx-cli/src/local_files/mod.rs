@@ -1,0 +1,29 @@
+//! The files of `batch run --local`, which bypass the node's chunk store.
+//!
+//! An input stays where it is until its item copies it. An output gets a hard link in the temporary directory, which
+//! is removed once the command has saved or printed the output, and no later step needs it.
+
+#![cfg_attr(
+    not(any(feature = "process", feature = "docker")),
+    allow(unused, reason = "no driver runs items")
+)]
+
+mod claims;
+mod entry;
+mod launcher;
+mod space;
+mod store;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub(crate) use claims::Use;
+pub(crate) use entry::Entry;
+pub(crate) use launcher::LocalHandler;
+pub(crate) use space::{is_disk_full, space_hint};
+pub(crate) use store::LocalFiles;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

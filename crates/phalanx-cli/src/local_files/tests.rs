@@ -1,0 +1,58 @@
+//! Tests of how a local run detects changed files, keeps outputs and waits for its reader.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use futures_util::{FutureExt, StreamExt};
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ItemEnd, WholeFiles};
+
+use super::{LocalFiles, Use};
+
+fn start(root: &Path) -> LocalFiles {
+    let files = LocalFiles::default();
+    files.start(root.join("outputs")).unwrap();
+    files
+}
+
+#[tokio::test]
+async fn input_that_changes_while_it_is_read_fails() {
+    let (files, input) = (LocalFiles::default(), tempfile::NamedTempFile::new().unwrap());
+    input.as_file().set_len(2 * CHUNK_BYTES as u64).unwrap();
+    let mut pieces = files.stream(&files.refer(input.path()).unwrap()).unwrap();
+    pieces.next().await.unwrap().unwrap();
+    input.as_file().set_len(3 * CHUNK_BYTES as u64).unwrap();
+    assert!(pieces.next().await.unwrap().unwrap_err().0.contains("changed while"));
+}
+
+#[test]
+fn output_is_copied_if_it_is_partial_or_has_another_name() {
+    let root = tempfile::tempdir().unwrap();
+    let (files, path) = (start(root.path()), root.path().join("file"));
+    fs::write(&path, "old").unwrap();
+    let file = File::open(&path).unwrap();
+    // The second output is the other name for the third.
+    let outputs = [(1..2, "!"), (0..3, ""), (0..3, "")]
+        .map(|(range, tail)| files.output(Some(&file), range, tail.as_bytes()).unwrap());
+    fs::write(&path, "new").unwrap();
+    assert_eq!(
+        outputs.map(|it| files.entry(&it.content).unwrap().read(0, 9).unwrap()),
+        [&b"l!"[..], b"new", b"old"]
+    );
+    assert_eq!(fs::read_dir(root.path().join("outputs")).unwrap().count(), 0);
+}
+
+#[test]
+fn items_wait_for_a_slow_reader_but_not_for_their_turn() {
+    let root = tempfile::tempdir().unwrap();
+    let (files, batch) = (start(root.path()), BatchId(1));
+    let (claims, output) = (&files.claims, files.output(None, 0..0, b"printed").unwrap());
+    let end = ItemEnd { output: output.content.clone(), ..ItemEnd::default() };
+    claims.note_caught_up(batch, Use::Print, false);
+    claims.finish((batch, 5), None, &end, vec![output]);
+    let mut next = Box::pin(claims.admit(batch, 6));
+    assert!((&mut next).now_or_never().is_none());
+    claims.note_caught_up(batch, Use::Print, false);
+    assert!(next.now_or_never().is_some() && files.entry(&end.output).is_some());
+    claims.release(batch, Use::Print, 5);
+    assert!(files.entry(&end.output).is_none());
+}
