@@ -98,6 +98,16 @@ const IN_TESTS: &[TestedMutant] = &[
         tests: &["batches::no_item_runs_twice_after_the_scheduler_dies"],
     },
     TestedMutant {
+        name: "linked-chunks-deleted",
+        target: "--package phalanx-sim --lib",
+        tests: &["tests::files::collection_keeps_exactly_the_referenced_files"],
+    },
+    TestedMutant {
+        name: "unseen-holder-kept",
+        target: "--package phalanx-sim --lib",
+        tests: &["tests::files::collection_keeps_exactly_the_referenced_files"],
+    },
+    TestedMutant {
         name: "tick-without-condition",
         target: SIMULATOR,
         tests: &["schedules::tick_that_is_in_flight_loses_against_another_write"],

@@ -69,6 +69,7 @@ pub struct Worker {
 pub struct WorkerBuilder {
     setup: Setup,
     topics: Remote,
+    store_files: Option<u64>,
 }
 
 impl Worker {
@@ -78,6 +79,7 @@ impl Worker {
         WorkerBuilder {
             setup: Setup::new(cluster.into(), credential.into(), LISTEN),
             topics: Remote::default(),
+            store_files: None,
         }
     }
 
@@ -95,7 +97,7 @@ impl Worker {
         if !login.addresses().is_empty() {
             peers::discover(&mut setup, login.addresses().to_vec());
         }
-        WorkerBuilder { setup, topics: Remote::default() }
+        WorkerBuilder { setup, topics: Remote::default(), store_files: None }
     }
 
     /// Returns the worker's name.
@@ -305,6 +307,20 @@ impl WorkerBuilder {
         self.topics.topics()
     }
 
+    /// Sets whether other workers and clients may connect over TCP to transfer the files of batches. Each needs a
+    /// ticket from a control node. The default is `false`.
+    pub fn peer_transfers(mut self, is_allowed: bool) -> Self {
+        self.setup.peer_transfers = is_allowed;
+        self
+    }
+
+    #[doc(hidden)]
+    pub fn store_files(mut self, bytes_max: Option<u64>) -> Self {
+        self.setup.peer_transfers |= bytes_max.is_some();
+        self.store_files = bytes_max;
+        self
+    }
+
     /// Starts the worker. It keeps looking for a control node for as long as it runs.
     ///
     /// # Errors
@@ -313,7 +329,7 @@ impl WorkerBuilder {
         let mut cx = self.setup.prepare(Role::Worker).await?;
         let log = EventLog::new(cx.boot.generation, cx.environment.wall_clock.clone());
         let events = log.sink();
-        services::start_on_worker(&mut cx, log, self.topics);
+        services::start_on_worker(&mut cx, log, self.topics, self.store_files);
         Ok(Worker { node: cx.run_worker(events) })
     }
 }

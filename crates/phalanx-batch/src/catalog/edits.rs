@@ -30,6 +30,9 @@ const LEASED_BYTES_MAX: u64 = 64 << 20;
 /// How often an edit starts again because another node has changed the batch.
 const TRIES_MAX: usize = 32;
 
+/// The number of abandoned submissions that one transaction deletes. Any others expire.
+const ABANDONED_MAX: usize = 4;
+
 const FED_STEP: &str = "a step with `each` gets its items from another step, and accepts no others";
 
 /// The transaction of an edit, unless it has nothing to change, and its result.
@@ -88,8 +91,10 @@ impl Catalog {
 
     /// Returns whether a batch has been created already. Fails if another one has its ID.
     pub(crate) fn exists(&self, id: BatchId, spec: &Spec, owner: &str) -> Result<bool, BatchError> {
+        // The tries of one request may differ in whether they keep the list of uploads.
+        let short = |spec: &Spec| spec.without_upload_list().unwrap_or_else(|| spec.clone());
         match self.get(id) {
-            Ok(stored) if stored.root.spec == *spec && stored.root.owner == owner => Ok(true),
+            Ok(stored) if short(&stored.root.spec) == short(spec) && stored.root.owner == owner => Ok(true),
             Err(error) if error.kind() == BatchErrorKind::NotFound => Ok(false),
             _ => Err(BatchError::conflict(format!("another batch has the ID {id}; submit the batch again"))),
         }
@@ -159,7 +164,7 @@ impl Catalog {
         Ok((Some(transaction), ()))
     }
 
-    /// Gives a name to the batch or pipeline `id`, and deletes the incomplete submissions that it replaces.
+    /// Gives a name to the batch or pipeline `id`, and abandons the incomplete submissions that it replaces.
     pub(super) async fn take_name(
         &self,
         transaction: Transaction,
@@ -175,7 +180,11 @@ impl Catalog {
             None => transaction.if_absent(name_key(name)),
         };
         let replaced = self.check_name(Some(id), name, owner)?;
-        Ok(replaced.iter().fold(transaction, delete).put(name_key(name), encode(&id)))
+        let replace = |transaction, group| match self.is_resumable(group) {
+            true => self.abandonment(transaction, group),
+            false => delete(transaction, group),
+        };
+        Ok(replaced.iter().fold(transaction, replace).put(name_key(name), encode(&id)))
     }
 
     pub(super) fn check_capacity(&self, batches: usize, bytes: u64) -> Result<(), BatchError> {
@@ -276,6 +285,8 @@ impl Catalog {
         let is_removable =
             state.is_finished() || state == BatchState::Submitting || first.header.spec.lease.is_some();
         match (change, step) {
+            (Change::Remove, None) if group.is_abandoned() => Ok((Some(self.removal(&group).await?), ())),
+            _ if group.is_abandoned() => Err(replaced(name)),
             _ if first.is_template() => refuse("is the template of a schedule; change the schedule"),
             (Change::Remove | Change::Start(_), Some(step)) => {
                 refuse(&format!("is a step, and is started and removed with its pipeline {}", step.pipeline))
@@ -283,7 +294,7 @@ impl Catalog {
             (Change::Close, Some(step)) if step.each.is_some() => {
                 refuse("closes with the step that feeds it")
             }
-            (Change::Remove, _) if is_removable => Ok((Some(self.removal(&group).await?), ())),
+            (Change::Remove, _) if is_removable => Ok((Some(self.removal_with_abandoned(&group).await?), ())),
             (Change::Remove, _) => refuse("has not finished; cancel it first"),
             (Change::Pause | Change::Resume, _) if group.is_pipeline() && state.is_finished() => {
                 refuse("has already finished")
@@ -361,6 +372,13 @@ impl Catalog {
         )
     }
 
+    async fn removal_with_abandoned(&self, group: &Group) -> Result<Transaction, BatchError> {
+        let removal = self.removal(group).await?;
+        let is_earlier =
+            |it: &&Group| it.name() == group.name() && it.first().header.owner == group.first().header.owner;
+        Ok(self.abandoned().iter().filter(is_earlier).take(ABANDONED_MAX).fold(removal, delete))
+    }
+
     /// Returns the transaction that deletes a batch or pipeline, and its entry in the name index.
     pub(super) async fn removal(&self, group: &Group) -> Result<Transaction, BatchError> {
         let transaction = delete(Transaction::new(), group);
@@ -379,6 +397,7 @@ impl Entry {
         let name = &self.header.spec.name;
         match self.state() {
             BatchState::Submitting if !self.is_template() => Ok(()),
+            _ if self.header.phase == Phase::Released => Err(replaced(name)),
             _ if !self.header.is_open => Err(BatchError::conflict(format!(
                 "batch {name} is closed, and accepts no more items; submit another batch"
             ))),
@@ -416,6 +435,10 @@ fn delete(transaction: Transaction, group: &Group) -> Transaction {
 fn total_items(before: u64, items: &Items) -> Result<u64, BatchError> {
     let total = before.checked_add(items.count()).filter(|total| *total <= ITEMS_MAX);
     total.ok_or_else(|| BatchError::invalid(format!("a batch may have at most {ITEMS_MAX} items")))
+}
+
+fn replaced(name: &str) -> BatchError {
+    BatchError::new(BatchErrorKind::NotFound, format!("batch {name} was replaced during its submission"))
 }
 
 fn full(problem: &str) -> BatchError {

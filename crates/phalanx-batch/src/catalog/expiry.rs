@@ -30,6 +30,7 @@ type Ages = BTreeMap<BatchId, (u64, u32)>;
 fn lifetime(group: &Group, templates_in_use: &BTreeSet<BatchId>) -> Option<u32> {
     match (group.first().header.phase, group.state()) {
         (Phase::Template, _) => None,
+        _ if group.is_abandoned() => Some(24),
         (Phase::Released, _) => (!templates_in_use.contains(&group.id)).then_some(1),
         (_, BatchState::Submitting) => Some(24),
         (_, state) => state.is_finished().then_some(7 * 24),

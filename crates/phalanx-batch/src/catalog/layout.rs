@@ -130,9 +130,18 @@ pub(super) struct Settings {
     pub(super) inputs: Option<(u64, ChunkHash)>,
 }
 
+/// The marker of an abandoned submission. Version 0.1.13 ignores it, and deletes the submission after an hour.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Abandoned;
+
+impl Extension for Abandoned {
+    const TAG: u16 = 2;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Settings {
     const KIND: u8 = 3;
-    const TAGS: &'static [u16] = &[Retried::TAG];
+    const TAGS: &'static [u16] = &[Retried::TAG, Abandoned::TAG];
 }
 
 impl Settings {

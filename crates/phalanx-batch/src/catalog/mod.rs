@@ -4,6 +4,7 @@
 //! items and results, and `expiry` deletes old batches, and `leases` those whose client is gone. `group` treats the steps
 //! of a pipeline as one, `feed` passes results between them, and `templates` has the batches that schedules copy.
 
+mod abandoned;
 mod cache;
 mod edits;
 mod expiry;
@@ -18,6 +19,7 @@ mod stopped;
 mod templates;
 #[cfg(test)]
 mod tests;
+mod tree_store;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,7 +72,7 @@ pub(crate) enum Phase {
     Cancelled,
     /// Never runs, and belongs to a schedule.
     Template,
-    /// A template that only its earlier runs still need.
+    /// A template that only its earlier runs still need, or an abandoned submission.
     Released,
 }
 
@@ -227,6 +229,7 @@ impl Catalog {
         }));
         cx.spawn(catalog.clone().expire());
         cx.spawn(catalog.clone().expire_leases());
+        cx.spawn(catalog.clone().evict_abandoned());
         catalog
     }
 

@@ -116,6 +116,7 @@ async fn restore_leaves_live_batches_alone_and_returns_removed_ones() {
     create(&catalog, removed, "twin", None).await.unwrap();
     let (snapshot, _) = state.read_snapshot(state.start_save("test").await.unwrap()).await.unwrap();
     assert_eq!(catalog.add(ID, 1, &range(5), true).await, Ok((10, false)));
+    catalog.change(removed, Change::Remove).await.unwrap();
     create(&catalog, successor, "twin", Some(Start { is_open: false })).await.unwrap();
     let epoch = catalog.claim(ID).await.unwrap().epoch;
 
@@ -223,12 +224,37 @@ async fn concurrent_feeders_pass_on_each_file_once() {
     let list = catalog.fetch(c, report.header.spec.step.clone().unwrap().inputs.unwrap()).await.unwrap();
     let (mut rest, mut paths) = (&list[..], Vec::new());
     while !rest.is_empty() {
-        let (file, after) = postcard::take_from_bytes::<NamedFile>(&rest[4..]).unwrap();
+        let ((file, _), after) = postcard::take_from_bytes::<(NamedFile, u32)>(&rest[4..]).unwrap();
         paths.push(file.path);
         rest = after;
     }
     assert_eq!(paths, ["a/", "a/photo", "a/x", "a/y/z", "a/3"]);
     assert_eq!(report.state(), BatchState::Running);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn step_gets_every_file_of_a_tree_and_halts_if_the_tree_is_lost() {
+    for (holder, expected) in [(2, (1_500, None)), (9, (0, Some(Halt::Storage)))] {
+        let ((_node, catalog), pipeline) = (start().await, BatchId(2));
+        let [a, b, _] = submit_pipeline(&catalog, pipeline).await[..] else { panic!() };
+        catalog.change(pipeline, Change::Start(Start { is_open: false })).await.unwrap();
+        let file = |at| NamedFile {
+            path: format!("{at:0200}").into(),
+            is_executable: false,
+            content: Content::default(),
+        };
+        let (mut results, store) = (commit(0, 0..1, 5), catalog.0.files.store(BatchId(holder), None));
+        results.results[0]
+            .end
+            .set_files((0..1_500).map(|at| (file(at), 0)).collect(), &*store)
+            .await
+            .unwrap();
+        catalog.record(a, catalog.claim(a).await.unwrap().epoch, &results).await.unwrap();
+        catalog.catch_up().await.unwrap();
+        catalog.feed(b).await.unwrap();
+        let entry = &catalog.get(b).unwrap().entry;
+        assert_eq!((entry.header.items, entry.gate.halt), expected);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,37 +1,18 @@
 //! The operations on chunks that only the artifacts of jobs need.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, FutureExt, join_all};
+use futures_util::future::{BoxFuture, FutureExt};
 use phalanx_base::NodeId;
 use phalanx_jobs::items::artifact::{Artifact, ArtifactSource};
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore};
 
 use super::courier::{Courier, CourierClass, Relay, list_request};
-use super::replicas::{Replicas, Reply, Request, alive};
 use super::transfer::Transfer;
 use super::{CLIENT_TIMEOUT, Files, WORKER_TIMEOUT, call};
 use crate::artifact_model::courier_key;
 use crate::error::{BatchError, BatchErrorKind};
-
-impl Replicas {
-    /// Returns those of `hashes` that fewer nodes have than a put needs.
-    async fn missing(&self, batch: BatchId, mut hashes: Vec<ChunkHash>) -> Vec<ChunkHash> {
-        let (members, request) = (self.ranked(batch), Request::Compare(batch, hashes.clone()));
-        let calls: Vec<_> = alive(&members).iter().map(|node| self.call(node, &request)).collect();
-        let mut lacking = BTreeMap::<NodeId, BTreeSet<ChunkHash>>::new();
-        for (node, reply) in join_all(calls).await {
-            if let Ok(Reply::Missing(missing)) = reply {
-                lacking.insert(node, missing.into_iter().collect());
-            }
-        }
-        hashes.retain(|hash| {
-            !self.is_quorum(&members, |node| lacking.get(node).is_some_and(|missing| !missing.contains(hash)))
-        });
-        hashes
-    }
-}
 
 impl Files {
     /// Returns those of `hashes` that are not known to be stored durably.

@@ -1,4 +1,4 @@
-//! A control node's own chunks: one database per batch, and the task that commits puts in groups.
+//! A node's own chunks: one [`Holder`] per batch, pipeline or artifact, and the task that commits puts in groups.
 //!
 //! A damaged database stays in place until its batch is removed. Its intact chunks are copied to a *replacement* in
 //! another directory, which is used from then on.
@@ -6,7 +6,6 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
-use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,22 +15,21 @@ use phalanx_base::Spawn;
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use phalanx_node::Store;
 use phalanx_node::internal::ServiceFiles;
-use redb::{Database, Durability, ReadableDatabase, StorageBackend, TableDefinition, TableError};
+use redb::{Database, StorageBackend};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
+use super::holder::{Holder, Record, Usage};
+use super::links::Links;
 use super::salvage::{PAGE_BYTES, chunks_at};
 use crate::compat::{self, DAMAGED, FULL};
 
-/// The version of the tables and of [`Record`]. A database of another version is left untouched.
-const FORMAT: u32 = 1;
+/// The size from which the chunks of a commit go to the pack. Rows cost more per byte, but need one sync instead of two.
+const PACKED_BYTES_MIN: usize = 64 << 10;
 
-const CHUNKS: TableDefinition<'_, &ChunkHash, &[u8]> = TableDefinition::new("chunks");
-/// The keys of [`CHUNKS`] again, so that listing them does not read the chunks.
-const HASHES: TableDefinition<'_, &ChunkHash, ()> = TableDefinition::new("hashes");
-/// Holds the encoded [`Record`], under the key [`FORMAT`].
-const RECORD: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("record");
+/// The value in the node's store that is not empty while a storage worker refuses writes.
+const SEALED: &str = "chunks-sealed";
 
 /// The number of open databases, and the size of each one's cache.
 const OPEN_MAX: usize = 8;
@@ -41,7 +39,7 @@ const CACHE_BYTES: usize = 2 << 20;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The capacity of the queue of operations, and so the most puts in one commit.
-const QUEUE_MAX: usize = 64;
+const QUEUE_MAX: usize = 2_048;
 
 /// The space that chunks leave free for the cluster state, unless a tenth of the disk is less.
 const RESERVE_BYTES: u64 = 1 << 30;
@@ -49,27 +47,39 @@ const RESERVE_BYTES: u64 = 1 << 30;
 /// The amount of a damaged database that is salvaged in one commit.
 const SALVAGE_BYTES: usize = 16 << 20;
 
-/// The metadata that a node needs to delete a batch's chunks after the batch has been removed.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
-    /// The Raft group to which the batch belongs.
-    pub(super) group: Option<u64>,
-    /// Whether this node has seen the batch in that group. Its first chunks may precede its creation.
-    pub(super) is_confirmed: bool,
-    pub(super) data_set: Option<String>,
-    /// When the batch was first found to be missing, in Unix milliseconds.
-    pub(super) orphaned_ms: Option<u64>,
+/// Returns whether format 2 may be written, which rules out a downgrade.
+pub(super) type MayUpgrade = Box<dyn Fn() -> bool + Send>;
+
+/// A storage worker's holders and condition.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Inventory {
+    /// `None` stands for a holder that cannot be read.
+    pub(super) holders: BTreeMap<BatchId, Option<(Record, Usage)>>,
+    pub(super) bytes_max: Option<u64>,
+    pub(super) has_space: bool,
+    pub(super) is_sealed: bool,
+    pub(super) is_damaged: bool,
 }
 
 /// The databases of all batches. Its methods block, and its errors are messages for operators.
 pub(super) struct Disk {
+    store: Arc<dyn Store>,
     files: ServiceFiles,
+    packs: Arc<ServiceFiles>,
     replacements: ServiceFiles,
     /// The existing databases, each with its record once it has been read. `None` until they have been listed.
     batches: Option<BTreeMap<BatchId, Option<Record>>>,
     /// The open databases, least recently used first.
-    open: VecDeque<(BatchId, Database)>,
-    signals: Signals,
+    open: VecDeque<(BatchId, Holder)>,
+    /// The usage of the holders that have not changed since it was read.
+    usages: BTreeMap<BatchId, Usage>,
+    /// The limit of a storage worker.
+    bytes_max: Option<u64>,
+    /// The size of the last commit that was refused, since space was last freed.
+    refused_bytes: u64,
+    may_upgrade: MayUpgrade,
+    pub(super) links: Links,
+    pub(super) signals: Signals,
     last_error: String,
 }
 
@@ -84,6 +94,8 @@ pub(super) struct Signals {
     pub(super) created: watch::Sender<()>,
     /// The batches that a put or the last repair has left with too few copies.
     pub(super) short: watch::Sender<BTreeSet<BatchId>>,
+    /// The batches whose items have needed a chunk that no node has.
+    pub(super) lost: watch::Sender<BTreeSet<BatchId>>,
     /// The batches whose first database is damaged.
     pub(super) damaged: watch::Sender<BTreeSet<BatchId>>,
 }
@@ -111,56 +123,45 @@ fn is_corruption(error: &redb::Error) -> bool {
     }
 }
 
-fn write_record(database: &Database, record: &Record) -> Result<(), redb::Error> {
-    let (write, bytes) =
-        (database.begin_write()?, postcard::to_allocvec(record).map_err(std::io::Error::other)?);
-    write.open_table(CHUNKS)?;
-    write.open_table(HASHES)?;
-    write.open_table(RECORD)?.insert(FORMAT, bytes.as_slice())?;
-    Ok(write.commit()?)
-}
-
-fn write_chunks<'a>(
-    database: &Database,
-    new: impl Iterator<Item = &'a [u8]>,
-    needs_sync: bool,
-) -> Result<(), redb::Error> {
-    let mut write = database.begin_write()?;
-    if !needs_sync {
-        write.set_durability(Durability::None)?;
-    }
-    let (mut chunks, mut hashes) = (write.open_table(CHUNKS)?, write.open_table(HASHES)?);
-    for chunk in new {
-        let hash = blake3::hash(chunk);
-        chunks.insert(hash.as_bytes(), chunk)?;
-        hashes.insert(hash.as_bytes(), ())?;
-    }
-    drop((chunks, hashes));
-    Ok(write.commit()?)
-}
-
-/// Returns the record of a database, after initializing a new one with `initial`.
-fn read_record(database: &Database, initial: &Record) -> Result<Record, redb::Error> {
-    let read = database.begin_read()?;
-    if read.list_tables()?.next().is_none() {
-        return write_record(database, initial).map(|()| initial.clone());
-    }
-    let record = read.open_table(RECORD)?.get(FORMAT)?.and_then(|it| postcard::from_bytes(it.value()).ok());
-    Ok(record.ok_or_else(|| std::io::Error::other("a newer version wrote them; upgrade this node"))?)
+fn hashed(chunk: &[u8]) -> (ChunkHash, &[u8]) {
+    (blake3::hash(chunk).into(), chunk)
 }
 
 impl Disk {
-    pub(super) fn new(store: Arc<dyn Store>, signals: Signals) -> Self {
-        let (files, replacements) =
-            (ServiceFiles::new(store.clone(), "chunks"), ServiceFiles::new(store, "salvaged"));
-        Self { files, replacements, batches: None, open: VecDeque::new(), signals, last_error: String::new() }
+    pub(super) fn new(
+        store: Arc<dyn Store>,
+        signals: Signals,
+        bytes_max: Option<u64>,
+        may_upgrade: MayUpgrade,
+    ) -> Self {
+        let files = |name| ServiceFiles::new(store.clone(), name);
+        Self {
+            files: files("chunks"),
+            packs: Arc::new(files("packs")),
+            replacements: files("salvaged"),
+            store,
+            batches: None,
+            open: VecDeque::new(),
+            usages: BTreeMap::new(),
+            bytes_max,
+            refused_bytes: 0,
+            may_upgrade,
+            links: Links::default(),
+            signals,
+            last_error: String::new(),
+        }
+    }
+
+    pub(super) fn may_upgrade(&self) -> bool {
+        (self.may_upgrade)()
     }
 
     pub(super) fn batches(&mut self) -> Result<&mut BTreeMap<BatchId, Option<Record>>, String> {
         if self.batches.is_none() {
             let list =
                 |files: &ServiceFiles| files.list().map_err(|it| format!("cannot list the chunks: {it}"));
-            let (numbers, replaced) = (list(&self.files)?, list(&self.replacements)?);
+            let (numbers, replaced) =
+                ([list(&self.files)?, list(&self.packs)?].concat(), list(&self.replacements)?);
             self.signals.damaged.send_replace(replaced.iter().copied().map(BatchId).collect());
             self.batches = Some(numbers.into_iter().chain(replaced).map(|it| (BatchId(it), None)).collect());
         }
@@ -176,42 +177,49 @@ impl Disk {
         error
     }
 
-    fn load(&mut self, batch: BatchId, initial: &Record) -> Result<(Database, Record), redb::Error> {
+    fn load(&mut self, batch: BatchId, initial: &Record) -> Result<(Holder, Record), redb::Error> {
         let is_damaged = self.signals.damaged.borrow().contains(&batch);
         let file = if is_damaged { &self.replacements } else { &self.files }.open(batch.0)?;
         let database = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file)?;
+        let holder = Holder::new(batch, database, self.packs.clone());
+        if let Some(record) = holder.record()? {
+            return Ok((holder, record));
+        }
         // The record is written last, so an interrupted salvage starts again.
-        if is_damaged
-            && matches!(database.begin_read()?.open_table(RECORD), Err(TableError::TableDoesNotExist(_)))
-        {
-            self.salvage(batch, &database)?;
-            let known = self.batches.as_ref().and_then(|batches| batches.get(&batch)?.as_ref());
-            write_record(&database, known.unwrap_or(initial))?;
+        if is_damaged {
+            self.salvage(batch, &holder)?;
+            self.usages.remove(&batch);
             self.signals.created.send_replace(());
             self.signals.miss(batch);
         }
-        read_record(&database, initial).map(|record| (database, record))
+        let known = self.batches.as_ref().and_then(|batches| batches.get(&batch)?.as_ref());
+        let record = known.unwrap_or(initial).clone();
+        holder.set_record(&record).map(|()| (holder, record))
     }
 
     /// Copies the intact chunks of a batch's damaged database to its replacement.
-    fn salvage(&mut self, batch: BatchId, replacement: &Database) -> Result<(), redb::Error> {
+    fn salvage(&mut self, batch: BatchId, replacement: &Holder) -> Result<(), redb::Error> {
         let file = self.files.open(batch.0)?;
         let len = file.len()?;
         for start in (0..len).step_by(SALVAGE_BYTES) {
             let pages = (start..len.min(start + SALVAGE_BYTES as u64)).step_by(PAGE_BYTES);
             let chunks: Vec<_> = pages.flat_map(|offset| chunks_at(&file, offset, len)).collect();
-            self.check_space(chunks.iter().map(|it| it.len() as u64).sum()).map_err(std::io::Error::other)?;
-            write_chunks(replacement, chunks.iter().map(Vec::as_slice), true)?;
+            self.check_reserve(chunks.iter().map(|it| it.len() as u64).sum())
+                .map_err(std::io::Error::other)?;
+            replacement.add_rows(&Vec::from_iter(chunks.iter().map(|it| hashed(it))), true)?;
+        }
+        if self.packs.list()?.contains(&batch.0) {
+            replacement.index_pack()?;
         }
         Ok(())
     }
 
     /// Runs `work` on a batch's database, which is created with `initial` if needed, and replaced if it is damaged.
-    fn with<T>(
+    pub(super) fn with<T>(
         &mut self,
         batch: BatchId,
         initial: &Record,
-        work: impl Fn(&Database) -> Result<T, redb::Error>,
+        work: impl Fn(&Holder) -> Result<T, redb::Error>,
     ) -> Result<T, String> {
         // A failed creation may leave a file too.
         if let Entry::Vacant(entry) = self.batches()?.entry(batch) {
@@ -238,7 +246,7 @@ impl Disk {
         &mut self,
         batch: BatchId,
         initial: &Record,
-        work: impl FnOnce(&Database) -> Result<T, redb::Error>,
+        work: impl FnOnce(&Holder) -> Result<T, redb::Error>,
     ) -> Result<T, redb::Error> {
         let position = self.open.iter().position(|(id, _)| *id == batch);
         let database = match position.and_then(|position| self.open.remove(position)) {
@@ -256,13 +264,25 @@ impl Disk {
     }
 
     /// Like [`with`](Self::with), but returns `None` instead of creating a database.
-    fn with_existing<T>(
+    pub(super) fn with_existing<T>(
         &mut self,
         batch: BatchId,
-        work: impl Fn(&Database) -> Result<T, redb::Error>,
+        work: impl Fn(&Holder) -> Result<T, redb::Error>,
     ) -> Result<Option<T>, String> {
         let exists = self.batches()?.contains_key(&batch);
         exists.then(|| self.with(batch, &Record::default(), work)).transpose()
+    }
+
+    /// Like [`with_existing`](Self::with_existing), but a holder that is missing or damaged beyond repair is empty.
+    pub(super) fn unless_ruined<T: Default>(
+        &mut self,
+        batch: BatchId,
+        work: impl Fn(&Holder) -> Result<T, redb::Error>,
+    ) -> Result<T, String> {
+        match self.with_existing(batch, work) {
+            Err(error) if compat::is_damaged(&error) => Ok(T::default()),
+            result => result.map(Option::unwrap_or_default),
+        }
     }
 
     /// Closes all databases but the `kept` most recently used ones.
@@ -272,9 +292,36 @@ impl Disk {
         }
     }
 
-    /// Checks that `bytes` more leave the reserve free.
+    pub(super) fn is_sealed(&self) -> Result<bool, String> {
+        Ok(self.store.read(SEALED).map_err(|it| it.to_string())?.is_some_and(|it| !it.is_empty()))
+    }
+
+    pub(super) fn seal(&self, is_sealed: bool) -> Result<(), String> {
+        self.store.write(SEALED, if is_sealed { &[1] } else { &[] }).map_err(|it| it.to_string())
+    }
+
+    /// Checks that the node accepts `bytes` more.
     pub(super) fn check_space(&mut self, bytes: u64) -> Result<(), String> {
-        let Some((available, total)) = self.files.space() else { return Ok(()) };
+        if let Some(bytes_max) = self.bytes_max {
+            if self.is_sealed()? {
+                return Err("it is retiring".to_owned());
+            }
+            let holders = Vec::from_iter(self.batches()?.keys().copied());
+            let used: u64 = holders.into_iter().map(|id| self.usage(id).map_or(0, |it| it.own_bytes)).sum();
+            if used + bytes > bytes_max {
+                return Err(self.failed(format!("{FULL}: `store-files` allows {} MiB", bytes_max >> 20)));
+            }
+        }
+        self.check_reserve(bytes)
+    }
+
+    /// Checks that `bytes` more leave the reserve free.
+    fn check_reserve(&mut self, bytes: u64) -> Result<(), String> {
+        let Some((mut available, total)) = self.files.space() else { return Ok(()) };
+        // Without a file system, each kind of file is measured apart.
+        if self.store.state_path().is_none() {
+            available = available.saturating_sub(self.packs.space().map_or(0, |(free, all)| all - free));
+        }
         let reserve = RESERVE_BYTES.min(total / 10);
         // A chunk occupies a page of up to twice its size.
         if available >= reserve + 2 * bytes {
@@ -283,33 +330,94 @@ impl Disk {
         Err(self.failed(format!("{FULL}, except for a reserve of {} MiB", reserve >> 20)))
     }
 
+    /// Must be called before chunks are added to a holder.
+    pub(super) fn changed<'a>(&mut self, batch: BatchId, added: impl IntoIterator<Item = &'a ChunkHash>) {
+        self.usages.remove(&batch);
+        self.links.changed(batch, added);
+    }
+
     fn put(&mut self, batch: BatchId, puts: &[Put]) -> Result<(), String> {
-        self.check_space(puts.iter().map(|put| put.chunk.len() as u64).sum())?;
+        let mut chunks: Vec<_> = puts.iter().map(|put| hashed(&put.chunk)).collect();
+        let hashes: Vec<_> = chunks.iter().map(|it| it.0).collect();
+        let mut known = self.intact(batch, &hashes)?;
+        chunks.retain(|(hash, _)| known.insert(*hash));
+        let bytes: usize = chunks.iter().map(|it| it.1.len()).sum();
+        self.check_space(bytes as u64).inspect_err(|_| self.refused_bytes = bytes as u64)?;
         let initial = Record { group: puts.iter().find_map(|put| put.group), ..Record::default() };
         let needs_sync = puts.iter().any(|put| put.needs_sync);
-        let chunks = || puts.iter().map(|put| &put.chunk[..]);
-        self.with(batch, &initial, |database| write_chunks(database, chunks(), needs_sync))
+        let add = if bytes >= PACKED_BYTES_MIN && self.may_upgrade() {
+            Holder::add_packed
+        } else {
+            Holder::add_rows
+        };
+        self.changed(batch, &hashes);
+        self.with(batch, &initial, |holder| add(holder, &chunks, needs_sync))
+    }
+
+    /// Returns those of `hashes` that the holder has, after verifying them.
+    pub(super) fn intact(
+        &mut self,
+        batch: BatchId,
+        hashes: &[ChunkHash],
+    ) -> Result<BTreeSet<ChunkHash>, String> {
+        let mut found = BTreeSet::from_iter(hashes.iter().copied());
+        for hash in self.missing(batch, hashes.to_vec())? {
+            found.remove(&hash);
+        }
+        found.retain(|hash| matches!(self.locate(batch, *hash), Ok(Some(_))));
+        Ok(found)
     }
 
     /// Returns a verified chunk. A corrupt one is reported as missing from then on, so that repair replaces it.
     pub(super) fn get(&mut self, batch: BatchId, hash: ChunkHash) -> Result<Option<Bytes>, String> {
-        let signals = self.signals.clone();
-        let found = self.with_existing(batch, |database| {
-            let read = database.begin_read()?;
-            let chunk = read.open_table(CHUNKS)?.get(&hash)?.map(|it| Bytes::copy_from_slice(it.value()));
-            let chunk = chunk.filter(|chunk| blake3::hash(chunk) == hash);
-            if chunk.is_none() && read.open_table(HASHES)?.get(&hash)?.is_some() {
+        Ok(self.locate(batch, hash)?.map(|(_, chunk)| chunk))
+    }
+
+    /// Like [`get`](Self::get), and also returns the holder that has the bytes.
+    pub(super) fn locate(
+        &mut self,
+        batch: BatchId,
+        hash: ChunkHash,
+    ) -> Result<Option<(BatchId, Bytes)>, String> {
+        let target = self.unless_ruined(batch, |it| it.target(&hash))?.unwrap_or(batch);
+        if let Some(chunk) = self.unless_ruined(target, |it| it.read(&hash))? {
+            return Ok(Some((target, chunk)));
+        }
+        let is_damaged = self.signals.damaged.borrow().contains(&batch);
+        if is_damaged && self.restore_links()? {
+            return self.locate(batch, hash);
+        }
+        for batch in BTreeSet::from([batch, target]) {
+            if self.unless_ruined(batch, |it| it.discard(&hash))? {
                 tracing::error!(%batch, "a chunk is corrupt; repair needs another node's copy. Check this disk");
-                let write = database.begin_write()?;
-                write.open_table(HASHES)?.remove(&hash)?;
-                write.commit()?;
-                signals.miss(batch);
+                self.usages.remove(&batch);
+                self.signals.miss(batch);
             }
-            Ok(chunk)
-        });
-        found
-            .map(Option::flatten)
-            .or_else(|error| if compat::is_damaged(&error) { Ok(None) } else { Err(error) })
+        }
+        Ok(None)
+    }
+
+    pub(super) fn usage(&mut self, batch: BatchId) -> Result<Usage, String> {
+        if !self.usages.contains_key(&batch) {
+            let usage = self.with_existing(batch, Holder::usage)?;
+            self.usages.extend(usage.map(|usage| (batch, usage)));
+        }
+        Ok(self.usages.get(&batch).copied().unwrap_or_default())
+    }
+
+    pub(super) fn inventory(&mut self) -> Result<Inventory, String> {
+        let ids = Vec::from_iter(self.batches()?.keys().copied()).into_iter();
+        let holders: BTreeMap<_, _> =
+            ids.map(|id| (id, self.record(id).ok().flatten().zip(self.usage(id).ok()))).collect();
+        let is_damaged = !self.signals.damaged.borrow().is_empty() || holders.values().any(Option::is_none);
+        let has_space = self.check_space(self.refused_bytes).is_ok();
+        Ok(Inventory {
+            holders,
+            bytes_max: self.bytes_max,
+            has_space,
+            is_sealed: self.is_sealed()?,
+            is_damaged,
+        })
     }
 
     /// Returns up to `count` hashes that follow `after`.
@@ -319,13 +427,7 @@ impl Disk {
         after: Option<ChunkHash>,
         count: usize,
     ) -> Result<Vec<ChunkHash>, String> {
-        let listed = self.with_existing(batch, |database| {
-            let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-            let table = database.begin_read()?.open_table(HASHES)?;
-            let rows = table.range::<&ChunkHash>((start, Bound::Unbounded))?;
-            rows.take(count).map(|row| Ok(*row?.0.value())).collect()
-        });
-        listed.map(Option::unwrap_or_default)
+        self.with_existing(batch, |it| it.list(after, count)).map(Option::unwrap_or_default)
     }
 
     /// Returns those of `hashes` that this node lacks.
@@ -334,11 +436,7 @@ impl Disk {
         batch: BatchId,
         hashes: Vec<ChunkHash>,
     ) -> Result<Vec<ChunkHash>, String> {
-        let missing = self.with_existing(batch, |database| {
-            let table = database.begin_read()?.open_table(HASHES)?;
-            let lacks = |hash: &ChunkHash| Ok(table.get(hash)?.is_none().then_some(*hash));
-            hashes.iter().map(lacks).filter_map(Result::transpose).collect()
-        });
+        let missing = self.with_existing(batch, |it| it.missing(&hashes));
         Ok(missing?.unwrap_or(hashes))
     }
 
@@ -351,14 +449,18 @@ impl Disk {
     }
 
     pub(super) fn set_record(&mut self, batch: BatchId, record: Record) -> Result<(), String> {
-        self.with(batch, &record, |database| write_record(database, &record))?;
+        self.with(batch, &record, |it| it.set_record(&record))?;
         self.batches()?.insert(batch, Some(record));
         Ok(())
     }
 
-    pub(super) fn remove(&mut self, batch: BatchId) -> Result<(), String> {
+    /// Deletes a holder, whether or not others link to it.
+    pub(super) fn delete(&mut self, batch: BatchId) -> Result<(), String> {
         let _ = catch_unwind(AssertUnwindSafe(|| self.open.retain(|(id, _)| *id != batch)));
-        let removed = self.files.remove(batch.0).and_then(|()| self.replacements.remove(batch.0));
+        self.usages.remove(&batch);
+        self.refused_bytes = 0;
+        let removed =
+            [&*self.packs, &self.files, &self.replacements].iter().try_for_each(|it| it.remove(batch.0));
         removed.map_err(|it| self.failed(format!("cannot delete chunks: {it}")))?;
         self.batches()?.remove(&batch);
         self.signals.damaged.send_if_modified(|damaged| damaged.remove(&batch));
@@ -430,6 +532,20 @@ impl DiskHandle {
     ) -> Result<(), Failure> {
         let (done, result) = oneshot::channel();
         self.submit(Operation::Put(batch, Put { group, chunk, needs_sync, done }), result).await
+    }
+
+    /// Deletes one of the `doomed` holders in steps, between which other operations run.
+    pub(super) async fn remove(
+        &self,
+        batch: BatchId,
+        doomed: &Arc<BTreeSet<BatchId>>,
+    ) -> Result<(), Failure> {
+        loop {
+            let doomed = doomed.clone();
+            if self.run(move |disk| disk.remove(batch, &doomed)).await? {
+                return Ok(());
+            }
+        }
     }
 
     /// Runs `work` on a thread that may block.

@@ -10,8 +10,11 @@ use futures_util::stream::{Stream, StreamExt};
 use phalanx_jobs::items::BatchId;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::disk::{Failure, Record};
-use super::replicas::{REPLICAS, Replicas, Request, alive};
+use super::disk::Failure;
+use super::holder::Record;
+use super::placement::REPLICAS;
+use super::replicas::{Replicas, alive};
+use super::server::Request;
 
 /// How long repair gathers changes before it acts.
 const DELAY: Duration = Duration::from_secs(2);
@@ -20,7 +23,7 @@ const DELAY: Duration = Duration::from_secs(2);
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the tasks wait before they retry what has failed.
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long chunks are kept if their batch is missing from a Raft group in which it was never seen. The node may have
 /// joined the wrong cluster, or the cluster state may yet be merged or restored.
@@ -31,7 +34,7 @@ pub(super) const CREATION_GRACE_MS: u64 = 120_000;
 
 /// The rest of the node, as maintenance sees it.
 pub(super) trait Context: Send + Sync {
-    /// Returns the batches in this node's replica, each with its data set.
+    /// Returns the holders of every kind in this node's replica, each with its data set.
     fn batches(&self) -> BTreeMap<BatchId, Option<String>>;
     /// Returns whether [`batches`](Self::batches) now reflects everything that was committed before this call.
     fn catch_up(&self) -> BoxFuture<'_, bool>;
@@ -136,7 +139,7 @@ pub(super) async fn collect(
     let mut created = replicas.local.signals.created.subscribe();
     loop {
         let existing = cx.batches();
-        for batches in [&replicas.written, &replicas.local.signals.short] {
+        for batches in [&replicas.written, &replicas.local.signals.short, &replicas.local.signals.lost] {
             batches.send_modify(|batches| batches.retain(|batch| existing.contains_key(batch)));
         }
         let is_settled = collect_once(&replicas, cx.as_ref()).await;
@@ -172,31 +175,48 @@ pub(super) async fn collect_once(replicas: &Replicas, cx: &dyn Context) -> bool 
             Err(_) => unreadable.extend([batch]),
         }
     }
-    let (group, existing) = (replicas.network.group(), cx.batches());
+    let existing = cx.batches();
     let is_settled = unreadable.is_empty() && records.keys().all(|batch| existing.contains_key(batch));
-    if plan(&records, &existing, group, cx.now_ms()).is_empty() {
-        return is_settled;
-    }
-    // A chunk can arrive before the local replica shows its batch, and the replica may change its group meanwhile.
-    if group.is_none() || !cx.catch_up().await {
+    let Some(steps) = confirmed_plan(replicas, cx, &records, |batch| !unreadable.contains(batch)).await
+    else {
         return false;
-    }
-    let steps = plan(&records, &cx.batches(), group, cx.now_ms());
-    if replicas.network.group() != group {
-        return false;
-    }
-    let mut is_done = unreadable.is_empty();
-    for (batch, step) in steps.into_iter().filter(|(batch, _)| !unreadable.contains(batch)) {
+    };
+    let (mut is_done, doomed) = (true, Arc::new(doomed(&steps)));
+    for (batch, step) in steps {
         is_done &= match (step, records.get(&batch).and_then(|record| record.data_set.as_deref())) {
             (Step::Write(record), _) => disk.run(move |disk| disk.set_record(batch, record)).await.is_ok(),
             (Step::Delete, Some(set)) if !cx.remove_objects(set, batch).await => false,
-            (Step::Delete, _) => disk.run(move |disk| disk.remove(batch)).await.is_ok(),
+            (Step::Delete, _) => disk.remove(batch, &doomed).await.is_ok(),
         };
     }
     is_done && is_settled
 }
 
-enum Step {
+/// Returns the steps for the `selected` holders, or `None` if the leader has not confirmed them.
+pub(super) async fn confirmed_plan(
+    replicas: &Replicas,
+    cx: &dyn Context,
+    records: &BTreeMap<BatchId, Record>,
+    selected: impl Fn(&BatchId) -> bool,
+) -> Option<Vec<(BatchId, Step)>> {
+    let group = replicas.network.group();
+    let steps = || {
+        Vec::from_iter(
+            plan(records, &cx.batches(), group, cx.now_ms()).into_iter().filter(|it| selected(&it.0)),
+        )
+    };
+    if steps().is_empty() {
+        return Some(Vec::new());
+    }
+    // A chunk can arrive before the local replica shows its batch, and the replica may change its group meanwhile.
+    (group.is_some() && cx.catch_up().await).then(steps).filter(|_| replicas.network.group() == group)
+}
+
+pub(super) fn doomed(steps: &[(BatchId, Step)]) -> BTreeSet<BatchId> {
+    steps.iter().filter(|(_, step)| matches!(step, Step::Delete)).map(|(batch, _)| *batch).collect()
+}
+
+pub(super) enum Step {
     Write(Record),
     Delete,
 }
@@ -219,6 +239,7 @@ fn plan(
         let retention_ms = if record.group == group { CREATION_GRACE_MS } else { ORPHAN_RETENTION_MS };
         match record.orphaned_ms {
             _ if record.group == group && record.is_confirmed => Some((*batch, Step::Delete)),
+            Some(_) if phalanx_base::planted!("unseen-holder-kept") => None,
             Some(since) => (now_ms.saturating_sub(since) >= retention_ms).then_some((*batch, Step::Delete)),
             None => Some((*batch, Step::Write(Record { orphaned_ms: Some(now_ms), ..record.clone() }))),
         }

@@ -3,7 +3,7 @@
 //! A batch's chunks are on three control nodes, which rendezvous hashing chooses, durable nodes first. A put is
 //! acknowledged once two durable nodes have synced it. One is enough if the cluster has only one, or if a pair has lost
 //! one. A batch with a data set stores its chunks there instead. The steps of a pipeline share their chunks, which are
-//! stored under the pipeline's ID.
+//! stored under the pipeline's ID. With three storage workers, those get the chunks of files, each by its own hash.
 //!
 //! | failure | outcome |
 //! |---|---|
@@ -15,7 +15,8 @@
 //! | a database is damaged | it is kept until the batch is removed; its intact chunks move to a new one, which repair completes |
 //! | that new database is damaged too | it is kept as well, and the node refuses what it cannot read or write |
 //! | a chunk may be on a node that is down, has left or cannot read its disk | items wait, until the node answers or is removed |
-//! | every control node answers that it lacks a chunk | the get fails as lost, and so does its item |
+//! | fewer than two storage workers accept a chunk | the control nodes store it |
+//! | every node answers that it lacks a chunk | the get fails as lost, and so does its item |
 //! | chunks have too few copies, or a database is damaged | a metric and `phalanx doctor` report it |
 //! | a control node stops gracefully | it first copies its chunks until two other nodes have them, for up to 45 s |
 //! | the scheduler dies | the worker hands its unanswered requests to the next one |
@@ -25,16 +26,28 @@
 //! | a batch is missing after a change of the Raft group | its chunks are kept for seven days |
 
 mod artifacts;
+mod census;
 mod courier;
+mod direct;
+mod director;
 mod disk;
+mod exchange;
+mod holder;
 mod input_requests;
+mod lane;
+mod links;
 mod maintenance;
 mod objects;
+mod pacer;
+mod pack;
+mod placement;
 mod replicas;
 mod salvage;
+mod server;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod workers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +59,7 @@ use futures_util::stream::{self, StreamExt};
 use phalanx_base::{NodeId, RosterState, Spawn};
 use phalanx_consensus::internal::Consensus;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
-use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing};
+use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing, Reason};
 use phalanx_membership::ClusterView;
 use phalanx_node::WallClock;
 use phalanx_node::internal::{
@@ -57,21 +70,35 @@ use tokio::time::{Instant, timeout};
 
 pub(crate) use self::courier::Courier;
 use self::courier::{CourierClass, Relay};
-use self::disk::{Disk, DiskHandle, Record, Signals};
+use self::direct::Issuer;
+pub(crate) use self::direct::Peers;
+pub use self::direct::with_direct_transfers;
+use self::director::Director;
+use self::disk::Disk;
+use self::holder::Record;
 pub(crate) use self::input_requests::InputRequests;
 use self::input_requests::not_an_item;
-use self::replicas::{ChunksClass, Member, Network, REQUEST_TIMEOUT, Replicas, Server};
+use self::replicas::Replicas;
+use self::server::{ChunksClass, Member, Network, NoReply, Server};
 use self::transfer::{Transfer, TransferStore, check_size};
+pub use self::workers::is_storage_worker;
+pub(crate) use self::workers::{FileServer, start_store};
 use crate::artifact_model::storage_ids;
 use crate::catalog::{Catalog, Entry};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::WaitReason;
+use crate::storage_model::{StorageState, StoredFiles};
 
-/// The number of chunks that a node transfers at once for workers, and for clients.
-const WORKER_TRANSFERS_MAX: usize = 64;
-const CLIENT_TRANSFERS_MAX: usize = 32;
+/// The number of chunks that a node transfers at once for workers.
+const WORKER_TRANSFERS_MAX: usize = 256;
 
-/// The time limit of a client's transfer, and of each step of a worker's.
+/// The number of objects of data sets that a node transfers at once.
+const OBJECT_TRANSFERS_MAX: usize = 96;
+
+/// The last resort for a transfer, which normally fails as soon as it makes no progress.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// The time limit of a client's query, and of each step of a worker's transfer.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 const WORKER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -86,6 +113,10 @@ metric_definitions! {
         "Batches whose files had too few copies when this control node last wrote or repaired them."
     DAMAGED "phalanx_batch_files_damaged" Gauge Control []
         "Batches whose database of files was found damaged on this control node."
+    LOST "phalanx_batch_files_lost" Gauge Control []
+        "Batches whose items have needed a lost file since this control node started."
+    WORKERS "phalanx_batch_storage_workers" Gauge Control ["state"]
+        "Storage workers in each state. Only the control node that directs them counts them."
 }
 
 /// A control node's handle to the chunks of all batches. Cheap to clone.
@@ -96,27 +127,36 @@ pub(crate) struct Files {
     service: ControlService,
     data: Arc<dyn phalanx_data::Cluster>,
     worker_permits: Arc<Semaphore>,
-    client_permits: Arc<Semaphore>,
+    object_permits: Arc<Semaphore>,
+    director: Director,
+    issuer: Arc<Issuer>,
+    state: Consensus,
     warned: watch::Sender<Option<Instant>>,
 }
 
 impl Files {
     /// Starts the node's share of the storage.
     pub(crate) fn start(cx: &mut ControlContext, data: Arc<dyn phalanx_data::Cluster>) -> Self {
-        let (store, spawn): (_, Arc<dyn Spawn>) = (cx.node.environment.store.clone(), cx.node.spawn.clone());
-        let (signals, is_durable) = (Signals::default(), store.is_durable());
-        let disk = DiskHandle::start(Disk::new(store, signals.clone()), &spawn);
-        let (server, service) = (Server { disk, signals, is_durable }, cx.control.service.clone());
-        cx.class::<ChunksClass>(server.clone());
+        cx.record_table(placement::TABLE);
+        let (service, records) = (cx.control.service.clone(), cx.control.records.clone());
+        let state = cx.control.state.clone();
+        let server = Server::start(&mut cx.node, None, Box::new(move || is_upgraded(&state)));
         let (view, state) = (cx.control.membership.view(), cx.control.state.clone());
-        let network = Arc::new(ControlNodes { view, state, service: service.clone() });
+        let network =
+            Arc::new(ControlNodes { view, state, records: records.clone(), service: service.clone() });
+        let replicas =
+            Arc::new(Replicas::new(cx.node.boot.node.clone(), server, network, cx.node.spawn.clone()));
+        let (survey, short) = Default::default();
         let files = Self {
             input_requests: InputRequests::default(),
-            replicas: Arc::new(Replicas::new(cx.node.boot.node.clone(), server, network, spawn)),
+            director: Director { replicas: replicas.clone(), records, survey, short },
+            state: cx.control.state.clone(),
+            replicas,
             service,
             data,
             worker_permits: Arc::new(Semaphore::new(WORKER_TRANSFERS_MAX)),
-            client_permits: Arc::new(Semaphore::new(CLIENT_TRANSFERS_MAX)),
+            object_permits: Arc::new(Semaphore::new(OBJECT_TRANSFERS_MAX)),
+            issuer: Arc::default(),
             warned: watch::Sender::new(None),
         };
         cx.add(files.clone());
@@ -145,10 +185,50 @@ impl Files {
         let (data, clock) = (self.data.clone(), cx.node.environment.wall_clock.clone());
         let context = Arc::new(NodeState { catalog, records, data, clock });
         cx.spawn(maintenance::repair(self.replicas.clone(), context.clone(), views.boxed()));
+        cx.spawn(self.director.clone().run(context.clone()));
         cx.spawn(maintenance::collect(self.replicas.clone(), context, changes.boxed()));
     }
 
-    /// Returns the chunks of a batch. Its calls fail within about ten seconds, and run on any executor.
+    /// Returns whether all control nodes are later than 0.1.13, and cannot be downgraded any more.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        is_upgraded(&self.state)
+    }
+
+    /// Returns a watch that changes when a put fails for lack of space.
+    pub(crate) fn shortages(&self) -> watch::Receiver<()> {
+        self.replicas.shortages.subscribe()
+    }
+
+    /// Makes chunks of `sources`, which the caller must be allowed to read, durable in `holder`. Returns the missing ones.
+    pub(crate) async fn link(
+        &self,
+        holder: BatchId,
+        sources: Vec<BatchId>,
+        hashes: Vec<ChunkHash>,
+    ) -> Vec<ChunkHash> {
+        self.replicas.link(holder, sources, hashes).await
+    }
+
+    /// Measures a holder, and checks the replicas of a `sample` of its chunks.
+    pub(crate) async fn describe(&self, holder: BatchId, sample: Vec<ChunkHash>) -> StoredFiles {
+        self.replicas.describe(holder, sample).await
+    }
+
+    /// Like [`put`](Self::put), but prefers the storage workers, and needs the node's executor.
+    pub(crate) async fn put_file(
+        &self,
+        batch: BatchId,
+        data_set: Option<&str>,
+        chunk: Bytes,
+    ) -> Result<(), BatchError> {
+        check_size(chunk.len() as u64).map_err(BatchError::invalid)?;
+        match data_set {
+            Some(_) => self.put(batch, data_set, chunk).await,
+            None => self.replicas.put_file(batch, chunk).await,
+        }
+    }
+
+    /// Returns the chunks of a batch. Its calls fail if they make no progress, and run on any executor.
     pub(crate) fn store(&self, batch: BatchId, data_set: Option<&str>) -> Arc<dyn ChunkStore> {
         let (files, set) = (self.clone(), data_set.map(str::to_owned));
         Arc::new(TransferStore(move |transfer| {
@@ -156,7 +236,7 @@ impl Files {
         }))
     }
 
-    /// Stores a chunk within about ten seconds, on any executor. Only an `Unavailable` error is temporary.
+    /// Stores a chunk on the control nodes or in the data set, on any executor. Only an `Unavailable` error is temporary.
     pub(crate) async fn put(
         &self,
         batch: BatchId,
@@ -170,11 +250,8 @@ impl Files {
     pub(crate) async fn put_unsynced(&self, batch: BatchId, chunk: Bytes) -> Result<(), BatchError> {
         check_size(chunk.len() as u64).map_err(BatchError::invalid)?;
         let files = self.clone();
-        let work = async move {
-            let _permit = files.client_permits.acquire().await;
-            files.replicas.put_unsynced(batch, chunk).await
-        };
-        self.detach(|spawn, task| spawn.spawn(task), CLIENT_TIMEOUT, work.boxed()).await
+        let work = async move { files.replicas.put_unsynced(batch, chunk).await };
+        self.detach(|spawn, task| spawn.spawn(task), TRANSFER_TIMEOUT, work.boxed()).await
     }
 
     /// Returns a chunk. See [`put`](Self::put).
@@ -211,7 +288,7 @@ impl Files {
     pub(crate) fn serve(&self, worker: NodeId, batch: BatchId, entry: &Entry) -> BoxFuture<'static, ()> {
         let (files, service, spec) = (self.clone(), self.service.clone(), &entry.header.spec);
         let (owners, set) = ((spec.group_id(batch), entry.template), spec.data_set.clone());
-        let requester = worker.clone();
+        let (requester, recipient) = (worker.clone(), worker.clone());
         let relay = Relay {
             batch,
             worker: Box::new(move |message| call::<CourierClass>(&service, &worker, WORKER_TIMEOUT, message)),
@@ -224,7 +301,7 @@ impl Files {
             }),
             permits: self.worker_permits.clone(),
         };
-        relay.run().boxed()
+        self.with_route(recipient, batch, entry, relay.run().boxed())
     }
 
     fn for_client(
@@ -234,11 +311,8 @@ impl Files {
         transfer: Transfer,
     ) -> BoxFuture<'static, Result<Bytes, BatchError>> {
         let files = self.clone();
-        let work = async move {
-            let _permit = files.client_permits.acquire().await;
-            files.transfer(batch, set, transfer).await
-        };
-        self.detach(|spawn, task| spawn.spawn(task), CLIENT_TIMEOUT, work.boxed())
+        let work = async move { files.transfer(batch, set, transfer).await };
+        self.detach(|spawn, task| spawn.spawn(task), TRANSFER_TIMEOUT, work.boxed())
     }
 
     /// Stores a chunk for `batch`, or returns one of `batch` or its template.
@@ -259,6 +333,13 @@ impl Files {
                         _ => first,
                     }),
                 }
+            }
+            (Transfer::Get(hash), None) if set.is_none() => {
+                let result = self.replicas.get(batch, hash).await;
+                if result.as_ref().is_err_and(|error| error.kind() == BatchErrorKind::Storage) {
+                    self.replicas.note_loss(batch, hash).await;
+                }
+                result
             }
             (Transfer::Put(chunk), _) if set.is_none() && check_size(chunk.len() as u64).is_ok() => {
                 self.replicas.put_for_item(batch, chunk).await.map(|()| Bytes::new())
@@ -287,6 +368,7 @@ impl Files {
             (None, Transfer::Get(hash)) => self.replicas.get(batch, hash).await,
             (_, Transfer::Input(_)) => Err(not_an_item()),
             (Some(set), transfer) => {
+                let _permit = self.object_permits.acquire().await;
                 if matches!(transfer, Transfer::Put(_)) {
                     self.remember(batch, set.clone()).await;
                 }
@@ -341,7 +423,18 @@ impl Service for Files {
 
     fn collect<'a>(&'a self, families: &'a mut Families) -> BoxFuture<'a, ()> {
         let signals = &self.replicas.local.signals;
-        families.count(SHORT, &[], signals.short.borrow().len() as u64);
+        families.count(
+            SHORT,
+            &[],
+            signals.short.borrow().union(&self.director.short.borrow()).count() as u64,
+        );
+        let survey = self.director.survey.borrow().clone();
+        for state in StorageState::ALL {
+            let count =
+                survey.iter().filter(|(worker, it)| workers::state(worker, it.as_ref()) == state).count();
+            families.count(WORKERS, &[state.name()], count as u64);
+        }
+        families.count(LOST, &[], signals.lost.borrow().len() as u64);
         families.count(DAMAGED, &[], signals.damaged.borrow().len() as u64);
         Box::pin(async {})
     }
@@ -355,13 +448,7 @@ impl Service for Files {
                     "cannot copy all files of batches to other control nodes; keep this node's data"
                 );
             }
-            if phase == StopPhase::Close {
-                let close = |disk: &mut Disk| {
-                    disk.close(0);
-                    Ok(())
-                };
-                drop(self.replicas.local.disk.run(close).await);
-            }
+            self.replicas.local.stop(phase).await;
         })
     }
 }
@@ -375,6 +462,10 @@ fn call<C: JobClass<Request = Bytes, Reply = Bytes, Error = Nothing>>(
     let options = CallOptions { deadline, patience: Duration::from_secs(1), idempotent: true };
     let node = service.worker(node.clone()).with(options);
     Box::pin(async move { node.request::<C>(request).await.map_err(|error| error.to_string()) })
+}
+
+fn is_upgraded(state: &Consensus) -> bool {
+    state.local_status().has_epochs
 }
 
 fn members(view: &ClusterView) -> Vec<Member> {
@@ -412,6 +503,7 @@ fn artifact_changes(records: Records) -> impl stream::Stream<Item = ()> {
 }
 
 struct ControlNodes {
+    records: Records,
     view: watch::Receiver<Arc<ClusterView>>,
     state: Consensus,
     service: ControlService,
@@ -430,8 +522,24 @@ impl Network for ControlNodes {
         self.state.group()
     }
 
-    fn call(&self, node: &NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        call::<ChunksClass>(&self.service, node, REQUEST_TIMEOUT, request)
+    fn workers(&self) -> Vec<placement::Listed> {
+        placement::listed(&self.records)
+    }
+
+    fn refresh(&self) -> BoxFuture<'_, bool> {
+        self.records.refresh().boxed()
+    }
+
+    fn call(&self, node: &NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, NoReply>> {
+        let options =
+            CallOptions { deadline: TRANSFER_TIMEOUT, patience: Duration::from_secs(1), idempotent: true };
+        let node = self.service.worker(node.clone()).with(options);
+        Box::pin(async move {
+            node.request::<ChunksClass>(request).await.map_err(|error| match error.reason() {
+                Some(Reason::NotSupported) => NoReply::Unsupported,
+                _ => NoReply::Failed(error.to_string()),
+            })
+        })
     }
 }
 

@@ -1,7 +1,7 @@
-//! The replication of chunks between control nodes: placement, quorum writes, reads and repair.
+//! The replication of chunks by a control node: quorum writes, reads, and repair between control nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,20 +9,17 @@ use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::items::{BatchId, ChunkHash};
-use phalanx_jobs::{JobHandler, Nothing, RequestContext};
-use phalanx_node::internal::builtin_class;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
-use super::disk::{DiskHandle, Failure, Signals};
-use super::transfer::encode;
+use super::disk::Failure;
+use super::lane::{Lane, STALL_TIMEOUT};
+use super::placement::{REPLICAS, Stage, in_stage, rank, writable};
+use super::server::Server;
+use super::server::{Member, Network, NoReply, PAGE_HASHES, Reply, Request, send};
 use crate::error::{BatchError, BatchErrorKind};
 
-/// The number of nodes that store each chunk.
-pub(super) const REPLICAS: usize = 3;
-
-/// The time limit of a request to a node.
+/// The time limit of a query for which somebody waits.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long a read waits for one node before it also tries the next, and how long a check waits for all.
@@ -31,107 +28,16 @@ const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// How long the puts of a batch's items wait for full or failing disks. An item's timeout does not cover transfers.
 pub(super) const DISK_PATIENCE: Duration = Duration::from_secs(600);
 
-/// The number of acknowledged puts that may still wait for their last replica. Repair completes any others.
-const STRAGGLERS_MAX: usize = 32;
+/// The size of the acknowledged puts that may still wait for their last replica. Repair completes any others.
+const STRAGGLER_BYTES_MAX: usize = 32 << 20;
 
-/// The number of hashes that repair compares at once, and the number of chunks that it has in flight.
-const PAGE_HASHES: usize = 1 << 10;
-const REPAIRS_IN_FLIGHT: usize = 16;
+/// The memory that a waiting put takes besides its chunk.
+const PUT_OVERHEAD_BYTES: usize = 1 << 10;
 
-builtin_class! {
-    /// The class through which control nodes store and read each other's chunks.
-    pub(super) ChunksClass = "phalanx.batch-chunks"
-}
+/// The number of chunks that repair has in flight.
+pub(super) const REPAIRS_IN_FLIGHT: usize = 64;
 
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) enum Request {
-    /// Syncs a chunk of a batch that belongs to this Raft group. Returns `Done`.
-    Put(BatchId, Option<u64>, Bytes),
-    /// Returns a `Chunk`, or `Done` if the node lacks it.
-    Get(BatchId, ChunkHash),
-    /// Returns the `Missing` ones of these chunks.
-    Compare(BatchId, Vec<ChunkHash>),
-    /// Makes the node copy its chunks to the batch's replicas soon. Returns `Done`.
-    Repair(BatchId),
-    /// Returns `Done` if the node has space.
-    Probe,
-    /// Like `Put`, but does not wait for a sync.
-    PutUnsynced(BatchId, Option<u64>, Bytes),
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) enum Reply {
-    Done,
-    Chunk(Bytes),
-    Missing(Vec<ChunkHash>),
-}
-
-/// A reply, and whether the node's chunks survive its restart.
-type Response = (Result<Reply, Failure>, bool);
-
-/// A control node that has not left the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Member {
-    pub(super) node: NodeId,
-    pub(super) is_alive: bool,
-    pub(super) is_leaving: bool,
-}
-
-/// The other control nodes.
-pub(super) trait Network: Send + Sync {
-    /// Returns the control nodes, including this one.
-    fn members(&self) -> Vec<Member>;
-    /// Returns the control nodes that have left or were evicted, but were not removed. They may return with chunks.
-    fn absent(&self) -> Vec<NodeId>;
-    /// Returns the Raft group of this node's replica of the cluster state.
-    fn group(&self) -> Option<u64>;
-    /// Sends a request of [`ChunksClass`].
-    fn call(&self, node: &NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
-}
-
-/// The handler of requests for this node's own chunks.
-#[derive(Clone)]
-pub(super) struct Server {
-    pub(super) disk: DiskHandle,
-    pub(super) signals: Signals,
-    pub(super) is_durable: bool,
-}
-
-impl Server {
-    pub(super) async fn respond(&self, request: Request) -> Response {
-        let reply = match request {
-            Request::Put(batch, group, chunk) => {
-                self.disk.put(batch, group, chunk, true).await.map(|()| Reply::Done)
-            }
-            Request::PutUnsynced(batch, group, chunk) => {
-                self.disk.put(batch, group, chunk, false).await.map(|()| Reply::Done)
-            }
-            Request::Get(batch, hash) => {
-                self.disk.run(move |disk| Ok(disk.get(batch, hash)?.map_or(Reply::Done, Reply::Chunk))).await
-            }
-            Request::Compare(batch, hashes) => {
-                self.disk.run(move |disk| disk.missing(batch, hashes).map(Reply::Missing)).await
-            }
-            Request::Repair(batch) => {
-                self.signals.requested.send_if_modified(|requested| requested.insert(batch));
-                Ok(Reply::Done)
-            }
-            Request::Probe => self.disk.run(|disk| disk.check_space(0).map(|()| Reply::Done)).await,
-        };
-        (reply, self.is_durable)
-    }
-}
-
-impl JobHandler<ChunksClass> for Server {
-    async fn request(&self, cx: RequestContext, request: Bytes) -> Result<Bytes, Nothing> {
-        match postcard::from_bytes(&request) {
-            Ok(request) => Ok(encode(&self.respond(request).await)),
-            Err(_) => cx.refuse().await,
-        }
-    }
-}
-
-/// The chunks on all control nodes, as one of them reaches them.
+/// The chunks on all nodes, as one control node reaches them.
 pub(super) struct Replicas {
     pub(super) me: NodeId,
     pub(super) local: Server,
@@ -144,6 +50,12 @@ pub(super) struct Replicas {
     /// When the disks first and last refused a put of each batch's items, since they last accepted one.
     refused: watch::Sender<BTreeMap<BatchId, (Instant, Instant)>>,
     stragglers: Arc<Semaphore>,
+    /// Changes when a put fails for lack of space.
+    pub(super) shortages: watch::Sender<()>,
+    /// When each node last made a query wait until its deadline.
+    pub(super) late: watch::Sender<BTreeMap<NodeId, Instant>>,
+    /// The lanes to each node, by whether they carry gets.
+    lanes: Mutex<BTreeMap<(NodeId, bool), Lane>>,
 }
 
 /// The nodes at which one operation has failed.
@@ -172,30 +84,46 @@ type Call = BoxFuture<'static, (NodeId, Result<Reply, Failure>)>;
 
 impl Replicas {
     pub(super) fn new(me: NodeId, local: Server, network: Arc<dyn Network>, spawn: Arc<dyn Spawn>) -> Self {
-        let (written, volatile, refused) = Default::default();
-        let stragglers = Arc::new(Semaphore::new(STRAGGLERS_MAX));
-        Self { me, local, network, spawn, written, volatile, refused, stragglers }
+        let (written, volatile, refused, shortages, late, lanes) = Default::default();
+        let stragglers = Arc::new(Semaphore::new(STRAGGLER_BYTES_MAX));
+        Self { me, local, network, spawn, written, volatile, refused, stragglers, shortages, late, lanes }
+    }
+
+    fn lane(&self, node: &NodeId, is_get: bool) -> Lane {
+        let start = || Lane::start(node.clone(), self.network.clone(), &*self.spawn);
+        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
+        lanes.entry((node.clone(), is_get)).or_insert_with(start).clone()
+    }
+
+    pub(super) fn is_volatile(&self, node: &NodeId) -> bool {
+        self.volatile.borrow().contains(node)
     }
 
     pub(super) fn call(&self, node: &NodeId, request: &Request) -> Call {
-        let response: BoxFuture<'static, Result<Response, String>> = if *node == self.me {
-            let (local, request) = (self.local.clone(), request.clone());
-            async move { Ok(local.respond(request).await) }.boxed()
-        } else {
-            let reply = self.network.call(node, encode(request));
-            async move { postcard::from_bytes(&reply.await?).map_err(|error| error.to_string()) }.boxed()
+        let limited = |response| {
+            timeout(STALL_TIMEOUT, response).map(|it| it.unwrap_or_else(|_| Err(NoReply::silent()))).boxed()
+        };
+        let response = match request {
+            _ if *node == self.me => {
+                let (local, request) = (self.local.clone(), request.clone());
+                limited(async move { Ok(local.respond(request).await) }.boxed())
+            }
+            Request::Put(..) | Request::PutUnsynced(..) => {
+                self.lane(node, false).call(request.clone()).boxed()
+            }
+            Request::Get(..) => self.lane(node, true).call(request.clone()).boxed(),
+            _ => limited(send(&*self.network, node, request)),
         };
         let (node, volatile) = (node.clone(), self.volatile.clone());
         Box::pin(async move {
-            let response = timeout(REQUEST_TIMEOUT, response).await;
-            match response.unwrap_or_else(|_| Err("it does not respond".to_owned())) {
+            match response.await {
                 Ok((reply, is_durable)) => {
                     volatile.send_if_modified(|it| {
                         if is_durable { it.remove(&node) } else { it.insert(node.clone()) }
                     });
                     (node, reply)
                 }
-                Err(why) => (node, Err(Failure::Unreachable(why))),
+                Err(why) => (node, Err(Failure::Unreachable(why.to_string()))),
             }
         })
     }
@@ -225,6 +153,7 @@ impl Replicas {
         let (kind, problem) = match self.is_quorum(members, |node| !failures.has_bad_disk(node)) {
             true => (BatchErrorKind::Unavailable, "too few control nodes are reachable"),
             false if failures.0.iter().any(|(_, failure)| failure.is_full()) => {
+                self.shortages.send_replace(());
                 (BatchErrorKind::Storage, "free disk space on the control nodes, or remove old batches")
             }
             false => (BatchErrorKind::Storage, "check the disks of the control nodes"),
@@ -243,9 +172,9 @@ impl Replicas {
         self.refused.borrow().get(&batch).is_some_and(|(_, last)| last.elapsed() < REQUEST_TIMEOUT)
     }
 
-    /// Like [`put`](Self::put), but the error of the disks is temporary until it has lasted for [`DISK_PATIENCE`].
+    /// Like [`put_file`](Self::put_file), but the error of the disks is temporary until it has lasted for [`DISK_PATIENCE`].
     pub(super) async fn put_for_item(&self, batch: BatchId, chunk: Bytes) -> Result<(), BatchError> {
-        let error = match self.put(batch, chunk).await {
+        let error = match self.put_file(batch, chunk).await {
             Err(error) if error.kind() == BatchErrorKind::Storage => error,
             Err(error) => return Err(error),
             Ok(()) => {
@@ -266,7 +195,21 @@ impl Replicas {
         Err(BatchError::unavailable(format_args!("{error}; items wait for up to {minutes} minutes")))
     }
 
-    /// Returns once a quorum has synced the chunk.
+    /// Syncs a chunk on two storage workers. If there are none, or too few accept it, the control nodes store it.
+    pub(super) async fn put_file(&self, batch: BatchId, chunk: Bytes) -> Result<(), BatchError> {
+        let workers = writable(&self.network.workers());
+        if !workers.is_empty() {
+            let nodes = rank(blake3::hash(&chunk).as_bytes(), &workers);
+            let request = Request::Put(batch, self.network.group(), chunk.clone());
+            // The director finds the missed writes of workers by itself.
+            if self.write(nodes, &request, |stored| stored.len() >= 2, || ()).await.is_ok() {
+                return Ok(());
+            }
+        }
+        self.put(batch, chunk).await
+    }
+
+    /// Returns once a quorum of the control nodes has synced the chunk.
     pub(super) async fn put(&self, batch: BatchId, chunk: Bytes) -> Result<(), BatchError> {
         self.replicate(batch, Request::Put(batch, self.network.group(), chunk)).await
     }
@@ -276,68 +219,113 @@ impl Replicas {
         self.replicate(batch, Request::PutUnsynced(batch, self.network.group(), chunk)).await
     }
 
-    async fn replicate(&self, batch: BatchId, request: Request) -> Result<(), BatchError> {
+    pub(super) async fn replicate(&self, batch: BatchId, request: Request) -> Result<(), BatchError> {
         self.written.send_if_modified(|written| written.insert(batch));
-        let members = self.ranked(batch);
-        let mut candidates = alive(&members).into_iter();
-        let mut start = || candidates.next().map(|node| self.call(&node, &request));
+        let (members, signals) = (self.ranked(batch), self.local.signals.clone());
+        let is_quorum = |stored: &[NodeId]| self.is_quorum(&members, |node| stored.contains(node));
+        if let Err(mut failures) =
+            self.write(alive(&members), &request, is_quorum, move || signals.miss(batch)).await
+        {
+            failures.0.splice(..0, Failures::of_dead(&members).0);
+            return Err(self.put_error(&members, &failures));
+        }
+        if self.lacks_nodes(&members) {
+            self.local.signals.set_short(batch, true);
+        }
+        Ok(())
+    }
+
+    /// Sends a put to the first three `nodes` that accept it, and waits for a quorum. Calls `miss` if a node misses it.
+    async fn write(
+        &self,
+        nodes: Vec<NodeId>,
+        request: &Request,
+        is_quorum: impl Fn(&[NodeId]) -> bool,
+        miss: impl Fn() + Send + 'static,
+    ) -> Result<(), Failures> {
+        let mut candidates = nodes.into_iter();
+        let mut start = || candidates.next().map(|node| self.call(&node, request));
         let mut calls: FuturesUnordered<Call> = std::iter::from_fn(&mut start).take(REPLICAS).collect();
-        let (mut stored, mut failures, mut is_missed) = (Vec::new(), Failures::of_dead(&members), false);
-        while !self.is_quorum(&members, |node| stored.contains(node)) {
+        let (mut stored, mut failures) = (Vec::new(), Failures::default());
+        while !is_quorum(&stored) {
             match calls.next().await {
                 Some((node, Ok(_))) => stored.push(node),
                 Some((node, Err(failure))) => {
                     failures.0.push((node, failure));
                     calls.extend(start());
-                    is_missed = true;
                 }
                 // The nodes that have the chunk may have turned out not to be durable.
-                None => calls.push(start().ok_or_else(|| self.put_error(&members, &failures))?),
+                None => calls.push(start().ok_or_else(|| std::mem::take(&mut failures))?),
             }
         }
-        let signals = self.local.signals.clone();
-        if self.lacks_nodes(&members) {
-            signals.set_short(batch, true);
+        if !failures.0.is_empty() {
+            miss();
         }
-        if !calls.is_empty() {
-            match self.stragglers.clone().try_acquire_owned() {
+        if let (false, Request::Put(.., chunk) | Request::PutUnsynced(.., chunk)) =
+            (calls.is_empty(), request)
+        {
+            match self.stragglers.clone().try_acquire_many_owned((chunk.len() + PUT_OVERHEAD_BYTES) as u32) {
                 Ok(permit) => self.spawn.spawn(Box::pin(async move {
                     if calls.any(|(_, reply)| std::future::ready(reply.is_err())).await {
-                        signals.miss(batch);
+                        miss();
                     }
                     drop(permit);
                 })),
-                Err(_) => is_missed = true,
+                Err(_) => miss(),
             }
-        }
-        if is_missed {
-            self.local.signals.miss(batch);
         }
         Ok(())
     }
 
-    /// Returns a verified chunk. It is lost only if every control node has answered that it lacks it.
-    pub(super) async fn get(&self, batch: BatchId, hash: ChunkHash) -> Result<Bytes, BatchError> {
-        let (members, request) = (self.ranked(batch), Request::Get(batch, hash));
-        let absent = self.network.absent();
-        let mut candidates = alive(&members);
-        candidates.sort_by_key(|node| *node != self.me);
-        let (mut calls, mut failures) = (FuturesUnordered::new(), Failures::of_dead(&members));
-        let mut candidates = candidates.into_iter();
+    /// Asks `nodes` for a chunk in turn. The next one is also asked if the last has stopped replying.
+    async fn read(
+        &self,
+        nodes: Vec<NodeId>,
+        batch: BatchId,
+        hash: ChunkHash,
+        failures: &mut Failures,
+    ) -> Option<Bytes> {
+        let (mut nodes, mut calls) = (nodes.into_iter(), FuturesUnordered::new());
         loop {
-            calls.extend(candidates.next().map(|node| self.call(&node, &request)));
-            match timeout(HEDGE_DELAY, calls.next()).await {
-                Ok(Some((_, Ok(Reply::Chunk(chunk))))) => return Ok(chunk),
+            let node = nodes.next();
+            calls.extend(node.as_ref().map(|node| self.call(node, &Request::Get(batch, hash))));
+            let mut next = timeout(HEDGE_DELAY, calls.next()).await;
+            while next.is_err() && node.as_ref().is_some_and(|node| self.lane(node, true).is_progressing()) {
+                next = timeout(HEDGE_DELAY, calls.next()).await;
+            }
+            match next {
+                Ok(Some((node, Ok(Reply::Chunk(chunk)))))
+                    if node == self.me || blake3::hash(&chunk) == hash =>
+                {
+                    return Some(chunk);
+                }
                 Ok(Some((node, Err(failure)))) => failures.0.push((node, failure)),
                 Ok(Some((_, Ok(_)))) | Err(_) => {}
-                Ok(None) => break,
+                Ok(None) => return None,
             }
+        }
+    }
+
+    /// Returns a verified chunk. It is lost only if every control node and storage worker has answered that it lacks it.
+    pub(super) async fn get(&self, batch: BatchId, hash: ChunkHash) -> Result<Bytes, BatchError> {
+        let (members, absent, workers) = (self.ranked(batch), self.network.absent(), self.network.workers());
+        let (mut nodes, mut failures) =
+            (rank(&hash, &in_stage(&workers, Stage::Active)), Failures::of_dead(&members));
+        let unlikely = nodes.split_off(REPLICAS.min(nodes.len()));
+        nodes.extend([alive(&members), in_stage(&workers, Stage::Retiring), unlikely].concat());
+        nodes.sort_by_key(|node| *node != self.me);
+        if let Some(chunk) = self.read(nodes, batch, hash, &mut failures).await {
+            return Ok(chunk);
+        }
+        if failures.0.is_empty() && !(self.network.refresh().await && self.network.workers() == workers) {
+            let why = "its copy of the cluster state may be stale";
+            failures.0.push((self.me.clone(), Failure::Unreachable(why.to_owned())));
         }
         let why = "it is out of the cluster; start it, or run `phalanx remove NODE` if it is gone for good";
         failures.0.extend(absent.into_iter().map(|node| (node, Failure::Unreachable(why.to_owned()))));
         let (kind, problem) = match failures.0.is_empty() {
-            true => (BatchErrorKind::Storage, "is lost: no control node has an intact copy"),
-            false => (BatchErrorKind::Unavailable, "is on no available control node"),
+            true => (BatchErrorKind::Storage, "is lost: no node has an intact copy"),
+            false => (BatchErrorKind::Unavailable, "is on no available node"),
         };
         let (hash, details) = (blake3::Hash::from(hash).to_hex(), failures.describe());
         Err(BatchError::new(
@@ -422,14 +410,4 @@ impl Replicas {
 /// Returns the names of the live members, in order.
 pub(super) fn alive(members: &[Member]) -> Vec<NodeId> {
     members.iter().filter(|member| member.is_alive).map(|member| member.node.clone()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_match_the_released_vectors() {
-        test_kit::check_vectors!("chunks": Request, Reply);
-    }
 }

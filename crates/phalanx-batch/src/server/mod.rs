@@ -5,6 +5,7 @@ mod metrics;
 mod pipelines;
 mod queries;
 mod session;
+mod storage;
 mod validation;
 
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::catalog::Catalog;
 use crate::client::Batches;
 use crate::engine::{Schedulers, start_runner};
 use crate::error::BatchError;
-use crate::files::{Courier, Files};
+use crate::files::{Courier, Files, Peers};
 use crate::model::{BatchState, Spec};
 use crate::schedule::ScheduleService;
 use session::{Parts, Session};
@@ -30,11 +31,13 @@ use session::{Parts, Session};
 /// The number of schedulers that are asked for their activity at a time.
 const QUERIES: usize = 64;
 
-/// Starts the runner of a worker.
-pub fn start_on_worker(cx: &mut NodeContext) {
+/// Starts the runner of a worker, and its store if it offers `store_files` bytes.
+pub fn start_on_worker(cx: &mut NodeContext, store_files: Option<u64>) {
+    let store = store_files.map(|bytes| crate::files::start_store(cx, bytes));
     let courier = Courier::start(cx);
     cx.jobs.set_artifact_source(Arc::new(courier.clone()));
-    start_runner(cx, courier);
+    let peers = Peers::start(cx, store);
+    start_runner(cx, courier, peers);
 }
 
 /// Starts the [`BatchService`] of a control node, and the runner of its own worker.
@@ -44,7 +47,7 @@ pub fn start_on_control(
     vault: Vault,
     jobs: JobTables,
 ) {
-    start_on_worker(&mut cx.node);
+    start_on_worker(&mut cx.node, None);
     let files = Files::start(cx, data);
     let catalog = Catalog::start(cx, files.clone());
     files.maintain(cx, catalog.clone());

@@ -218,6 +218,15 @@ impl Session {
             return Err(BatchError::invalid("a step gets its ID from its pipeline, and is started with it"));
         }
         self.admit(spec).await?;
+        let mut short = spec
+            .without_upload_list()
+            .filter(|it| it.template.len() + UPLOAD_LIST_BYTES_MAX < spec.template.len());
+        if short.is_some()
+            && !(self.parts.files.is_upgraded() && self.parts.schedulers.all_read_trees(spec).await)
+        {
+            short = None;
+        }
+        let spec = short.as_ref().unwrap_or(spec);
         let checked = match catalog.exists(id, spec, owner)? {
             true => Ok(Vec::new()),
             false => self.check(spec).await,
@@ -227,15 +236,7 @@ impl Session {
             return Ok(Response::Warnings(checked.unwrap_or_default()));
         }
         let warnings = checked?;
-        let mut short = spec
-            .without_upload_list()
-            .filter(|it| it.template.len() + UPLOAD_LIST_BYTES_MAX < spec.template.len());
-        if short.is_some()
-            && !(self.parts.files.is_upgraded() && self.parts.schedulers.all_read_trees(spec).await)
-        {
-            short = None;
-        }
-        catalog.create(id, short.as_ref().unwrap_or(spec), owner, items, start).await?;
+        catalog.create(id, spec, owner, items, start).await?;
         Ok(Response::Warnings(warnings))
     }
 

@@ -217,7 +217,7 @@ impl Context {
     }
 
     /// Returns the control node that runs the operation. Only the operation's own permission guards its use.
-    pub(super) fn control(&self) -> Result<&Control, ApiError> {
+    pub(crate) fn control(&self) -> Result<&Control, ApiError> {
         self.in_node()?.control()
     }
 

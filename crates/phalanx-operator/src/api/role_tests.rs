@@ -25,7 +25,7 @@ const ACCESS: &[(&str, &str)] = &[
          list_mqtt_clients describe_mqtt_client list_mqtt_accounts list_mqtt_revocations get_identity
          list_secrets refresh_records get_state_metrics list_state_losses check_job_secrets
          wait_for_job
-         list_schedules_with_lost_files list_batch_items get_resources",
+         list_schedules_with_lost_files list_batch_items get_resources list_storage_workers",
     ),
     ("-+-+++", "list_batch_results get_batch_logs get_batch_live_output"),
     (
@@ -51,7 +51,8 @@ const ACCESS: &[(&str, &str)] = &[
          revoke_topics kick_mqtt_client show_mqtt_password show_mqtt_user_password import_mqtt_accounts
          import_topic_rules revoke_mqtt reinstate_mqtt invite_operator invite_worker invite_workers
          list_certificates revoke_access create_token list_tokens revoke_token list_audit_entries put_secret
-         write_mqtt_accounts write_topic_rules remove_control_node remove_mqtt_account remove_secret",
+         write_mqtt_accounts write_topic_rules remove_control_node remove_mqtt_account remove_secret
+         store_on_node",
     ),
 ];
 

@@ -80,6 +80,8 @@ const RULES: &[Rule] = &[
     work::schedule_problems,
     work::unchecked,
     work::short_batch_files,
+    work::lost_batch_files,
+    work::storage_workers,
     work::damaged_batch_files,
     data::unavailable,
     data::orphaned,

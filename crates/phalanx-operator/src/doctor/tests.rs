@@ -44,6 +44,8 @@ fn metrics(version: &str, is_control: bool) -> Vec<MetricFamily> {
         all.push(gauge("phalanx_state_conflicts", &[], 0.0));
         all.push(gauge("phalanx_state_storage_failing", &[], 0.0));
         all.push(gauge("phalanx_state_rivals", &[], 0.0));
+        all.push(gauge("phalanx_batch_storage_workers", &[("state", "full")], 0.0));
+        all.push(gauge("phalanx_batch_files_lost", &[], 0.0));
         all.push(gauge("phalanx_batch_files_short", &[], 0.0));
         all.push(gauge("phalanx_batch_files_damaged", &[], 0.0));
     }
@@ -299,6 +301,10 @@ fn node_job_and_data_problems_are_reported() {
 fn short_and_damaged_files_of_batches_are_reported() {
     let short = |facts: &mut Facts| set_metric(facts, "c2", "phalanx_batch_files_short", 1.0);
     assert_eq!(fault(short), expected("batch-files-short", &["c2"]));
+    let lost = |facts: &mut Facts| set_metric(facts, "c2", "phalanx_batch_files_lost", 1.0);
+    assert_eq!(fault(lost), expected("batch-files-lost", &["c2"]));
+    let full = |facts: &mut Facts| set_metric(facts, "c2", "phalanx_batch_storage_workers", 1.0);
+    assert_eq!(fault(full), expected("storage-workers-degraded", &["c2"]));
     let damaged = single_finding(|facts| set_metric(facts, "c2", "phalanx_batch_files_damaged", 1.0));
     assert_eq!((damaged.code.as_str(), damaged.is_past), ("batch-files-damaged", true));
 }

@@ -127,10 +127,35 @@ pub(super) fn short_batch_files(facts: &Facts) -> Vec<Finding> {
     if nodes.is_empty() {
         return Vec::new();
     }
-    let description = format!("Files of batches on {} have too few copies.", name_list(&nodes));
+    let description = format!("Files of batches have too few copies, as reported by {}.", name_list(&nodes));
     let remedy = "Keep these nodes running until repair has finished. Start the missing control nodes, or \
-         remove them with `phalanx remove NODE`, and check that all have disk space.";
+         remove them with `phalanx remove NODE`, and check that they and any storage workers have disk space.";
     vec![Finding::new("batch-files-short", nodes, description, remedy)]
+}
+
+/// Reports control nodes that could not find an item's file on any node.
+pub(super) fn lost_batch_files(facts: &Facts) -> Vec<Finding> {
+    let nodes = facts.nodes_where("phalanx_batch_files_lost", &[], |count| count > 0.0);
+    if nodes.is_empty() {
+        return Vec::new();
+    }
+    let description = format!("Files of batches are lost, as reported by {}.", name_list(&nodes));
+    let remedy =
+        "`phalanx batch describe` shows whether a batch is affected. Remove it, and submit it again.";
+    vec![Finding::new("batch-files-lost", nodes, description, remedy)]
+}
+
+/// Reports storage workers that cannot store or serve all their files.
+pub(super) fn storage_workers(facts: &Facts) -> Vec<Finding> {
+    let reporters = |state| facts.nodes_where("phalanx_batch_storage_workers", &[state], |count| count > 0.0);
+    let states = Vec::from_iter(
+        ["unreachable", "full", "damaged"].into_iter().filter(|it| !reporters(*it).is_empty()),
+    );
+    let Some(first) = states.first() else { return Vec::new() };
+    let description = format!("Storage workers are {}.", states.join(" or "));
+    let remedy = "`phalanx node store` names them. Start an unreachable worker, or run `phalanx node forget NODE` if \
+         it will not return. For a full one, remove old batches, free its disk or raise `store-files`. Check the disk of a damaged one.";
+    vec![Finding::new("storage-workers-degraded", reporters(first), description, remedy)]
 }
 
 /// Reports control nodes that have found a batch's database damaged.

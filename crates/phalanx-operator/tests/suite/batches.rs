@@ -34,13 +34,13 @@ async fn worker(cluster: &Cluster) -> Worker {
     worker
 }
 
-async fn batches_of(cluster: &Cluster, name: &str, permissions: Permissions) -> Batches {
+pub(crate) async fn batches_of(cluster: &Cluster, name: &str, permissions: Permissions) -> Batches {
     let login = cluster.login(name, permissions).await;
     cluster.connect_to(&cluster.controls[0], &login).await.batches()
 }
 
 #[track_caller]
-fn assert_denied<T>(result: Result<T, BatchError>) {
+pub(crate) fn assert_denied<T>(result: Result<T, BatchError>) {
     assert_eq!(result.err().map(|error| error.kind()), Some(BatchErrorKind::Denied));
 }
 
@@ -110,6 +110,9 @@ async fn batch_contents_need_permission_for_the_class() {
             contents.into_iter().chain([Request::Items(id, vec![0]), Request::GetChunk(id, [0; 32])])
         {
             assert_denied(batches.call(request).await);
+        }
+        for writes in [false, true] {
+            assert_denied(batches.call(Request::Route(Some((id, writes)))).await);
         }
         for request in
             [Request::Find("mixed".to_owned()), Request::List(String::new()), results(Filter::Timings)]

@@ -7,4 +7,5 @@ mod calls;
 mod mixed;
 mod operators;
 mod server;
+mod stored_files;
 mod wire;

@@ -1,5 +1,6 @@
-//! Tests that the cluster state keeps one history while control nodes stop, hang, and lose or restore their disks.
+//! Tests that need the simulated disks: of stored files, and that the cluster state keeps one history.
 
+mod files;
 mod fixture;
 mod forks;
 mod sequences;

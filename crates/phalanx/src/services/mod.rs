@@ -33,10 +33,10 @@ pub(crate) fn start_on_control(cx: &mut ControlContext, log: EventLog, mqtt_limi
 }
 
 /// Starts the services of a worker.
-pub(crate) fn start_on_worker(cx: &mut NodeContext, log: EventLog, topics: Remote) {
+pub(crate) fn start_on_worker(cx: &mut NodeContext, log: EventLog, topics: Remote, store_files: Option<u64>) {
     cx.add(log);
     cx.add(topics);
     cx.add(ReplicaMetrics);
-    phalanx_batch::internal::start_on_worker(cx);
+    phalanx_batch::internal::start_on_worker(cx, store_files);
     phalanx_orchestrator::services::start_on_worker(cx);
 }

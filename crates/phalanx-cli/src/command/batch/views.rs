@@ -1,6 +1,6 @@
 //! Formats batches and pipelines for people.
 
-use phalanx_operator::api::batches::{BatchView, FailureView};
+use phalanx_operator::api::batches::{BatchView, FailureView, FileTotals, StorageView};
 
 use crate::output::{Table, escape, plural};
 use crate::size::Size;
@@ -108,6 +108,10 @@ pub(crate) fn dependencies(step: &BatchView) -> String {
     step.each.iter().map(|each| format!("each {each}")).chain(after).collect::<Vec<_>>().join("; ")
 }
 
+pub(super) fn file_totals(FileTotals { files, bytes }: FileTotals) -> String {
+    format!("{} ({})", plural(files, "file"), Size(bytes))
+}
+
 /// Formats a command for a shell.
 pub(crate) fn command_line(words: &[String]) -> String {
     words.iter().map(|word| quote(word.as_bytes())).collect::<Vec<_>>().join(" ")
@@ -171,6 +175,8 @@ fn settings(batch: &BatchView) -> Vec<(&'static str, Option<String>)> {
         ("depends on", Some(dependencies(batch)).filter(|text| !text.is_empty())),
         ("class", Some(batch.class.clone())),
         ("command", batch.command.as_deref().map(command_line)),
+        ("uploads", batch.uploads.map(file_totals)),
+        ("shared", batch.shared.map(file_totals)),
         ("needs", Some(batch.needs.iter().map(need).collect::<Vec<_>>().join(", "))),
         ("where", batch.selector.clone()),
         ("retries", Some(batch.retries.to_string())),
@@ -227,6 +233,7 @@ pub(super) fn description(batch: &BatchView) -> String {
     ];
     fields.extend(settings(batch));
     fields.extend([
+        ("stored", batch.storage.as_ref().map(stored)),
         ("created", Some(batch.created.clone())),
         ("finished", batch.finished.clone()),
         ("scheduler", batch.scheduler.clone()),
@@ -247,6 +254,21 @@ pub(super) fn description(batch: &BatchView) -> String {
         fields.extend(step.failures.iter().map(|group| ("failed", Some(format!("{name}: {}", line(group))))));
     }
     escape::lines(fields.into_iter().filter_map(|(name, value)| Some(format!("{name:<13} {}", value?))))
+}
+
+fn stored(files: &StorageView) -> String {
+    let mut parts =
+        vec![format!("{} in all replicas, on {}", Size(files.bytes), plural(u64::from(files.nodes), "node"))];
+    parts.extend(
+        (files.unanswered > 0)
+            .then(|| format!("{} did not answer", plural(u64::from(files.unanswered), "node"))),
+    );
+    if files.lost {
+        parts.push("files are lost: submit the batch again".to_owned());
+    } else if files.under_replicated {
+        parts.push("files are under-replicated: see `phalanx doctor`".to_owned());
+    }
+    parts.join("; ")
 }
 
 /// Quotes an argument for a shell. Control characters and invalid UTF-8 use the `$'…'` syntax.

@@ -2,6 +2,7 @@
 
 mod drain;
 mod label;
+mod store;
 
 use clap::{Args, Subcommand};
 use phalanx::{NodeId, Selector};
@@ -56,6 +57,8 @@ pub(crate) enum Command {
     Stop(drain::Stop),
     /// Drain a worker: move its job instances and replicas elsewhere, and let other tasks finish
     Drain(drain::Drain),
+    /// Let a worker store the files of batches, or list the workers that do
+    Store(store::Store),
     /// Forget a missing worker that will not return
     Forget(WorkerArguments),
 }
@@ -88,6 +91,7 @@ impl Command {
             }
             Self::Stop(stop) => stop.run().await,
             Self::Drain(drain) => drain.run().await,
+            Self::Store(store) => store.run().await,
             Self::Forget(WorkerArguments { node, target, format }) => {
                 format.done(&target.invoke(ForgetNode { name: Text(node) }).await?)
             }

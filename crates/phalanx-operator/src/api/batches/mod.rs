@@ -8,6 +8,7 @@ mod listing;
 mod plan;
 mod results;
 mod running;
+mod storage;
 mod submit;
 mod views;
 
@@ -30,9 +31,12 @@ pub(super) use self::running::worker_items;
 pub use self::running::{
     ALL_ITEMS, CancelBatchItems, RetryBatchItems, WorkerItemView, running_items, stopped_attempts,
 };
+pub use self::storage::StorageView;
 pub use self::submit::{AddBatchItems, AddedItems, SubmitBatch, SubmittedBatch};
 pub(super) use self::submit::{Submission, discard};
-pub use self::views::{AttemptView, BatchView, FailureView, FileView, ItemView, WarningView, state_name};
+pub use self::views::{
+    AttemptView, BatchView, FailureView, FileTotals, FileView, ItemView, WarningView, state_name,
+};
 pub(super) use self::views::{command_of, stalled_batches};
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec, Text};
 use crate::AskError;
@@ -156,6 +160,7 @@ impl ApiOperation for DescribeBatch {
     async fn run(self, cx: &Context) -> Result<BatchView, ApiError> {
         let batch = find(cx, &self.name).await?;
         let mut view = BatchView::from(&batch);
+        view.storage = storage::describe(cx, batch.id).await;
         let views = if view.steps.is_empty() { std::slice::from_mut(&mut view) } else { &mut view.steps[..] };
         for (view, part) in views.iter_mut().zip(parts(&batch)).filter(|(view, _)| view.running > Some(0)) {
             view.add_running(&running_items(&cx.batches(), part.id, ALL_ITEMS).await?);

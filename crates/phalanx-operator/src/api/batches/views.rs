@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::TryStreamExt;
 use phalanx::BatchState;
 use phalanx_batch::internal::{
     FailureGroup, ItemResult, RunningItem, RunningItems, Spec, Status, Strict, WarningGroup,
 };
-use phalanx_jobs::items::{Command, Content, Item, WarningKind};
+use phalanx_jobs::items::{ChunkStore, Command, Content, ContentError, Item, NamedFile, WarningKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -86,6 +87,12 @@ pub struct BatchView {
     /// The program and its arguments. Null in a list, for a job class in Rust, and without permission to run the
     /// class.
     pub command: Option<Vec<String>>,
+    /// The files that each item gets a copy of, if `command` is shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uploads: Option<FileTotals>,
+    /// The files that the items of a worker share, if `command` is shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared: Option<FileTotals>,
     /// The names of the items' values, if they have any.
     pub columns: Vec<String>,
     /// The resources of each item. Memory is in bytes.
@@ -110,6 +117,28 @@ pub struct BatchView {
     pub each: Option<String>,
     /// The steps of a pipeline, without their commands. They have the settings, and the pipeline shows defaults.
     pub steps: Vec<BatchView>,
+    /// The stored files. Only the description of a single batch or pipeline has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<super::StorageView>,
+}
+
+/// The number and the size of some files.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, JsonSchema)]
+pub struct FileTotals {
+    pub files: u64,
+    pub bytes: u64,
+}
+
+impl FileTotals {
+    /// Returns the totals of a batch's uploads and of its shared files, where it has any.
+    #[must_use]
+    pub fn of(spec: &Spec) -> [Option<Self>; 2] {
+        let Some(Command { uploads: list, .. }) = command_of(spec) else { return [None; 2] };
+        let listed =
+            (list.len() as u64, list.iter().map(|file| file.content.size()).fold(0, u64::saturating_add));
+        let totals = spec.uploads().map_or([listed, (0, 0)], |trees| [trees.totals, trees.shared_totals]);
+        totals.map(|(files, bytes)| (files > 0).then_some(Self { files, bytes }))
+    }
 }
 
 /// A worker's attempts since its first failure.
@@ -173,7 +202,8 @@ pub(in crate::api) fn command_of(spec: &Spec) -> Option<Command> {
 
 impl From<&Status> for BatchView {
     fn from(status: &Status) -> Self {
-        let view = Self::without_steps(status).with_diagnosis(status);
+        let [uploads, shared] = FileTotals::of(&status.spec);
+        let view = Self { uploads, shared, ..Self::without_steps(status) }.with_diagnosis(status);
         if status.steps.is_empty() {
             view
         } else {
@@ -417,17 +447,24 @@ pub struct FileView {
 
 impl ItemView {
     /// Creates the view of a result. It includes the output and the log if they are inline.
-    #[must_use]
-    pub fn new(result: &ItemResult, item: &Item) -> Self {
+    ///
+    /// # Errors
+    /// Fails if a long list of files cannot be read.
+    pub async fn load(
+        result: &ItemResult,
+        item: &Item,
+        store: &dyn ChunkStore,
+    ) -> Result<Self, ContentError> {
         let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let inline = |content: &Content| match content {
             Content::Inline(bytes) => Some(bytes.clone()),
             Content::Stored { .. } => None,
         };
         let (end, output) = (&result.end, inline(&result.end.output));
-        let files =
-            end.files.iter().map(|file| FileView { path: lossy(&file.path), bytes: file.content.size() });
-        Self {
+        let view =
+            |(file, _): (NamedFile, u32)| FileView { path: lossy(&file.path), bytes: file.content.size() };
+        let files = end.read_files(store).map_ok(view).try_collect().await?;
+        Ok(Self {
             attempt: result.into(),
             values: item.values.iter().map(|value| lossy(value)).collect(),
             message: end.failure.as_ref().map(|failure| failure.message.clone()),
@@ -437,9 +474,9 @@ impl ItemView {
             output_bytes: end.output.size(),
             log: inline(&end.log).as_deref().map(lossy),
             log_bytes: end.log.size(),
-            files: files.collect(),
+            files,
             output_tail: None,
             partial_files: Vec::new(),
-        }
+        })
     }
 }

@@ -3,6 +3,7 @@
 pub mod drain;
 mod label_change;
 mod resources;
+pub mod storage;
 mod views;
 
 use std::ops::Bound;
@@ -10,13 +11,14 @@ use std::ops::Bound;
 use futures_util::future::join;
 use phalanx::OperatorRole::Admin;
 use phalanx::{Control, Labels, NodeId, Selector, WorkerHandle};
+use phalanx_batch::internal::WorkerChange;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::label_change::LabelChange;
 pub use self::views::{InstanceView, LastSeen, NodeDescription, NodeView, UsageView, WorkerView};
 use super::{ApiOperation, Context, Entry, NodeRecords, Notice, Snapshot, Spec, Text};
-use crate::forms::{ApiError, ResourcesView, word};
+use crate::forms::{ApiError, Code, ResourcesView, word};
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListNodes>(),
@@ -26,6 +28,8 @@ pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<StandbyNode>(),
     Entry::of::<LabelNode>(),
     Entry::of::<ForgetNode>(),
+    Entry::of::<storage::ListStorageWorkers>(),
+    Entry::of::<storage::StoreOnNode>(),
 ];
 
 /// List all nodes of the cluster, including missing workers, sorted by name.
@@ -298,7 +302,13 @@ impl ApiOperation for ForgetNode {
             }
         };
         let (forgotten, is_current) = join(cx.forget(name.clone()), is_current).await;
-        forgotten?;
+        // A storage worker stays listed after the control nodes have stopped counting it as missing.
+        if storage::is_listed(cx, name) && forgotten.as_ref().err().is_none_or(|it| it.code == Code::NotFound)
+        {
+            storage::change(cx, name, WorkerChange::Forget).await?;
+        } else {
+            forgotten?;
+        }
         if !is_current {
             cx.warn(format!(
                 "{name} keeps any permanent labels and persistent drain, because the cluster state has no quorum; \

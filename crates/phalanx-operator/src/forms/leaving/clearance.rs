@@ -7,7 +7,11 @@ use phalanx::{NodeId, NodeInfo, TaskInfo, WorkerHandle};
 use super::replicas::Replicas;
 use crate::Calls;
 use crate::api::Context;
+use crate::api::nodes::storage;
 use crate::forms::ApiError;
+
+/// The class of the nodes that can store the files of batches.
+const STORE_CLASS: &str = "phalanx.batch-chunks";
 
 /// Returns whether a task is an instance of a per-node job. Such a task supports the node's other work, so it
 /// never blocks the node's removal.
@@ -32,6 +36,8 @@ pub(super) struct Clearance {
 pub(super) enum Obstacle {
     Tasks(usize),
     Replicas(Replicas),
+    /// The worker is a storage worker.
+    Files,
     /// A node could not confirm whether the worker holds replicas.
     Unknown(ApiError),
 }
@@ -65,8 +71,15 @@ impl Obstacle {
         worker: &WorkerHandle,
         info: &NodeInfo,
     ) -> Option<Self> {
+        if let Ok(control) = cx.control()
+            && info.classes.iter().any(|class| &*class.name == STORE_CLASS)
+            && control.cluster().borrow().member(worker.id()).is_none()
+            && let Err(error) = control.records().catch_up().await
+        {
+            return Some(Self::Unknown(error.into()));
+        }
         match Replicas::query(cx, calls, worker, info).await {
-            Ok(replicas) if replicas.is_empty() => None,
+            Ok(replicas) if replicas.is_empty() => storage::is_listed(cx, worker.id()).then_some(Self::Files),
             Ok(replicas) => Some(Self::Replicas(replicas)),
             Err(error) => Some(Self::Unknown(error)),
         }
@@ -76,6 +89,7 @@ impl Obstacle {
         match self {
             Self::Tasks(tasks) => serde_json::json!({"tasks": tasks}),
             Self::Replicas(replicas) => replicas.to_json(),
+            Self::Files => serde_json::json!({"stores_files": true}),
             Self::Unknown(error) => serde_json::json!({"unknown": error.message}),
         }
     }
@@ -87,6 +101,7 @@ impl fmt::Display for Obstacle {
             Self::Tasks(1) => f.write_str("1 task is left"),
             Self::Tasks(tasks) => write!(f, "{tasks} tasks are left"),
             Self::Replicas(replicas) => replicas.fmt(f),
+            Self::Files => f.write_str("files of batches are left"),
             Self::Unknown(error) => write!(f, "cannot determine whether replicas are left ({error})"),
         }
     }

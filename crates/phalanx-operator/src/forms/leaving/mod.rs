@@ -13,6 +13,7 @@ use phalanx::{
     Boot, CallOptions, EndedTask, Instance, JobName, JobSpec, NodeId, NodeStatus, OperationError, Reason,
     StopProgress, TaskId, TaskInfo, WorkerHandle,
 };
+use phalanx_batch::internal::WorkerChange;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -27,6 +28,7 @@ pub use summary::Account;
 
 use super::{ApiError, Ending};
 use crate::Calls;
+use crate::api::nodes::storage;
 use crate::api::{Context, Notice};
 
 /// The interval between polls of a worker's progress.
@@ -60,6 +62,8 @@ struct DrainState {
     /// The last report about the worker's replicas.
     reported: Option<String>,
     waits_for_data: bool,
+    /// Whether the drain has begun to retire a storage worker.
+    is_retiring: bool,
 }
 
 /// Returns whether a worker of this version keeps its drain label when it is relabelled.
@@ -138,7 +142,7 @@ impl Leaving {
                      with --force"
                 )
             }
-            Some(left @ Obstacle::Replicas(_)) => format!(
+            Some(left @ (Obstacle::Replicas(_) | Obstacle::Files)) => format!(
                 "{node} still holds replicas after {time}: {left}; leave it running until other workers \
                  have capacity for them"
             ),
@@ -208,7 +212,12 @@ impl Leaving {
 
     /// Drains the worker until it is safe to remove or the deadline has passed, and reports the progress.
     async fn wait_for_clearance(&mut self, deadline: Instant) -> Result<Clearance, ApiError> {
-        let mut state = DrainState { boot: self.begin_drain().await?, reported: None, waits_for_data: false };
+        let mut state = DrainState {
+            boot: self.begin_drain().await?,
+            reported: None,
+            waits_for_data: false,
+            is_retiring: false,
+        };
         let mut seen_at = Instant::now();
         loop {
             match self.poll_drain(&mut state).await {
@@ -246,6 +255,10 @@ impl Leaving {
         }
         if !is_marked {
             self.begin_drain().await?;
+        }
+        if !state.is_retiring && storage::is_listed(&self.cx, &node) {
+            storage::change(&self.cx, &node, WorkerChange::Retire).await?;
+            state.is_retiring = true;
         }
         if !state.waits_for_data {
             let progress = self.worker.stop_progress().await?;

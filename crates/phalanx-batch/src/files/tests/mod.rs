@@ -1,5 +1,7 @@
 //! Runs the chunk storage of several control nodes, and a worker's courier, in one process and in virtual time.
 
+mod store;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{pending, ready};
 use std::sync::atomic::Ordering::SeqCst;
@@ -22,7 +24,9 @@ use super::disk::{Disk, DiskHandle, Signals};
 use super::maintenance::{
     self, CREATION_GRACE_MS, Context, ORPHAN_RETENTION_MS, collect_once, hand_over, local_batches,
 };
-use super::replicas::{DISK_PATIENCE, Member, Network, Replicas, Server, alive};
+use super::placement::Listed;
+use super::replicas::{DISK_PATIENCE, Replicas, alive};
+use super::server::{Member, Network, NoReply, Request, Server};
 use super::transfer::{Transfer, encode};
 use crate::error::{BatchError, BatchErrorKind};
 
@@ -52,6 +56,11 @@ struct World {
     absent: Mutex<Vec<NodeId>>,
     /// The nodes that count as alive but never respond.
     hung: Mutex<BTreeSet<NodeId>>,
+    /// Whether the nodes refuse the requests that version 0.1.13 lacks.
+    is_old: AtomicBool,
+    messages: AtomicU64,
+    /// The time that a byte takes on the one link that all messages share.
+    byte_time: Arc<tokio::sync::Mutex<Duration>>,
     group: AtomicU64,
     now_ms: AtomicU64,
     has_no_quorum: AtomicBool,
@@ -77,12 +86,30 @@ impl Network for World {
         Some(self.group.load(SeqCst))
     }
 
-    fn call(&self, node: &NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+    fn workers(&self) -> Vec<Listed> {
+        Vec::new()
+    }
+
+    fn refresh(&self) -> BoxFuture<'_, bool> {
+        ready(!self.has_no_quorum.load(SeqCst)).boxed()
+    }
+
+    fn call(&self, node: &NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, NoReply>> {
+        self.messages.fetch_add(1, SeqCst);
+        if self.is_old.load(SeqCst) && request[0] >= encode(&Request::Puts(Vec::new()))[0] {
+            return ready(Err(NoReply::Unsupported)).boxed();
+        }
         if self.hung.lock().unwrap().contains(node) {
             return pending().boxed();
         }
         let server = self.servers.lock().unwrap()[node].clone();
-        async move { Ok(encode(&server.respond(postcard::from_bytes(&request).unwrap()).await)) }.boxed()
+        let link = self.byte_time.clone();
+        Box::pin(async move {
+            let reply = encode(&server.respond(postcard::from_bytes(&request).unwrap()).await);
+            let byte_time = link.lock().await;
+            timeout(*byte_time * (request.len() + reply.len()) as u32, pending::<()>()).await.unwrap_err();
+            Ok(reply)
+        })
     }
 }
 
@@ -113,7 +140,9 @@ impl World {
     /// Starts a node, or replaces the one of that name.
     fn start(self: &Arc<Self>, node: NodeId, store: Arc<dyn Store>, is_durable: bool) -> Arc<Replicas> {
         let (spawn, signals): (Arc<dyn Spawn>, _) = (Arc::new(Inline), Signals::default());
-        let disk = DiskHandle::start(Disk::new(store, signals.clone()), &spawn);
+        let is_old = self.is_old.load(SeqCst);
+        let disk =
+            DiskHandle::start(Disk::new(store, signals.clone(), None, Box::new(move || !is_old)), &spawn);
         let server = Server { disk, signals, is_durable };
         self.servers.lock().unwrap().insert(node.clone(), server.clone());
         Arc::new(Replicas::new(node, server, self.clone(), spawn))
@@ -295,7 +324,7 @@ async fn corrupt_chunk_and_corrupt_database_are_replaced() {
     for path in path.ancestors().take(2) {
         assert_eq!(std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o077, 0);
     }
-    nodes[0].local.disk.run(|disk| disk.remove(BATCH)).await.unwrap();
+    nodes[0].local.disk.run(|disk| disk.delete(BATCH)).await.unwrap();
     assert!(!path.exists());
 }
 
@@ -371,18 +400,18 @@ async fn only_node_keeps_a_damaged_database_and_serves_its_intact_chunks() {
         pass(60).await;
     }
     assert!(std::fs::read(&path).unwrap() == file && replacement.exists());
-    start().local.disk.run(|disk| disk.remove(BATCH)).await.unwrap();
+    start().local.disk.run(|disk| disk.delete(BATCH)).await.unwrap();
     assert!(!path.exists() && !replacement.exists());
 }
 
 #[test]
 fn store_without_a_path_keeps_many_batches_across_a_restart() {
     let (store, batches) = (memory(), (0..10).map(BatchId));
-    let open = || Disk::new(store.clone(), Signals::default());
-    let record = |batch: BatchId| super::disk::Record { group: Some(batch.0), ..Default::default() };
+    let open = || Disk::new(store.clone(), Signals::default(), None, Box::new(|| true));
+    let record = |batch: BatchId| super::holder::Record { group: Some(batch.0), ..Default::default() };
     let mut disk = open();
     batches.clone().for_each(|batch| disk.set_record(batch, record(batch)).unwrap());
-    disk.remove(BatchId(3)).unwrap();
+    disk.delete(BatchId(3)).unwrap();
     disk.set_record(BatchId(10), record(BatchId(10))).unwrap();
     drop(disk);
     let mut disk = open();
@@ -433,7 +462,7 @@ fn relay(courier: &Courier, node: &Arc<Replicas>) -> Relay {
         async move {
             timeout(Duration::from_millis(10), pending::<()>()).await.unwrap_err();
             let reply = courier.respond(&message).await.unwrap();
-            assert!(message.len().max(reply.len()) < CHUNK_BYTES + 100);
+            assert!(message.len().max(reply.len()) < 2 * CHUNK_BYTES + 100);
             Ok(reply)
         }
         .boxed()

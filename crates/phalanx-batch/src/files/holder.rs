@@ -1,0 +1,297 @@
+//! The stored form of one holder on one node: a database, and a [`Pack`] that the database indexes.
+//!
+//! In format 1, every chunk is a row of the database. A holder changes to format 2 with its first chunk in the pack, or
+//! its first [link](super::links). The pack is synced before the commit that refers to it.
+
+use std::cell::OnceCell;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use phalanx_jobs::items::{BatchId, ChunkHash};
+use phalanx_node::internal::ServiceFiles;
+use redb::{
+    Database, Durability, Error, Key, ReadOnlyTable, ReadableDatabase, ReadableTable, ReadableTableMetadata,
+    TableDefinition, TableError, Value, WriteTransaction,
+};
+use serde::{Deserialize, Serialize};
+
+use super::pack::{Extent, Pack};
+use super::transfer::encode;
+
+/// Holds the encoded [`Record`], under the holder's format. A database of a later format is left untouched.
+const RECORD: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("record");
+/// The chunks that the holder has, wherever their bytes are.
+const HASHES: TableDefinition<'_, &ChunkHash, ()> = TableDefinition::new("hashes");
+const CHUNKS: TableDefinition<'_, &ChunkHash, &[u8]> = TableDefinition::new("chunks");
+const PACKED: TableDefinition<'_, &ChunkHash, Extent> = TableDefinition::new("packed");
+/// The holder that has the bytes of each linked chunk, and their length.
+const LINKS: TableDefinition<'_, &ChunkHash, (u64, u32)> = TableDefinition::new("links");
+/// The holders that may link to each chunk of this one, and the chunk's length.
+const BACKLINKS: TableDefinition<'_, (&ChunkHash, u64), u32> = TableDefinition::new("backlinks");
+/// The chunks that have failed verification or were found lost, and have not been replaced.
+const CORRUPT: TableDefinition<'_, &ChunkHash, ()> = TableDefinition::new("corrupt");
+/// The two sizes of the [`Usage`]. Version 0.1.13 does not write them.
+const SIZE: TableDefinition<'_, (), (u64, u64)> = TableDefinition::new("size");
+
+/// The metadata that a node needs to delete a batch's chunks after the batch has been removed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The Raft group to which the batch belongs.
+    pub(super) group: Option<u64>,
+    /// Whether this node has seen the batch in that group. Its first chunks may precede its creation.
+    pub(super) is_confirmed: bool,
+    pub(super) data_set: Option<String>,
+    /// When the batch was first found to be missing, in Unix milliseconds.
+    pub(super) orphaned_ms: Option<u64>,
+}
+
+/// How much a holder has on one node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Usage {
+    pub(super) chunks: u64,
+    /// The size of the chunks, including the linked ones.
+    pub(super) bytes: u64,
+    /// The size of the pack and the rows.
+    pub(super) own_bytes: u64,
+}
+
+/// One end of a link.
+#[derive(Clone, Copy)]
+pub(super) struct Link {
+    pub(super) hash: ChunkHash,
+    pub(super) len: u32,
+    /// The holder at the other end.
+    pub(super) other: BatchId,
+}
+
+enum Place<'a> {
+    Row(&'a [u8]),
+    Packed(Extent),
+    Linked(Link),
+}
+
+/// An open holder. Its methods block.
+pub(super) struct Holder {
+    id: BatchId,
+    packs: Arc<ServiceFiles>,
+    /// Declared before the database, so that it is synced first when both are closed.
+    pack: OnceCell<Pack>,
+    database: Database,
+}
+
+impl Holder {
+    pub(super) fn new(id: BatchId, database: Database, packs: Arc<ServiceFiles>) -> Self {
+        Self { id, packs, pack: OnceCell::new(), database }
+    }
+
+    /// Opens or creates the pack.
+    pub(super) fn pack(&self) -> Result<&Pack, Error> {
+        if let Some(pack) = self.pack.get() {
+            return Ok(pack);
+        }
+        let file = self.packs.open(self.id.0)?;
+        Ok(self.pack.get_or_init(|| Pack::new(file)))
+    }
+
+    /// Reads a table. A table that was never written yields the default.
+    fn view<K: Key + 'static, V: Value + 'static, T: Default>(
+        &self,
+        table: TableDefinition<'_, K, V>,
+        read: impl FnOnce(ReadOnlyTable<K, V>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        match self.database.begin_read()?.open_table(table) {
+            Err(TableError::TableDoesNotExist(_)) => Ok(T::default()),
+            table => read(table?),
+        }
+    }
+
+    fn commit(
+        &self,
+        needs_sync: bool,
+        change: impl FnOnce(&WriteTransaction) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut write = self.database.begin_write()?;
+        change(&write)?;
+        match self.pack.get() {
+            _ if !needs_sync => write.set_durability(Durability::None)?,
+            Some(pack) => pack.sync()?,
+            None => {}
+        }
+        Ok(write.commit()?)
+    }
+
+    /// Returns `None` if no record has been written yet.
+    pub(super) fn record(&self) -> Result<Option<Record>, Error> {
+        self.view(RECORD, |table| {
+            let Some((format, bytes)) = table.last()? else { return Ok(None) };
+            let record = postcard::from_bytes(bytes.value()).ok().filter(|_| format.value() <= 2);
+            let newer = || std::io::Error::other("a newer version wrote them; upgrade this node");
+            Ok(Some(record.ok_or_else(newer)?))
+        })
+    }
+
+    pub(super) fn set_record(&self, record: &Record) -> Result<(), Error> {
+        let is_packed = self.view(PACKED, |table| Ok(!table.is_empty()?))?;
+        self.commit(true, |write| {
+            write.open_table(CHUNKS)?;
+            write.open_table(HASHES)?;
+            let mut table = write.open_table(RECORD)?;
+            let format = if is_packed || table.get(2)?.is_some() { 2 } else { 1 };
+            table.insert(format, &encode(record)[..])?;
+            Ok(())
+        })
+    }
+
+    fn insert(&self, places: &[(ChunkHash, Place<'_>)], needs_sync: bool) -> Result<(), Error> {
+        let Usage { mut bytes, mut own_bytes, .. } = self.usage()?;
+        self.commit(needs_sync, |write| {
+            let (mut hashes, mut corrupt) = (write.open_table(HASHES)?, write.open_table(CORRUPT)?);
+            let (mut rows, mut packed) = (write.open_table(CHUNKS)?, write.open_table(PACKED)?);
+            let mut links = write.open_table(LINKS)?;
+            for (hash, place) in places {
+                let is_new = hashes.insert(hash, ())?.is_none() && corrupt.remove(hash)?.is_none();
+                if !is_new {
+                    rows.remove(hash)?;
+                    packed.remove(hash)?;
+                    links.remove(hash)?;
+                }
+                let len = u64::from(match place {
+                    Place::Row(chunk) => rows.insert(hash, chunk).map(|_| chunk.len() as u32),
+                    Place::Packed(extent) => packed.insert(hash, extent).map(|_| extent.1),
+                    Place::Linked(link) => links.insert(hash, (link.other.0, link.len)).map(|_| link.len),
+                }?);
+                bytes += if is_new { len } else { 0 };
+                own_bytes += if matches!(place, Place::Linked(_)) { 0 } else { len };
+            }
+            write.open_table(SIZE)?.insert((), (bytes, own_bytes))?;
+            if packed.is_empty()? && links.is_empty()? { Ok(()) } else { upgrade(write) }
+        })
+    }
+
+    /// Stores chunks as rows of the database.
+    pub(super) fn add_rows(&self, chunks: &[(ChunkHash, &[u8])], needs_sync: bool) -> Result<(), Error> {
+        self.insert(&Vec::from_iter(chunks.iter().map(|(hash, it)| (*hash, Place::Row(it)))), needs_sync)
+    }
+
+    pub(super) fn add_packed(&self, chunks: &[(ChunkHash, &[u8])], needs_sync: bool) -> Result<(), Error> {
+        let places = self.pack()?.append(chunks)?.into_iter().map(Place::Packed);
+        self.insert(&Vec::from_iter(chunks.iter().map(|it| it.0).zip(places)), needs_sync)
+    }
+
+    pub(super) fn add_links(&self, links: &[Link]) -> Result<(), Error> {
+        self.insert(&Vec::from_iter(links.iter().map(|it| (it.hash, Place::Linked(*it)))), true)
+    }
+
+    pub(super) fn add_backlinks(&self, links: &[Link]) -> Result<(), Error> {
+        self.commit(true, |write| {
+            let mut table = write.open_table(BACKLINKS)?;
+            for link in links {
+                table.insert((&link.hash, link.other.0), link.len)?;
+            }
+            upgrade(write)
+        })
+    }
+
+    /// Indexes the intact chunks of the pack.
+    pub(super) fn index_pack(&self) -> Result<(), Error> {
+        let found = self.pack()?.scan()?.into_iter();
+        self.insert(&Vec::from_iter(found.map(|(hash, extent)| (hash, Place::Packed(extent)))), true)
+    }
+
+    pub(super) fn extent(&self, hash: &ChunkHash) -> Result<Option<Extent>, Error> {
+        self.view(PACKED, |table| Ok(table.get(hash)?.map(|it| it.value())))
+    }
+
+    /// Returns a verified chunk, without following a link.
+    pub(super) fn read(&self, hash: &ChunkHash) -> Result<Option<Bytes>, Error> {
+        let chunk = match self.extent(hash)? {
+            Some(extent) => self.pack()?.read(extent)?,
+            None => self.view(CHUNKS, |table| Ok(table.get(hash)?.map(|it| it.value().to_vec())))?,
+        };
+        Ok(chunk.filter(|chunk| blake3::hash(chunk) == *hash).map(Bytes::from))
+    }
+
+    /// Returns the holder to which a chunk is linked.
+    pub(super) fn target(&self, hash: &ChunkHash) -> Result<Option<BatchId>, Error> {
+        self.view(LINKS, |table| Ok(table.get(hash)?.map(|it| BatchId(it.value().0))))
+    }
+
+    pub(super) fn links(&self) -> Result<Vec<Link>, Error> {
+        let link = |hash: &ChunkHash, (other, len)| Link { hash: *hash, len, other: BatchId(other) };
+        self.view(LINKS, |it| {
+            it.iter()?.map(|row| Ok(row.map(|it| link(it.0.value(), it.1.value()))?)).collect()
+        })
+    }
+
+    pub(super) fn backlinks(&self) -> Result<Vec<Link>, Error> {
+        let link = |(hash, other): (&ChunkHash, _), len| Link { hash: *hash, len, other: BatchId(other) };
+        self.view(BACKLINKS, |it| {
+            it.iter()?.map(|row| Ok(row.map(|it| link(it.0.value(), it.1.value()))?)).collect()
+        })
+    }
+
+    /// Marks a chunk as corrupt, and returns whether the holder had it.
+    pub(super) fn discard(&self, hash: &ChunkHash) -> Result<bool, Error> {
+        if !self.missing(&[*hash])?.is_empty() {
+            return Ok(false);
+        }
+        self.commit(true, |write| {
+            write.open_table(HASHES)?.remove(hash)?;
+            write.open_table(CORRUPT)?.insert(hash, ())?;
+            Ok(())
+        })?;
+        Ok(true)
+    }
+
+    pub(super) fn mark_lost(&self, hash: &ChunkHash) -> Result<(), Error> {
+        self.commit(true, |write| Ok(write.open_table(CORRUPT)?.insert(hash, ()).map(drop)?))
+    }
+
+    pub(super) fn corrupt(&self, count: usize) -> Result<Vec<ChunkHash>, Error> {
+        self.view(CORRUPT, |table| table.iter()?.take(count).map(|row| Ok(*row?.0.value())).collect())
+    }
+
+    /// Returns up to `count` hashes that follow `after`.
+    pub(super) fn list(&self, after: Option<ChunkHash>, count: usize) -> Result<Vec<ChunkHash>, Error> {
+        let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+        self.view(HASHES, |table| {
+            let rows = table.range::<&ChunkHash>((start, Bound::Unbounded))?;
+            rows.take(count).map(|row| Ok(*row?.0.value())).collect()
+        })
+    }
+
+    pub(super) fn missing(&self, hashes: &[ChunkHash]) -> Result<Vec<ChunkHash>, Error> {
+        let table = self.database.begin_read()?.open_table(HASHES)?;
+        let lacks = |hash: &ChunkHash| Ok(table.get(hash)?.is_none().then_some(*hash));
+        hashes.iter().map(lacks).filter_map(Result::transpose).collect()
+    }
+
+    pub(super) fn usage(&self) -> Result<Usage, Error> {
+        let (bytes, own_bytes) = match self.view(SIZE, |table| Ok(table.get(())?.map(|it| it.value())))? {
+            Some(size) => size,
+            None => [self.estimate_size()?; 2].into(),
+        };
+        Ok(Usage { chunks: self.view(HASHES, |table| Ok(table.len()?))?, bytes, own_bytes })
+    }
+
+    /// Extrapolates the size from the first rows, because the exact one would need a read of the whole database.
+    fn estimate_size(&self) -> Result<u64, Error> {
+        self.view(CHUNKS, |table| {
+            let lengths = table.iter()?.take(256).map(|row| Ok(row?.1.value().len() as u64));
+            let lengths = lengths.collect::<Result<Vec<_>, Error>>()?;
+            Ok(lengths.iter().sum::<u64>() * table.len()? / lengths.len().max(1) as u64)
+        })
+    }
+}
+
+/// Changes the format to 2, which version 0.1.13 neither reads nor deletes.
+fn upgrade(write: &WriteTransaction) -> Result<(), Error> {
+    let mut table = write.open_table(RECORD)?;
+    let old = table.get(1)?.map(|it| it.value().to_vec());
+    if let Some(record) = old {
+        table.remove(1)?;
+        table.insert(2, record.as_slice())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,109 @@
+//! The append-only file that holds the bytes of a holder's chunks.
+//!
+//! Each chunk follows a header with a marker, its length and its hash, so the index can be rebuilt from the pack.
+
+use std::cell::Cell;
+use std::io;
+
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash};
+use redb::StorageBackend;
+
+const MARKER: [u8; 4] = *b"\xffPX2";
+const HEADER_BYTES: usize = 40;
+
+/// The size below which a chunk is copied, so that it shares a write with its neighbours.
+const COPIED_BYTES_MAX: usize = 32 << 10;
+
+/// The offset and the length of a chunk in a pack.
+pub(super) type Extent = (u64, u32);
+
+pub(super) struct Pack {
+    file: Box<dyn StorageBackend>,
+    is_synced: Cell<bool>,
+}
+
+impl Pack {
+    pub(super) fn new(file: impl StorageBackend) -> Self {
+        Self { file: Box::new(file), is_synced: Cell::new(true) }
+    }
+
+    /// Appends chunks without syncing them. After an error, their space is free again.
+    pub(super) fn append(&self, chunks: &[(ChunkHash, &[u8])]) -> io::Result<Vec<Extent>> {
+        let start = self.file.len()?;
+        self.is_synced.set(false);
+        self.write(start, chunks).inspect_err(|_| drop(self.file.set_len(start)))
+    }
+
+    fn write(&self, mut end: u64, chunks: &[(ChunkHash, &[u8])]) -> io::Result<Vec<Extent>> {
+        let (mut buffer, mut extents) = (Vec::new(), Vec::new());
+        for (hash, chunk) in chunks {
+            let len = chunk.len() as u32;
+            buffer.extend(MARKER.iter().chain(&len.to_le_bytes()).chain(hash));
+            let offset = end + buffer.len() as u64;
+            extents.push((offset, len));
+            if chunk.len() < COPIED_BYTES_MAX && buffer.len() < CHUNK_BYTES {
+                buffer.extend_from_slice(chunk);
+                continue;
+            }
+            self.file.write(end, &buffer)?;
+            self.file.write(offset, chunk)?;
+            end = offset + u64::from(len);
+            buffer.clear();
+        }
+        self.file.write(end, &buffer).map(|()| extents)
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        if !self.is_synced.get() {
+            self.file.sync_data()?;
+            self.is_synced.set(true);
+        }
+        Ok(())
+    }
+
+    /// Returns unverified bytes, or `None` if the pack cannot contain such a chunk.
+    pub(super) fn read(&self, (offset, len): Extent) -> io::Result<Option<Vec<u8>>> {
+        if len as usize > CHUNK_BYTES || offset.saturating_add(len.into()) > self.file.len()? {
+            return Ok(None);
+        }
+        let mut bytes = vec![0; len as usize];
+        self.file.read(offset, &mut bytes).map(|()| Some(bytes))
+    }
+
+    pub(super) fn truncate(&self, len: u64) -> io::Result<()> {
+        self.is_synced.set(false);
+        self.file.set_len(len.min(self.file.len()?))
+    }
+
+    /// Returns the intact chunks. After a damaged part, the scan continues at the next marker.
+    pub(super) fn scan(&self) -> io::Result<Vec<(ChunkHash, Extent)>> {
+        let (mut found, mut at, end) = (Vec::new(), 0, self.file.len()?);
+        while at + HEADER_BYTES as u64 <= end {
+            if let Some((hash, (offset, len))) = self.chunk_at(at) {
+                found.push((hash, (offset, len)));
+                at = offset + u64::from(len);
+                continue;
+            }
+            let len = (end - at - 1).min(4_096) as usize;
+            let bytes = self.read((at + 1, len as u32)).ok().flatten().unwrap_or_default();
+            let marker = bytes.windows(MARKER.len()).position(|it| it == MARKER);
+            at += 1 + marker.unwrap_or(len - MARKER.len()) as u64;
+        }
+        Ok(found)
+    }
+
+    fn chunk_at(&self, at: u64) -> Option<(ChunkHash, Extent)> {
+        let header = self.read((at, HEADER_BYTES as u32)).ok()??;
+        let (len, expected) = header.strip_prefix(&MARKER)?.split_first_chunk()?;
+        let extent = (at + HEADER_BYTES as u64, u32::from_le_bytes(*len));
+        let hash = blake3::hash(&self.read(extent).ok()??);
+        (hash == *expected).then_some((hash.into(), extent))
+    }
+}
+
+impl Drop for Pack {
+    fn drop(&mut self) {
+        // Nobody was promised that these chunks are durable.
+        drop(self.sync());
+    }
+}

@@ -1,0 +1,187 @@
+//! Tests of grouped transfers, packs and links.
+
+use std::path::PathBuf;
+
+use super::*;
+
+const SECOND: BatchId = BatchId(8);
+const THIRD: BatchId = BatchId(9);
+
+type Chunks = Vec<(Bytes, ChunkHash)>;
+
+async fn put_all(node: &Replicas, count: u64, len: usize) -> Chunks {
+    let chunks: Chunks = (0..count).map(|seed| chunk(seed, len)).collect();
+    join_all(chunks.iter().map(|it| node.put(BATCH, it.0.clone())))
+        .await
+        .into_iter()
+        .for_each(Result::unwrap);
+    chunks
+}
+
+async fn assert_readable(node: &Replicas, holder: BatchId, chunks: &[(Bytes, ChunkHash)]) {
+    let read = join_all(chunks.iter().map(|it| node.get(holder, it.1))).await;
+    assert!(read.into_iter().zip(chunks).all(|(read, chunk)| read.unwrap() == chunk.0));
+}
+
+/// Returns the number of chunks that could not be linked.
+async fn link(node: &Replicas, holder: BatchId, source: BatchId, chunks: &[(Bytes, ChunkHash)]) -> usize {
+    node.link(holder, vec![source], chunks.iter().map(|it| it.1).collect()).await.len()
+}
+
+/// The disk of a cluster's only node.
+struct Machine(Arc<dyn Store>, tempfile::TempDir);
+
+impl Machine {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        Self(Arc::new(FileStore::open(directory.path().join("node.store")).unwrap()), directory)
+    }
+
+    /// Starts a process, after the previous one has closed its files.
+    async fn start(&self) -> Arc<Replicas> {
+        pass(60).await;
+        Arc::new(World::default()).start(NodeId::new("c1").unwrap(), self.0.clone(), true)
+    }
+
+    fn path(&self, kind: &str, holder: BatchId) -> PathBuf {
+        self.1.path().join(format!("node.store.{kind}/{holder}"))
+    }
+
+    fn packed_bytes(&self) -> u64 {
+        [BATCH, SECOND, THIRD]
+            .iter()
+            .flat_map(|id| self.path("packs", *id).metadata())
+            .map(|it| it.len())
+            .sum()
+    }
+
+    async fn flip(&self, kind: &str, holder: BatchId, at: usize) {
+        pass(60).await;
+        let mut file = std::fs::read(self.path(kind, holder)).unwrap();
+        file[at] ^= 1;
+        std::fs::write(self.path(kind, holder), file).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_chunks_share_messages_unless_the_nodes_are_old() {
+    for is_old in [false, true] {
+        let (world, nodes) = cluster(4);
+        world.is_old.store(is_old, SeqCst);
+        *world.byte_time.lock().await = Duration::from_nanos(10);
+        assert_readable(&nodes[3], BATCH, &put_all(&nodes[3], 300, 2_000).await).await;
+        assert!(is_old || world.messages.load(SeqCst) < 40, "{:?}", world.messages);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn transfers_finish_at_one_megabit_per_second() {
+    let (world, nodes) = cluster(4);
+    *world.byte_time.lock().await = Duration::from_micros(8);
+    assert_readable(&nodes[3], BATCH, &put_all(&nodes[3], 16, CHUNK_BYTES).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_needs_a_quorum_and_a_source_that_has_the_chunk() {
+    let (world, nodes) = cluster(3);
+    let chunks = put_all(&nodes[0], 2, 100).await;
+    assert_eq!(link(&nodes[0], SECOND, THIRD, &chunks).await, 2);
+    world.kill(&nodes[2]);
+    assert_eq!(link(&nodes[0], SECOND, BATCH, &chunks).await, 0);
+    let files = nodes[0].describe(SECOND, vec![chunks[0].1, [0; 32]]).await;
+    assert_eq!((files.bytes, files.unanswered, files.is_short, files.is_lost), (400, 1, true, false));
+    world.kill(&nodes[1]);
+    assert_eq!(link(&nodes[0], THIRD, BATCH, &chunks).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn linked_chunks_are_stored_once_and_outlive_an_interrupted_removal() {
+    let machine = Machine::new();
+    let mut node = machine.start().await;
+    let chunks = put_all(&node, 8, 70_000).await;
+    let size = machine.packed_bytes() / 8;
+    put_all(&node, 8, 70_000).await;
+    assert_eq!(link(&node, SECOND, BATCH, &chunks[..6]).await, 0);
+    assert_eq!(link(&node, THIRD, SECOND, &chunks[2..]).await, 2);
+    assert_eq!(link(&node, BATCH, THIRD, &chunks).await, 0);
+    assert_eq!(machine.packed_bytes(), 8 * size);
+    for _ in 0..2 {
+        assert!(!node.local.disk.run(|disk| disk.remove(BATCH, &BTreeSet::new())).await.unwrap());
+        assert_eq!(machine.packed_bytes(), 8 * size);
+    }
+    node = machine.start().await;
+    for (holder, left) in [(BATCH, 6), (SECOND, 4), (THIRD, 0)] {
+        assert_readable(&node, THIRD, &chunks[2..6]).await;
+        node.local.disk.remove(holder, &Arc::default()).await.unwrap();
+        assert_eq!(machine.packed_bytes(), left * size);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn links_survive_a_damaged_database_at_either_end() {
+    for damaged in [BATCH, SECOND] {
+        let machine = Machine::new();
+        let node = machine.start().await;
+        let chunks = put_all(&node, 3, 70_000).await;
+        link(&node, SECOND, BATCH, &chunks).await;
+        machine.flip("chunks", damaged, 0).await;
+        machine.flip("packs", BATCH, 5).await;
+        let node = machine.start().await;
+        node.local.disk.remove(BATCH, &Arc::default()).await.unwrap();
+        assert_readable(&node, SECOND, &chunks[1..]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn corrupt_chunk_is_not_linked_and_counts_as_lost_until_it_is_replaced() {
+    let machine = Machine::new();
+    let node = machine.start().await;
+    let chunks = put_all(&node, 2, 70_000).await;
+    machine.flip("packs", BATCH, 100).await;
+    assert_eq!(link(&node, SECOND, BATCH, &chunks).await, 1);
+    assert!(node.describe(BATCH, Vec::new()).await.is_lost);
+    assert_readable(&node, BATCH, &put_all(&node, 2, 70_000).await).await;
+    assert!(!node.describe(BATCH, Vec::new()).await.is_lost);
+}
+
+#[tokio::test(start_paused = true)]
+async fn format_stays_while_a_node_may_be_downgraded() {
+    let (machine, world) = (Machine::new(), Arc::new(World { is_old: true.into(), ..World::default() }));
+    let node = world.start(NodeId::new("c1").unwrap(), machine.0.clone(), true);
+    assert_eq!(link(&node, SECOND, BATCH, &put_all(&node, 2, 70_000).await).await, 2);
+    assert_eq!(machine.packed_bytes(), 0);
+}
+
+/// Version 0.1.13 wrote the database for a batch with these two input files.
+#[tokio::test(start_paused = true)]
+async fn released_database_is_read_extended_and_linked() {
+    let machine = Machine::new();
+    let path = machine.path("chunks", BATCH);
+    std::fs::create_dir(path.parent().unwrap()).unwrap();
+    // Each pair is a count and a byte.
+    let runs = include_bytes!("../../../tests/vectors/holder-0.1.13.rle").chunks(2);
+    std::fs::write(path, Vec::from_iter(runs.flat_map(|run| vec![run[1]; run[0].into()]))).unwrap();
+    let old = [vec![b'a'; 2_000], vec![b'b'; 100_000]]
+        .map(|it| (Bytes::from(it.clone()), blake3::hash(&it).into()));
+    let node = machine.start().await;
+    assert_eq!(node.describe(BATCH, Vec::new()).await.bytes, 102_000);
+    let all = [&old[..], &put_all(&node, 1, 70_000).await].concat();
+    assert_readable(&node, BATCH, &all).await;
+    assert_eq!(link(&node, SECOND, BATCH, &all).await, 0);
+    node.local.disk.remove(BATCH, &Arc::default()).await.unwrap();
+    assert_readable(&node, SECOND, &all).await;
+    assert!(node.local.signals.damaged.borrow().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_refuses_writes_beyond_its_limit_and_while_it_is_sealed() {
+    let (store, spawn): (_, Arc<dyn Spawn>) = (memory(), Arc::new(Inline));
+    let open = || Disk::new(store.clone(), Signals::default(), Some(1_500), Box::new(|| true));
+    let disk = DiskHandle::start(open(), &spawn);
+    let put = async |seed, len| disk.put(BATCH, None, chunk(seed, len).0, true).await;
+    put(1, 1_000).await.unwrap();
+    assert!(put(2, 1_000).await.unwrap_err().is_full());
+    assert!(!disk.run(Disk::inventory).await.unwrap().has_space);
+    open().seal(true).unwrap();
+    assert!(!put(3, 1).await.unwrap_err().is_full());
+}

@@ -1,0 +1,147 @@
+//! Serves the requests about stored files and storage workers.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, Content};
+use tokio::time::timeout;
+
+use super::session::{Parts, Session};
+use crate::artifact_model::HASHES_MAX;
+use crate::backend::Response;
+use crate::catalog::{Entry, Stored};
+use crate::error::{BatchError, BatchErrorKind};
+use crate::model::{BatchState, Items};
+use crate::storage_model::{StorageRequest, StorageResponse, StoredFiles};
+
+/// The number of a user's newest batches in which a chunk is searched.
+const SOURCES_MAX: usize = 1_024;
+
+/// How long a description reads items and results.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The number of large files of a batch whose parts a description checks.
+const ROOTS_MAX: usize = 32;
+
+impl Session {
+    /// Gives a batch the chunks that the principal's own batches have. The caller has authorized a put.
+    pub(super) async fn link(
+        &self,
+        id: BatchId,
+        stored: &Stored,
+        hashes: Vec<ChunkHash>,
+    ) -> Result<Response, BatchError> {
+        if hashes.len() > HASHES_MAX {
+            return Err(BatchError::invalid(format!("a request may have at most {HASHES_MAX} hashes")));
+        }
+        let is_eligible = |Entry { header, .. }: &Entry| {
+            header.owner == self.principal.name()
+                && header.spec.data_set.is_none()
+                && header.spec.lease.is_none()
+                && self.may_read_output(&header.spec).is_ok()
+        };
+        let (holder, mut sources) = (stored.entry.header.spec.group_id(id), Vec::new());
+        for (id, entry) in
+            self.parts.catalog.entries().borrow().iter().filter(|(_, entry)| is_eligible(entry))
+        {
+            sources.push((Reverse(entry.header.created_ms), entry.header.spec.group_id(*id)));
+        }
+        sources.sort_unstable();
+        let mut seen = BTreeSet::new();
+        let sources: Vec<_> =
+            sources.into_iter().map(|it| it.1).filter(|id| seen.insert(*id)).take(SOURCES_MAX).collect();
+        let is_first = sources == [holder] && !stored.entry.header.is_open;
+        if is_first || !is_eligible(&stored.entry) || !self.parts.files.is_upgraded() {
+            return Ok(Response::Done);
+        }
+        Ok(Response::Hashes(self.parts.files.link(holder, sources, hashes).await))
+    }
+
+    pub(super) async fn storage(&self, request: StorageRequest) -> Result<Response, BatchError> {
+        let Parts { catalog, files, .. } = &self.parts;
+        Ok(Response::Storage(match request {
+            StorageRequest::Describe(id) => StorageResponse::Files(self.describe_files(id).await?),
+            StorageRequest::Abandon(id) => {
+                catalog.catch_up().await?;
+                catalog.group(id)?.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;
+                catalog.abandon(id).await.map(|()| StorageResponse::Done)?
+            }
+            StorageRequest::Workers => {
+                catalog.refresh().await?;
+                StorageResponse::Workers(files.describe_workers().await, !files.storage_workers().is_empty())
+            }
+            StorageRequest::Change(..) if !self.principal.is_admin() => {
+                return Err(BatchError::new(
+                    BatchErrorKind::Denied,
+                    "only an admin may change the storage workers",
+                ));
+            }
+            StorageRequest::Change(node, change) => {
+                files.change_worker(&node, change).await.map(|()| StorageResponse::Done)?
+            }
+        }))
+    }
+
+    async fn describe_files(&self, id: BatchId) -> Result<StoredFiles, BatchError> {
+        let group = self.parts.catalog.group(id)?;
+        let spec = &group.first().header.spec;
+        if spec.data_set.is_some() {
+            return Ok(StoredFiles::default());
+        }
+        let mut sample = BTreeSet::new();
+        let read = async {
+            for (id, stored) in &group.members {
+                self.sample(*id, &stored.entry, &mut sample).await?;
+            }
+            Ok::<_, BatchError>(())
+        };
+        let lacks_page = matches!(timeout(SAMPLE_TIMEOUT, read).await, Ok(Err(it)) if it.kind() == BatchErrorKind::Storage);
+        let files =
+            self.parts.files.describe(spec.group_id(id), sample.into_iter().take(HASHES_MAX).collect()).await;
+        Ok(StoredFiles { is_lost: files.is_lost || lacks_page, ..files })
+    }
+
+    /// Adds the root chunks of the uploads, and the upper chunks of the files in the first, middle and last pages of items and results.
+    async fn sample(
+        &self,
+        id: BatchId,
+        entry: &Entry,
+        sample: &mut BTreeSet<ChunkHash>,
+    ) -> Result<(), BatchError> {
+        let spread =
+            |count: u64| count.checked_sub(1).map_or_else(BTreeSet::new, |last| [0, last / 2, last].into());
+        let (spec, mut large) = (&entry.header.spec, Vec::new());
+        let mut add = |content: &Content| {
+            if let Content::Stored { len, hash } = *content
+                && sample.insert(hash)
+                && len > CHUNK_BYTES as u64
+            {
+                large.push(hash);
+            }
+        };
+        if let Some(uploads) = spec.uploads()
+            && entry.template.is_none()
+            && entry.state() != BatchState::Submitting
+        {
+            uploads.shared.iter().chain([&uploads.tree]).for_each(&mut add);
+        }
+        // The inputs of a schedule's run belong to its template.
+        for index in spread(if entry.template.is_none() { entry.header.items } else { 0 }) {
+            if let (_, Items::List(items)) = self.parts.catalog.items(id, index).await? {
+                items.iter().filter_map(|item| item.file.as_ref()).for_each(&mut add);
+            }
+        }
+        for page in spread(entry.progress.pages) {
+            for result in self.parts.catalog.results(id, page).await? {
+                add(&result.end.output);
+                result.end.files.iter().for_each(|file| add(&file.content));
+            }
+        }
+        for root in large.into_iter().take(ROOTS_MAX) {
+            let parts = self.parts.files.get(spec.group_id(id), None, root).await?;
+            sample.extend(parts.as_chunks::<32>().0);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! The requests about stored files and storage workers.
+
+use phalanx_base::NodeId;
+use phalanx_jobs::items::BatchId;
+use serde::{Deserialize, Serialize};
+
+/// A request about the storage of files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StorageRequest {
+    /// Returns the `Files` of a batch or pipeline.
+    Describe(BatchId),
+    /// Frees the name of an incomplete submission, and keeps its files for a day. Returns `Done`.
+    Abandon(BatchId),
+    /// Returns the `Workers`.
+    Workers,
+    /// Changes the list of storage workers. Returns `Done`.
+    Change(NodeId, WorkerChange),
+}
+
+/// A change of the list of storage workers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkerChange {
+    /// Adds the worker, or cancels its retirement.
+    Add,
+    /// Removes the worker once other nodes have its files.
+    Retire,
+    /// Removes the worker at once.
+    Forget,
+}
+
+/// The response to a [`StorageRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StorageResponse {
+    /// The request has taken effect.
+    Done,
+    /// The state of a batch's files.
+    Files(StoredFiles),
+    /// The storage workers, and whether new files go to them.
+    Workers(Vec<StorageWorker>, bool),
+}
+
+/// The files of a batch or pipeline.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredFiles {
+    /// The size of all replicas, including what other batches share.
+    pub bytes: u64,
+    /// The number of nodes that have any.
+    pub nodes: u32,
+    /// The number of nodes that may have some, and have not answered.
+    pub unanswered: u32,
+    /// Whether a file was found to have too few reachable replicas.
+    pub is_short: bool,
+    /// Whether a file was found that no node has.
+    pub is_lost: bool,
+}
+
+/// A worker that stores files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageWorker {
+    /// The worker's name.
+    pub node: NodeId,
+    /// The worker's condition.
+    pub state: StorageState,
+    /// The stored bytes and their limit, unless the worker is unreachable.
+    pub bytes: Option<(u64, u64)>,
+}
+
+/// The condition of a storage worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StorageState {
+    /// The worker accepts files.
+    Ready,
+    /// The worker has reached its limit, or its disk's reserve.
+    Full,
+    /// The worker has a damaged or unreadable database.
+    Damaged,
+    /// The worker's files are being copied to other nodes.
+    Retiring,
+    /// The worker's store does not respond.
+    Unreachable,
+}
+
+impl StorageState {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Ready, Self::Full, Self::Damaged, Self::Retiring, Self::Unreachable];
+
+    /// Returns the name in metrics and JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        ["ready", "full", "damaged", "retiring", "unreachable"][self as usize]
+    }
+}
