@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use phalanx_base::extensions::Extension;
-use phalanx_base::fields::Extensible;
-use phalanx_jobs::items::ItemWarning;
+use phalanx_base::fields::{Extensible, FieldError};
+use phalanx_jobs::items::{ItemWarning, Uploads};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Activity, EXAMPLES_MAX, Spec, Totals};
@@ -19,6 +19,24 @@ pub struct ThreadLimit;
 /// The directory, with a trailing slash, whose files the items name by their absolute paths.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct InputRoot(pub Bytes);
+
+/// The trees of a batch's uploads. The field is optional while the command also lists all files, for nodes of 0.1.13.
+#[derive(Serialize, Deserialize)]
+struct Trees(Uploads);
+
+/// Marks a batch whose command does not list its uploads.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TreesOnly;
+
+impl Extension for Trees {
+    const TAG: u16 = 4;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extension for TreesOnly {
+    const TAG: u16 = 5;
+    const IS_CRITICAL: bool = true;
+}
 
 impl Extension for Strict {
     const TAG: u16 = 1;
@@ -37,7 +55,7 @@ impl Extension for InputRoot {
 
 impl Extensible for Spec {
     const KIND: u8 = 2;
-    const TAGS: &'static [u16] = &[Strict::TAG, ThreadLimit::TAG, InputRoot::TAG];
+    const TAGS: &'static [u16] = &[Strict::TAG, ThreadLimit::TAG, InputRoot::TAG, Trees::TAG, TreesOnly::TAG];
 }
 
 impl Spec {
@@ -45,6 +63,36 @@ impl Spec {
     #[must_use]
     pub fn has<E: Extension>(&self) -> bool {
         matches!(self.fields.get::<E>(), Ok(Some(_)))
+    }
+
+    /// Returns the trees of the batch's uploads. Without them, the command lists the uploads.
+    #[must_use]
+    pub fn uploads(&self) -> Option<Uploads> {
+        self.fields.get().ok()?.map(|Trees(uploads)| uploads)
+    }
+
+    /// Sets the trees of the batch's uploads.
+    ///
+    /// # Errors
+    /// Fails if the fields would be too large.
+    pub fn set_uploads(&mut self, uploads: Uploads) -> Result<(), FieldError> {
+        self.fields.set(&Trees(uploads))
+    }
+
+    /// Returns the spec without the command's list of uploads, if it has trees. Nodes of 0.1.13 cannot run the result.
+    /// The program and files with reserved names stay listed, because a worker checks them before it can read a tree.
+    #[must_use]
+    pub fn without_upload_list(&self) -> Option<Self> {
+        let mut command = self.uploads().and_then(|_| self.command())?;
+        let program = command.words.first()?.expand(0, &Default::default(), None, b"");
+        let reads_inputs = command.reads_inputs();
+        command.uploads.retain(|file| {
+            let top = file.path.split(|byte| *byte == b'/').next().unwrap_or_default();
+            let is_reserved = matches!(top, b"in" | b"out") || (reads_inputs && top == b"inputs");
+            is_reserved || program.strip_prefix(b"./") == Some(&file.path)
+        });
+        let mut spec = Self { template: postcard::to_allocvec(&command).ok()?.into(), ..self.clone() };
+        spec.fields.set(&TreesOnly).ok().map(|()| spec)
     }
 
     /// Returns the batch's [`InputRoot`].

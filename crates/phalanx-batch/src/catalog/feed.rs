@@ -8,20 +8,24 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use phalanx_consensus::{StateError, Transaction};
-use phalanx_jobs::items::{BatchId, ChunkHash, Content, ContentWriter, Item, ItemEnd, NamedFile};
+use phalanx_jobs::items::{BatchId, ChunkHash, Content, ContentWriter, Item, NamedFile};
 
 use super::layout::{
     FED, Fed, ITEMS, ItemPage, KEY_BYTES, SETTINGS, Settings, child_key, encode, numbered_key,
 };
-use super::pages::paginate;
+use super::tree_store::TreeStore;
 use super::{Catalog, Entry, Halt, Stored};
 use crate::backend::Filter;
 use crate::error::{BatchError, BatchErrorKind};
-use crate::model::{BatchState, ItemResult, Items};
+use crate::model::{BatchState, ItemResult, Items, PAGE_BYTES_MAX, encoded_len};
 
 /// The number of upstream pages of items that are kept for looking up names.
 const NAME_PAGES_MAX: usize = 8;
+
+/// The limit on the pages of items that one transaction refers to. They hold about 30 million files.
+const PAGES_MAX: usize = 8_000;
 
 /// The next change of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,36 +117,51 @@ impl Catalog {
         stored: &Stored,
         (source, upstream): (BatchId, &Arc<Stored>),
     ) -> Result<Transaction, BatchError> {
-        let (results, cursor) = self.scan(source, upstream, stored.fed.cursor, Filter::Final).await?;
+        let (first, mut space) = (stored.fed.cursor, self.page_space(stored));
+        let (mut results, mut cursor) = self.scan(source, upstream, first, Filter::Final).await?;
+        if results.iter().any(|result| result.end.tree().is_some()) {
+            // A tree yields many items, so take as few results as possible, and keep the items out of the state.
+            (results, cursor, space) = (self.results(source, first).await?, first + 1, 0);
+        }
         let takes_files = stored.root.spec.command().is_some();
-        let (mut outputs, mut items) = (Outputs::new(self, source, upstream), Vec::new());
-        for result in results.into_iter().filter(|result| result.end.failure.is_none()) {
+        let mut outputs = Outputs::new(self, source, upstream);
+        let fed = Fed { cursor, ..stored.fed };
+        let mut writer = PageWriter {
+            catalog: self,
+            id,
+            stored,
+            fed,
+            space,
+            items: Vec::new(),
+            bytes: 0,
+            pages: Vec::new(),
+        };
+        for result in results.into_iter().filter(|result| result.is_final && result.end.failure.is_none()) {
             if takes_files {
-                let files = outputs.files(result).await?.into_iter();
-                items.extend(files.map(|file| Item { values: vec![file.path], file: Some(file.content) }));
+                let mut files = outputs.files(result).await?;
+                while let Some((file, _)) = files.try_next().await? {
+                    writer.push(Item { values: vec![file.path], file: Some(file.content) }).await?;
+                }
                 continue;
             }
-            items.push(match result.end.output {
+            let item = match result.end.output {
                 Content::Inline(value) => Item { values: vec![value], file: None },
                 // The runner downloads it, and makes it the item's value.
                 large @ Content::Stored { .. } => Item { values: Vec::new(), file: Some(large) },
-            });
+            };
+            writer.push(item).await?;
         }
-        let (mut fed, mut space) = (Fed { cursor, ..stored.fed }, self.page_space(stored));
+        writer.flush().await?;
         let mut transaction =
             Transaction::new().if_revision(child_key(id, SETTINGS), stored.settings_revision);
-        for items in paginate(&items) {
-            let content = self.place(id, stored, encode(&Items::List(items.to_vec())), &mut space).await?;
-            let page = encode(&ItemPage { first: fed.items, items: content });
-            fed.items += items.len() as u64;
-            fed.bytes += page.len() as u64 + KEY_BYTES;
-            transaction = transaction.put(numbered_key(id, ITEMS, fed.items - 1), page);
+        for (last, page) in writer.pages {
+            transaction = transaction.put(numbered_key(id, ITEMS, last), page);
         }
         let transaction = match stored.fed_revision {
             Some(revision) => transaction.if_revision(child_key(id, FED), revision),
             None => transaction.if_absent(child_key(id, FED)),
         };
-        Ok(transaction.put(child_key(id, FED), encode(&fed)))
+        Ok(transaction.put(child_key(id, FED), encode(&writer.fed)))
     }
 
     /// Stores the list of the files of the `after` steps, if the step's command reads them.
@@ -163,21 +182,16 @@ impl Catalog {
             let (source, prefix) = (step.id_of(name), format!("{name}/"));
             let (upstream, mut cursor) = (self.get(source)?, 0);
             let mut outputs = Outputs::new(self, source, &upstream);
-            let mut files =
-                vec![NamedFile { path: Bytes::new(), is_executable: false, content: Content::default() }];
-            loop {
-                for file in std::mem::take(&mut files) {
-                    let file = NamedFile { path: [prefix.as_bytes(), &file.path].concat().into(), ..file };
-                    let entry = postcard::to_extend(&file, Vec::new()).map_err(BatchError::invalid)?;
-                    let entry = [&(entry.len() as u32).to_le_bytes()[..], &entry].concat();
-                    list.write(&entry).await.map_err(BatchError::unavailable)?;
-                }
-                if cursor >= upstream.entry.progress.pages {
-                    break;
-                }
+            let directory =
+                NamedFile { path: Bytes::new(), is_executable: false, content: Content::default() };
+            write_input(&mut list, &prefix, (directory, 0)).await?;
+            while cursor < upstream.entry.progress.pages {
                 let (results, next) = self.scan(source, &upstream, cursor, Filter::Final).await?;
                 for result in results.into_iter().filter(|result| result.end.failure.is_none()) {
-                    files.extend(outputs.files(result).await?);
+                    let mut files = outputs.files(result).await?;
+                    while let Some(file) = files.try_next().await? {
+                        write_input(&mut list, &prefix, file).await?;
+                    }
                 }
                 cursor = next;
             }
@@ -192,6 +206,60 @@ impl Catalog {
     }
 }
 
+/// Appends a file and its age to a list of inputs. A worker of 0.1.13 ignores the age.
+async fn write_input(
+    list: &mut ContentWriter<'_>,
+    prefix: &str,
+    (file, age): (NamedFile, u32),
+) -> Result<(), BatchError> {
+    let file = NamedFile { path: [prefix.as_bytes(), &file.path].concat().into(), ..file };
+    let entry = postcard::to_extend(&(file, age), Vec::new()).map_err(BatchError::invalid)?;
+    let entry = [&(entry.len() as u32).to_le_bytes()[..], &entry].concat();
+    list.write(&entry).await.map_err(BatchError::unavailable)
+}
+
+/// Stores the new items of a step page by page.
+struct PageWriter<'a> {
+    catalog: &'a Catalog,
+    id: BatchId,
+    stored: &'a Stored,
+    fed: Fed,
+    space: u64,
+    /// The items of the next page, and their size.
+    items: Vec<Item>,
+    bytes: usize,
+    /// The records for the cluster state, each after the index of its last item.
+    pages: Vec<(u64, Bytes)>,
+}
+
+impl PageWriter<'_> {
+    async fn push(&mut self, item: Item) -> Result<(), BatchError> {
+        let bytes = encoded_len(&item);
+        if self.bytes + bytes > PAGE_BYTES_MAX {
+            self.flush().await?;
+        }
+        self.bytes += bytes;
+        self.items.push(item);
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), BatchError> {
+        if self.items.is_empty() {
+            return Ok(());
+        } else if self.pages.len() == PAGES_MAX {
+            return Err(BatchError::invalid("the earlier step has returned too many files at once"));
+        }
+        let items = Items::List(std::mem::take(&mut self.items));
+        let content = self.catalog.place(self.id, self.stored, encode(&items), &mut self.space).await?;
+        let page = encode(&ItemPage { first: self.fed.items, items: content });
+        self.fed.items += items.count();
+        self.fed.bytes += page.len() as u64 + KEY_BYTES;
+        self.pages.push((self.fed.items - 1, page));
+        self.bytes = 0;
+        Ok(())
+    }
+}
+
 /// Derives the files that the results of a step pass on.
 struct Outputs<'a> {
     catalog: &'a Catalog,
@@ -201,29 +269,34 @@ struct Outputs<'a> {
     /// Whether the command has `{out}` or `{outdir}`, so that an item without files has nothing to pass on.
     writes_files: bool,
     input_root: Option<Bytes>,
+    store: TreeStore<'a>,
     pages: VecDeque<(u64, Items)>,
 }
 
 impl<'a> Outputs<'a> {
-    fn new(catalog: &'a Catalog, id: BatchId, stored: &Stored) -> Self {
+    fn new(catalog: &'a Catalog, id: BatchId, stored: &'a Stored) -> Self {
         Self {
             catalog,
             id,
             has_names: !stored.root.spec.template.is_empty(),
             writes_files: stored.root.spec.command().is_some_and(|command| command.writes_files()),
             input_root: stored.root.spec.input_root(),
+            store: TreeStore::new(&catalog.0.files, id, &stored.root.spec),
             pages: VecDeque::new(),
         }
     }
 
     /// Returns the collected files, or else the output under the name that `{out}` had.
-    async fn files(&mut self, result: ItemResult) -> Result<Vec<NamedFile>, BatchError> {
-        let ItemResult { index, end: ItemEnd { files, output, .. }, .. } = result;
-        if self.writes_files || !files.is_empty() {
-            return Ok(files);
+    async fn files(
+        &mut self,
+        result: ItemResult,
+    ) -> Result<BoxStream<'_, Result<(NamedFile, u32), BatchError>>, BatchError> {
+        let ItemResult { index, end, .. } = result;
+        if self.writes_files || !end.files.is_empty() {
+            return Ok(end.read_files(&self.store).map_err(|error| self.store.explain(error)).boxed());
         }
         let path = self.name(index).await?.unwrap_or_else(|| (index + 1).to_string().into());
-        Ok(vec![NamedFile { path, is_executable: false, content: output }])
+        Ok(stream::iter([Ok((NamedFile { path, is_executable: false, content: end.output }, 0))]).boxed())
     }
 
     async fn name(&mut self, index: u64) -> Result<Option<Bytes>, BatchError> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use phalanx_base::{NodeId, NodeStatus, Resources};
+use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{ControlService, NodeSummary};
 use phalanx_membership::ClusterView;
 use tokio::time::{Instant, timeout_at};
@@ -12,12 +13,16 @@ use super::protocol::{Call, call, can_decode, encode, has_runner, reads_fields, 
 use super::scheduler::selector;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
+use crate::options::TreesOnly;
 
 /// The time in which the workers must respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The number of workers that are asked at once. The first that accepts the batch ends the check.
 const CONCURRENCY: usize = 16;
+
+/// The features for which a batch needs trees.
+const TREES: &str = "--share, linked programs and uploads of thousands of files";
 
 pub(super) async fn check(
     service: &ControlService,
@@ -28,6 +33,7 @@ pub(super) async fn check(
         |error| BatchError::new(BatchErrorKind::Invalid, format!("the selector is invalid: {error}"));
     let selector = selector(spec).map_err(invalid)?;
     let listed = service.nodes().await;
+    check_controls(spec, &listed.nodes, view)?;
     let has_class = |node: &&NodeSummary| node.classes.contains(&spec.class);
     let matches =
         |node: &&NodeSummary| selector.as_ref().is_none_or(|selector| selector.matches(&node.labels));
@@ -50,7 +56,8 @@ pub(super) async fn check(
     } else if fitting.is_empty()
         && matching.iter().any(|node| !can_decode(&node.classes, spec) && total(node).fits(&spec.needs) > 0)
     {
-        "the matching workers are too old for an option of this batch; upgrade them".to_owned()
+        let feature = if spec.has::<TreesOnly>() { TREES } else { "an option of this batch" };
+        format!("the matching workers are too old for {feature}; upgrade them")
     } else if let (Some(node), true) = (current.first(), fitting.is_empty()) {
         format!(
             "no worker has the resources that an item needs ({}); {} has {}",
@@ -62,7 +69,7 @@ pub(super) async fn check(
         "the matching workers are too old to run batches; upgrade them".to_owned()
     } else {
         let Err((refusal, has_silent)) = ask(service, fitting, spec).await else {
-            return Ok(caveats(spec, &current));
+            return Ok(caveats(spec, &matching));
         };
         has_unreachable |= has_silent;
         refusal.unwrap_or_else(|| "no matching worker has responded".to_owned())
@@ -75,6 +82,28 @@ pub(super) async fn check(
     } else {
         Err(BatchError::new(BatchErrorKind::Unschedulable, problem))
     }
+}
+
+/// Refuses uploads that only trees can hold if a control node is too old, because it might have to schedule the batch.
+fn check_controls(spec: &Spec, nodes: &[NodeSummary], view: &ClusterView) -> Result<(), BatchError> {
+    let is_old = |node: &&NodeSummary| view.member(&node.node).is_some() && !reads_fields(&node.classes);
+    let Some(old) = spec.has::<TreesOnly>().then(|| nodes.iter().find(is_old)).flatten() else {
+        return Ok(());
+    };
+    let message = format!("the control node {} is too old for {TREES}; upgrade it", old.node);
+    Err(BatchError::new(BatchErrorKind::Unsupported, message))
+}
+
+/// Returns whether the cluster has workers for a class, and all of them and all control nodes are known to read trees.
+pub(super) async fn all_read_trees(service: &ControlService, view: &ClusterView, class: &ClassId) -> bool {
+    let listed = service.nodes().await;
+    let is_current = |node: &NodeSummary| {
+        reads_fields(&node.classes) || (!node.classes.contains(class) && view.member(&node.node).is_none())
+    };
+    listed.silent.is_empty()
+        && listed.nodes.iter().any(|node| node.classes.contains(class))
+        && listed.nodes.iter().all(is_current)
+        && service.workers().await.iter().all(|worker| worker.status != NodeStatus::NotConnected)
 }
 
 /// Explains why none of the `nodes` has the class of a batch.
@@ -92,13 +121,24 @@ fn missing_class(spec: &Spec, nodes: &[NodeSummary]) -> String {
 /// Returns a warning if some of the `workers` would run a command without checking its result.
 fn caveats(spec: &Spec, workers: &[&NodeSummary]) -> Vec<String> {
     let is_command = matches!(&*spec.class.name, "process" | "docker");
-    let mut old = workers.iter().filter(|worker| is_command && !reads_fields(&worker.classes));
+    let mut old = workers
+        .iter()
+        .filter(|worker| is_command && has_runner(&worker.classes) && !reads_fields(&worker.classes));
     let Some(first) = old.next() else { return Vec::new() };
+    if spec.fields.has_critical() {
+        let text = format!(
+            "workers that are too old for {TREES} get no items, such as {}; upgrade them",
+            first.node
+        );
+        return Vec::from_iter(spec.has::<TreesOnly>().then_some(text));
+    }
+    let has_links = spec.uploads().is_some_and(|uploads| uploads.links > 0);
+    let links = if has_links { ", or to create the symbolic links of uploads" } else { "" };
     let names =
         if spec.input_root().is_some() { ", or to name {out} after a file that is not copied" } else { "" };
     vec![format!(
-        "workers that are too old to notice truncated or missing results{names}: {}, such as {}; upgrade them, or \
-         avoid them with --strict",
+        "workers that are too old to notice truncated or missing results{names}{links}: {}, such as {}; upgrade \
+         them, or avoid them with --strict",
         old.count() + 1,
         first.node
     )]

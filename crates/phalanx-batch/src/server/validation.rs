@@ -25,6 +25,11 @@ fn check_size(what: &str, bytes: usize, max: usize) -> Result<(), BatchError> {
     require(bytes <= max, format_args!("the size of {what} is {bytes} bytes, and the limit is {max}"))
 }
 
+/// Drops the list of uploads from a spec that has trees, and would be too large with it.
+pub(super) fn fit(spec: Box<Spec>) -> Box<Spec> {
+    (encoded_len(&spec) > PAGE_BYTES_MAX).then(|| spec.without_upload_list()).flatten().map_or(spec, Box::new)
+}
+
 pub(super) fn check_spec(spec: &Spec) -> Result<(), BatchError> {
     spec.fields.check().map_err(|error| {
         BatchError::new(BatchErrorKind::Unsupported, format!("{error}; upgrade the control node"))

@@ -30,6 +30,30 @@ fn names(env: &TestEnv) -> Vec<Value> {
 }
 
 #[test]
+fn trees_keep_links_directories_and_the_order_of_times() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
+    fs::create_dir_all(env.path("src/empty")).unwrap();
+    for name in ["src/index", "src/reads", "src/genome"] {
+        fs::write(env.path(name), name).unwrap();
+    }
+    File::open(env.path("src/reads")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    std::os::unix::fs::symlink("genome", env.path("src/link")).unwrap();
+    std::os::unix::fs::symlink("..", env.path("src/outside")).unwrap();
+    let script = "test -d src/empty -a src/index -nt src/reads -a ! -e src/outside; cat src/link; \
+                  cd $0; touch $(seq 1002); touch -t 200001010000 999";
+    let options = "run --name trees --range 1..1 --upload src --share src/genome --out got -o json";
+    let run = batch(&env, options, &["sh", "-ec", script, "{outdir}"]).exits_with(0);
+    assert!(run.err.contains("src/outside"), "{run:?}");
+    let result: Value = serde_json::from_str(run.out.lines().next().unwrap()).unwrap();
+    assert_eq!((&result["output"], result["files"].as_array().unwrap().len()), (&json!("src/genome"), 1_002));
+    assert_eq!(fs::read_dir(env.path("got")).unwrap().count(), 1_002);
+    let modified = |name| env.path(name).metadata().unwrap().modified().unwrap();
+    assert!(modified("got/999") < modified("got/1"));
+    assert_eq!(batch(&env, "describe trees -o json", &[]).json()["shared"], json!({"files": 1, "bytes": 10}));
+}
+
+#[test]
 fn files_are_shipped_and_their_results_collected() {
     let env = TestEnv::new();
     let _cluster = Cluster::start(&env);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::content::{ChunkHash, ChunkStore, Content, INLINE_BYTES_MAX};
+use super::tree::link_stays_inside;
 
 /// The limit on the artifacts of a job.
 pub const ARTIFACTS_MAX: usize = 16;
@@ -129,7 +130,10 @@ impl Tree {
             return Err(format!("the path {path:?} is absolute, contains `..`, or is too long"));
         }
         match kind {
-            EntryKind::Link(target) if !stays_inside(target, depth - 1) => {
+            EntryKind::Link(target)
+                if target.len() > PATH_BYTES_MAX
+                    || !link_stays_inside(path.as_bytes(), target.as_bytes()) =>
+            {
                 return Err(format!(
                     "the link {path:?} may lead out of the task's directory: replace it with a copy, or with \
                      a relative link that has `..` only at its start"
@@ -174,15 +178,6 @@ impl Tree {
 
 fn is_name(name: &str) -> bool {
     !matches!(name, "" | "." | "..") && name.len() <= NAME_BYTES_MAX && !name.contains('\0')
-}
-
-/// Returns whether a link below `depth` real directories leads to a path below the top one. A `..` after a name is
-/// refused, because that name may be another link.
-fn stays_inside(target: &str, depth: usize) -> bool {
-    let parts = || target.split('/').filter(|part| !matches!(*part, "" | "."));
-    let ups = parts().take_while(|part| *part == "..").count();
-    let is_relative = !target.is_empty() && !target.starts_with('/') && target.len() <= PATH_BYTES_MAX;
-    is_relative && ups <= depth && parts().skip(ups).all(is_name)
 }
 
 #[cfg(test)]

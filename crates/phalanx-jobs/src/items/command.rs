@@ -19,7 +19,8 @@ pub struct Command {
     pub environment: BTreeMap<String, Word>,
     /// The working directory on the worker, or `None` for the attempt's own directory.
     pub directory: Option<String>,
-    /// The files that every attempt finds in its directory.
+    /// The files that every attempt finds in its directory. If the batch has [`Uploads`](super::Uploads), this is a
+    /// copy for workers of 0.1.13, or only names the program.
     pub uploads: Vec<NamedFile>,
     /// The path below `out/` that receives the standard output, if any.
     pub stdout_file: Option<Word>,

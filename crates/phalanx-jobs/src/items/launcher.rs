@@ -26,6 +26,11 @@ pub trait Launcher: Send + Sync {
         false
     }
 
+    /// Returns the size and the hash of each file above 1 MiB that the worker has cached for a user. Must not block.
+    fn cached(&self, _owner: &str) -> Vec<(u64, super::ChunkHash)> {
+        Vec::new()
+    }
+
     /// Runs one attempt. Dropping the future kills it.
     fn run(self: Arc<Self>, run: ItemRun) -> BoxFuture<'static, ItemEnd>;
 
@@ -46,8 +51,11 @@ pub struct ItemRun {
     /// The item's input.
     pub item: Item,
     /// The files for [`Piece::Inputs`](super::Piece::Inputs): encoded [`NamedFile`](super::NamedFile)s, each after its
-    /// length as a little-endian `u32`. A path that ends with `/` is a directory.
+    /// length as a little-endian `u32`. A path that ends with `/` is a directory. The length also covers the file's
+    /// [age](super::ages), which follows it unless a control node of 0.1.13 wrote the list.
     pub inputs: Option<Content>,
+    /// The trees that replace [`Command::uploads`](super::Command::uploads), if the batch has any.
+    pub uploads: Option<super::Uploads>,
     /// The number of this attempt, counted from 1.
     pub attempt: u32,
     /// The time limit, which the launcher enforces so that it can keep the output. Transfers of files do not count.
@@ -62,6 +70,8 @@ pub struct ItemRun {
     pub limits_threads: bool,
     /// Whether enough items of the batch are queued that another one will follow this one at once.
     pub is_followed: bool,
+    /// Whether the worker may get no further item of the batch. The runner updates this while the attempt runs.
+    pub is_last: Arc<std::sync::atomic::AtomicBool>,
     /// The runner's runtime. An attempt that waits for a pipe which is registered there resumes without a change of
     /// threads, which would cost a large part of a short item.
     pub reactor: tokio::runtime::Handle,

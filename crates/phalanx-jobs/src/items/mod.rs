@@ -4,10 +4,14 @@ pub mod artifact;
 mod command;
 mod content;
 mod launcher;
+mod outputs;
 mod probe;
 #[cfg(feature = "tokio")]
 mod stop;
+mod tree;
 mod warning;
+mod whole;
+mod window;
 
 use std::fmt;
 use std::time::Duration;
@@ -27,7 +31,13 @@ pub use launcher::{ItemRun, Launcher};
 pub use probe::{ItemUsage, LIVE_BYTES_MAX, LiveOutput, Probe, Readings};
 #[cfg(feature = "tokio")]
 pub use stop::{STOP_GRACE, StopListener, StopSignal};
+pub use tree::{
+    TREE_BYTES_MAX, TREE_ENTRIES_MAX, TreeEntry, Uploads, ages, link_stays_inside, read_tree, tree_order,
+    write_tree,
+};
 pub use warning::{ItemWarning, WarningKind};
+pub use whole::WholeFiles;
+pub use window::transfer_files;
 
 /// The random ID of a batch. The submitter draws it, so that a repeated submission is the same batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -82,7 +92,7 @@ pub struct ItemEnd {
     pub output: Content,
     /// The standard error.
     pub log: Content,
-    /// The collected files.
+    /// The collected files, or a placeholder for a long list. Read them with [`read_files`](Self::read_files).
     pub files: Vec<NamedFile>,
     /// The fields that were added after 0.1.13.
     pub fields: Fields<Self>,
@@ -90,7 +100,8 @@ pub struct ItemEnd {
 
 impl Extensible for ItemEnd {
     const KIND: u8 = 4;
-    const TAGS: &'static [u16] = &[ItemWarning::TAG, ItemUsage::TAG, probe::PartialFiles::TAG];
+    const TAGS: &'static [u16] =
+        &[ItemWarning::TAG, ItemUsage::TAG, outputs::PartialFiles::TAG, outputs::Ages::TAG];
 }
 
 /// The size limit of an encoded [`ItemEnd`].

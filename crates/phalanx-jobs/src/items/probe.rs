@@ -1,4 +1,4 @@
-//! The output and the resource usage of an attempt while it runs, and the files of one that has failed.
+//! The output and the resource usage of an attempt while it runs.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use phalanx_base::extensions::Extension;
 use serde::{Deserialize, Serialize};
 
-use super::{ChunkStore, Content, ContentError, END_BYTES_MAX, ItemEnd, NamedFile};
+use super::ItemEnd;
 
 /// The resources that an attempt has used. `None` was not measured.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,15 +20,6 @@ pub struct ItemUsage {
 
 impl Extension for ItemUsage {
     const TAG: u16 = 2;
-    const IS_CRITICAL: bool = false;
-}
-
-/// The encoded list of a failed attempt's files. A client of 0.1.13 would take [`ItemEnd::files`] for results.
-#[derive(Serialize, Deserialize)]
-pub(super) struct PartialFiles(Content);
-
-impl Extension for PartialFiles {
-    const TAG: u16 = 3;
     const IS_CRITICAL: bool = false;
 }
 
@@ -77,29 +68,5 @@ impl ItemEnd {
             // Two numbers always fit.
             let _ = self.fields.set(&usage);
         }
-    }
-
-    /// Attaches the files that a failed attempt has left, unless their list cannot be stored.
-    pub async fn set_partial_files(&mut self, files: &[NamedFile], store: &dyn ChunkStore) {
-        if !files.is_empty()
-            && let Ok(list) = postcard::to_extend(files, Vec::new())
-            && let Ok(list) = Content::write(store, &list).await
-        {
-            let _ = self.fields.set(&PartialFiles(list));
-        }
-    }
-
-    /// Moves the files that a failed attempt has left into `files`.
-    ///
-    /// # Errors
-    /// Fails if their list is lost or invalid.
-    pub async fn load_partial_files(&mut self, store: &dyn ChunkStore) -> Result<(), ContentError> {
-        let Ok(Some(PartialFiles(list))) = self.fields.get() else { return Ok(()) };
-        let invalid = || ContentError("the list of the attempt's files is invalid".to_owned());
-        if list.size() > END_BYTES_MAX as u64 {
-            return Err(invalid());
-        }
-        self.files = postcard::from_bytes(&list.read(store).await?).map_err(|_| invalid())?;
-        Ok(())
     }
 }

@@ -215,6 +215,7 @@ class Batches(_Commands):
         *,
         name: str | None = None,
         upload: Iterable[StrPath] = (),
+        share: Iterable[StrPath] = (),
         cores: float | None = None,
         memory: str | None = None,
         gpu: float | None = None,
@@ -227,8 +228,10 @@ class Batches(_Commands):
 
         In the command, `{}` stands for the item, and `{key}` for a value of an item that is a dictionary.
         """
-        if isinstance(command, str) or isinstance(items, str) or isinstance(upload, str):
-            raise TypeError("command, items and upload must be lists, such as ['gzip', '{}'], not strings")
+        if any(isinstance(it, str) for it in (command, items, upload, share)):
+            raise TypeError(
+                "command, items, upload and share must be lists, such as ['gzip', '{}'], not strings"
+            )
         if ":::" in command:
             raise InvalidRequestError("the command cannot contain `:::`; pass the values as `items`")
         lines = "".join(json.dumps(dict(it) if isinstance(it, Mapping) else it) + "\n" for it in items)
@@ -240,6 +243,7 @@ class Batches(_Commands):
             detach=True,
             name=name,
             upload=[os.fspath(path) for path in upload],
+            share=[os.fspath(path) for path in share],
             cores=cores,
             memory=memory,
             gpu=gpu,

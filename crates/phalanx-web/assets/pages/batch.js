@@ -57,6 +57,8 @@ function propertiesOf(batch) {
     ["Running", !batch.finished && (batch.running === null ? "unknown" : `${count(batch.running, "item")} on ${count(Object.keys(batch.workers).length, "worker")}`)],
     ["Time left", batch.eta_seconds !== null && duration(batch.eta_seconds * 1000)],
     ["Command", batch.command && html`<code>${escapeText(commandLine(batch.command))}</code>`],
+    ["Uploads", batch.uploads && `${count(batch.uploads.files, "file")} (${bytes(batch.uploads.bytes)})`],
+    ["Shared", batch.shared && `${count(batch.shared.files, "file")} (${bytes(batch.shared.bytes)})`],
     ["Items from", batch.each && linkToStep(batch.each)],
     ["After", batch.after.length > 0 && html`<span class="labels">${batch.after.map(linkToStep)}</span>`],
     ["Job class", !batch.steps.length && escapeText(batch.class)],

@@ -1,6 +1,6 @@
 // The items of a batch: their list, and one item's live output, attempts, downloads and actions.
 
-import { html, useEffect, useLayoutEffect, useRef } from "../vendor/preact.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { ActionResult, useAction } from "./action.js";
 import { Output } from "./ansi.js";
 import { DEADLINE, buildUrl, mutate, request } from "./api.js";
@@ -69,11 +69,19 @@ async function download(values, name) {
   URL.revokeObjectURL(link.href);
 }
 
+const DOWNLOADS_MAX = 100;
+
 function Downloads({ id, attempt: { item, output_bytes: output, log_bytes: log, files, partial_files: partial = [] }, action }) {
   const streams = [[`${item}.stdout`, output, {}], [`${item}.stderr`, log, { log: true }]].filter(([, size]) => size > 0);
   const all = [...streams, ...[...files, ...partial].map((file) => [file.path, file.bytes, { file: file.path, partial: true }])];
   const save = (name, values) => action.run(() => download({ name: id, item, ...values }, name), () => `Downloaded ${escapeText(name)}.`);
-  return html`<div class="buttons">${all.map(([name, size, values]) =>
+  const [filter, setFilter] = useState("");
+  const matches = all.filter(([name]) => name.includes(filter));
+  const shown = matches.slice(0, DOWNLOADS_MAX);
+  return html`${all.length > DOWNLOADS_MAX && html`<p>
+    <input type="search" aria-label="Filter files" placeholder="Filter files" value=${filter} onInput=${(event) => setFilter(event.target.value)} />
+    ${" "}Showing ${shown.length} of ${all.length} files. <code>phalanx batch get</code> downloads all of them.</p>`}
+  <div class="buttons">${shown.map(([name, size, values]) =>
     html`<button disabled=${action.isDisabled} onClick=${() => save(name, values)}>Download ${escapeText(name)} (${bytes(size)})</button>`)}</div>`;
 }
 

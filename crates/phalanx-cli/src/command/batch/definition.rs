@@ -9,12 +9,13 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use phalanx_batch::internal::{InputRoot, Items, Spec, StepPlan, plan_pipeline};
-use phalanx_jobs::items::{BatchId, Item, Piece};
+use phalanx_jobs::items::{BatchId, ChunkStore, Item, Piece};
 use phalanx_operator::api::batches::{BATCH_FILE_BYTES_MAX, BatchFile, BatchForm, FormError, pages};
 use phalanx_operator::forms::batch::{Values, spelling_warning};
 
 use super::source::{LIST, Source, SourceArguments, check_separators, unreadable};
-use super::submit::{Part, hash_uploads};
+use super::submit::Part;
+use super::uploads::UploadPlan;
 use super::warnings::Warnings;
 use crate::exit::Failure;
 use crate::output::plural;
@@ -78,17 +79,18 @@ impl Definition {
     }
 
     /// Checks everything that needs no cluster, opens the sources of items, and hashes the uploads. Returns the
-    /// batch, or the steps of the pipeline. No source reads the directory `out`.
+    /// batch, or the steps of the pipeline. No source reads the directory `out`. Hashing writes to `store`.
     pub(super) async fn prepare(
         &self,
         name: &str,
         id: BatchId,
         out: Option<&Path>,
+        store: &dyn ChunkStore,
     ) -> Result<Vec<Part>, Failure> {
         let steps = self.form.plan().map_err(|error| self.locate(&error))?;
         let mut parts = Vec::new();
         for (step, form) in &steps {
-            let part = self.part(form, name, id, out).await;
+            let part = self.part(form, name, id, out, store).await;
             parts.push(part.map_err(|error| self.locate(&error.in_step(step)))?);
         }
         if self.form.steps.is_empty() {
@@ -116,6 +118,7 @@ impl Definition {
         name: &str,
         id: BatchId,
         out: Option<&Path>,
+        store: &dyn ChunkStore,
     ) -> Result<Part, FormError> {
         let (words, mut arguments) = match &self.origin {
             Origin::Flags(words, source) => (words.clone(), source.clone()),
@@ -133,7 +136,7 @@ impl Definition {
         let has_files = source.root.is_some() || form.each.is_some() && form.pool.is_none();
         let values = Values { count: source.width, columns: &source.columns, has_files, is_open: form.open };
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        let mut command = form.template(&words, values)?;
+        let command = form.template(&words, values)?;
         if source.root.is_some() && !command.pieces().any(|piece| *piece == Piece::In) {
             let text = "the command does not use {in}, the file's path on the worker";
             warnings.input(text).map_err(|error| FormError::new("command", error))?;
@@ -145,13 +148,11 @@ impl Definition {
         if !form.columns.is_empty() || !names_column(texts, &source.columns) {
             source.check_header(warnings).map_err(|error| FormError::new("csv", error))?;
         }
-        let uploads = hash_uploads(&self.directory, &form.local.upload, warnings).await;
-        let uploads = uploads.map_err(|error| FormError::new("upload", error))?;
-        command.uploads = uploads.iter().map(|upload| upload.1.clone()).collect();
         let mut spec = form.spec(name.to_owned(), &command, values)?;
         if let Some(root) = arguments.input_root() {
             spec.fields.set(&InputRoot(root)).map_err(|error| FormError::new("each", error))?;
         }
+        let uploads = UploadPlan::new(&self.directory, form, (&mut spec, &command), store).await?;
         Ok(Part { id, spec, command, uploads, source, is_local: arguments.is_local() })
     }
 

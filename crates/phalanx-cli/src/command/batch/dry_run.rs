@@ -6,13 +6,15 @@ use std::os::unix::ffi::OsStrExt;
 
 use phalanx_batch::internal::Request;
 use phalanx_jobs::items::{Command, Item, Word};
+use phalanx_operator::api::batches::FileTotals;
 use phalanx_operator::forms::batch::show_word;
 use serde_json::{Value, json};
 
 use super::connection::Connection;
 use super::source::unreadable;
 use super::submit::{Part, print_warnings, refuse_empty};
-use super::views::quote;
+use super::uploads::warn_of_lost_links;
+use super::views::{file_totals, quote};
 use crate::exit::Failure;
 use crate::output::{Format, print_json_while_read, print_while_read};
 use crate::target::Target;
@@ -32,6 +34,11 @@ pub(super) async fn run(
     }
     for mut part in parts {
         print_step(&part, format)?;
+        for (verb, totals) in ["upload", "share"].into_iter().zip(FileTotals::of(&part.spec)) {
+            if let (Some(totals), Format::Table) = (totals, format) {
+                errln!("phalanx: would {verb} {}", file_totals(totals));
+            }
+        }
         if print_items(&mut part, format).await? == 0 {
             refuse_empty(&part.spec, is_open)?;
         }
@@ -43,6 +50,7 @@ pub(super) async fn run(
 async fn check(target: &Target, parts: &[Part]) -> Result<(), Failure> {
     let connection = Connection::open(target).await?;
     for part in parts {
+        warn_of_lost_links(&connection, &part.spec).await;
         print_warnings(&connection.call(Request::Check(Box::new(part.spec.clone()))).await?);
     }
     Ok(())

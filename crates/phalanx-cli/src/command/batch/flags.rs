@@ -21,6 +21,9 @@ pub(super) struct ProgramArguments {
     /// Copy a file or directory into the working directory of every item; can be repeated
     #[arg(long, value_name = "PATH", conflicts_with = "cwd")]
     upload: Vec<PathBuf>,
+    /// Like --upload, for large data that items only read: a worker keeps one read-only copy for all its items
+    #[arg(long, value_name = "PATH", conflicts_with = "cwd")]
+    share: Vec<PathBuf>,
     /// Collect each item's standard output as a file of this name, such as '{}.gz'
     #[arg(long, value_name = "NAME", conflicts_with = "pool")]
     stdout: Option<String>,
@@ -127,7 +130,11 @@ impl ProgramArguments {
                 Framing::Frames => PoolFraming::Frames,
             }),
             image: self.image.clone(),
-            local: LocalFiles { upload: self.upload.clone(), ..LocalFiles::default() },
+            local: LocalFiles {
+                upload: self.upload.clone(),
+                share: self.share.clone(),
+                ..LocalFiles::default()
+            },
             ..BatchForm::default()
         })
     }

@@ -14,6 +14,7 @@ mod items;
 pub(super) mod lines;
 mod live;
 mod local;
+mod meter;
 mod order;
 mod printer;
 mod progress;
@@ -24,6 +25,8 @@ mod source;
 mod submit;
 mod table;
 mod template;
+mod upload_paths;
+mod uploads;
 mod views;
 mod warnings;
 

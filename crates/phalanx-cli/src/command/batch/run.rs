@@ -21,7 +21,7 @@ use super::dry_run;
 use super::flags::{ProgramArguments, ScheduleArguments, SchedulingArguments};
 use super::follow::{Reader, is_final};
 use super::live::LiveReader;
-use super::local::{Local, Options};
+use super::local::{Local, Options, PlanningStore, stalled};
 use super::printer::Printer;
 use super::progress::Progress;
 use super::results::{check_downloads, replacement_warning, report_files, summarize};
@@ -122,6 +122,7 @@ impl Run {
                 ("--every", self.schedule.every.is_some()),
             ],
             parallelism: form.max_running.filter(|_| !form.needs.contains_key("cores")),
+            has_files: true,
             has_image: form.steps.values().chain([form]).any(|step| step.image.is_some()),
         };
         let local = Local::prepare(&mut self.target, &options)?;
@@ -165,7 +166,11 @@ impl Run {
             (Some(name), _) if schedule.is_none() || self.name.is_some() => name.clone(),
             (name, _) => format!("{}-{:08x}", name.as_deref().unwrap_or("batch"), id.0 >> 32),
         };
-        let parts = definition.prepare(&name, id, self.out.as_deref()).await?;
+        let store = PlanningStore(self.target.local_files());
+        let parts = definition.prepare(&name, id, self.out.as_deref(), &store).await?;
+        if let Some(files) = &store.0 {
+            parts.iter().for_each(|it| files.claims.add_batch(it.id, &it.spec, &it.command, self.out.is_some()));
+        }
         self.check_out(definition, &parts)?;
         if schedule.is_some() {
             errln!("phalanx: this is a single run; `phalanx schedule apply` creates the file's schedule");
@@ -175,6 +180,7 @@ impl Run {
         }
         let connection = Connection::open(&self.target).await?;
         let directory = self.out.as_deref().map(Directory::open).transpose()?;
+        let directory = directory.map(|it| it.with_local_files(store.0));
         let (mut interrupts, start) = (Interrupts::listen()?, Some(Start { is_open: form.open }));
         let items =
             submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;
@@ -295,11 +301,12 @@ async fn follow_until_signal(
         biased;
         signal = interrupts.next() => Err(signal),
         status = &mut following => Ok(status),
+        failure = Box::pin(stalled(connection, id)) => Ok(Err(failure)),
     };
     let cancel = connection.call(Request::Change(id, Change::Cancel));
     match (&outcome, connection.is_local) {
         (Err(_), true) => drop(tokio::join!(biased; cancel, following)),
-        (Ok(Err(_)), true) => drop(cancel.await),
+        (Ok(Err(_)), true) => drop(timeout(CLEANUP_TIMEOUT, cancel).await),
         _ => {}
     }
     outcome

@@ -9,6 +9,7 @@ use phalanx_operator::forms::{ApiError, time};
 use serde_json::json;
 
 use super::connection::Connection;
+use super::content::Discard;
 use super::definition::Definition;
 use super::dry_run;
 use super::submit::{submit, withdraw};
@@ -36,7 +37,7 @@ pub(crate) async fn apply_schedule(
     let id = BatchId(SystemEntropy::new().bits64());
     let template = format!("template-{id}");
     let out = definition.form.local.out.as_ref().map(|out| definition.directory.join(out));
-    let parts = definition.prepare(&template, id, out.as_deref()).await?;
+    let parts = definition.prepare(&template, id, out.as_deref(), &Discard).await?;
     let has_local_files = parts.iter().any(|part| part.is_local || !part.uploads.is_empty());
     if is_dry_run {
         print_ticks(&timetable, format.output)?;

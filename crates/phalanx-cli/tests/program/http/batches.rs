@@ -53,6 +53,12 @@ fn queue_is_submitted_filled_and_read() {
     site.get("v1/batch/output?name=pad&item=2&file=other").json_with(404);
     site.request("DELETE", "v1/batch?name=pad", &[], "").json_with(200);
     site.get("v1/batch?name=pad").json_with(404);
+
+    let command = ["sh", "-c", "cd $0; touch $(seq 1002); printf last >999", "{outdir}"];
+    post("v1/batch", &json!({"name": "tree", "command": command, "range": "1..1"})).json_with(200);
+    site.get("v1/batch/wait?name=tree").json_with(200);
+    assert_eq!(site.get("v1/batch/results?name=tree").json_with(200)[0]["files"][1_001]["path"], "999");
+    assert_eq!(site.get("v1/batch/output?name=tree&item=1&file=999").body, "last");
 }
 
 /// Returns a pipeline whose second step fails for one item, until the file `fixed` exists.

@@ -101,6 +101,7 @@ fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
             no_header: section.one("no-header").unwrap_or(false),
             jsonl: section.one("jsonl"),
             upload: section.all("upload"),
+            share: section.all("share"),
             out: section.one("out"),
         },
     };

@@ -119,6 +119,7 @@ pub struct LocalFiles {
     pub no_header: bool,
     pub jsonl: Option<PathBuf>,
     pub upload: Vec<PathBuf>,
+    pub share: Vec<PathBuf>,
     pub out: Option<PathBuf>,
 }
 
@@ -271,11 +272,8 @@ impl BatchForm {
         let template =
             postcard::to_extend(command, Vec::new()).map_err(|it| FormError::new("command", it))?;
         if template.len() > PAGE_BYTES_MAX {
-            let (count, limit) = (command.uploads.len(), Size(PAGE_BYTES_MAX as u64));
-            let problem = format!(
-                "the command and its list of {count} uploads exceed {limit}; upload an archive instead of many \
-                 files"
-            );
+            let problem =
+                format!("the command exceeds {}; upload it as a script", Size(PAGE_BYTES_MAX as u64));
             return Err(FormError::new("command", problem));
         }
         let secrets = self.secrets.iter().map(|(variable, source)| SecretRef::new(variable, source));

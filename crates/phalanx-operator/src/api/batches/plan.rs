@@ -137,6 +137,8 @@ impl BatchForm {
         refuse([("no-header", local.no_header && local.csv.is_none())], "needs a file in `csv`")?;
         let uploads = self.dir.is_some() && !local.upload.is_empty();
         refuse([("cwd", uploads)], "uploads need a fresh directory: remove `cwd` or `upload`")?;
+        let shares = self.dir.is_some() && !local.share.is_empty();
+        refuse([("cwd", shares)], "shared files need a fresh directory: remove `cwd` or `share`")?;
         let unpooled = [("image", self.image.is_some()), ("stdout", self.stdout.is_some())];
         refuse(unpooled.into_iter().filter(|_| self.pool.is_some()), "cannot be combined with `pool`")
     }
@@ -176,6 +178,7 @@ impl BatchForm {
         step.secrets = self.secrets.clone().into_iter().chain(step.secrets).collect();
         step.needs = self.needs.clone().into_iter().chain(step.needs).collect();
         step.local.upload.extend_from_slice(&self.local.upload);
+        step.local.share.extend_from_slice(&self.local.share);
         Self {
             image: step.image.or_else(|| self.image.clone()),
             dir: step.dir.or_else(|| self.dir.clone()),

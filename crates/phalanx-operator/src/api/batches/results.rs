@@ -1,6 +1,7 @@
 //! Operations that read the recorded attempts of a batch.
 
 use std::collections::VecDeque;
+use std::future::ready;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,9 @@ pub(super) const TAIL_BYTES: usize = 64 << 10;
 
 /// The size of the largest log that is read to find its end.
 const SCAN_BYTES_MAX: u64 = 16 << 20;
+
+/// The size of the trees of files after which a page of results ends early.
+const TREES_BYTES_MAX: u64 = 4 << 20;
 
 /// The number of items that one request asks for.
 const INDEXES_MAX: usize = 4_096;
@@ -145,8 +149,12 @@ impl OutputReader {
         }
         let content = match file {
             Some(path) => {
-                let file = end.files.into_iter().find(|file| String::from_utf8_lossy(&file.path) == path);
-                file.ok_or_else(|| missing("no such file: its result lists the files"))?.content
+                let store = batches.chunks(batch.id);
+                let mut files = end
+                    .read_files(&*store)
+                    .try_filter(|it| ready(String::from_utf8_lossy(&it.0.path) == path));
+                let file = files.try_next().await.map_err(ApiError::failed)?;
+                file.ok_or_else(|| missing("no such file: its result lists the files"))?.0.content
             }
             None if is_log => end.log,
             None => end.output,
@@ -233,6 +241,12 @@ impl ApiOperation for ListBatchResults {
             rows.extend(results.into_iter().skip(last.map_or(0, |last| last + 1)).map(|it| (cursor, it)));
             next = following;
         }
+        let mut bytes = 0_u64;
+        let full = rows.iter().position(|(_, result)| {
+            bytes = bytes.saturating_add(result.end.tree().map_or(0, |tree| tree.size()));
+            bytes > TREES_BYTES_MAX && self.limit.is_some()
+        });
+        let limit = full.map_or(limit, |last| limit.min(last + 1));
         let has_more = rows.len() > limit;
         rows.truncate(limit);
         let last = rows.last().filter(|_| has_more);
@@ -240,7 +254,11 @@ impl ApiOperation for ListBatchResults {
         cx.notify(Notice::Page { total: None, next });
         let indexes: Vec<u64> = rows.iter().map(|(_, result)| result.index).collect();
         let items = items(&batches, id, &indexes).await?;
-        Ok(rows.iter().zip(&items).map(|((_, result), item)| ItemView::new(result, item)).collect())
+        let (store, mut views) = (batches.chunks(id), Vec::new());
+        for ((_, result), item) in rows.iter().zip(&items) {
+            views.push(ItemView::load(result, item, &*store).await.map_err(ApiError::failed)?);
+        }
+        Ok(views)
     }
 }
 
@@ -264,12 +282,13 @@ impl ApiOperation for GetBatchLogs {
         let item = items(&batches, batch.id, &[self.item - 1]).await?.pop().unwrap_or_default();
         let (store, mut views) = (batches.chunks(batch.id), Vec::new());
         for mut result in results {
-            let mut view = ItemView::new(&result, &item);
+            let mut view = ItemView::load(&result, &item, &*store).await.map_err(ApiError::failed)?;
             (view.output_tail, view.log) =
                 (tail(&result.end.output, &*store).await?, tail(&result.end.log, &*store).await?);
             if result.end.failure.is_some() {
                 result.end.load_partial_files(&*store).await.map_err(ApiError::failed)?;
-                view.partial_files = ItemView::new(&result, &item).files;
+                view.partial_files =
+                    ItemView::load(&result, &item, &*store).await.map_err(ApiError::failed)?.files;
             }
             views.push(view);
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use phalanx::{BatchError, BatchErrorKind, Batches};
 use phalanx_batch::internal::{Request, Response};
-use phalanx_jobs::items::{BatchId, Content};
+use phalanx_jobs::items::{BatchId, Content, TreeEntry, read_tree};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +58,17 @@ async fn read_one_file(batches: &Batches, template: BatchId) -> Result<(), Batch
         let Some(batch) = status(id).await? else { continue };
         let uploads = command_of(&batch.spec).map(|command| command.uploads).unwrap_or_default();
         let mut files: Vec<Content> = uploads.into_iter().map(|file| file.content).collect();
+        for tree in batch.spec.uploads().into_iter().flat_map(|it| it.shared.into_iter().chain([it.tree])) {
+            // An inline tree is in the cluster state, and outlives its files.
+            if let Content::Inline(_) = tree {
+                let store = batches.chunks(id);
+                for entry in read_tree(&tree, &*store).collect::<Vec<_>>().await {
+                    let Ok(TreeEntry::File(file, _)) = entry else { continue };
+                    files.push(file.content);
+                }
+            }
+            files.push(tree);
+        }
         if let Response::Items(items) =
             batches.call(Request::Items(id, (0..batch.items.min(ITEMS_MAX)).collect())).await?
         {

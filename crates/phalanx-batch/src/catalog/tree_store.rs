@@ -1,0 +1,43 @@
+//! Reads the trees of results on a control node, and distinguishes temporary errors from permanent ones.
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
+
+use crate::error::{BatchError, BatchErrorKind};
+use crate::files::Files;
+use crate::model::Spec;
+
+/// The chunks of a batch, and the first error in reading them.
+pub(super) struct TreeStore<'a> {
+    files: &'a Files,
+    holder: BatchId,
+    data_set: Option<&'a str>,
+    error: OnceLock<BatchError>,
+}
+
+impl<'a> TreeStore<'a> {
+    pub(super) fn new(files: &'a Files, id: BatchId, spec: &'a Spec) -> Self {
+        Self { files, holder: spec.group_id(id), data_set: spec.data_set.as_deref(), error: OnceLock::new() }
+    }
+
+    /// Returns the cause of a reader's error. If every chunk was read, the tree itself is invalid.
+    pub(super) fn explain(&self, error: ContentError) -> BatchError {
+        self.error.get().cloned().unwrap_or_else(|| BatchError::new(BatchErrorKind::Storage, error))
+    }
+}
+
+impl ChunkStore for TreeStore<'_> {
+    fn put(&self, _: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        Box::pin(async { Err(ContentError("the store is read-only".to_owned())) })
+    }
+
+    fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+        Box::pin(async move {
+            let chunk = self.files.get(self.holder, self.data_set, hash).await;
+            chunk.map_err(|error| ContentError(self.error.get_or_init(|| error).to_string()))
+        })
+    }
+}

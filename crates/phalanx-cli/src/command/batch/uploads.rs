@@ -1,0 +1,226 @@
+//! Turns `--upload` and `--share` into trees, and sends them.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use futures_util::{TryStreamExt, stream};
+use phalanx::BatchErrorKind;
+use phalanx_batch::internal::{PAGE_BYTES_MAX, Request, Spec};
+use phalanx_jobs::items::{
+    ChunkStore, Command, Content, ContentError, Item, NamedFile, TreeEntry, Uploads, ages, transfer_files,
+    write_tree,
+};
+use phalanx_operator::api::batches::{BatchForm, FormError};
+
+use super::connection::Connection;
+use super::content::send_file;
+use super::upload_paths::{Found, Kind, Root, find};
+use super::warnings::{self, Warnings};
+use crate::compat::remote_failure;
+use crate::exit::Failure;
+use crate::output::plural;
+
+/// The total size of the small files that stay inline, so that a batch with a few scripts takes one request.
+const INLINE_BYTES_MAX: u64 = 2 << 10;
+
+/// The hashed uploads and shared files of a batch or step.
+#[derive(Default)]
+pub(super) struct UploadPlan {
+    /// The entries that each slot gets, and the shared ones.
+    trees: [Vec<TreeEntry>; 2],
+    /// The local files that must be sent as chunks, and their expected contents.
+    files: Vec<(PathBuf, Content)>,
+    /// The batch's reference to the trees. A single file needs none.
+    uploads: Option<Uploads>,
+}
+
+impl UploadPlan {
+    /// Hashes the uploads of a form by writing them to `store`, and adds them to the `spec` of its `command`.
+    pub(super) async fn new(
+        directory: &Path,
+        form: &BatchForm,
+        (spec, command): (&mut Spec, &Command),
+        store: &dyn ChunkStore,
+    ) -> Result<Self, FormError> {
+        let mut roots = Vec::new();
+        for (key, paths, is_shared) in
+            [("upload", &form.local.upload, false), ("share", &form.local.share, true)]
+        {
+            for path in paths {
+                roots
+                    .push(Root::new(directory, path, is_shared).map_err(|error| FormError::new(key, error))?);
+            }
+        }
+        let plan = async {
+            let found = find(&roots, reserved(command))?;
+            warn_of_skipped(&found, Warnings { strict: form.strict })?;
+            let mut plan = Self::hash(found, store).await.map_err(|error| error.to_string())?;
+            if !matches!(plan.trees[0][..], [] | [TreeEntry::File(..)]) {
+                plan.uploads = Some(plan.write_trees(store).await.map_err(|error| error.0)?);
+            }
+            plan.attach(spec, command.clone()).map(|()| plan)
+        };
+        let key = if form.local.upload.is_empty() { "share" } else { "upload" };
+        plan.await.map_err(|error| FormError::new(key, error))
+    }
+
+    async fn hash(found: Vec<Found<'_>>, store: &dyn ChunkStore) -> Result<Self, Failure> {
+        let mut ages = [false, true].map(|is_shared| {
+            let times = found.iter().filter_map(|it| match it.kind {
+                Kind::File { modified } if it.root.is_shared == is_shared => Some(modified),
+                _ => None,
+            });
+            ages(times).into_iter()
+        });
+        let (mut plan, mut inline_bytes, mut share) = (Self::default(), [0; 2], None);
+        for it in found {
+            let (path, tree) = (bytes(&it.name), usize::from(it.root.is_shared));
+            plan.trees[tree].push(match &it.kind {
+                Kind::File { .. } => {
+                    let (mut content, is_executable) = send_file(store, &it.path()).await?;
+                    inline_bytes[tree] +=
+                        if let Content::Inline(bytes) = &content { bytes.len() as u64 } else { 0 };
+                    if inline_bytes[tree] > INLINE_BYTES_MAX {
+                        content = content.spill(store).await.map_err(unsent)?;
+                    }
+                    let is_sent = is_stored(&content) && store.whole_files().is_none();
+                    plan.files.extend(is_sent.then(|| (it.path(), content.clone())));
+                    TreeEntry::File(
+                        NamedFile { path, is_executable, content },
+                        ages[tree].next().unwrap_or(0),
+                    )
+                }
+                Kind::Directory => TreeEntry::Directory(path),
+                Kind::Link(target) => TreeEntry::Link { path, target: bytes(target) },
+                Kind::Skipped => continue,
+            });
+            if it.root.is_shared && !share.as_ref().is_some_and(|share| it.name.starts_with(share)) {
+                plan.trees[0].push(TreeEntry::Shared(bytes(&it.name)));
+                share = Some(it.name);
+            }
+        }
+        Ok(plan)
+    }
+
+    async fn write_trees(&self, store: &dyn ChunkStore) -> Result<Uploads, ContentError> {
+        let [own, shared] = &self.trees;
+        let totals =
+            |tree| files(tree).fold((0, 0), |(count, bytes), file| (count + 1, bytes + file.content.size()));
+        Ok(Uploads {
+            tree: write_tree(own, store).await?,
+            shared: if shared.is_empty() { None } else { Some(write_tree(shared, store).await?) },
+            totals: totals(own),
+            shared_totals: totals(shared),
+            links: own.iter().filter(|entry| matches!(entry, TreeEntry::Link { .. })).count() as u64,
+        })
+    }
+
+    /// Adds the trees to a spec, and also the list of files if nodes of 0.1.13 could run the batch with it.
+    fn attach(&self, spec: &mut Spec, mut command: Command) -> Result<(), String> {
+        let [own, shared] = &self.trees;
+        command.uploads = files(own).cloned().collect();
+        let program = command.words.first().map(|word| word.expand(0, &Item::default(), None, b""));
+        let linked_program = program.as_ref().and_then(|it| it.strip_prefix(b"./")).filter(|program| {
+            let mut links =
+                own.iter().filter(|it| matches!(it, TreeEntry::Link { .. } | TreeEntry::Shared(_)));
+            links.any(|link| as_path(program).starts_with(as_path(link.path())))
+        });
+        if let Some(path) = linked_program.map(Bytes::copy_from_slice) {
+            command.uploads.push(NamedFile { path, is_executable: true, content: Content::default() });
+        }
+        spec.template = postcard::to_extend(&command, Vec::new()).map_err(|error| error.to_string())?.into();
+        let Some(uploads) = &self.uploads else { return Ok(()) };
+        spec.set_uploads(uploads.clone()).map_err(|error| error.to_string())?;
+        if shared.is_empty() && linked_program.is_none() && spec.template.len() <= PAGE_BYTES_MAX {
+            return Ok(());
+        }
+        // Without the list, a worker would notice this only when it starts an item.
+        let is_taken = |name: &&&str| own.iter().any(|entry| as_path(entry.path()).starts_with(name));
+        if let Some(name) = reserved(&command).iter().find(is_taken) {
+            return Err(format!("{name} collides with the item's own directory {name}/: rename it"));
+        }
+        *spec = spec.without_upload_list().ok_or("the batch has too many settings")?;
+        Ok(())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.trees[0].is_empty()
+    }
+
+    /// Returns the number of bytes that [`send`](Self::send) stores.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        let trees = self.uploads.iter().flat_map(|it| it.shared.iter().chain([&it.tree]));
+        self.files
+            .iter()
+            .map(|(_, content)| content)
+            .chain(trees)
+            .filter(|it| is_stored(it))
+            .map(Content::size)
+            .sum()
+    }
+
+    /// Stores the files and the trees. Fails if a file has changed since it was hashed.
+    pub(super) async fn send(self, store: &dyn ChunkStore) -> Result<(), Failure> {
+        let sends = self.files.iter().map(|(path, expected)| {
+            (expected.size(), async move {
+                let content = send_file(store, path).await?.0.spill(store).await.map_err(unsent)?;
+                let changed = || Failure::failed(format!("{} changed during the upload", path.display()));
+                (content == *expected).then_some(()).ok_or_else(changed)
+            })
+        });
+        let trees = async { self.write_trees(store).await.map_err(unsent) };
+        tokio::try_join!(transfer_files(stream::iter(sends)).try_collect::<()>(), trees).map(drop)
+    }
+}
+
+/// Warns if the control node is too old for trees, so that only the list of regular files reaches it.
+pub(super) async fn warn_of_lost_links(connection: &Connection, spec: &Spec) {
+    let links = spec.uploads().filter(|_| !spec.fields.has_critical()).map_or(0, |uploads| uploads.links);
+    if links > 0
+        && let Some(spec) = spec.without_upload_list()
+        && let Err(error) = connection.retry(Request::Check(Box::new(spec))).await
+        && error.kind() == BatchErrorKind::Unsupported
+    {
+        let links = plural(links, "symbolic link");
+        warnings::print(&format!(
+            "a control node is too old for links, and skips {links} of the uploads: upgrade it"
+        ));
+    }
+}
+
+fn warn_of_skipped(found: &[Found<'_>], warnings: Warnings) -> Result<(), String> {
+    let mut skipped = found.iter().filter(|it| it.kind == Kind::Skipped);
+    let Some(first) = skipped.next() else { return Ok(()) };
+    warnings.input(&format!(
+        "skipping {}, such as {}: a link is kept only if its target is sent too",
+        plural(skipped.count() + 1, "symbolic link or special file"),
+        first.path().display()
+    ))
+}
+
+/// Returns the names of the directories that a worker creates for each item.
+fn reserved(command: &Command) -> &'static [&'static str] {
+    if command.reads_inputs() { &["in", "out", "inputs"] } else { &["in", "out"] }
+}
+
+fn files(tree: &[TreeEntry]) -> impl Iterator<Item = &NamedFile> {
+    tree.iter().filter_map(|entry| if let TreeEntry::File(file, _) = entry { Some(file) } else { None })
+}
+
+fn is_stored(content: &Content) -> bool {
+    matches!(content, Content::Stored { .. })
+}
+
+fn unsent(ContentError(error): ContentError) -> Failure {
+    remote_failure("cannot store the uploads", &error)
+}
+
+fn bytes(path: &Path) -> Bytes {
+    Bytes::copy_from_slice(path.as_os_str().as_bytes())
+}
+
+fn as_path(bytes: &[u8]) -> &Path {
+    OsStr::from_bytes(bytes).as_ref()
+}
