@@ -68,4 +68,5 @@ pub mod internal {
     };
     pub use crate::shared::tables::{Mirror, TableSpec, table};
     pub use crate::{builtin_class, metric_definitions};
+    pub use phalanx_transport::{ByteStream, Seams, Ticket, TicketDialler, TicketListener};
 }

@@ -13,7 +13,7 @@ use phalanx_jobs::{
     WorkerSettings,
 };
 use phalanx_transport::{
-    BindError, ClusterId, Credential, Endpoint, EndpointConfig, LocalNode, Login, WireRange,
+    BindError, ClusterId, Credential, Endpoint, EndpointConfig, LocalNode, Login, TicketListener, WireRange,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -64,6 +64,8 @@ pub struct Setup {
     pub wire: WireRange,
     /// The tracer that records the spans of calls.
     pub tracer: Option<Arc<dyn Tracer>>,
+    /// Whether a worker accepts file transfers from other workers and clients.
+    pub peer_transfers: bool,
     error: Option<StartError>,
 }
 
@@ -100,6 +102,8 @@ pub struct NodeContext {
     cluster_id: ClusterId,
     /// Signs and verifies data on behalf of the cluster. Only control nodes can sign.
     pub seal: Arc<dyn ClusterSeal>,
+    /// The listener for file transfers, until the service that answers them takes it.
+    pub tickets: Option<TicketListener>,
     services: Services,
 }
 
@@ -122,6 +126,7 @@ impl Setup {
             environment: None,
             wire: WireRange::SUPPORTED,
             tracer: None,
+            peer_transfers: false,
             error: None,
         }
     }
@@ -187,7 +192,7 @@ impl Setup {
         let local = LocalNode { cluster: self.cluster.clone(), boot: boot.clone(), role };
         let bind = Bind { wire: self.wire, config, local, previous, credential: self.credential, listen };
         let for_socket = Environment { spawn: spawn.for_socket(), ..environment.clone() };
-        let endpoint = bind.run(for_socket, links.clone()).await?;
+        let (endpoint, tickets) = bind.run(for_socket, links.clone(), self.peer_transfers).await?;
         let resolver = RecordingResolver::new(environment.resolver.clone(), endpoint.host_names());
         let environment = Environment { resolver, ..environment };
         let (mut classes, mut jobs, metrics) = (self.jobs.names(), self.jobs, MetricsHandler::default());
@@ -216,6 +221,7 @@ impl Setup {
             cluster: self.cluster,
             cluster_id,
             seal,
+            tickets,
             services: Services::new(),
         })
     }
@@ -265,7 +271,12 @@ struct Bind {
 impl Bind {
     /// Binds the endpoint on the framework's runtime, because a socket belongs to the runtime that creates
     /// it.
-    async fn run(self, environment: Environment, links: SharedLinks) -> Result<Endpoint, StartError> {
+    async fn run(
+        self,
+        environment: Environment,
+        links: SharedLinks,
+        accepts_tickets: bool,
+    ) -> Result<(Endpoint, Option<TicketListener>), StartError> {
         let (sender, endpoint) = oneshot::channel();
         let spawn = environment.spawn.clone();
         spawn.spawn(Box::pin(async move {
@@ -276,8 +287,13 @@ impl Bind {
             if let (Ok(endpoint), Some(previous)) = (&bound, previous) {
                 endpoint.follow(previous);
             }
+            let tickets = bound.as_ref().ok().filter(|_| accepts_tickets).and_then(|endpoint| {
+                let warn =
+                    |error| tracing::warn!(%error, "cannot listen for file transfers; they are relayed");
+                endpoint.listen_for_tickets().map_err(warn).ok()
+            });
             // The caller may have cancelled the start.
-            let _ = sender.send(bound);
+            let _ = sender.send(bound.map(|endpoint| (endpoint, tickets)));
         }));
         let stopped = |_| StartError::Runtime(std::io::Error::other("the node's threads have stopped"));
         Ok(endpoint.await.map_err(stopped)??)

@@ -27,6 +27,7 @@ mod proxy;
 mod quic;
 mod seams;
 mod tcp;
+mod ticket;
 mod tls;
 mod traffic;
 mod trust;
@@ -56,6 +57,8 @@ pub use network_tokio::TokioNetwork;
 pub use proxy::{FindingProxy, HttpProxy};
 pub use seams::{Seams, TlsProvider};
 pub use tcp::websocket::{UpgradeError, UpgradeRequest, WebSocketStream, refusal as upgrade_refusal};
+#[doc(hidden)]
+pub use ticket::{Ticket, TicketDialler, TicketListener};
 #[doc(hidden)]
 pub use trust::EncryptionKey;
 pub use trust::{

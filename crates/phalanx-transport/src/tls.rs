@@ -24,6 +24,8 @@ use crate::seams::TlsProvider;
 pub(crate) const ALPN: &[u8] = b"phalanx/1";
 /// The ALPN protocol of a bulk connection, which carries the bulk streams of a QUIC link.
 pub(crate) const ALPN_BULK: &[u8] = b"phalanx-annex/1";
+/// The ALPN protocol of a ticket connection.
+pub(crate) const ALPN_TICKET: &[u8] = b"phalanx-ticket/1";
 /// The ALPN protocol of WebSocket connections, which start as HTTP.
 pub(crate) const ALPN_HTTP: &[u8] = b"http/1.1";
 /// The server name that TLS requires. Neither end checks it.

@@ -100,6 +100,12 @@ impl Environment {
         })
     }
 
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ticket_dialler(&self) -> Option<phalanx_transport::TicketDialler> {
+        phalanx_transport::TicketDialler::new(&self.seams())
+    }
+
     /// Returns the number of cores that the process may use. Slurm does not always enforce its allocation.
     #[doc(hidden)]
     #[must_use]

@@ -2,6 +2,7 @@
 //! that link can compute, and that is valid only for this TLS session. The link has already established the
 //! peer's identity and role.
 
+use ring::digest::SHA256_OUTPUT_LEN;
 use ring::hmac;
 
 use super::channel::{BytesChannel, Channel as _, ChannelError};
@@ -60,7 +61,7 @@ fn key(key: &[u8; KEY_BYTES]) -> hmac::Key {
 /// connection belongs to, and this end's HMAC tag. Then verifies the acceptor's tag.
 pub(crate) async fn authenticate_outgoing(
     io: &mut dyn ByteStream,
-    name: &Name,
+    name: &[u8],
     secret: &[u8; KEY_BYTES],
     exporter: &[u8; EXPORTER_BYTES],
 ) -> Result<(), BulkAuthError> {
@@ -77,12 +78,12 @@ pub(crate) async fn authenticate_outgoing(
 /// for that name.
 pub(crate) async fn authenticate_incoming<Link>(
     io: &mut dyn ByteStream,
-    find: impl FnOnce(&Name) -> Option<([u8; KEY_BYTES], Link)>,
+    find: impl FnOnce(&[u8]) -> Option<([u8; KEY_BYTES], Link)>,
     exporter: &[u8; EXPORTER_BYTES],
 ) -> Result<Link, BulkAuthError> {
     let mut channel = BytesChannel(io);
     let message = channel.receive().await?;
-    let (name, tag) = message.split_first_chunk().ok_or(BulkAuthError::Malformed)?;
+    let (name, tag) = message.split_last_chunk::<SHA256_OUTPUT_LEN>().ok_or(BulkAuthError::Malformed)?;
     let (secret, link) = find(name).ok_or(BulkAuthError::Unknown)?;
     let key = key(&secret);
     hmac::verify(&key, &signed(End::Dialler, exporter), tag).map_err(|_| BulkAuthError::WrongTag)?;
@@ -105,7 +106,7 @@ mod tests {
         known: Name,
     ) -> (Result<(), BulkAuthError>, Result<&'static str, BulkAuthError>) {
         let (mut a, mut b) = duplex(1024);
-        let find = |name: &Name| (*name == known).then_some((acceptor, "the link"));
+        let find = |name: &[u8]| (*name == known).then_some((acceptor, "the link"));
         tokio::join!(
             async move { authenticate_outgoing(&mut a, &NAME, &dialler, &dialler_exporter).await },
             async move { authenticate_incoming(&mut b, find, &acceptor_exporter).await }

@@ -351,6 +351,10 @@ impl Authenticator {
                 }
                 None
             }
+            Ok(Ok((Purpose::Ticket, secured))) => {
+                let _ = timeout_at(deadline, tcp.tickets.get()?.incoming(secured)).await;
+                None
+            }
             // Probably a scanner. Such failures are too easy to cause to be logged above debug level.
             Ok(Err(error)) => {
                 tracing::debug!(%remote, %error, "an incoming TCP connection failed during TLS or WebSocket setup");

@@ -142,7 +142,10 @@ impl BulkConnector {
         // A peer that guesses a name can only invalidate that name. It cannot attach to the link without the
         // key.
         let link = |name: &Name| self.expected().remove(name).and_then(|link| link.upgrade());
-        let key = |name: &Name| link(name).and_then(|link| Some((link.bulk_key(name)?, link)));
+        let key = |name: &[u8]| {
+            let name = name.try_into().ok()?;
+            link(name).and_then(|link| Some((link.bulk_key(name)?, link)))
+        };
         match timeout_at(deadline, authenticate_incoming(&mut secured.io, key, &exporter)).await {
             Ok(Ok(link)) => self.attach(&link, End::Acceptor, secured),
             Ok(Err(error)) => {

@@ -35,6 +35,7 @@ use crate::quic::settings::Settings;
 use crate::quic::socket::Adapter;
 use crate::seams::{Seams, SpawnRuntime};
 use crate::tcp::{Sockets, TcpLinks, TcpSide};
+use crate::ticket::TicketListener;
 use crate::tls::Tls;
 use crate::trust::{Credential, LocalNode, check_name};
 
@@ -134,6 +135,13 @@ impl Endpoint {
     #[doc(hidden)]
     pub fn announce_anchors(&self) {
         self.0.authenticator.knows_anchors.get_or_init(|| ());
+    }
+
+    /// Makes an endpoint without a TCP listener accept ticket connections. Call this before the first
+    /// [`accept`](Self::accept), which runs their handshakes within the same limits as those of links.
+    #[doc(hidden)]
+    pub fn listen_for_tickets(&self) -> std::io::Result<TicketListener> {
+        self.0.tcp.as_ref().ok_or(std::io::ErrorKind::Unsupported)?.listen_for_tickets(self.0.local_addr)
     }
 
     /// Binds an endpoint without checking that the credential permits the role, as a malicious node would.

@@ -8,7 +8,8 @@ mod sockets;
 pub(crate) mod websocket;
 
 pub(crate) use links::TcpLinks;
-pub(crate) use side::{Purpose, TcpSide};
+pub(crate) use read_ahead::ReadAhead;
+pub(crate) use side::{Purpose, TcpSide, export};
 pub(crate) use sockets::Sockets;
 
 use crate::handshake::EXPORTER_BYTES;

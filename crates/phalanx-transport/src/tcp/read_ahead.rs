@@ -17,7 +17,7 @@ const BUSY_BYTES_MIN: usize = 4 * 1024;
 
 /// A connection that reads ahead while it is busy. An idle connection has no buffer, because there may be
 /// thousands.
-pub(super) struct ReadAhead {
+pub(crate) struct ReadAhead {
     io: Box<dyn ByteStream>,
     /// The read-ahead buffer, which is unallocated while the connection is not busy.
     buffer: Vec<u8>,
@@ -27,7 +27,7 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    pub(super) fn new(io: Box<dyn ByteStream>) -> Self {
+    pub(crate) fn new(io: Box<dyn ByteStream>) -> Self {
         Self { io, buffer: Vec::new(), filled: 0, taken: 0 }
     }
 }

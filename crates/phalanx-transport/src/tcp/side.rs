@@ -3,13 +3,14 @@
 use std::future::{pending, poll_fn};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
 use phalanx_base::{Entropy, TransportKind};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ConnectionCommon, ServerConfig};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -20,12 +21,14 @@ use crate::canonical::canonical;
 use crate::close::LinkLost;
 use crate::config::EndpointConfig;
 use crate::dial_error::DialError;
+use crate::entropy::random_bytes;
 use crate::handshake::{EXPORTER_BYTES, EXPORTER_LABEL};
 use crate::host_names::HostNames;
 use crate::mux::carrier::Route;
 use crate::network::{ByteStream, Tcp, TcpListener};
 use crate::proxy;
-use crate::tls::{ALPN, ALPN_BULK, ALPN_HTTP, TlsOverTcp};
+use crate::ticket::{TicketAcceptor, TicketListener};
+use crate::tls::{ALPN, ALPN_BULK, ALPN_HTTP, ALPN_TICKET, TlsOverTcp};
 
 /// How long to wait after a failed accept, for example when the process has too many open files.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -45,6 +48,7 @@ const PROXY_AND_DIRECT_TIMEOUT: Duration = Duration::from_millis(4_500);
 pub(crate) enum Purpose {
     Link,
     Bulk,
+    Ticket,
 }
 
 pub(crate) struct TcpSide {
@@ -60,6 +64,7 @@ pub(crate) struct TcpSide {
     /// The host names under which peers were configured.
     pub(crate) names: HostNames,
     pub(crate) links: TcpLinks,
+    pub(crate) tickets: OnceLock<TicketAcceptor>,
 }
 
 impl TcpSide {
@@ -87,7 +92,21 @@ impl TcpSide {
             entropy,
             names: HostNames::default(),
             links,
+            tickets: OnceLock::new(),
         }
+    }
+
+    /// Listens for ticket connections and nothing else. Uses any free port if that of `address` is taken.
+    pub(crate) fn listen_for_tickets(&self, address: SocketAddr) -> io::Result<TicketListener> {
+        let listener = self.tcp.listen(address).or_else(|_| self.tcp.listen((address.ip(), 0).into()))?;
+        let address = listener.local_addr().unwrap_or(address);
+        let mut server = ServerConfig::clone(&self.server);
+        server.alpn_protocols = vec![ALPN_TICKET.to_vec()];
+        let (secret, (sender, connections)) = (random_bytes(&*self.entropy), mpsc::channel(1));
+        let acceptor = TicketAcceptor { server: Arc::new(server), secret, connections: sender };
+        self.tickets.set(acceptor).map_err(|_| io::ErrorKind::AddrInUse)?;
+        *self.listener() = Some(listener);
+        Ok(TicketListener { address, secret, connections })
     }
 
     fn listener(&self) -> MutexGuard<'_, Option<Box<dyn TcpListener>>> {
@@ -125,12 +144,17 @@ impl TcpSide {
         io: Box<dyn ByteStream>,
         remote: SocketAddr,
     ) -> io::Result<(Purpose, Secured)> {
-        let stream = TlsAcceptor::from(self.server.clone()).accept(ReadAhead::new(io)).await?;
+        let server = self.tickets.get().map_or(&self.server, |tickets| &tickets.server);
+        let stream = TlsAcceptor::from(server.clone()).accept(ReadAhead::new(io)).await?;
         let (_, session) = stream.get_ref();
         let (exporter, protocol) = (export(&**session), session.alpn_protocol().map(<[u8]>::to_vec));
         match protocol.as_deref() {
-            Some(protocol @ (ALPN | ALPN_BULK)) => {
-                let purpose = if protocol == ALPN { Purpose::Link } else { Purpose::Bulk };
+            Some(protocol @ (ALPN | ALPN_BULK | ALPN_TICKET)) => {
+                let purpose = match protocol {
+                    ALPN => Purpose::Link,
+                    ALPN_BULK => Purpose::Bulk,
+                    _ => Purpose::Ticket,
+                };
                 let route = Route { remote, transport: TransportKind::Tls };
                 Ok((purpose, Secured { io: Box::new(stream), exporter, route }))
             }
@@ -278,6 +302,6 @@ fn lost(error: &io::Error) -> DialError {
 }
 
 /// Exports keying material that only the two ends of the TLS session can compute.
-fn export<Data>(session: &ConnectionCommon<Data>) -> Option<[u8; EXPORTER_BYTES]> {
+pub(crate) fn export<Data>(session: &ConnectionCommon<Data>) -> Option<[u8; EXPORTER_BYTES]> {
     session.export_keying_material([0; EXPORTER_BYTES], EXPORTER_LABEL, Some(b"")).ok()
 }
