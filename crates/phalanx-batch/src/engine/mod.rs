@@ -105,6 +105,12 @@ impl Schedulers {
         }
     }
 
+    /// Returns whether no node needs the list of uploads in a batch's command.
+    pub(crate) async fn all_read_trees(&self, spec: &Spec) -> bool {
+        let (service, view, class) = (self.service.clone(), self.view.borrow().clone(), spec.class.clone());
+        self.on_node(async move { check::all_read_trees(&service, &view, &class).await }).await == Some(true)
+    }
+
     /// Runs `work` on the node's runtime. Returns `None` if the node stops.
     async fn on_node<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> Option<T> {
         let ((sender, output), work) = (oneshot::channel(), Box::pin(work));

@@ -14,7 +14,7 @@ pub(super) use phalanx_base::fields::encoded_len as size;
 use phalanx_base::fields::{Extensible, Fields};
 use phalanx_base::{Generation, NodeId, fields};
 use phalanx_jobs::internal::SecretValues;
-use phalanx_jobs::items::{BatchId, Cause, END_BYTES_MAX, ItemEnd, ItemFailure};
+use phalanx_jobs::items::{BatchId, Cause, ChunkHash, END_BYTES_MAX, ItemEnd, ItemFailure};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{CallOptions, ControlService, JobClass};
 use phalanx_node::internal::builtin_class;
@@ -126,12 +126,14 @@ pub(super) struct Order {
     pub(super) fields: Fields<Self>,
 }
 
-/// A batch's place among those that wait. An order has it with an introduction, and while its flag is set.
+/// A batch's place among those that wait. An order has it with an introduction, and while one of its flags is set.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Standing {
     pub(super) created_ms: u64,
     /// Whether as many other workers reserve resources for the batch as it has waiting items.
     pub(super) is_reserved_elsewhere: bool,
+    /// Whether a batch of pooled processes is closed, and has too few items left for each worker to get one.
+    pub(super) is_ending: bool,
 }
 
 impl Extension for Standing {
@@ -235,9 +237,47 @@ impl Extension for Condition {
     const IS_CRITICAL: bool = false;
 }
 
+/// The sorted keys of the large files that a worker has cached for a batch's owner. A report on a pipeline's step has
+/// them when they have changed. They are only a hint.
+#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Cached(Vec<u32>);
+
+impl Cached {
+    /// The number of keys that fit into a report's fields.
+    const KEYS_MAX: usize = 1_024;
+
+    pub(super) fn new(files: impl Iterator<Item = ChunkHash>) -> Self {
+        let mut keys: Vec<_> = files.take(Self::KEYS_MAX).map(|hash| Self::key(&hash)).collect();
+        keys.sort_unstable();
+        Self(keys)
+    }
+
+    pub(super) fn key(&[a, b, c, d, ..]: &ChunkHash) -> u32 {
+        u32::from_le_bytes([a, b, c, d])
+    }
+
+    pub(super) fn has(&self, key: u32) -> bool {
+        self.0.binary_search(&key).is_ok()
+    }
+}
+
+impl Extension for Cached {
+    const TAG: u16 = 2;
+    const IS_CRITICAL: bool = false;
+}
+
+/// Marks a request for items whose slot an earlier step of the pipeline could use instead.
+#[derive(Serialize, Deserialize)]
+pub(super) struct EarlierWork;
+
+impl Extension for EarlierWork {
+    const TAG: u16 = 3;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Report {
     const KIND: u8 = 7;
-    const TAGS: &'static [u16] = &[Condition::TAG];
+    const TAGS: &'static [u16] = &[Condition::TAG, Cached::TAG, EarlierWork::TAG];
 }
 
 impl Report {

@@ -22,10 +22,11 @@ use tokio::time::{Instant, timeout};
 
 use super::attempts::{Attempt, Attempts, COLLECTION_TIMEOUT, Salvage};
 use super::protocol::{
-    Call, FieldsRunnerClass, RunnerClass, bounded, encode, failure, shortened, worker_fault,
+    Cached, Call, EarlierWork, FieldsRunnerClass, Report, RunnerClass, bounded, encode, failure, shortened,
+    worker_fault,
 };
 use super::runner::{Action, Mode, Runner, Start};
-use crate::files::Courier;
+use crate::files::{Courier, Peers};
 use crate::model::Spec;
 use crate::options::{Strict, ThreadLimit};
 
@@ -47,7 +48,7 @@ enum Input {
 }
 
 /// Starts the runner of a worker or of a control node.
-pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier) {
+pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Peers>) {
     let (sender, inbox) = mpsc::channel(INBOX_MAX);
     let launchers = Launchers {
         worker: cx.boot.node.clone(),
@@ -61,10 +62,12 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier) {
         core,
         launchers,
         courier,
+        peers,
         sender: sender.clone(),
         attempts: Attempts::new(cx.boot.generation),
         stopping: Vec::new(),
         leaving: Vec::new(),
+        reported: BTreeMap::new(),
         warned_at: None,
     };
     cx.spawn.spawn(Box::pin(driver.run(inbox)));
@@ -150,10 +153,13 @@ struct Driver {
     core: Runner<oneshot::Sender<Bytes>>,
     launchers: Launchers,
     courier: Courier,
+    peers: Arc<Peers>,
     sender: mpsc::Sender<Input>,
     attempts: Attempts,
     stopping: Vec<oneshot::Sender<()>>,
     leaving: Vec<oneshot::Sender<()>>,
+    /// The cached files that were last reported for each step, and the epoch of that report.
+    reported: BTreeMap<BatchId, (u64, Cached)>,
     warned_at: Option<Instant>,
 }
 
@@ -248,22 +254,42 @@ impl Driver {
         match action {
             Action::Start(start) => self.start(now, start),
             Action::Kill(run) => self.attempts.running.get(&run).into_iter().for_each(|it| it.stop.request()),
-            // A caller that has given up asks again.
-            Action::Reply(sender, reply) => _ = sender.send(encode(&reply)),
+            Action::Reply(sender, mut reply) => {
+                let reports = reply.iter_mut().flat_map(|reply| &mut reply.reports);
+                reports.for_each(|report| self.add_cached(report));
+                // A caller that has given up asks again.
+                _ = sender.send(encode(&reply));
+            }
             Action::Release(batch, spec) => {
+                self.reported.remove(&batch);
                 self.launchers.get(&spec.class).iter().for_each(|one| one.release(batch))
             }
         }
     }
 
+    fn add_cached(&mut self, report: &mut Report) {
+        let Some((spec, owner)) = self.core.fed_step(report.batch) else { return };
+        if report.wanted > 0 && self.core.has_earlier_work(spec) {
+            // Without this hint, the worker only takes an item whose input it lacks.
+            let _ = report.fields.set(&EarlierWork);
+        }
+        let files = self.launchers.get(&spec.class).into_iter().flat_map(|launcher| launcher.cached(owner));
+        let current = (report.epoch, Cached::new(files.map(|(_, hash)| hash)));
+        if self.reported.get(&report.batch) != Some(&current) && report.fields.set(&current.1).is_ok() {
+            self.reported.insert(report.batch, current);
+        }
+    }
+
     fn start(&mut self, started_at: Instant, start: Start) {
-        let Start { batch, owner, run, spec, needs, devices, secrets, index, ticket, item, is_followed } =
-            start;
+        let Start { batch, owner, run, spec, needs, devices, secrets, index, ticket, item, .. } = start;
         let (stop, probe, attempt) = (StopSignal::default(), Probe::default(), ticket.attempt);
         let entry = Attempt { batch, index, ticket, started_at, stop: stop.clone(), probe: probe.clone() };
         self.attempts.running.insert(run, entry);
-        let (launcher, store, sender) =
-            (self.launchers.get(&spec.class), self.courier.store(batch), self.sender.clone());
+        let (launcher, store, sender) = (
+            self.launchers.get(&spec.class),
+            self.peers.store(batch, self.courier.store(batch)),
+            self.sender.clone(),
+        );
         let (template, timeout) = (spec.template.clone(), spec.timeout);
         let inputs = spec.step.as_ref().and_then(|step| step.inputs.clone());
         let input = ItemRun {
@@ -279,9 +305,11 @@ impl Driver {
             devices,
             secrets,
             store,
+            uploads: spec.uploads(),
             input_root: spec.input_root(),
             limits_threads: spec.has::<ThreadLimit>(),
-            is_followed,
+            is_followed: start.is_followed,
+            is_last: start.is_last,
             reactor: tokio::runtime::Handle::current(),
             stop: stop.clone(),
             probe: probe.clone(),

@@ -117,6 +117,18 @@ pub(crate) const KEYS: &[Key] = &[
         Some("24h"),
         "Time after which the cluster removes a control node that is down",
     ),
+    one(
+        "peer-transfers",
+        "BOOL",
+        Some("false"),
+        "Let other workers and clients connect to this worker over TCP, only to transfer the files of batches",
+    ),
+    one(
+        "store-files",
+        "BYTES",
+        None,
+        "Disk space that a worker offers for the files of batches; implies peer-transfers",
+    ),
     one("zone", "NAME", None, "Failure zone of the node, such as a rack"),
     one("weight", "NUMBER", Some("1"), "Relative share of the workers that this control node hosts"),
     one("labels", "LABELS", None, "Labels of the node, such as core;group=a,gpu"),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use phalanx::{Address, Labels, NodeId, Role, StrategyAddress};
 use phalanx_operator::default_socket;
-use phalanx_operator::forms::{TimeSpan, value_of};
+use phalanx_operator::forms::{Size, TimeSpan, value_of};
 use phalanx_orchestrator::services::Zone;
 
 use super::drivers::Drivers;
@@ -50,6 +50,8 @@ pub(crate) struct Settings {
     pub(crate) refuses_shared_key: bool,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) strict_state: bool,
+    pub(crate) store_files: Option<u64>,
+    pub(crate) peer_transfers: bool,
     pub(crate) expected_controls: usize,
     pub(crate) form_deadline: Duration,
     pub(crate) autoclean: Duration,
@@ -193,6 +195,8 @@ impl Settings {
             invitation_file: reader.one("invitation-file"),
             refuses_shared_key: reader.one_or("worker-key", SharedKey { is_refused: false }).is_refused,
             strict_state: reader.one_or("strict-state", false),
+            store_files: read_store_files(&mut reader, role),
+            peer_transfers: reader.one_or("peer-transfers", false),
             expected_controls: reader.one_or("expected-controls", 1),
             form_deadline: reader.duration("form-deadline"),
             autoclean: reader.one_or("autoclean", Autoclean::default()).0,
@@ -222,6 +226,15 @@ fn report_missing_data_dir(reader: &mut Reader<'_>, is_audit_required: bool) {
             "an invitation can be used only once: set data-dir, where the worker stores its certificate";
         reader.add_error("invitation-file", message.to_owned());
     }
+}
+
+fn read_store_files(reader: &mut Reader<'_>, role: Role) -> Option<u64> {
+    let Size(bytes) = reader.one("store-files")?;
+    if role != Role::Worker || reader.layers.given("data-dir").is_none() {
+        reader
+            .add_error("store-files", "store-files: set it only on a worker that has a data-dir".to_owned());
+    }
+    Some(bytes)
 }
 
 /// The keys under `[services]`.

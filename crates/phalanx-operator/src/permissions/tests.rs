@@ -321,7 +321,9 @@ async fn calls_require_the_permission_for_their_class() {
 
 #[test]
 fn only_an_admin_may_call_the_built_in_classes_of_batches() {
-    for class in ["activity", "chunks", "courier", "runner"].map(|name| format!("phalanx.batch-{name}")) {
+    for class in
+        ["activity", "chunks", "courier", "peers", "runner"].map(|name| format!("phalanx.batch-{name}"))
+    {
         assert_eq!((call_requirement(&class, &Bytes::new()), class_requirement(&class)), (ADMIN, ADMIN));
     }
 }

@@ -9,6 +9,7 @@ mod sharing;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use phalanx_base::{Boot, Generation, Resources};
@@ -62,6 +63,7 @@ pub(super) struct Start {
     pub(super) ticket: Ticket,
     pub(super) item: Item,
     pub(super) is_followed: bool,
+    pub(super) is_last: Arc<AtomicBool>,
 }
 
 /// The I/O that the core asks for. `R` is the driver's handle to an open exchange.
@@ -132,6 +134,23 @@ impl<R> Runner<R> {
     /// Returns the number of running items and unrecorded results.
     pub(super) fn items(&self) -> usize {
         self.lanes.values().map(|lane| lane.running.len() + lane.unrecorded()).sum()
+    }
+
+    /// Returns the spec and the owner of a batch whose items are the results of another step.
+    pub(super) fn fed_step(&self, batch: BatchId) -> Option<(&Spec, &str)> {
+        self.lanes.get(&batch).filter(|lane| lane.spec.is_fed()).map(|lane| (&*lane.spec, &*lane.owner))
+    }
+
+    /// Returns whether an earlier step of the same pipeline has items for this worker that need no more resources.
+    pub(super) fn has_earlier_work(&self, spec: &Spec) -> bool {
+        self.lanes.values().any(|other| {
+            let steps = other.spec.step.as_ref().zip(spec.step.as_ref());
+            steps.is_some_and(|(earlier, step)| {
+                earlier.pipeline_id == step.pipeline_id && earlier.position < step.position
+            }) && other.has_demand
+                && other.spec.priority >= spec.priority
+                && spec.needs.fits(&other.spec.needs) > 0
+        })
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -228,6 +247,7 @@ impl<R> Runner<R> {
         let is_accepting = self.mode == Mode::Ready && lane.admission.is_ok() && !order.revokes;
         let standing = order.fields.get::<Standing>().ok().flatten();
         lane.is_reserved_elsewhere = standing.as_ref().is_some_and(|it| it.is_reserved_elsewhere);
+        lane.is_ending = standing.as_ref().is_some_and(|it| it.is_ending);
         lane.created_ms = standing.map_or(lane.created_ms, |it| it.created_ms);
         lane.waiting_since = if lane.has_demand { lane.waiting_since } else { now };
         (lane.scheduler, lane.epoch, lane.applied) = (from.clone(), order.epoch, sequence);
@@ -257,6 +277,7 @@ impl<R> Runner<R> {
             lane.running.values_mut().for_each(|run| run.is_interrupted &= !stopped.contains(run.index));
             stop(lane, &mut self.actions, |index| stopped.contains(index));
         }
+        lane.update_is_last();
     }
 
     /// Ends the batches whose epoch is no later than the given one. Returns the remaining ones with their
@@ -386,6 +407,7 @@ impl<R> Runner<R> {
                 return;
             }
             let Some(Queued { grant, index, item }) = lane.queue.pop_front() else { return };
+            lane.update_is_last();
             let (reservation, run) = (lane.slots.pop().flatten(), next(&mut self.version));
             let devices = reservation.as_ref().map(Reservation::environment).unwrap_or_default();
             let (spec, needs, ticket) = (lane.spec.clone(), lane.needs.clone(), grant.ticket.clone());
@@ -401,6 +423,7 @@ impl<R> Runner<R> {
                 ticket,
                 item,
                 is_followed: lane.queue.len() > 2 * lane.occupied(),
+                is_last: lane.is_last.clone(),
             }));
             lane.running.insert(
                 run,

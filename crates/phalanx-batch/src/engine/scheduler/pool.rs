@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
+use phalanx_jobs::items::Content;
 use tokio::time::Instant;
 
 use super::journal::Tally;
@@ -71,6 +72,14 @@ impl Pages {
     pub(super) fn insert(&mut self, first: u64, items: Items) {
         self.0.truncate(PAGES_MAX - 1);
         self.0.push_front((first, items));
+    }
+
+    /// Returns an item's input file, if it has one and is cached.
+    pub(super) fn file(&self, index: u64) -> Option<&Content> {
+        self.0.iter().find_map(|(first, page)| match page {
+            Items::List(items) => items.get(usize::try_from(index.checked_sub(*first)?).ok()?)?.file.as_ref(),
+            Items::Range { .. } => None,
+        })
     }
 
     /// Returns the first items of `indexes`: at least one, and no more than fit into `bytes`. Returns `None`

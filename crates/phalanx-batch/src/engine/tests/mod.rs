@@ -1,5 +1,6 @@
 //! Tests of the scheduler and runner cores together.
 
+mod locality;
 mod queues;
 mod uneven;
 mod world;
@@ -94,6 +95,26 @@ fn results_flow_after_a_takeover_although_a_worker_is_silent() {
     world.workers[0].is_cut = false;
     world.finish();
     assert_eq!(world.starts.len(), 2_000);
+}
+
+/// The world panics if a scheduler serves a transfer.
+#[test]
+fn worker_without_a_grant_gets_no_transfer() {
+    let mut world = World::new(0, 2, 1.0, |_, _| succeed(5_000));
+    let (id, mut stolen) = (world.submit("ann", 3, |spec| spec.max_running = Some(1)), Vec::new());
+    world.with_worker(1, |core, _| core.handle_mode(Mode::Draining));
+    world.tamper = Box::new(move |worker, reply| {
+        reply.transfers.extend((worker == 1).then_some(id));
+        for report in &mut reply.reports {
+            match worker {
+                0 => stolen.clone_from(&report.holdings),
+                _ => report.holdings.clone_from(&stolen),
+            }
+        }
+    });
+    world.run_for(ms(1_000));
+    world.take_over(true);
+    world.finish();
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_base::{Boot, Generation, Labels, NodeId, Resources};
 use phalanx_jobs::internal::Ledger;
-use phalanx_jobs::items::{BatchId, Cause, Item, ItemEnd};
+use phalanx_jobs::items::{BatchId, Cause, Content, Item, ItemEnd};
 use phalanx_jobs::wire::ClassId;
 use tokio::time::Instant;
 
@@ -302,8 +302,13 @@ impl World {
                     count: PAGE.min(items - first),
                     width: 0,
                 };
-                let list = Items::List((0..).map_while(|offset| range.get(offset)).collect::<Vec<Item>>());
-                let page = if (id.0 + first / PAGE).is_multiple_of(2) { range } else { list };
+                let is_fed = self.batches[&id].header.spec.is_fed();
+                let file =
+                    |at| is_fed.then_some(Content::Stored { len: 1 << 30, hash: [(first + at) as u8; 32] });
+                let list = Items::List(
+                    (0..).map_while(|at| Some(Item { file: file(at), ..range.get(at)? })).collect(),
+                );
+                let page = if !is_fed && (id.0 + first / PAGE).is_multiple_of(2) { range } else { list };
                 self.with_scheduler(scheduler, |core, _| core.handle_items(id, Ok((first, page))));
             }
             Event::End(worker, generation, batch, run, end)

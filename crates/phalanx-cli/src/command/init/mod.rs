@@ -22,7 +22,7 @@ use phalanx::{Address, CertificateKind, Credential, Login, NodeId, Role, Secret,
 use phalanx_operator::Client;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::access::InviteWorkers;
-use phalanx_operator::forms::TimeSpan;
+use phalanx_operator::forms::{Size, TimeSpan};
 use zeroize::Zeroizing;
 
 use super::join_line::{Allowance, shell_word};
@@ -66,6 +66,9 @@ pub(crate) struct Arguments {
     systemd: bool,
     #[command(flatten)]
     allowance: Allowance,
+    /// Make the worker a storage worker, which offers this much disk space for the files of batches
+    #[arg(long, value_name = "SIZE", requires = "join")]
+    store_files: Option<Size>,
     /// Name of the node [default: the host name]
     #[arg(long, value_name = "NAME")]
     node: Option<NodeId>,
@@ -280,6 +283,7 @@ impl Arguments {
             listen: self.listen,
             advertise: &self.advertise,
             peers: &self.peer,
+            store_files: self.store_files,
             is_strict: self.strict_state,
             allowance: &self.allowance,
             runs_as_root: paths.is_system && !self.systemd,
@@ -328,6 +332,11 @@ impl Arguments {
             ("--listen", "listen", self.listen.is_none() || self.listen == settings.listen),
             ("--advertise", "advertise", has_all(&self.advertise, &settings.advertise)),
             ("--strict-state", "strict-state", !self.strict_state || settings.strict_state),
+            (
+                "--store-files",
+                "store-files",
+                self.store_files.is_none_or(|it| Some(it.0) == settings.store_files),
+            ),
             ("--peer", "discover", has_all(&self.peer, &peers)),
             (
                 "--allow-programs",
@@ -364,6 +373,9 @@ impl Arguments {
         let node = settings.node.as_ref().map_or("This node", NodeId::as_str);
         let role = if paths.role == Role::Control { "control node" } else { "worker" };
         errln!("{node} is a {role} of the cluster {}, and runs {}.", settings.cluster, allowance.describe());
+        if settings.store_files.is_some() {
+            errln!("It stores files once an admin has run: phalanx node store {}", shell_word(node));
+        }
         let restart = match self.systemd {
             true => format!("run `systemctl restart {}`", service::name(paths.role)),
             false => "restart the node".to_owned(),

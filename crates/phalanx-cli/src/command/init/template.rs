@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use phalanx::{Address, NodeId, Role};
+use phalanx_operator::forms::Size;
 
 use crate::command::join_line::Allowance;
 use crate::installation::Installation;
@@ -16,6 +17,7 @@ pub(super) struct Template<'a> {
     pub(super) listen: Option<SocketAddr>,
     pub(super) advertise: &'a [Address],
     pub(super) peers: &'a [Address],
+    pub(super) store_files: Option<Size>,
     pub(super) is_strict: bool,
     pub(super) allowance: &'a Allowance,
     /// Whether the agent runs as root, which its programs must not.
@@ -44,9 +46,18 @@ impl Template<'_> {
     fn network(&self) -> String {
         let credential = quoted_path(&self.paths.credential);
         if self.paths.role == Role::Worker {
+            let store = match self.store_files {
+                Some(size @ Size(bytes)) => format!("store-files = \"{bytes}B\" # {size}"),
+                None => "# store-files = \"100GiB\"".to_owned(),
+            };
             return format!(
                 "# The invitation names the control nodes. The worker exchanges it for a certificate for its own key.\n\
-                 invitation-file = {credential}\n"
+                 invitation-file = {credential}\n\n\
+                 # Other workers and clients may connect over TCP to transfer files. If a firewall blocks that, the\n\
+                 # control nodes relay the files. To choose the port, set listen = \"0.0.0.0:7002\".\n\
+                 peer-transfers = true\n\
+                 # The disk space for the files of batches, which is used once an admin has run `phalanx node store`.\n\
+                 {store}\n"
             );
         }
         let listen = self.listen.unwrap_or_else(|| SocketAddr::from(([0; 4], Address::DEFAULT_PORT)));

@@ -7,6 +7,7 @@ mod activity;
 mod cancellation;
 mod estimate;
 mod health;
+mod locality;
 mod tickets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -28,8 +29,8 @@ use super::journal::{Checkpoint, Journal};
 use super::pool::{Pages, Pool, backoff};
 use crate::catalog::{Commit, Header, Phase, Progress};
 use crate::engine::protocol::{
-    Condition, Finished, Order, PAYLOAD_BYTES, QUEUED_MAX, RUNNING_MAX, Report, Standing, Ticket, bounded,
-    failure, optional_field, shortened, size, worker_fault,
+    Cached, Condition, EarlierWork, Finished, Order, PAYLOAD_BYTES, QUEUED_MAX, RUNNING_MAX, Report,
+    Standing, Ticket, bounded, failure, optional_field, shortened, size, worker_fault,
 };
 use crate::engine::ranges::{Ranges, clip, single};
 use crate::model::{ItemResult, Items};
@@ -75,6 +76,10 @@ struct Post {
     generation: Option<Generation>,
     refusal: Option<String>,
     condition: Option<Condition>,
+    cached: Cached,
+    has_earlier_work: bool,
+    /// Until when the worker is offered nothing, so that it gives its free slot to an earlier step.
+    yields_until: Option<Instant>,
     outcomes: Outcomes,
     held: Ranges,
     /// The items that were queued or running at the last report.
@@ -148,6 +153,9 @@ pub(super) struct Batch {
     /// The workers whose reports wait for the verification of their tickets.
     verifying: BTreeSet<NodeId>,
     is_reopened: bool,
+    is_pooled: bool,
+    /// The value of [`Standing::is_ending`] that all workers were last sent.
+    is_ending: bool,
     /// The items that a lost worker may have started without reporting it. The next loss counts for them.
     unsure: Ranges,
     /// The items without a result that may have started. Only a kill can cancel them.
@@ -166,6 +174,8 @@ pub(super) struct Batch {
     failed_on: BTreeMap<u64, Vec<NodeId>>,
     /// The workers that run items which they do not hold.
     rivals: BTreeSet<NodeId>,
+    /// Until when each worker leaves items to others that may have their inputs.
+    deferred: BTreeMap<NodeId, Instant>,
 }
 
 impl Batch {
@@ -188,6 +198,8 @@ impl Batch {
             id,
             epoch,
             verifying: BTreeSet::new(),
+            is_pooled: header.spec.command().is_some_and(|command| command.pool.is_some()),
+            is_ending: false,
             header,
             journal,
             touched: workers.keys().cloned().collect(),
@@ -215,6 +227,7 @@ impl Batch {
             healthy: BTreeSet::new(),
             failed_on: BTreeMap::new(),
             rivals: BTreeSet::new(),
+            deferred: BTreeMap::new(),
         }
     }
 
@@ -285,14 +298,15 @@ impl Batch {
     }
 
     pub(super) fn order(&mut self, worker: &NodeId, sequence: u64) -> Option<Order> {
-        let is_active = self.is_active();
+        let (is_active, is_ending) = (self.is_active(), self.is_ending());
         let post = self.posts.get_mut(worker)?;
         post.sent_in.get_or_insert(sequence);
         post.grant_bytes = 0;
         post.unconfirmed.extend(post.grants.iter().map(|(ticket, _)| (sequence, ticket.clone())));
         let runs_items = is_active && post.is_eligible && !post.grants.is_empty();
         let is_reserved_elsewhere = self.surplus.contains(worker);
-        let standing = Standing { created_ms: self.header.created_ms, is_reserved_elsewhere };
+        let standing = Standing { created_ms: self.header.created_ms, is_reserved_elsewhere, is_ending };
+        let has_standing = is_reserved_elsewhere || is_ending || post.generation.is_none();
         Some(Order {
             batch: self.id,
             epoch: self.epoch,
@@ -314,7 +328,7 @@ impl Batch {
             withdraw: self.withdrawn.intersection(&post.held).iter().collect(),
             secrets: self.secrets.as_ref().ok().filter(|_| runs_items).cloned().unwrap_or_default(),
             grants: std::mem::take(&mut post.grants),
-            fields: optional_field((is_reserved_elsewhere || post.generation.is_none()).then_some(standing)),
+            fields: optional_field(has_standing.then_some(standing)),
         })
     }
 
@@ -346,6 +360,8 @@ impl Batch {
                 (report.is_leaving, false, true);
         }
         post.condition = report.fields.get().ok().flatten();
+        post.cached = report.fields.get().ok().flatten().unwrap_or(post.cached);
+        post.has_earlier_work = matches!(report.fields.get(), Ok(Some(EarlierWork)));
         let is_surplus = self.note_reservation(worker, report.is_reserving);
         self.awaited.remove(worker);
         let (received, had_rivals) = (post.received, !self.rivals.is_empty());
@@ -573,6 +589,11 @@ impl Batch {
         self.header.phase == Phase::Active && !is_aborted && self.secrets.is_ok()
     }
 
+    fn is_ending(&self) -> bool {
+        let workers = self.posts.len().min(self.header.spec.max_running.unwrap_or(u32::MAX) as usize);
+        self.is_pooled && !self.header.is_open && self.pool.fresh.len() < workers as u64
+    }
+
     /// Returns the number of items that may be granted now.
     fn allowance(&self) -> u64 {
         match self.header.spec.max_running {
@@ -612,7 +633,11 @@ impl Batch {
 
     /// Returns the next items for a worker.
     fn offer(&self, now: Instant, worker: &NodeId, post: &Post) -> Option<Range<u64>> {
-        if self.allowance() == 0 || !post.is_usable() || self.is_throttled(now, post) {
+        if self.allowance() == 0
+            || !post.is_usable()
+            || self.is_throttled(now, post)
+            || post.yields_until > Some(now)
+        {
             return None;
         }
         let retries = &self.journal.live.retries;
@@ -648,9 +673,10 @@ impl Batch {
     fn grant(&mut self, now: Instant, worker: &NodeId) -> Option<()> {
         let post = self.posts.get(worker).filter(|post| post.is_enlisted && post.wanted > 0)?;
         let space = PAYLOAD_BYTES.checked_sub(post.grant_bytes).filter(|_| post.grants.len() < GRANTS_MAX)?;
-        let Range { start, end } = self.offer(now, worker, post)?;
+        let offer = self.offer(now, worker, post)?;
         let is_trial = post.backoff_until.is_some() || self.suspicion(now, post).is_some();
         let wanted = if is_trial { u64::from(post.held.is_empty()) } else { post.wanted };
+        let Range { start, end } = self.localize(now, worker, offer)?;
         let end = end.min(start.saturating_add(wanted.min(self.allowance()))).min(self.journal.limit);
         if end <= start {
             return None;
@@ -684,7 +710,8 @@ impl Batch {
 
     /// Serves the workers that any change may concern.
     pub(super) fn dispatch(&mut self, now: Instant) {
-        for worker in self.wanting.clone() {
+        // A worker that has left an item to a later one may take the next item.
+        for worker in self.wanting.iter().chain(self.deferred.keys()).cloned().collect::<Vec<_>>() {
             self.serve(now, &worker);
         }
         let has_offer =
@@ -696,12 +723,18 @@ impl Batch {
         for worker in concerned {
             self.serve(now, &worker);
         }
+        self.deferred.retain(|worker, _| self.wanting.contains(worker));
         self.limit_reservations();
+        if self.is_ending != self.is_ending() {
+            self.is_ending = !self.is_ending;
+            self.posts.keys().cloned().collect::<Vec<_>>().iter().for_each(|worker| self.touch(worker));
+        }
     }
 
     /// Returns whether the passing of time alone may allow a grant.
     pub(super) fn has_timers(&self) -> bool {
-        self.is_active() && (!self.pool.retries.is_empty() || (!self.idle.is_empty() && self.pool.len() > 0))
+        let has_waiting = !self.idle.is_empty() || !self.deferred.is_empty();
+        self.is_active() && (!self.pool.retries.is_empty() || (has_waiting && self.pool.len() > 0))
     }
 
     pub(super) fn commit_due(&self, now: Instant) -> Option<Instant> {
