@@ -56,9 +56,11 @@ pub use network::{
 pub use network_tokio::TokioNetwork;
 pub use proxy::{FindingProxy, HttpProxy};
 pub use seams::{Seams, TlsProvider};
+#[doc(hidden)]
+pub use tcp::TicketListener;
 pub use tcp::websocket::{UpgradeError, UpgradeRequest, WebSocketStream, refusal as upgrade_refusal};
 #[doc(hidden)]
-pub use ticket::{Ticket, TicketDialler, TicketListener};
+pub use ticket::{Ticket, TicketDialler};
 #[doc(hidden)]
 pub use trust::EncryptionKey;
 pub use trust::{

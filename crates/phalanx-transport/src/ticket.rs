@@ -9,15 +9,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use ring::hmac;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 use tokio_rustls::TlsConnector;
 
 use crate::auth::bulk::{KEY_BYTES, authenticate_incoming, authenticate_outgoing};
 use crate::network::{ByteStream, Tcp};
 use crate::seams::Seams;
-use crate::tcp::{ReadAhead, Secured, export};
+use crate::tcp::{ReadAhead, Secured, TicketAcceptor, export};
 use crate::tls::{ALPN_TICKET, Tls};
 
 /// A permission to connect to one worker.
@@ -41,26 +40,6 @@ impl std::fmt::Debug for Ticket {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Ticket").finish_non_exhaustive()
     }
-}
-
-/// An authenticated connection, after the claims of its ticket.
-type Accepted = (Vec<u8>, Box<dyn ByteStream>);
-
-/// The incoming ticket connections of an endpoint.
-pub struct TicketListener {
-    /// The address of the TCP socket.
-    pub address: SocketAddr,
-    /// The random secret with which tickets are issued.
-    pub secret: [u8; KEY_BYTES],
-    /// The authenticated connections. The receiver must enforce their claims.
-    pub connections: mpsc::Receiver<Accepted>,
-}
-
-/// The endpoint's side of a [`TicketListener`].
-pub(crate) struct TicketAcceptor {
-    pub(crate) server: Arc<ServerConfig>,
-    pub(crate) secret: [u8; KEY_BYTES],
-    pub(crate) connections: mpsc::Sender<Accepted>,
 }
 
 impl TicketAcceptor {
@@ -119,7 +98,7 @@ mod tests {
     use phalanx_base::{Boot, Generation, NodeId, Role, TransportKind};
 
     use super::*;
-    use crate::{AdmitAll, Endpoint, EndpointConfig, LocalNode, Secret};
+    use crate::{AdmitAll, Endpoint, EndpointConfig, LocalNode, Secret, TicketListener};
 
     #[tokio::test]
     async fn worker_accepts_only_its_own_unaltered_tickets() {

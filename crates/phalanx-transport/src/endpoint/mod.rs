@@ -34,8 +34,7 @@ use crate::quic::long_datagrams::LongDatagrams;
 use crate::quic::settings::Settings;
 use crate::quic::socket::Adapter;
 use crate::seams::{Seams, SpawnRuntime};
-use crate::tcp::{Sockets, TcpLinks, TcpSide};
-use crate::ticket::TicketListener;
+use crate::tcp::{Sockets, TcpLinks, TcpSide, TicketListener};
 use crate::tls::Tls;
 use crate::trust::{Credential, LocalNode, check_name};
 

@@ -5,12 +5,15 @@ mod links;
 mod read_ahead;
 mod side;
 mod sockets;
+mod ticket_listener;
 pub(crate) mod websocket;
 
 pub(crate) use links::TcpLinks;
 pub(crate) use read_ahead::ReadAhead;
 pub(crate) use side::{Purpose, TcpSide, export};
 pub(crate) use sockets::Sockets;
+pub(crate) use ticket_listener::TicketAcceptor;
+pub use ticket_listener::TicketListener;
 
 use crate::handshake::EXPORTER_BYTES;
 use crate::mux::carrier::Route;

@@ -16,7 +16,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::read_ahead::ReadAhead;
 use super::websocket::{self, Side, WebSocketStream};
-use super::{Secured, TcpLinks};
+use super::{Secured, TcpLinks, TicketAcceptor, TicketListener};
 use crate::canonical::canonical;
 use crate::close::LinkLost;
 use crate::config::EndpointConfig;
@@ -27,7 +27,6 @@ use crate::host_names::HostNames;
 use crate::mux::carrier::Route;
 use crate::network::{ByteStream, Tcp, TcpListener};
 use crate::proxy;
-use crate::ticket::{TicketAcceptor, TicketListener};
 use crate::tls::{ALPN, ALPN_BULK, ALPN_HTTP, ALPN_TICKET, TlsOverTcp};
 
 /// How long to wait after a failed accept, for example when the process has too many open files.
