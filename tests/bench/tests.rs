@@ -141,6 +141,7 @@ fn values_are_rounded_to_significant_digits() {
     let cpu_at_rest = display(Unit::CpuMicrosecondsPerSecond, 1.2);
     assert_eq!(cpu_at_rest, "row: 1.20 µs of CPU per second");
     assert_eq!(display(Unit::PercentOfACore, 15.5), "row: 15.5 % of a core");
+    assert_eq!(display(Unit::TimesTheInput, 15.5), "row: 15.5 × the input");
     assert_eq!(display(Unit::PercentOfSlots, 97.5), "row: 97.5 % busy");
     assert_eq!(display(Unit::ItemsPerSecond, 9.0), "row: 9.00 items/s");
     assert_eq!(display(Unit::Mebibytes, 97.5), "row: 97.5 MiB");
