@@ -4,6 +4,7 @@ mod classes;
 mod environment;
 mod exit_text;
 pub(crate) mod pin_trailer;
+pub(crate) mod placeholder;
 pub(crate) mod refusals;
 
 pub use classes::{

@@ -10,9 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tree::{TreeEntry, ages, damaged, invalid, read_tree, tree_order, write_tree};
 use super::{ChunkStore, Content, ContentError, ItemEnd, NamedFile, transfer_files};
-
-/// The start of a placeholder's path. It is a part of the stored format.
-const PLACEHOLDER: &str = "/upgrade Phalanx to read this long list of files/";
+use crate::compat::placeholder;
 
 /// The limits on the files, the paths and the inline contents of a short list. They keep a result below
 /// `END_BYTES_MAX`, and admit every list of 0.1.13 with its file for standard output.
@@ -65,7 +63,7 @@ impl ItemEnd {
 
     fn set_tree(&mut self, tree: &Content) -> Result<(), ContentError> {
         let Content::Stored { len, hash } = *tree else { return Err(damaged()) };
-        let (path, content) = (format!("{PLACEHOLDER}{len}").into(), Content::Stored { len: 0, hash });
+        let (path, content) = (placeholder::path(len).into(), Content::Stored { len: 0, hash });
         self.files = vec![NamedFile { path, is_executable: false, content }];
         Ok(())
     }
@@ -76,7 +74,7 @@ impl ItemEnd {
         let [NamedFile { path, content: Content::Stored { hash, .. }, .. }] = &self.files[..] else {
             return None;
         };
-        let len = str::from_utf8(path).ok()?.strip_prefix(PLACEHOLDER)?.parse().ok()?;
+        let len = placeholder::tree_len(path)?;
         Some(Content::Stored { len, hash: *hash })
     }
 
