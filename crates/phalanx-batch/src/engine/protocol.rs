@@ -14,7 +14,9 @@ pub(super) use phalanx_base::fields::encoded_len as size;
 use phalanx_base::fields::{Extensible, Fields};
 use phalanx_base::{Generation, NodeId, fields};
 use phalanx_jobs::internal::SecretValues;
-use phalanx_jobs::items::{BatchId, Cause, ChunkHash, END_BYTES_MAX, ItemEnd, ItemFailure};
+use phalanx_jobs::items::{
+    BatchId, Cause, ChunkHash, END_BYTES_MAX, ItemEnd, ItemFailure, ItemWarning, WarningKind,
+};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{CallOptions, ControlService, JobClass};
 use phalanx_node::internal::builtin_class;
@@ -132,7 +134,7 @@ pub(super) struct Standing {
     pub(super) created_ms: u64,
     /// Whether as many other workers reserve resources for the batch as it has waiting items.
     pub(super) is_reserved_elsewhere: bool,
-    /// Whether a batch of pooled processes is closed, and has too few items left for each worker to get one.
+    /// Whether a batch of pooled processes is closed, and all its items are granted.
     pub(super) is_ending: bool,
 }
 
@@ -144,6 +146,18 @@ impl Extension for Standing {
 impl Extensible for Order {
     const KIND: u8 = 6;
     const TAGS: &'static [u16] = &[Standing::TAG];
+}
+
+pub(super) fn fail_on_warning(end: ItemEnd) -> ItemEnd {
+    let Some(warning) = end.warning().filter(|_| end.failure.is_none()) else { return end };
+    // An extra line also casts doubt on other items, so that warning stays.
+    let fields = if warning.kind == WarningKind::ExtraLine { end.fields } else { Default::default() };
+    ItemEnd {
+        output: end.output,
+        log: end.log,
+        fields,
+        ..failure(Cause::Aborted, warning.describe("the item"))
+    }
 }
 
 /// Returns a list with a small field, or an empty one.
@@ -275,9 +289,21 @@ impl Extension for EarlierWork {
     const IS_CRITICAL: bool = false;
 }
 
+/// The check of a worker's pooled processes at the end of a batch. A report omits one that has passed.
+#[derive(Serialize, Deserialize)]
+pub(super) enum PoolCheck {
+    Pending,
+    Failed(ItemWarning),
+}
+
+impl Extension for PoolCheck {
+    const TAG: u16 = 4;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Report {
     const KIND: u8 = 7;
-    const TAGS: &'static [u16] = &[Condition::TAG, Cached::TAG, EarlierWork::TAG];
+    const TAGS: &'static [u16] = &[Condition::TAG, Cached::TAG, EarlierWork::TAG, PoolCheck::TAG];
 }
 
 impl Report {

@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use phalanx_base::{Boot, NodeId, NodeStatus, Spawn, fields};
 use phalanx_jobs::internal::Ledger;
 use phalanx_jobs::items::{
-    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, Probe, STOP_GRACE, StopSignal, WarningKind,
+    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, Probe, STOP_GRACE, StopSignal,
 };
 use phalanx_jobs::wire::{ClassId, PAYLOAD_BYTES_MAX};
 use phalanx_jobs::{JobHandler, JobHandlers, Nothing, RequestContext, WorkerView};
@@ -22,8 +22,8 @@ use tokio::time::{Instant, timeout};
 
 use super::attempts::{Attempt, Attempts, COLLECTION_TIMEOUT, Salvage};
 use super::protocol::{
-    Cached, Call, EarlierWork, FieldsRunnerClass, Report, RunnerClass, bounded, encode, failure, shortened,
-    worker_fault,
+    Cached, Call, EarlierWork, FieldsRunnerClass, Report, RunnerClass, bounded, encode, fail_on_warning,
+    failure, shortened, worker_fault,
 };
 use super::runner::{Action, Mode, Runner, Start};
 use crate::files::{Courier, Peers};
@@ -43,6 +43,7 @@ enum Input {
     Attach(watch::Receiver<WorkerView>),
     Call(Boot, Call, oneshot::Sender<Bytes>),
     End(BatchId, u64, ItemEnd, Option<Salvage>),
+    PoolChecked(BatchId, Option<ItemWarning>),
     /// The first sender is dropped once no item runs, and the second once the worker may leave.
     Leave(oneshot::Sender<()>, oneshot::Sender<()>),
 }
@@ -230,6 +231,7 @@ impl Driver {
                 let stopped = self.attempts.collect(now, &collected, |batch| self.courier.is_waiting(batch));
                 _ = reply.send(encode(&stopped));
             }
+            Input::PoolChecked(batch, warning) => self.core.handle_pool_check(batch, warning),
             Input::End(batch, run, end, salvage) => {
                 self.attempts.end(now, run, salvage.filter(|_| !self.core.is_stopped()));
                 // The message stays out of the log, because it may contain the program's output.
@@ -259,6 +261,13 @@ impl Driver {
                 reports.for_each(|report| self.add_cached(report));
                 // A caller that has given up asks again.
                 _ = sender.send(encode(&reply));
+            }
+            Action::CheckPool(batch, spec) => {
+                let (launcher, sender) = (self.launchers.get(&spec.class), self.sender.clone());
+                self.launchers.spawn.spawn_user(Box::pin(async move {
+                    let warning = async { launcher?.check_pool(batch).await }.await;
+                    let _ = sender.send(Input::PoolChecked(batch, warning)).await;
+                }));
             }
             Action::Release(batch, spec) => {
                 self.reported.remove(&batch);
@@ -309,7 +318,6 @@ impl Driver {
             input_root: spec.input_root(),
             limits_threads: spec.has::<ThreadLimit>(),
             is_followed: start.is_followed,
-            is_last: start.is_last,
             reactor: tokio::runtime::Handle::current(),
             stop: stop.clone(),
             probe: probe.clone(),
@@ -370,18 +378,6 @@ async fn supervise(
         biased;
         () = outcome.closed() => {}
         _ = timeout(COLLECTION_TIMEOUT, store) => {}
-    }
-}
-
-fn fail_on_warning(end: ItemEnd) -> ItemEnd {
-    let Some(warning) = end.warning().filter(|_| end.failure.is_none()) else { return end };
-    // An extra line also casts doubt on other items, so that warning stays.
-    let fields = if warning.kind == WarningKind::ExtraLine { end.fields } else { Default::default() };
-    ItemEnd {
-        output: end.output,
-        log: end.log,
-        fields,
-        ..failure(Cause::Aborted, warning.describe("the item"))
     }
 }
 

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use phalanx_jobs::items::{
-    BatchId, Cause, ChunkHash, ChunkStore, Content, ContentError, ItemEnd, ItemFailure, ItemRun, Launcher,
-    WholeFiles,
+    BatchId, Cause, ChunkHash, ChunkStore, Content, ContentError, ItemEnd, ItemFailure, ItemRun, ItemWarning,
+    Launcher, WholeFiles,
 };
 use phalanx_jobs::{JobClass, JobHandler};
 use tokio::time::timeout;
@@ -71,6 +71,10 @@ impl Launcher for LocalLauncher {
             self.files.claims.finish((batch, index), input, &end, take(&mut lock(&attempt.outputs)));
             end
         })
+    }
+
+    fn check_pool(&self, batch: BatchId) -> BoxFuture<'static, Option<ItemWarning>> {
+        self.driver.check_pool(batch)
     }
 
     fn release(&self, batch: BatchId) {

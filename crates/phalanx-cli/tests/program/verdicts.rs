@@ -40,6 +40,9 @@ fn warning_stays_with_a_detached_batch() {
     let chatty = ["sh", "-c", "while read line; do echo loading; sleep 0.1; echo $line; done"];
     let pooled = batch(&env, "run --name pool --pool lines --retries 3 --range 1..2", &chatty).exits_with(1);
     assert!(pooled.err.contains("0 of 2 items succeeded") && !pooled.err.contains("attempt 2"), "{pooled:?}");
+    let late = ["sh", "-c", "cat | while read n; do [ $n = 3 ] && echo retrying && cat; echo $n; done"];
+    let pooled = batch(&env, "run --name late --pool lines --strict -j 1 --range 1..3", &late).exits_with(1);
+    assert!(pooled.err.contains("an extra line"), "{pooled:?}");
 }
 
 #[test]

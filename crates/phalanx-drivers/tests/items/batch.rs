@@ -116,7 +116,6 @@ impl Batch {
             input_root: None,
             limits_threads: false,
             is_followed: false,
-            is_last: Arc::default(),
             reactor: tokio::runtime::Handle::current(),
             stop: Default::default(),
             probe: Default::default(),

@@ -1,6 +1,5 @@
 //! Items that a pooled process reads from its standard input.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_jobs::items::{Cause, Command, ItemRun, Pool, WarningKind};
@@ -107,7 +106,7 @@ async fn process_that_cannot_be_seen_to_wait_is_tested_once() {
 }
 
 #[tokio::test]
-async fn last_item_checks_what_the_processes_still_do() {
+async fn final_check_finds_what_the_processes_still_do() {
     let opaque = format!("cat | {EVALUATE}");
     let with_summary = format!("({EVALUATE}); echo summary");
     for (script, line, kind) in [
@@ -116,15 +115,11 @@ async fn last_item_checks_what_the_processes_still_do() {
         (&opaque, "echo retrying; cat; echo", Some(WarningKind::ExtraLine)),
         (EVALUATE, "(sleep 60; : > result) & echo", Some(WarningKind::KilledProcess)),
     ] {
-        // With another device, the last item gets a process of its own.
-        for devices in [Vec::new(), vec![("GPU".into(), "1".into())]] {
-            let (batch, _directory) = start(pool(Pool::Lines, script), |policy| policy);
-            let (earlier, last) = if devices.is_empty() { ("echo", line) } else { (line, "echo") };
-            batch.output("echo").await;
-            batch.output(earlier).await;
-            let run = ItemRun { devices, is_last: Arc::new(true.into()), ..batch.item(last) };
-            assert_eq!(warning(&batch.attempt(run).await), kind, "{script}: {earlier}, {last}");
+        let (batch, _directory) = start(pool(Pool::Lines, script), |policy| policy);
+        for line in ["echo", "echo", line] {
+            assert_eq!(warning(&batch.run(line).await), None);
         }
+        assert_eq!(batch.launcher.check_pool(ID).await.map(|it| it.kind), kind, "{script}: {line}");
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::Resources;
 
-use super::{BatchId, ChunkStore, Content, Item, ItemEnd};
+use super::{BatchId, ChunkStore, Content, Item, ItemEnd, ItemWarning};
 use crate::secrets::SecretValues;
 
 /// Runs the batch items of one job class. Its futures run on the threads for user code.
@@ -33,6 +33,11 @@ pub trait Launcher: Send + Sync {
 
     /// Runs one attempt. Dropping the future kills it.
     fn run(self: Arc<Self>, run: ItemRun) -> BoxFuture<'static, ItemEnd>;
+
+    /// Checks the pooled processes of a batch that has no more items, and returns a reason to doubt their results.
+    fn check_pool(&self, _batch: BatchId) -> BoxFuture<'static, Option<ItemWarning>> {
+        Box::pin(async { None })
+    }
 
     /// Frees what the launcher keeps for a batch, such as pooled processes and cached uploads. Must not block.
     fn release(&self, batch: BatchId);
@@ -70,8 +75,6 @@ pub struct ItemRun {
     pub limits_threads: bool,
     /// Whether enough items of the batch are queued that another one will follow this one at once.
     pub is_followed: bool,
-    /// Whether the worker may get no further item of the batch. The runner updates this while the attempt runs.
-    pub is_last: Arc<std::sync::atomic::AtomicBool>,
     /// The runner's runtime. An attempt that waits for a pipe which is registered there resumes without a change of
     /// threads, which would cost a large part of a short item.
     pub reactor: tokio::runtime::Handle,

@@ -3,16 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use phalanx_base::{Boot, Resources};
 use phalanx_jobs::internal::{Reservation, SecretValues};
-use phalanx_jobs::items::{BatchId, Item, ItemEnd};
+use phalanx_jobs::items::{BatchId, Item, ItemEnd, ItemWarning};
 use tokio::time::Instant;
 
 use crate::engine::protocol::{
-    Condition, Finished, Holding, PAYLOAD_BYTES, QUEUED_MAX, Report, Ticket, optional_field, size,
+    Condition, Finished, Holding, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX, Report, Ticket, optional_field, size,
     worker_fault,
 };
 use crate::model::{Items, Spec};
@@ -61,6 +60,23 @@ struct Unrecorded {
     bytes: usize,
 }
 
+/// The checks of a batch's pooled processes.
+#[derive(Default)]
+pub(super) struct PoolState {
+    pub(super) is_ending: bool,
+    /// Whether an item has started since the last check did.
+    pub(super) is_unchecked: bool,
+    pub(super) is_checking: bool,
+    pub(super) warning: Option<ItemWarning>,
+}
+
+impl PoolState {
+    fn report(&self) -> Option<PoolCheck> {
+        let pending = (self.is_unchecked || self.is_checking).then_some(PoolCheck::Pending);
+        self.warning.clone().map(PoolCheck::Failed).or(pending)
+    }
+}
+
 pub(super) struct Lane {
     pub(super) spec: Arc<Spec>,
     pub(super) needs: Arc<Resources>,
@@ -80,9 +96,7 @@ pub(super) struct Lane {
     /// The share of the worker that stays idle for the batch's next item, while the batch reserves.
     pub(super) reserved: Option<f64>,
     pub(super) is_reserved_elsewhere: bool,
-    pub(super) is_ending: bool,
-    /// Whether the batch is ending and the queue is empty. The running attempts read this.
-    pub(super) is_last: Arc<AtomicBool>,
+    pub(super) pool: Option<PoolState>,
     pub(super) condition: Condition,
     /// The runner's version at the last change that the scheduler must learn of.
     pub(super) version: u64,
@@ -122,6 +136,7 @@ impl Lane {
             weight: shares.max().unwrap_or(0).clamp(1, 1_000_000),
             needs: Arc::new(spec.needs.clone()),
             secrets: Arc::default(),
+            pool: spec.command().and_then(|command| command.pool).map(|_| PoolState::default()),
             spec: Arc::new(spec),
             owner: owner.into(),
             created_ms: 0,
@@ -133,8 +148,6 @@ impl Lane {
             has_demand: false,
             reserved: None,
             is_reserved_elsewhere: false,
-            is_ending: false,
-            is_last: Arc::default(),
             condition: Condition::default(),
             version: 0,
             used: 0.0,
@@ -153,10 +166,6 @@ impl Lane {
             samples: 0,
             finished_at: now,
         }
-    }
-
-    pub(super) fn update_is_last(&self) {
-        self.is_last.store(self.is_ending && self.queue.is_empty(), Ordering::Relaxed);
     }
 
     /// Returns the number of items for which resources are reserved.
@@ -261,6 +270,10 @@ impl Lane {
                 end: result.end.clone(),
             });
         }
+        let mut fields = optional_field(self.running.is_empty().then_some(self.condition));
+        if let Some(check) = self.pool.as_ref().and_then(PoolState::report) {
+            fields.set(&check).expect("a small field fits");
+        }
         Report {
             batch,
             epoch: self.epoch,
@@ -274,7 +287,7 @@ impl Lane {
             interrupted: self.interrupted.map_or(0..0, |(least, greatest)| least..greatest + 1),
             holdings: holdings.list,
             results,
-            fields: optional_field(self.running.is_empty().then_some(self.condition)),
+            fields,
         }
     }
 }

@@ -9,12 +9,11 @@ mod sharing;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use phalanx_base::{Boot, Generation, Resources};
 use phalanx_jobs::internal::{Ledger, Reservation, SecretValues};
-use phalanx_jobs::items::{BatchId, Item, ItemEnd};
+use phalanx_jobs::items::{BatchId, Item, ItemEnd, ItemWarning};
 use tokio::time::Instant;
 
 use self::lane::{Lane, Queued, Running};
@@ -63,7 +62,6 @@ pub(super) struct Start {
     pub(super) ticket: Ticket,
     pub(super) item: Item,
     pub(super) is_followed: bool,
-    pub(super) is_last: Arc<AtomicBool>,
 }
 
 /// The I/O that the core asks for. `R` is the driver's handle to an open exchange.
@@ -72,6 +70,8 @@ pub(super) enum Action<R> {
     Start(Start),
     Kill(u64),
     Reply(R, Option<Reply>),
+    /// Ends with [`Runner::handle_pool_check`].
+    CheckPool(BatchId, Arc<Spec>),
     /// Frees what the launcher keeps for a batch. None of its items is running.
     Release(BatchId, Arc<Spec>),
 }
@@ -247,7 +247,9 @@ impl<R> Runner<R> {
         let is_accepting = self.mode == Mode::Ready && lane.admission.is_ok() && !order.revokes;
         let standing = order.fields.get::<Standing>().ok().flatten();
         lane.is_reserved_elsewhere = standing.as_ref().is_some_and(|it| it.is_reserved_elsewhere);
-        lane.is_ending = standing.as_ref().is_some_and(|it| it.is_ending);
+        lane.pool
+            .iter_mut()
+            .for_each(|pool| pool.is_ending = standing.as_ref().is_some_and(|it| it.is_ending));
         lane.created_ms = standing.map_or(lane.created_ms, |it| it.created_ms);
         lane.waiting_since = if lane.has_demand { lane.waiting_since } else { now };
         (lane.scheduler, lane.epoch, lane.applied) = (from.clone(), order.epoch, sequence);
@@ -277,7 +279,6 @@ impl<R> Runner<R> {
             lane.running.values_mut().for_each(|run| run.is_interrupted &= !stopped.contains(run.index));
             stop(lane, &mut self.actions, |index| stopped.contains(index));
         }
-        lane.update_is_last();
     }
 
     /// Ends the batches whose epoch is no later than the given one. Returns the remaining ones with their
@@ -332,6 +333,7 @@ impl<R> Runner<R> {
             !is_gone
         });
         self.fill(now);
+        self.check_pools();
         self.update_conditions();
         if self
             .lanes
@@ -372,6 +374,25 @@ impl<R> Runner<R> {
         }
     }
 
+    fn check_pools(&mut self) {
+        for (batch, lane) in &mut self.lanes {
+            let Some(pool) = lane.pool.as_mut().filter(|it| it.is_ending && it.is_unchecked) else {
+                continue;
+            };
+            if !pool.is_checking && lane.running.is_empty() && lane.queue.is_empty() {
+                (pool.is_unchecked, pool.is_checking) = (false, true);
+                self.actions.push_back(Action::CheckPool(*batch, lane.spec.clone()));
+            }
+        }
+    }
+
+    pub(super) fn handle_pool_check(&mut self, batch: BatchId, warning: Option<ItemWarning>) {
+        if let Some(Lane { pool: Some(pool), version, .. }) = self.lanes.get_mut(&batch) {
+            (pool.is_checking, pool.warning) = (false, pool.warning.take().or(warning));
+            *version = next(&mut self.version);
+        }
+    }
+
     fn update_conditions(&mut self) {
         if self.lanes.values().all(|lane| !lane.running.is_empty()) {
             return;
@@ -407,7 +428,7 @@ impl<R> Runner<R> {
                 return;
             }
             let Some(Queued { grant, index, item }) = lane.queue.pop_front() else { return };
-            lane.update_is_last();
+            lane.pool.iter_mut().for_each(|pool| pool.is_unchecked = true);
             let (reservation, run) = (lane.slots.pop().flatten(), next(&mut self.version));
             let devices = reservation.as_ref().map(Reservation::environment).unwrap_or_default();
             let (spec, needs, ticket) = (lane.spec.clone(), lane.needs.clone(), grant.ticket.clone());
@@ -423,7 +444,6 @@ impl<R> Runner<R> {
                 ticket,
                 item,
                 is_followed: lane.queue.len() > 2 * lane.occupied(),
-                is_last: lane.is_last.clone(),
             }));
             lane.running.insert(
                 run,

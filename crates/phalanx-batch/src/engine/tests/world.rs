@@ -408,7 +408,7 @@ impl World {
                     reply.iter_mut().for_each(|reply| (self.tamper)(number, reply));
                     self.send(number, || Event::Response(call, reply.clone()));
                 }
-                runner::Action::Release(..) => {}
+                runner::Action::CheckPool(..) | runner::Action::Release(..) => {}
             }
         }
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use futures_util::stream::{self, Stream};
 use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX};
 use phalanx_jobs::items::{Content, INLINE_BYTES_MAX, Item};
 use phalanx_operator::api::batches::BatchForm;
@@ -335,6 +336,10 @@ impl Pages {
     pub(super) async fn next(&mut self) -> Result<Option<Items>, Failure> {
         self.0.recv().await.ok_or_else(|| Failure::failed("cannot read the items"))?.map_err(Failure::usage)
     }
+
+    pub(super) fn into_stream(self) -> impl Stream<Item = Result<Items, Failure>> {
+        stream::try_unfold(self, async |mut pages| Ok(pages.next().await?.map(|page| (page, pages))))
+    }
 }
 
 /// The relative paths of the regular files below a directory, sorted by name. Links are not followed.
@@ -481,10 +486,10 @@ mod tests {
         let open = |text: &'static str| {
             table::open(Lines::new(text.as_bytes(), false).unwrap(), true, Warnings { strict: true })
         };
-        for text in ["0.1,a\n2,b", "s1,x\ns2,y", "cat.jpg\ndog.jpg", "/a\n/b", "2026-01-31\n2026-02-01"] {
+        for text in ["0.1,a\n2,b", "s1,x\ns2,y", "cat.jpg\ndog.jpg", "/a\n/b", "fig\npear", "2026-01-31\n2026-02-01"] {
             assert!(open(text).unwrap().is_header_doubtful, "{text:?}");
         }
-        for text in ["a,b\n1,2", "sample,fastq_1\nsample1,a.fq", "model.depth,km/h\n1.5,3", ",nan\n,1"] {
+        for text in ["a,b\n1,2", "sample,fastq_1\nsample1,a.fq", "model.depth,km/h\n1.5,3", ",nan\n,1", "Name\nfig"] {
             assert!(!open(text).unwrap().is_header_doubtful, "{text:?}");
         }
         assert!(open("a,b\n1,\"x\n2,7\"\n").is_err() && open("a,b\n1,\"x\ny, z\"\n").is_ok());

@@ -25,12 +25,13 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use phalanx_jobs::items::{
-    BatchId, Cause, ChunkHash, ItemEnd, ItemFailure, ItemRun, Launcher, Piece, Pool, WarningKind,
+    BatchId, Cause, ChunkHash, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, Piece, Pool, WarningKind,
 };
 use tokio::time::{Instant, sleep};
 
+use self::activity::Activity;
 use self::background::{OpenFile, Straggler};
 use self::directory::as_path;
 use self::pool::{Exchange, stray_output};
@@ -70,6 +71,8 @@ struct Batch {
     idle: Mutex<Vec<IdleSlot>>,
     /// Whether a pooled process that cannot be seen to wait for input has been tested by ending its input.
     is_tested: AtomicBool,
+    /// The unreported warning about a pooled process that has ended. It is locked while such processes are checked.
+    doubt: tokio::sync::Mutex<Option<ItemWarning>>,
 }
 
 struct IdleSlot {
@@ -108,42 +111,52 @@ impl Batch {
         }
     }
 
-    /// Checks a pooled process after its first or last result.
+    /// Checks a pooled process after its first result.
     async fn inspect(
         &self,
         slot: &mut Slot,
         capture: &mut Capture,
-        run: &ItemRun,
     ) -> Result<(), ItemFailure> {
         let leftover = files::leftover(&slot.site, &self.template).await;
-        if run.is_last.load(Ordering::Relaxed) {
-            // No later item would notice what the batch's processes still do.
-            let is_doubtful = |idle: &mut IdleSlot| idle.slot.has_output() || idle.slot.may_be_busy();
-            let mut others: Vec<_> = lock(&self.idle).extract_if(.., is_doubtful).collect();
-            if others.iter().any(|other| other.slot.has_output()) {
+        if slot.is_opaque() && !self.is_tested.load(Ordering::Relaxed) {
+            let warning = slot.confirm_by_exit().await;
+            // The line of an idle event loop may only be a summary.
+            if slot.idle_activity != Some(Activity::Polling)
+                && warning.as_ref().is_some_and(|it| it.kind == WarningKind::ExtraLine)
+            {
                 return Err(stray_output());
             }
-            others.iter_mut().for_each(|other| _ = other.slot.end_input());
-            for mut other in others {
-                other.slot.confirm_by_exit(capture, run).await?;
-            }
-            if slot.may_be_busy() {
-                slot.confirm_by_exit(capture, run).await?;
-            }
-        } else if slot.is_opaque() && !self.is_tested.load(Ordering::Relaxed) {
-            slot.confirm_by_exit(capture, run).await?;
+            capture.warning = capture.warning.take().or(warning);
             self.is_tested.store(true, Ordering::Relaxed);
         }
         capture.explain_empty_result(&self.template, &Vec::new(), leftover.as_deref());
         Ok(())
     }
 
+    /// Checks what a pooled process has done since its last result.
+    async fn check_process(&self, mut slot: Box<Slot>) -> Option<ItemWarning> {
+        self.template.command.pool?;
+        if slot.has_output() {
+            return Some(ItemWarning::new(WarningKind::ExtraLine, ""));
+        }
+        let leftover = files::leftover(&slot.site, &self.template).await;
+        let warning = if slot.may_be_busy() { slot.confirm_by_exit().await } else { None };
+        warning.or_else(|| Some(ItemWarning::new(WarningKind::DiscardedFile, &leftover?)))
+    }
+
+    /// Ends the slots that have been idle for `time`.
+    async fn end_slots(&self, time: Duration) {
+        let mut doubt = self.doubt.lock().await;
+        let due: Vec<_> = lock(&self.idle).extract_if(.., |it| Instant::now() >= it.since + time).collect();
+        let warnings = join_all(due.into_iter().map(|idle| self.check_process(idle.slot))).await;
+        *doubt = doubt.take().or(warnings.into_iter().flatten().next());
+    }
+
     async fn end_idle_slots(batch: Weak<Self>) {
         loop {
             sleep(IDLE_TIMEOUT).await;
             let Some(batch) = batch.upgrade() else { return };
-            // The next item reports a late line.
-            lock(&batch.idle).retain(|it| Instant::now() < it.since + IDLE_TIMEOUT || it.slot.has_output());
+            batch.end_slots(IDLE_TIMEOUT).await;
         }
     }
 }
@@ -176,7 +189,7 @@ impl ProcessLauncher {
         }
         let mut template = self.decode(&run.template)?;
         template.files.trees.clone_from(&run.uploads);
-        let batch = Arc::new(Batch { template, idle: Mutex::default(), is_tested: false.into() });
+        let batch = Arc::new(Batch { template, idle: Mutex::default(), is_tested: false.into(), doubt: None.into() });
         tokio::spawn(Batch::end_idle_slots(Arc::downgrade(&batch)));
         batches.insert(run.batch, batch.clone());
         Ok(batch)
@@ -316,7 +329,8 @@ impl ProcessLauncher {
     }
 
     async fn run_pooled(&self, batch: &Batch, run: &ItemRun, pool: Pool) -> Result<ItemEnd, ItemFailure> {
-        let (template, mut earlier_warning) = (&batch.template, None);
+        let template = &batch.template;
+        let mut earlier_warning = batch.doubt.try_lock().ok().and_then(|mut doubt| doubt.take());
         loop {
             let mut exchange = Exchange::new(pool, run)?;
             let (mut slot, is_reused) = match batch.take(run) {
@@ -337,11 +351,12 @@ impl ProcessLauncher {
             } else {
                 slot.watch(Attempt { capture: &mut capture, exchange: Some(&mut exchange), run }).await
             };
-            capture.warning = capture.warning.take().or(earlier_warning.take());
-            outcome.iter().for_each(|outcome| outcome.warn_of_remains(&mut capture));
-            let is_first_or_last = !is_reused || run.is_last.load(Ordering::Relaxed);
-            if is_first_or_last && matches!(outcome, Ok(Outcome::Responded)) {
-                outcome = Box::pin(batch.inspect(&mut slot, &mut capture, run)).await.and(outcome);
+            if let Ok(Outcome::Exited { remains, .. }) = &outcome {
+                earlier_warning = earlier_warning.or(remains.pool_warning());
+            }
+            capture.warning = earlier_warning.take().or(capture.warning.take());
+            if !is_reused && matches!(outcome, Ok(Outcome::Responded)) {
+                outcome = Box::pin(batch.inspect(&mut slot, &mut capture)).await.and(outcome);
             }
             // Only a violation of the protocol aborts an exchange. The number in a frame protects other items.
             if let (Pool::Lines, Err(ItemFailure { cause: Cause::Aborted, .. })) = (pool, &outcome) {
@@ -384,7 +399,7 @@ impl ProcessLauncher {
 /// Replaces an item's outcome by a failure if its shared files have changed, so that it may have read wrong data.
 async fn check_share(outcome: Result<Outcome, ItemFailure>, slot: &mut Slot) -> Result<Outcome, ItemFailure> {
     let Some(share) = &slot.site.share else { return outcome };
-    let checked = Box::pin(share.check()).await;
+    let checked = Box::pin(share.check(Some(slot.site.directory.clone()))).await;
     slot.is_spent |= checked.is_err();
     outcome.and_then(|outcome| checked.map(|()| outcome))
 }
@@ -471,6 +486,15 @@ impl Launcher for ProcessLauncher {
 
     fn run(self: Arc<Self>, run: ItemRun) -> BoxFuture<'static, ItemEnd> {
         Box::pin(async move { crate::items::masked_end(&run, self.attempt(&run).await) })
+    }
+
+    fn check_pool(&self, batch: BatchId) -> BoxFuture<'static, Option<ItemWarning>> {
+        let batch = lock(&self.batches).get(&batch).cloned();
+        Box::pin(async move {
+            let batch = batch?;
+            batch.end_slots(Duration::ZERO).await;
+            batch.doubt.lock().await.take()
+        })
     }
 
     fn release(&self, batch: BatchId) {

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use phalanx_jobs::items::{Cause, ItemFailure, ItemRun, Pool, STOP_GRACE, WarningKind};
+use phalanx_jobs::items::{Cause, ItemFailure, ItemRun, ItemWarning, Pool, STOP_GRACE, WarningKind};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::io::ioctl_fionread;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -84,7 +84,6 @@ pub(super) struct Slot {
     pipes: [pipe::Receiver; 2],
     /// The standard input of a pooled process.
     stdin: Option<pipe::Sender>,
-    exit_deadline: Option<Instant>,
     buffer: Box<[u8]>,
     bytes_max: u64,
     kills: MemoryKills,
@@ -110,12 +109,11 @@ pub(super) enum Outcome {
     Responded,
 }
 
-impl Outcome {
-    /// Warns if a pooled process has exited and left a process or a file, because neither is kept.
-    pub(super) fn warn_of_remains(&self, capture: &mut Capture) {
-        let Self::Exited { remains, .. } = self else { return };
-        remains.straggler.iter().for_each(|it| capture.warn(WarningKind::KilledProcess, &it.name));
-        remains.leftover.iter().for_each(|path| capture.warn(WarningKind::DiscardedFile, path));
+impl Remains {
+    /// Returns a warning if a pooled process has left a process or a file, because neither is kept.
+    pub(super) fn pool_warning(&self) -> Option<ItemWarning> {
+        let killed = self.straggler.as_ref().map(|it| ItemWarning::new(WarningKind::KilledProcess, &it.name));
+        killed.or_else(|| Some(ItemWarning::new(WarningKind::DiscardedFile, self.leftover.as_ref()?)))
     }
 }
 
@@ -155,6 +153,7 @@ impl Slot {
             directory: site.path.clone(),
             stdin: if is_pool { site.fifo() } else { "/dev/null".into() },
             is_pool,
+            shared: site.shared_paths().0.into_iter().map(Into::into).collect(),
             cgroup_joins: site.groups.procs_files(),
             resources,
             user: policy.user,
@@ -170,7 +169,6 @@ impl Slot {
             control: Control { socket: UnixStream::from_std(socket)?, buffer: BytesMut::new() },
             pipes: [stdout, pipe::Receiver::from_owned_fd(stderr.0.into())?],
             stdin,
-            exit_deadline: None,
             buffer: vec![0; READ_BYTES].into(),
             bytes_max: policy.item_bytes_max,
             kills: MemoryKills::open(&site.groups),
@@ -369,32 +367,30 @@ impl Slot {
         self.is_opaque() || self.site.supervisor.as_ref().is_some_and(|it| descendants(it.id()).len() > 1)
     }
 
-    /// Ends the input of a pooled process, unless it has ended. Returns the time by which the process should exit.
-    pub(super) fn end_input(&mut self) -> Instant {
-        (self.stdin, self.is_spent) = (None, true);
-        *self.exit_deadline.get_or_insert_with(|| Instant::now() + CONFIRM_TIMEOUT)
-    }
-
     /// Ends the input of a pooled process, and checks that it exits without another line, file or process.
-    pub(super) async fn confirm_by_exit(
-        &mut self,
-        capture: &mut Capture,
-        run: &ItemRun,
-    ) -> Result<(), ItemFailure> {
-        let deadline = self.end_input();
-        let mut rest = Capture::new(self.site.spools.clone(), None, self.bytes_max);
-        let mut attempt = Attempt { capture: &mut rest, exchange: None, run };
-        let outcome = self.pump(&mut attempt, deadline).await?;
-        self.drain(Stream::Stdout, &mut attempt).await?;
-        // An idle event loop may print a summary at the end of its input, or keep running.
-        match (rest.has_output() && self.is_opaque(), self.idle_activity == Some(Activity::Polling)) {
-            (true, false) => return Err(stray_output()),
-            (false, is_polling) if is_polling || outcome.is_some() => {}
-            (true, true) => capture.warn(WarningKind::ExtraLine, ""),
-            (false, _) => capture.warn(WarningKind::BusyProcess, ""),
+    pub(super) async fn confirm_by_exit(&mut self) -> Option<ItemWarning> {
+        (self.stdin, self.is_spent) = (None, true);
+        let (mut deadline, mut has_printed) = (pin!(sleep(CONFIRM_TIMEOUT)), false);
+        let ([stdout, stderr], (first, second)) = (&mut self.pipes, self.buffer.split_at_mut(READ_BYTES / 2));
+        let report = loop {
+            tokio::select! {
+                biased;
+                report = self.control.next() => break report.ok(),
+                () = &mut deadline => break None,
+                Ok(1..) = stdout.read(first) => has_printed = true,
+                Ok(1..) = stderr.read(second) => {}
+            }
+        };
+        match report {
+            // A process that was seen to wait may print a summary at the end of its input.
+            _ if self.is_opaque() && (has_printed || self.has_output()) => {
+                Some(ItemWarning::new(WarningKind::ExtraLine, ""))
+            }
+            Some(Report::Exited { remains, .. }) => remains.pool_warning(),
+            // An idle event loop may keep running.
+            _ if self.idle_activity == Some(Activity::Polling) => None,
+            _ => Some(ItemWarning::new(WarningKind::BusyProcess, "")),
         }
-        outcome.inspect(|outcome| outcome.warn_of_remains(capture));
-        Ok(())
     }
 
     /// Kills the slot's processes, including its supervisor.
@@ -477,8 +473,9 @@ impl Slot {
     /// Fails if the item uses more than its limit, or more than nine tenths of the space that it could get.
     async fn check_disk(&self, spooled: u64) -> Result<(), ItemFailure> {
         let (directory, cache) = (self.site.directory.clone(), self.site.cache.clone());
+        let shared = self.site.shared_paths();
         let measure = move || {
-            let used = directory.usage();
+            let used = directory.usage(|path| !shared.cover(path));
             cache.make_space(if used + spooled > SMALL_BYTES { (used + spooled) / 9 } else { 0 });
             directory.free_bytes().map(|free| (used, free))
         };

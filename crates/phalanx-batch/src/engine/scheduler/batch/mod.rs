@@ -5,6 +5,7 @@
 
 mod activity;
 mod cancellation;
+mod conclusion;
 mod estimate;
 mod health;
 mod locality;
@@ -29,8 +30,8 @@ use super::journal::{Checkpoint, Journal};
 use super::pool::{Pages, Pool, backoff};
 use crate::catalog::{Commit, Header, Phase, Progress};
 use crate::engine::protocol::{
-    Cached, Condition, EarlierWork, Finished, Order, PAYLOAD_BYTES, QUEUED_MAX, RUNNING_MAX, Report,
-    Standing, Ticket, bounded, failure, optional_field, shortened, size, worker_fault,
+    Cached, Condition, EarlierWork, Finished, Order, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX, RUNNING_MAX,
+    Report, Standing, Ticket, bounded, failure, optional_field, shortened, size, worker_fault,
 };
 use crate::engine::ranges::{Ranges, clip, single};
 use crate::model::{ItemResult, Items};
@@ -80,6 +81,7 @@ struct Post {
     has_earlier_work: bool,
     /// Until when the worker is offered nothing, so that it gives its free slot to an earlier step.
     yields_until: Option<Instant>,
+    pool_check: Option<PoolCheck>,
     outcomes: Outcomes,
     held: Ranges,
     /// The items that were queued or running at the last report.
@@ -155,7 +157,9 @@ pub(super) struct Batch {
     is_reopened: bool,
     is_pooled: bool,
     /// The value of [`Standing::is_ending`] that all workers were last sent.
-    is_ending: bool,
+    was_ending: bool,
+    /// The workers whose result waits for the checks of the pooled processes.
+    delayed: BTreeSet<NodeId>,
     /// The items that a lost worker may have started without reporting it. The next loss counts for them.
     unsure: Ranges,
     /// The items without a result that may have started. Only a kill can cancel them.
@@ -199,7 +203,8 @@ impl Batch {
             epoch,
             verifying: BTreeSet::new(),
             is_pooled: header.spec.command().is_some_and(|command| command.pool.is_some()),
-            is_ending: false,
+            was_ending: false,
+            delayed: BTreeSet::new(),
             header,
             journal,
             touched: workers.keys().cloned().collect(),
@@ -359,6 +364,7 @@ impl Batch {
             (post.has_left, post.is_enlisted, self.journal.needs_checkpoint) =
                 (report.is_leaving, false, true);
         }
+        post.pool_check = report.fields.get().ok().flatten();
         post.condition = report.fields.get().ok().flatten();
         post.cached = report.fields.get().ok().flatten().unwrap_or(post.cached);
         post.has_earlier_work = matches!(report.fields.get(), Ok(Some(EarlierWork)));
@@ -452,9 +458,14 @@ impl Batch {
         kept.extend(post.active.iter());
         self.held -= post.held.len();
         kept.iter().for_each(|range| self.pool.take(range, &mut post.held));
-        for finished in report.results {
+        for mut finished in report.results {
             if finished.serial <= post.received {
                 continue;
+            }
+            if !self.conclude(post, finished.index, &mut finished.end) {
+                kept.insert(single(finished.index));
+                self.delayed.insert(worker.clone());
+                break;
             }
             post.received = finished.serial;
             let ticket = tickets.get(finished.holding).and_then(Option::as_ref);
@@ -589,11 +600,6 @@ impl Batch {
         self.header.phase == Phase::Active && !is_aborted && self.secrets.is_ok()
     }
 
-    fn is_ending(&self) -> bool {
-        let workers = self.posts.len().min(self.header.spec.max_running.unwrap_or(u32::MAX) as usize);
-        self.is_pooled && !self.header.is_open && self.pool.fresh.len() < workers as u64
-    }
-
     /// Returns the number of items that may be granted now.
     fn allowance(&self) -> u64 {
         match self.header.spec.max_running {
@@ -725,10 +731,7 @@ impl Batch {
         }
         self.deferred.retain(|worker, _| self.wanting.contains(worker));
         self.limit_reservations();
-        if self.is_ending != self.is_ending() {
-            self.is_ending = !self.is_ending;
-            self.posts.keys().cloned().collect::<Vec<_>>().iter().for_each(|worker| self.touch(worker));
-        }
+        self.advance_conclusion();
     }
 
     /// Returns whether the passing of time alone may allow a grant.
