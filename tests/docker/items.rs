@@ -60,7 +60,7 @@ async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
 /// Runs two batches with the same uploads and shared files, of which only the first fetches them.
 async fn check_trees(batch: &Batch) {
     let trees = batch.sample_trees().await;
-    let script = "cat src/link src/large data/model && [ src/small -ot src/large ] && ! echo > data/model";
+    let script = "cat src/link src/large $(find data -name model) && [ src/small -ot src/large ] && ! echo > data/model";
     for store in [batch.chunks.clone(), Arc::default()] {
         batch.launcher.release(batch::ID);
         let end = batch.attempt(ItemRun { uploads: Some(trees.clone()), store, ..batch.item(script) }).await;

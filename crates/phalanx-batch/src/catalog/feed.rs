@@ -4,7 +4,7 @@
 //! with the cursor into the upstream results. So every result yields its items exactly once, even if two nodes feed the
 //! same step, or a replica is stale.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use super::tree_store::TreeStore;
 use super::{Catalog, Entry, Halt, Stored};
 use crate::backend::Filter;
 use crate::error::{BatchError, BatchErrorKind};
-use crate::model::{BatchState, ItemResult, Items, PAGE_BYTES_MAX, encoded_len};
+use crate::model::{BatchState, ItemResult, Items, PAGE_BYTES_MAX, Step, encoded_len};
 
 /// The number of upstream pages of items that are kept for looking up names.
 const NAME_PAGES_MAX: usize = 8;
@@ -164,6 +164,21 @@ impl Catalog {
         Ok(transaction.put(child_key(id, FED), encode(&writer.fed)))
     }
 
+    /// Returns the `after` steps, each before those on which it depends, even indirectly.
+    fn latest_first<'a>(&self, step: &'a Step) -> Result<Vec<&'a String>, BatchError> {
+        let mut names: Vec<_> = step.after.iter().collect();
+        let mut level: BTreeSet<_> = step.after.iter().cloned().collect();
+        for _ in 0..step.count {
+            for name in std::mem::take(&mut level) {
+                level.extend(
+                    self.get(step.id_of(&name))?.root.spec.step.iter().flat_map(Step::upstream).cloned(),
+                );
+            }
+            names.sort_by_key(|name| level.contains(*name));
+        }
+        Ok(names)
+    }
+
     /// Stores the list of the files of the `after` steps, if the step's command reads them.
     async fn list_inputs(
         &self,
@@ -178,7 +193,9 @@ impl Catalog {
         self.0.files.check(set).await?;
         let store = self.0.files.store(area, set);
         let mut list = ContentWriter::new(&*store);
-        for name in &step.after {
+        let mut next_age = 0_u32;
+        for name in self.latest_first(step)? {
+            let first_age = next_age;
             let (source, prefix) = (step.id_of(name), format!("{name}/"));
             let (upstream, mut cursor) = (self.get(source)?, 0);
             let mut outputs = Outputs::new(self, source, &upstream);
@@ -189,8 +206,10 @@ impl Catalog {
                 let (results, next) = self.scan(source, &upstream, cursor, Filter::Final).await?;
                 for result in results.into_iter().filter(|result| result.end.failure.is_none()) {
                     let mut files = outputs.files(result).await?;
-                    while let Some(file) = files.try_next().await? {
-                        write_input(&mut list, &prefix, file).await?;
+                    while let Some((file, age)) = files.try_next().await? {
+                        let age = first_age.saturating_add(age);
+                        next_age = next_age.max(age.saturating_add(1));
+                        write_input(&mut list, &prefix, (file, age)).await?;
                     }
                 }
                 cursor = next;

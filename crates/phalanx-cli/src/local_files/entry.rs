@@ -11,6 +11,9 @@ use std::sync::Arc;
 use phalanx_jobs::items::CHUNK_BYTES;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, renameat, unlinkat};
 
+/// How often an input is read before a change time that keeps advancing counts as a write.
+const READ_ATTEMPTS: u32 = 5;
+
 /// A file of the user, or an output, which is deleted on drop.
 pub(crate) struct Entry {
     path: PathBuf,
@@ -22,13 +25,13 @@ pub(crate) struct Entry {
 struct Version {
     inode: u64,
     len: u64,
-    /// The change time of an input. That of an output changes with each link.
+    /// The modification time of an input. That of an output is set when it is saved.
     time: Option<(i64, i64)>,
 }
 
 impl Version {
     fn of(it: &Metadata, is_output: bool) -> Self {
-        let time = (!is_output).then(|| (it.ctime(), it.ctime_nsec()));
+        let time = (!is_output).then(|| (it.mtime(), it.mtime_nsec()));
         Self { inode: it.ino(), len: it.len(), time }
     }
 }
@@ -79,36 +82,52 @@ impl Entry {
         self.len() <= CHUNK_BYTES as u64
     }
 
-    /// Opens the file, unless it has changed or vanished.
     fn open(&self) -> io::Result<File> {
-        let file = open(&self.path).map_err(|error| {
+        open(&self.path).map_err(|error| {
             io::Error::new(error.kind(), format!("cannot read {}: {error}", self.path.display()))
-        })?;
-        self.check(&file).map(|()| file)
+        })
     }
 
-    fn check(&self, file: &File) -> io::Result<()> {
-        let is_same = Version::of(&file.metadata()?, self.is_output) == self.version;
-        if is_same { Ok(()) } else { Err(self.changed()) }
+    /// Fails if the file has changed. Returns the change time of an input.
+    fn check(&self, file: &File) -> io::Result<Option<(i64, i64)>> {
+        let it = file.metadata()?;
+        let time = (!self.is_output).then(|| (it.ctime(), it.ctime_nsec()));
+        if Version::of(&it, self.is_output) == self.version { Ok(time) } else { Err(self.changed()) }
     }
 
     fn changed(&self) -> io::Error {
-        let message = format!("{} changed while the batch was running", self.path.display());
+        let path = self.path.display();
+        let message = format!(
+            "{path} changed while the batch was running: run it again, on a copy if the file is in use"
+        );
         io::Error::new(io::ErrorKind::InvalidData, message)
+    }
+
+    /// Calls `read`, and again if the change time has advanced meanwhile, which may be a write or only a `chmod`.
+    fn read_unchanged<T>(&self, mut read: impl FnMut(&File) -> io::Result<T>) -> io::Result<T> {
+        for _ in 0..READ_ATTEMPTS {
+            let file = self.open()?;
+            let (before, result) = (self.check(&file)?, read(&file));
+            if self.check(&file)? == before {
+                return result;
+            }
+        }
+        Err(self.changed())
     }
 
     /// Returns at most `len_max` bytes from `offset` on.
     pub(super) fn read(&self, offset: u64, len_max: usize) -> io::Result<Vec<u8>> {
-        let (file, mut piece) = (self.open()?, vec![0; (self.len() - offset).min(len_max as u64) as usize]);
-        let read = file.read_exact_at(&mut piece, offset);
-        self.check(&file).and(read).map(|()| piece)
+        let mut piece = vec![0; (self.len() - offset).min(len_max as u64) as usize];
+        self.read_unchanged(|file| file.read_exact_at(&mut piece, offset)).map(|()| piece)
     }
 
     /// Copies the file with `copy_file_range`, which makes a reflink where the file system has them.
     pub(super) fn copy_to(&self, mut target: &File) -> io::Result<()> {
-        let file = self.open()?;
-        let copied = io::copy(&mut (&file).take(self.len() + 1), &mut target)?;
-        if copied == self.len() { self.check(&file) } else { Err(self.changed()) }
+        self.read_unchanged(|file| {
+            target.rewind()?;
+            io::copy(&mut file.take(self.len() + 1), &mut target)
+        })?;
+        if target.metadata()?.len() == self.len() { Ok(()) } else { Err(self.changed()) }
     }
 
     /// Returns whether `other`, which has the same size, has the same bytes. Never waits for a small file.
@@ -153,6 +172,7 @@ impl Entry {
     /// file system, and if the output could differ from `model` in its owners or extended attributes, such as an ACL.
     fn link(&self, model: &File, parent: &OwnedFd, name: &str) -> io::Result<File> {
         let file = self.open()?;
+        self.check(&file)?;
         let (ours, theirs) = (file.metadata()?, model.metadata()?);
         let identity = |it: &Metadata| (it.dev(), it.uid(), it.gid());
         let has_attributes = |file| rustix::fs::flistxattr(file, &mut [0_u8; 0]).is_ok_and(|len| len > 0);

@@ -1,7 +1,9 @@
 //! Tests of the files of `phalanx batch run --local`.
 
 use std::fs;
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
+use std::process::Stdio;
 
 use crate::agents::{CommandOutput, TestEnv};
 
@@ -25,7 +27,8 @@ fn run_each(env: &TestEnv, script: &str) -> CommandOutput {
 
 #[test]
 fn inputs_are_copied_and_outputs_keep_their_protections() {
-    let (env, script) = (machine(), "printf x >> $1; chmod 400 $1; mv $1 $2");
+    let (env, script) =
+        (machine(), "chmod 600 in/c; ln -f in/b link; printf x >> $1; chmod 400 $1; mv $1 $2");
     let (read, status) =
         (|path| fs::read_to_string(env.path(path)).unwrap(), |path| env.path(path).metadata().unwrap());
     run_each(&env, script).exits_with(0);
@@ -61,5 +64,43 @@ fn outputs_are_kept_only_while_a_later_step_needs_them() {
     fs::write(env.path("data"), "d").unwrap();
     let done = env.run(&["batch", "run", "--local", "-f", "steps.toml"]).exits_with(0);
     assert_eq!(done.out, format!("{}\n1\n", 6 * BYTES + 2));
+    assert_eq!(fs::read_dir(env.path("tmp")).unwrap().count(), 0);
+}
+
+#[test]
+fn small_upload_can_be_edited_during_the_run() {
+    let env = machine();
+    let steps = r#"[steps]
+        edit = { command = ["sh", "-c", "echo > in/a"] }
+        read = { after = ["edit"], upload = ["a"], command = ["wc", "-c", "a"] }"#;
+    fs::write(env.path("steps.toml"), steps).unwrap();
+    fs::hard_link(env.path("in/a"), env.path("a")).unwrap();
+    let done = env.run(&["batch", "run", "--local", "-f", "steps.toml"]).exits_with(0);
+    assert_eq!((done.out, fs::read(env.path("a")).unwrap().len()), (format!("{BYTES} a\n"), 1));
+}
+
+#[test]
+fn inputs_of_a_later_step_are_newer() {
+    let env = machine();
+    let steps = r#"[steps]
+        a = { command = ["echo"] }
+        b = { after = ["a"], command = ["echo"] }
+        c = { after = ["b"], command = ["echo"] }
+        d = { after = ["a", "c"], command = ["test", "{inputs}/c/1", "-nt", "{inputs}/a/1"] }"#;
+    fs::write(env.path("steps.toml"), steps).unwrap();
+    env.run(&["batch", "run", "--local", "-f", "steps.toml"]).exits_with(0);
+}
+
+#[test]
+fn repeated_signal_ends_a_run_whose_reader_is_blocked() {
+    let (env, (mut reader, writer)) = (machine(), std::io::pipe().unwrap());
+    let arguments = ["batch", "run", "--local", "--", "cat", ":::", "in/a"];
+    let mut run =
+        env.start_with(&arguments, Stdio::null(), writer.try_clone().unwrap().into(), writer.into());
+    reader.read_exact(&mut [0; 1_000]).unwrap();
+    let script = format!("while kill {}; do sleep 0.1; done 2> /dev/null", run.child().id());
+    let mut signals = std::process::Command::new("sh").args(["-c", &script]).spawn().unwrap();
+    assert!(run.child().wait().unwrap().code() > Some(128));
+    signals.wait().unwrap();
     assert_eq!(fs::read_dir(env.path("tmp")).unwrap().count(), 0);
 }

@@ -20,7 +20,7 @@ const DEPTH_MAX: usize = 128;
 pub(crate) type Owner = Option<(u32, u32)>;
 
 /// Receives an entry's directory, relative path and metadata. Returns whether to descend into the entry.
-type Visitor<'a> = dyn FnMut(&Directory, &Path, &Metadata) -> io::Result<bool> + 'a;
+pub(crate) type Visitor<'a> = dyn FnMut(&Directory, &Path, &Metadata) -> io::Result<bool> + 'a;
 
 /// The metadata by which a change of a staged entry is detected.
 pub(crate) type Fingerprint = (u64, u32, Option<[i64; 5]>);
@@ -156,7 +156,9 @@ impl Directory {
             // Tools such as Go leave read-only directories. Changing a mode follows links, so root never does
             // it.
             Err(error)
-                if error.kind() == ErrorKind::PermissionDenied && !rustix::process::geteuid().is_root() =>
+                if error.kind() == ErrorKind::PermissionDenied
+                    && !rustix::process::geteuid().is_root()
+                    && entry.symlink_metadata()?.is_dir() =>
             {
                 let unlock = |path: &Path| fs::set_permissions(path, Permissions::from_mode(0o700));
                 unlock(&entry)?;
@@ -181,12 +183,13 @@ impl Directory {
         }
     }
 
-    /// Returns the disk space that the entries use, as far as they are readable.
-    pub(crate) fn usage(&self) -> u64 {
+    /// Returns the disk space of the entries that `counts` accepts, as far as they are readable.
+    pub(crate) fn usage(&self, counts: impl Fn(&Path) -> bool) -> u64 {
         let mut used = 0;
-        let _ = self.walk(&mut |_, _, metadata| {
-            used += metadata.blocks() * 512;
-            Ok(true)
+        let _ = self.walk(&mut |_, path, metadata| {
+            let is_counted = counts(path);
+            used += if is_counted { metadata.blocks() * 512 } else { 0 };
+            Ok(is_counted)
         });
         used
     }

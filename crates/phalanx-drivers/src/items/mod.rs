@@ -12,6 +12,7 @@ pub(crate) mod directory;
 mod inputs;
 mod outputs;
 mod share;
+mod shared_file;
 mod source;
 mod spool;
 pub(crate) mod stage;
@@ -32,7 +33,7 @@ pub(crate) use cache::Cache;
 pub(crate) use capture::Capture;
 pub(crate) use inputs::read_inputs;
 pub(crate) use outputs::{Collected, Output, Outputs};
-pub(crate) use share::Share;
+pub(crate) use share::{Share, SharedPaths};
 pub(crate) use source::{Scope, Source};
 pub(crate) use spool::Spool;
 pub(crate) use template::{Invocation, Template};
@@ -112,7 +113,7 @@ pub(crate) fn disk_failure(error: impl Fault) -> ItemFailure {
 pub(crate) fn not_a_file(path: &[u8]) -> ItemFailure {
     let message = format!(
         "cannot collect {:.300}, which is a symbolic link or another special file: write a regular file, for \
-         example with `cp` instead of `ln -s`",
+         example with `cp -rL`, which follows links",
         String::from_utf8_lossy(path)
     );
     ItemFailure::new(Cause::Aborted, &message)

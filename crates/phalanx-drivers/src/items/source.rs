@@ -191,21 +191,23 @@ impl ChunkStore for Source {
 }
 
 /// Returns whether `file` has the bytes of the blob `key`, and writes them to `copy`. Fails only if that write does.
-pub(super) fn verify(file: &File, key: Key, mut copy: Option<&File>) -> io::Result<bool> {
-    if !file.metadata().is_ok_and(|metadata| metadata.len() == key.len) {
-        return Ok(false);
-    }
+pub(super) fn verify(file: &File, key: Key, copy: Option<&File>) -> io::Result<bool> {
+    Ok(file.metadata().is_ok_and(|it| it.len() == key.len) && digest(file, key.len, copy)? == Some(key.hash))
+}
+
+/// Returns the hash of the first `total` bytes of `file` if they are readable, and writes them to `copy`.
+pub(super) fn digest(file: &File, total: u64, mut copy: Option<&File>) -> io::Result<Option<ChunkHash>> {
     let (mut chunk, mut hashes) = (Vec::new(), Vec::new());
-    for start in (0..key.len).step_by(CHUNK_BYTES) {
-        let len = (key.len - start).min(CHUNK_BYTES as u64) as usize;
+    for start in (0..total).step_by(CHUNK_BYTES) {
+        let len = (total - start).min(CHUNK_BYTES as u64) as usize;
         if chunk.len() != len {
             chunk = vec![0; len];
         }
         if file.read_exact_at(&mut chunk, start).is_err() {
-            return Ok(false);
+            return Ok(None);
         }
         hashes.push(blake3::hash(&chunk).into());
         copy.iter_mut().try_for_each(|copy| copy.write_all(&chunk))?;
     }
-    Ok(Content::root_hash(hashes) == Some(key.hash))
+    Ok(Content::root_hash(hashes))
 }

@@ -3,7 +3,7 @@
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -27,8 +27,6 @@ pub(crate) struct Stager {
     pub(crate) owner: Owner,
     /// The modification time of the files with the age 0.
     pub(crate) newest: SystemTime,
-    /// The directory to which [`TreeEntry::Shared`] refers.
-    pub(crate) shared: PathBuf,
 }
 
 /// Returns the size of an entry's file.
@@ -37,7 +35,7 @@ pub(crate) fn size(entry: &TreeEntry) -> u64 {
 }
 
 impl Stager {
-    /// Creates `entries`, many at a time. No file or link may exist yet.
+    /// Creates the `entries` that are not shared, many at a time. No file or link may exist yet.
     pub(crate) async fn stage(self, entries: Entries<'_>) -> Result<(), ItemFailure> {
         let stager = &Arc::new(self);
         let start = |entry: Result<TreeEntry, _>| {
@@ -55,7 +53,7 @@ impl Stager {
             TreeEntry::File(file, age) => return Arc::new(Target { stager: self, file, age }).fill().await,
             TreeEntry::Directory(path) => (path, None),
             TreeEntry::Link { path, target } => (path, Some(as_path(&target).to_owned())),
-            TreeEntry::Shared(path) => (path.clone(), Some(self.shared.join(as_path(&path)))),
+            TreeEntry::Shared(_) => return Ok(()),
         };
         let (directory, owner) = (self.directory.clone(), self.owner);
         let create = move || match target {

@@ -7,7 +7,7 @@ use phalanx_jobs::items::{Content, ItemFailure, ItemRun, TreeEntry, Uploads, rea
 use tokio::sync::OnceCell;
 
 use super::cache::{Cache, Lease};
-use super::share::{Current, Share};
+use super::share::{Current, Share, SharedPaths};
 use super::source::{Scope, Source};
 use super::stage::size;
 use super::template::valid;
@@ -81,7 +81,8 @@ impl Template {
         current.take_if(|share| !share.is_usable()).inspect(|share| share.discard());
         if current.is_none() {
             let entries = self.read_tree(tree, run).await?;
-            *current = Some(Share::create(self.source(run, Scope::Uploads), entries).await?);
+            let paths = SharedPaths::of(self.uploads(run).await?);
+            *current = Some(Share::create(self.source(run, Scope::Uploads), entries, paths).await?);
         }
         Ok(current.clone())
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
-use phalanx_jobs::items::{CHUNK_BYTES, Cause, ItemRun, Pool, Uploads};
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Cause, ItemRun, Pool, Uploads};
 use tempfile::TempDir;
 
 use crate::batch::{Batch, ID, command, failure, scripts};
@@ -77,7 +77,7 @@ async fn only_changed_uploads_are_restored() {
     let (batch, _directory) = start(scripts(), |policy| policy);
     let (trees, state) = (batch.sample_trees().await, format!("echo $PPID; stat -c %z src/large; {READ}"));
     let first = output(&batch, &trees, &state).await;
-    for change in ["chmod 0 src/small", "echo > src/link", "rm -r data in src/link; mkdir data", "true"] {
+    for change in ["chmod 0 src/small", "echo > src/link", "rm -r in src/link; mkdir src/link", "true"] {
         assert_eq!(output(&batch, &trees, &format!("{state} && {change}")).await, first);
     }
 }
@@ -89,7 +89,8 @@ async fn change_to_a_shared_file_fails_the_item_but_not_the_next() {
     for command in [scripts(), pooled] {
         let (batch, _directory) = start(command, |policy| policy);
         let trees = batch.sample_trees().await;
-        for change in ["printf x 1<> data/model", "rm data/same", "touch data/new"] {
+        let hidden = "touch -r data/model .t; printf x 1<> data/model; touch -r .t data/model";
+        for change in [hidden, "printf x 1<> data/model; rm data/model", "rm data/same", "touch data/new"] {
             let end = batch.attempt(item(&batch, &trees, change)).await;
             assert!(failure(&end).1.contains("use --upload"), "{end:?}");
             assert_eq!(output(&batch, &trees, READ).await.trim(), SAMPLE);
@@ -97,11 +98,32 @@ async fn change_to_a_shared_file_fails_the_item_but_not_the_next() {
     }
 }
 
+#[tokio::test]
+async fn shared_files_are_regular_and_may_be_linked() {
+    let (batch, _directory) = start(scripts(), |policy| policy);
+    let script = "ln data/model .link && [ -d data/../src ] && find data -type f -links +1 | wc -l";
+    let trees = batch.sample_trees().await;
+    assert_eq!(join_all([script; 3].map(|script| output(&batch, &trees, script))).await, ["2\n"; 3]);
+}
+
+#[tokio::test]
+async fn only_the_sole_user_of_a_damaged_copy_is_blamed() {
+    let (batch, _directory) = start(scripts(), |policy| policy);
+    let trees = batch.sample_trees().await;
+    let write = async || batch.attempt(item(&batch, &trees, "echo > data/model")).await;
+    batch.attempt(ItemRun { batch: BatchId(ID.0 + 1), ..item(&batch, &trees, READ) }).await;
+    assert_eq!(
+        [write().await, write().await].map(|end| failure(&end).0),
+        [Cause::WorkerLost, Cause::Aborted]
+    );
+}
+
 /// Needs root.
 #[tokio::test]
 async fn items_of_another_user_can_only_read_their_shared_files() {
     let (batch, _directory) = start(scripts(), |policy| policy.run_as(65_534, 65_534));
-    let script = format!("! touch data/model && ! rm -f data/same && ! ls data/../../blobs && {READ}");
+    let script =
+        format!("! touch data/model && ! rm -f data/same && ! ls ../../.phalanx-cache-*/blobs && {READ}");
     assert_eq!(output(&batch, &batch.sample_trees().await, &script).await, SAMPLE);
 }
 

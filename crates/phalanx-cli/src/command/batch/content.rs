@@ -12,7 +12,8 @@ use futures_util::future::{BoxFuture, ready};
 use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt, TryStreamExt};
 use phalanx_batch::internal::Items;
 use phalanx_jobs::items::{
-    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, Item, transfer_files,
+    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, Item, WholeFiles,
+    transfer_files,
 };
 
 use super::source::unreadable;
@@ -55,13 +56,22 @@ pub(super) async fn store_file(store: &dyn ChunkStore, file: File, size: u64) ->
 
 /// Stores a file, and returns whether it is executable. Fails if the file changes or vanishes meanwhile.
 pub(super) async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool), Failure> {
+    send_file_to(store, store.whole_files().as_deref(), path).await
+}
+
+/// Like [`send_file`], but stores chunks unless `whole_files` is given.
+pub(super) async fn send_file_to(
+    store: &dyn ChunkStore,
+    whole_files: Option<&dyn WholeFiles>,
+    path: &Path,
+) -> Result<(Content, bool), Failure> {
     let unreadable = |error| Failure::usage(unreadable(path, &error));
     let version = |it: Metadata| (it.ino(), it.len(), it.modified().ok(), it.ctime(), it.ctime_nsec());
     let metadata = fs::metadata(path).map_err(unreadable)?;
     if !metadata.is_file() {
         return Err(Failure::usage(format!("{} is not a regular file", path.display())));
     }
-    let content = match store.whole_files() {
+    let content = match whole_files {
         Some(files) => Ok(files.refer(path).map_err(unreadable)?),
         None => store_file(store, File::open(path).map_err(unreadable)?, metadata.len()).await,
     };

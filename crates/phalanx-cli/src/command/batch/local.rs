@@ -8,6 +8,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_batch::internal::Status;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, STOP_GRACE, WholeFiles};
+use rustix::process::{Signal, getpid, kill_process};
+use rustix::stdio::{dup2_stderr, dup2_stdout};
+use tokio::runtime::{Builder, Handle};
 use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
@@ -26,6 +29,9 @@ const STALLED_CHECKS: u32 = 3;
 
 /// The time within which two signals count as one. `timeout` signals both its child and its process group.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a run that is being killed may be blocked before it gives up its standard error.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The options of `batch run` that affect a local run.
 pub(super) struct Options<'a> {
@@ -76,6 +82,10 @@ impl Local {
             // Until then the command may block on its input, and signals must keep their default action.
             self.cluster.starting.notified().await;
             let mut interrupts = Interrupts::listen()?;
+            let main = Handle::current();
+            let watch =
+                move || Builder::new_current_thread().enable_all().build()?.block_on(unblock_output(main));
+            std::thread::Builder::new().name("phalanx-signals".into()).spawn(watch)?;
             let signal = tokio::select! {
                 biased;
                 signal = interrupts.next() => signal,
@@ -109,6 +119,24 @@ impl Local {
         };
         self.cluster.stop().await;
         result
+    }
+}
+
+/// Breaks the output at the second signal, because the `main` thread handles no signals while it waits for a reader.
+async fn unblock_output(main: Handle) -> Result<(), Failure> {
+    Interrupts::listen()?.next().await;
+    sleep(REPEAT_INTERVAL).await;
+    let signal = Signal::from_named_raw(Interrupts::listen()?.next().await).unwrap_or(Signal::TERM);
+    let (_, broken) = std::io::pipe()?;
+    let _ = dup2_stdout(&broken);
+    loop {
+        // The signal restarts a blocked write, which then fails. It also replaces the one that `main` has missed.
+        let _ = kill_process(getpid(), signal);
+        let is_responsive = matches!(timeout(BLOCKED_TIMEOUT, main.spawn(async {})).await, Ok(Ok(())));
+        sleep(REPEAT_INTERVAL).await;
+        if !is_responsive {
+            let _ = dup2_stderr(&broken);
+        }
     }
 }
 

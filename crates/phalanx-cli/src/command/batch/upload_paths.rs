@@ -10,6 +10,8 @@ use phalanx_jobs::items::{TREE_ENTRIES_MAX, link_stays_inside};
 use super::directory::REPLACED;
 use super::source::unreadable;
 
+const UNSENT_TARGET: Kind = Kind::Skipped("a link is kept only if its target is sent too");
+
 /// An argument of `--upload` or `--share`. If it is a link, it is followed.
 pub(super) struct Root {
     /// The path in the item's directory. It is empty for `.`.
@@ -42,10 +44,13 @@ pub(super) struct Found<'a> {
 /// Of two paths with the same name, the one with the earlier kind is kept.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
-    File { modified: (i64, i64) },
+    File {
+        modified: (i64, i64),
+    },
     Directory,
     Link(PathBuf),
-    Skipped,
+    /// A path that is not sent, with the reason.
+    Skipped(&'static str),
 }
 
 impl Found<'_> {
@@ -84,15 +89,22 @@ pub(super) fn find<'a>(roots: &'a [Root], reserved: &[&str]) -> Result<Vec<Found
     found.dedup_by(|later, earlier| later.name == earlier.name);
     let is_reserved = |it: &Found<'_>| reserved.iter().any(|name| it.name.starts_with(name));
     found.retain(|it| it.kind != Kind::Directory || !is_reserved(it));
-    let mut destinations = Vec::new();
+    let (mut destinations, mut obstacles) = (Vec::new(), Vec::new());
     for (at, link) in found.iter().enumerate().filter(|(_, it)| matches!(it.kind, Kind::Link(_))) {
         // Another argument may name a path through this link, which then becomes a directory.
-        let is_free =
-            !is_reserved(link) && found.get(at + 1).is_none_or(|it| !it.name.starts_with(&link.name));
-        destinations.push((at, destination(link, roots, &found).filter(|_| is_free)));
+        let obstacle = if is_reserved(link) {
+            Some("its name is reserved for a directory of the item, so rename it")
+        } else {
+            found
+                .get(at + 1)
+                .filter(|it| it.name.starts_with(&link.name))
+                .map(|_| "only the paths that you named below this link are sent")
+        };
+        obstacles.push(obstacle.map_or(UNSENT_TARGET, Kind::Skipped));
+        destinations.push((at, destination(link, roots, &found).filter(|_| obstacle.is_none())));
     }
-    for &(at, end) in &destinations {
-        found[at].kind = end.map_or(Kind::Skipped, |end| {
+    for (&(at, end), skipped) in destinations.iter().zip(obstacles) {
+        found[at].kind = end.map_or(skipped, |end| {
             let leads_there = |next| next == end || destinations.binary_search(&(next, Some(end))).is_ok();
             Kind::Link(match next_hop(&found[at], &found) {
                 Some((next, target)) if leads_there(next) => target.to_owned(),
@@ -109,11 +121,11 @@ fn walk<'a>(root: &'a Root, found: &mut Vec<Found<'a>>) -> Result<(), String> {
         it if it.is_file() => Ok(Kind::File { modified: (it.mtime(), it.mtime_nsec()) }),
         it if it.is_dir() => Ok(Kind::Directory),
         it if it.is_symlink() => fs::read_link(path).map(Kind::Link),
-        _ => Ok(Kind::Skipped),
+        _ => Ok(Kind::Skipped("a FIFO, socket or device cannot be sent")),
     };
     let (mut next, path) = (found.len(), &root.path);
     match fs::metadata(path).and_then(|it| kind(path, it)).map_err(|error| unreadable(path, &error))? {
-        Kind::Skipped => return Err(format!("{} is not a regular file", path.display())),
+        Kind::Skipped(_) => return Err(format!("{} is not a regular file", path.display())),
         kind => found.push(Found { name: root.name.clone(), root, kind }),
     }
     while let Some(parent) = found.get(next) {
@@ -210,8 +222,10 @@ mod tests {
         let found = find(&roots, &[]).unwrap();
         let get = |name: &str| &found[position(&found, name.as_ref()).unwrap()];
         for (name, _, kept) in links {
-            assert!(get(name).kind == kept.map_or(Kind::Skipped, |it| Kind::Link(it.into())), "{name}");
+            assert!(get(name).kind == kept.map_or(UNSENT_TARGET, |it| Kind::Link(it.into())), "{name}");
         }
         assert!(get("src/named").is_file());
+        let is_reserved = |it: &Found<'_>| matches!(it.kind, Kind::Skipped(why) if why.contains("reserved"));
+        assert!(find(&roots, &["src/two"]).unwrap().iter().any(is_reserved));
     }
 }

@@ -1,5 +1,6 @@
 //! Turns `--upload` and `--share` into trees, and sends them.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -9,13 +10,13 @@ use futures_util::{TryStreamExt, stream};
 use phalanx::BatchErrorKind;
 use phalanx_batch::internal::{PAGE_BYTES_MAX, Request, Spec};
 use phalanx_jobs::items::{
-    ChunkStore, Command, Content, ContentError, Item, NamedFile, TreeEntry, Uploads, ages, transfer_files,
+    ChunkStore, Command, Content, ContentError, Item, NamedFile, TreeEntry, Uploads, transfer_files,
     write_tree,
 };
 use phalanx_operator::api::batches::{BatchForm, FormError};
 
 use super::connection::Connection;
-use super::content::send_file;
+use super::content::{Discard, send_file, send_file_to};
 use super::upload_paths::{Found, Kind, Root, find};
 use super::warnings::{self, Warnings};
 use crate::compat::remote_failure;
@@ -24,6 +25,15 @@ use crate::output::plural;
 
 /// The total size of the small files that stay inline, so that a batch with a few scripts takes one request.
 const INLINE_BYTES_MAX: u64 = 2 << 10;
+
+/// The limits on each upload, and on all, that a local run copies at its start, so that a script can be edited meanwhile.
+const SNAPSHOT_FILE_BYTES_MAX: u64 = 1 << 20;
+const SNAPSHOT_BYTES_MAX: u64 = 16 << 20;
+
+/// The age of the newest shared file, and the limits on the gap between two shared files and on all gaps.
+const SHARED_AGE_MIN: u32 = 50_000;
+const AGE_GAP_MAX: u32 = 10_000;
+const AGE_GAPS_MAX: u32 = 10_000_000;
 
 /// The hashed uploads and shared files of a batch or step.
 #[derive(Default)]
@@ -67,34 +77,36 @@ impl UploadPlan {
     }
 
     async fn hash(found: Vec<Found<'_>>, store: &dyn ChunkStore) -> Result<Self, Failure> {
-        let mut ages = [false, true].map(|is_shared| {
-            let times = found.iter().filter_map(|it| match it.kind {
-                Kind::File { modified } if it.root.is_shared == is_shared => Some(modified),
-                _ => None,
-            });
-            ages(times).into_iter()
+        let times = found.iter().filter_map(|it| match it.kind {
+            Kind::File { modified } => Some((modified, it.root.is_shared)),
+            _ => None,
         });
+        let mut ages = spaced_ages(&times.collect::<Vec<_>>()).into_iter();
         let (mut plan, mut inline_bytes, mut share) = (Self::default(), [0; 2], None);
+        let mut snapshot_bytes = 0;
         for it in found {
             let (path, tree) = (bytes(&it.name), usize::from(it.root.is_shared));
             plan.trees[tree].push(match &it.kind {
                 Kind::File { .. } => {
                     let (mut content, is_executable) = send_file(store, &it.path()).await?;
+                    let mut is_handle = store.whole_files().is_some();
+                    let allowance = SNAPSHOT_FILE_BYTES_MAX.min(SNAPSHOT_BYTES_MAX - snapshot_bytes);
+                    if is_handle && !it.root.is_shared && content.size() <= allowance {
+                        snapshot_bytes += content.size();
+                        (content, is_handle) = (send_file(&Discard, &it.path()).await?.0, false);
+                    }
                     inline_bytes[tree] +=
                         if let Content::Inline(bytes) = &content { bytes.len() as u64 } else { 0 };
                     if inline_bytes[tree] > INLINE_BYTES_MAX {
-                        content = content.spill(store).await.map_err(unsent)?;
+                        content = content.spill(&Discard).await.map_err(unsent)?;
                     }
-                    let is_sent = is_stored(&content) && store.whole_files().is_none();
+                    let is_sent = is_stored(&content) && !is_handle;
                     plan.files.extend(is_sent.then(|| (it.path(), content.clone())));
-                    TreeEntry::File(
-                        NamedFile { path, is_executable, content },
-                        ages[tree].next().unwrap_or(0),
-                    )
+                    TreeEntry::File(NamedFile { path, is_executable, content }, ages.next().unwrap_or(0))
                 }
                 Kind::Directory => TreeEntry::Directory(path),
                 Kind::Link(target) => TreeEntry::Link { path, target: bytes(target) },
-                Kind::Skipped => continue,
+                Kind::Skipped(_) => continue,
             });
             if it.root.is_shared && !share.as_ref().is_some_and(|share| it.name.starts_with(share)) {
                 plan.trees[0].push(TreeEntry::Shared(bytes(&it.name)));
@@ -165,7 +177,7 @@ impl UploadPlan {
     pub(super) async fn send(self, store: &dyn ChunkStore) -> Result<(), Failure> {
         let sends = self.files.iter().map(|(path, expected)| {
             (expected.size(), async move {
-                let content = send_file(store, path).await?.0.spill(store).await.map_err(unsent)?;
+                let content = send_file_to(store, None, path).await?.0.spill(store).await.map_err(unsent)?;
                 let changed = || Failure::failed(format!("{} changed during the upload", path.display()));
                 (content == *expected).then_some(()).ok_or_else(changed)
             })
@@ -173,6 +185,22 @@ impl UploadPlan {
         let trees = async { self.write_trees(store).await.map_err(unsent) };
         tokio::try_join!(transfer_files(stream::iter(sends)).try_collect::<()>(), trees).map(drop)
     }
+}
+
+/// Returns the age for each file, given its modification time and whether it is shared. The ages of shared files have
+/// gaps for the uploads. Unless a gap overflows, the shared tree is therefore the same with any uploads.
+fn spaced_ages<T: Ord>(files: &[(T, bool)]) -> Vec<u32> {
+    let mut times = BTreeMap::<_, (bool, u32)>::new();
+    files.iter().for_each(|(time, is_shared)| times.entry(time).or_default().0 |= is_shared);
+    let gap = AGE_GAP_MAX.min(AGE_GAPS_MAX / times.values().filter(|it| it.0).count().max(1) as u32);
+    let (mut next, mut next_shared) = (0, SHARED_AGE_MIN);
+    for (is_shared, age) in times.values_mut().rev() {
+        if *is_shared {
+            (next, next_shared) = (next_shared.max(next), next_shared + gap);
+        }
+        (*age, next) = (next, next + 1);
+    }
+    files.iter().map(|(time, _)| times[time].1).collect()
 }
 
 /// Warns if the control node is too old for trees, so that only the list of regular files reaches it.
@@ -191,10 +219,11 @@ pub(super) async fn warn_of_lost_links(connection: &Connection, spec: &Spec) {
 }
 
 fn warn_of_skipped(found: &[Found<'_>], warnings: Warnings) -> Result<(), String> {
-    let mut skipped = found.iter().filter(|it| it.kind == Kind::Skipped);
-    let Some(first) = skipped.next() else { return Ok(()) };
+    let mut skipped =
+        found.iter().filter_map(|it| if let Kind::Skipped(why) = it.kind { Some((it, why)) } else { None });
+    let Some((first, why)) = skipped.next() else { return Ok(()) };
     warnings.input(&format!(
-        "skipping {}, such as {}: a link is kept only if its target is sent too",
+        "skipping {}, such as {}: {why}",
         plural(skipped.count() + 1, "symbolic link or special file"),
         first.path().display()
     ))
@@ -223,4 +252,16 @@ fn bytes(path: &Path) -> Bytes {
 
 fn as_path(bytes: &[u8]) -> &Path {
     OsStr::from_bytes(bytes).as_ref()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uploads_are_ordered_among_shared_files_without_changing_their_ages() {
+        let files = [(4, true), (2, true), (5, false), (4, false), (3, false), (1, false)];
+        assert_eq!(spaced_ages(&files), [50_000, 60_000, 0, 50_000, 50_001, 60_001]);
+        assert_eq!(spaced_ages(&files[..2]), [50_000, 60_000]);
+    }
 }

@@ -23,9 +23,8 @@ use crate::items::{
     staging_time,
 };
 
-/// The attempt's directory in the container, and the mount point of its shared files.
+/// The attempt's directory in the container.
 pub(in crate::docker) const DIRECTORY: &str = "/phalanx";
-pub(super) const SHARED: &str = "/phalanx-shared";
 
 /// How long the daemon may take to accept a piece of an archive, or to respond after the last one.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -138,7 +137,7 @@ impl Archive {
                 }
                 TreeEntry::Directory(path) => self.add_directory(&path),
                 TreeEntry::Link { path, target } => self.add_link(&path, &target),
-                TreeEntry::Shared(path) => self.add_link(&path, &[SHARED.as_bytes(), b"/", &path].concat()),
+                TreeEntry::Shared(path) => _ = self.add_parents(&path),
             }
             self.send(CHUNK_BYTES).await?;
         }

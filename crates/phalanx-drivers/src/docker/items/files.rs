@@ -13,9 +13,14 @@ use phalanx_jobs::items::{ChunkStore, ItemFailure};
 use super::archive::DIRECTORY;
 use super::tar;
 use crate::docker::daemon::{is_not_found, to_docker_error};
+use crate::items::directory::as_path;
 use crate::items::{
-    Collected, Invocation, Output, Outputs, Spool, Template, disk_failure, is_incidental, not_a_file,
+    Collected, Invocation, Output, Outputs, SharedPaths, Spool, Template, disk_failure, is_incidental,
+    not_a_file,
 };
+
+/// The daemon also sends mounted files, so a search gives up after this many bytes of them.
+const SHARED_BYTES_MAX: u64 = 16 << 20;
 
 /// Returns a file that the item has written in its directory. No staged file is newer than `modified`.
 pub(super) async fn leftover(
@@ -30,12 +35,17 @@ pub(super) async fn leftover(
     let uploads = template.known_uploads();
     let staged: BTreeSet<&[u8]> =
         uploads.iter().map(|entry| &**entry.path()).chain(invocation.input.as_deref()).collect();
-    while let Some(entry) = reader.next().await? {
+    let (shared, mut shared_bytes) = (SharedPaths::of(&uploads), 0);
+    while shared_bytes <= SHARED_BYTES_MAX
+        && let Some(entry) = reader.next().await?
+    {
         let path = entry.path.get(DIRECTORY.len()..).unwrap_or_default();
         let is_staged = path.starts_with(b"inputs/")
             || path.starts_with(b"out/")
             || (entry.modified <= modified && staged.contains(path));
-        if entry.kind == tar::FILE && !is_staged && !is_incidental(path) {
+        if shared.cover(as_path(path)) {
+            shared_bytes += entry.len.max(4 << 10);
+        } else if entry.kind == tar::FILE && !is_staged && !is_incidental(path) {
             return Ok(Some(String::from_utf8_lossy(path).into_owned()));
         }
     }

@@ -24,7 +24,7 @@ use phalanx_jobs::items::{
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
-use self::archive::{Archive, DIRECTORY, SHARED};
+use self::archive::{Archive, DIRECTORY};
 use self::wrapper::Image;
 use super::cleanup::RemovalGuard;
 use super::control::{ContainerControl, Output, attach};
@@ -67,9 +67,11 @@ fn decode(template: &[u8], cache: &Arc<Cache>) -> Result<Template, String> {
     }
 }
 
-fn mount(share: &Share) -> Mount {
-    let source = MountSource::Host(share.path.to_string_lossy().into_owned());
-    Mount { source, target: SHARED.to_owned(), read_only: true }
+fn mounts(share: &Share) -> impl Iterator<Item = Mount> {
+    share.paths.0.iter().map(|path| {
+        let source = MountSource::Host(share.path.join(path).to_string_lossy().into_owned());
+        Mount { source, target: format!("{DIRECTORY}/{}", path.display()), read_only: true }
+    })
 }
 
 fn interrupted(error: Error) -> ItemFailure {
@@ -146,7 +148,7 @@ impl ContainerLauncher {
         run.environment.extend(thread_limits(item, |name| image.variables.contains(name)));
         let is_wrapped = image.wrap(&mut run);
         let share = Box::pin(template.share(item)).await.map_err(before_start)?;
-        permit.mounts.extend(share.as_deref().map(mount));
+        permit.mounts.extend(share.as_deref().into_iter().flat_map(mounts));
 
         let registered = shared.tasks.register_item(shared.container_name());
         let container = &registered.container;
@@ -174,7 +176,7 @@ impl ContainerLauncher {
         let mut capture = Capture::new(self.spools.clone(), invocation.stdout_file.clone(), ITEM_BYTES_MAX);
         let mut watched = Box::pin(watch((&control, is_wrapped), output, &mut capture, item, stop)).await;
         if let Some(share) = share {
-            watched = watched.and(share.check().await);
+            watched = watched.and(share.check(None).await);
         }
         let staged = (template, &invocation, modified);
         let files = Box::pin(self.collect(&control, watched, &mut capture, staged, item)).await;

@@ -69,7 +69,7 @@ pub(crate) struct Lease {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Holders {
     pub(super) lease: Weak<Lease>,
-    /// The one shared tree that has a hard link to the blob. Adding or removing a link would look like a write to it.
+    /// The one shared tree that has a hard link to the blob. That tree determines the blob's mode and time.
     pub(super) pin: Weak<()>,
 }
 
@@ -105,7 +105,7 @@ pub(super) struct Root {
 pub(crate) struct Cache {
     pub(super) path: PathBuf,
     /// The user that items run as.
-    pub(super) reader: Owner,
+    reader: Owner,
     pub(super) shares: Shares,
     root: Mutex<Option<Arc<Root>>>,
     index: Mutex<Index>,
@@ -166,12 +166,23 @@ impl Cache {
         lock(&self.root).clone()
     }
 
+    /// Makes the directories accessible again after a `chmod`. Unreadable blobs are replaced like damaged ones.
+    pub(super) fn restore_access(&self) {
+        // Changing a mode follows links, and root has access anyway.
+        for path in [&self.path, &self.path.join(BLOBS)].into_iter().filter(|_| !geteuid().is_root()) {
+            if path.symlink_metadata().is_ok_and(|it| it.is_dir() && it.mode() & 0o700 != 0o700) {
+                let _ = fs::set_permissions(path, Permissions::from_mode(0o700));
+            }
+        }
+    }
+
     /// Returns the cache's directories, and creates them if they are missing or were deleted. Blocks.
     pub(super) fn create_root(self: &Arc<Self>) -> io::Result<Arc<Root>> {
+        self.restore_access();
         if let Some(root) = self.root().filter(|root| root.blobs.is_at(&self.path.join(BLOBS))) {
             return Ok(root);
         }
-        let top = create_base(&self.path, true, self.reader)?;
+        let top = create_base(&self.path, true, None)?;
         let root = Arc::new(Root { blobs: top.descend(BLOBS.as_ref(), Some(None))?, top });
         if lock(&self.root).replace(root.clone()).is_none() {
             self.start_expiry();

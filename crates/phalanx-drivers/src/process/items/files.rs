@@ -46,11 +46,10 @@ pub(super) fn check_capacity(site: &Site, bytes: u64) -> Result<(), ItemFailure>
 }
 
 fn stager(site: &Site, source: Source) -> Stager {
-    let shared = site.share.as_ref().map(|share| share.path.clone()).unwrap_or_default();
-    Stager { source, directory: site.directory.clone(), owner: site.owner, newest: staging_time(), shared }
+    Stager { source, directory: site.directory.clone(), owner: site.owner, newest: staging_time() }
 }
 
-/// Gives a slot its own copy of the uploads.
+/// Gives a slot its own copy of the uploads, and its links to the shared files.
 pub(super) async fn stage_uploads(
     site: &Site,
     template: &Template,
@@ -58,7 +57,9 @@ pub(super) async fn stage_uploads(
 ) -> Result<(), ItemFailure> {
     let uploads = template.uploads(run).await?;
     check_capacity(site, uploads.iter().map(size).fold(0, u64::saturating_add))?;
-    write_uploads(site, template.source(run, Scope::Uploads), uploads).await
+    write_uploads(site, template.source(run, Scope::Uploads), uploads).await?;
+    let Some(share) = &site.share else { return Ok(()) };
+    share.link(&site.directory, site.owner).await
 }
 
 /// Replaces the uploads that the supervisor has removed because an item changed them.
@@ -118,11 +119,14 @@ pub(super) async fn stage_step_inputs(
 /// Returns a file that a pooled process has created in its directory.
 pub(super) async fn leftover(site: &Site, template: &Template) -> Option<String> {
     let (directory, uploads) = (site.directory.clone(), template.known_uploads());
+    let shared = site.shared_paths();
     let search = move || {
         let (mut found, uploads) = (None, uploads.iter().map(|it| &**it.path()).collect::<BTreeSet<_>>());
         directory.walk(&mut |_, path, metadata| {
             let bytes = path.as_os_str().as_bytes();
-            if metadata.is_file() && !is_incidental(bytes) && !uploads.contains(bytes) {
+            if shared.cover(path) {
+                return Ok(false);
+            } else if metadata.is_file() && !is_incidental(bytes) && !uploads.contains(bytes) {
                 found = Some(path.to_string_lossy().into_owned());
             }
             Ok(found.is_none() && !is_incidental(bytes))

@@ -13,7 +13,7 @@ use phalanx_jobs::items::{Cause, ItemFailure};
 
 use super::directory::{self, Directory, Owner};
 use super::supervision::THREADS;
-use crate::items::{Cache, Share, staging_time, unused_name};
+use crate::items::{Cache, Share, SharedPaths, staging_time, unused_name};
 use crate::process::cgroup::Cgroups;
 use crate::process::class::Limits;
 use crate::process::orphans;
@@ -121,6 +121,10 @@ impl Site {
         Ok(site)
     }
 
+    pub(super) fn shared_paths(&self) -> SharedPaths {
+        self.share.as_ref().map(|share| share.paths.clone()).unwrap_or_default()
+    }
+
     /// Returns whether the disk lacks space or inodes. Creating a directory may succeed nevertheless.
     pub(super) fn is_disk_full(&self) -> bool {
         // Some file systems report no sizes, or no inodes.
@@ -160,11 +164,13 @@ impl Drop for Site {
     fn drop(&mut self) {
         let (supervisor, groups) = (self.supervisor.take(), std::mem::take(&mut self.groups));
         let (base, path, fifo, canary) = (self.base.clone(), self.path.clone(), self.fifo(), self.canary());
+        let (share, directory) = (self.share.as_ref().map(Arc::downgrade), self.directory.clone());
         // This needs its own thread, because the runtime may be shutting down. The next start removes what
         // remains.
         let _ = std::thread::Builder::new().name("phalanx-cleanup".into()).spawn(move || {
             reap(supervisor, &path);
             groups.clear();
+            let _ = share.and_then(|share| share.upgrade()).map(|share| share.unlink(&directory));
             if let Err(error) = base.remove(&fifo).and(base.remove(&canary)).and(base.remove(&path)) {
                 tracing::warn!(directory = %path.display(), %error, "cannot remove an item's directory");
             }

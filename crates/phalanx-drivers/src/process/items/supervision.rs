@@ -25,9 +25,9 @@ use rustix::process::{Pid, getpid, set_child_subreaper};
 use serde::{Deserialize, Serialize};
 
 use super::background::{Background, Straggler, has_children, wait_for_exit};
-use super::directory::{Directory, Fingerprint, Owner, as_path, fingerprint};
+use super::directory::{Directory, Fingerprint, Owner, Visitor, as_path, fingerprint};
 use super::meter::Reaped;
-use crate::items::{is_incidental, lock};
+use crate::items::{SharedPaths, is_incidental, lock};
 use crate::process::class::Exit;
 use crate::process::protocol::{Resources, encode, read};
 use crate::process::supervisor::{LIMIT, OWN_PROGRAM};
@@ -48,6 +48,8 @@ pub(super) struct Setup {
     /// The standard input of the programs.
     pub(super) stdin: PathBuf,
     pub(super) is_pool: bool,
+    /// The paths that only the worker checks and removes.
+    pub(super) shared: Vec<OsString>,
     pub(super) cgroup_joins: Vec<PathBuf>,
     pub(super) resources: Resources,
     pub(super) user: Owner,
@@ -117,22 +119,31 @@ struct Workspace {
     out: PathBuf,
     is_pool: bool,
     mode: u32,
+    shared: SharedPaths,
     staged: Mutex<BTreeMap<OsString, Fingerprint>>,
 }
 
 impl Workspace {
-    fn open(path: &Path, is_pool: bool) -> io::Result<Self> {
+    fn open(setup: &Setup) -> io::Result<Self> {
+        let (path, is_pool) = (&setup.directory, setup.is_pool);
+        let shared = SharedPaths(setup.shared.iter().map(PathBuf::from).collect());
         let (directory, out) = (Directory::open(path)?, path.canonicalize()?.join("out"));
         let mode = directory.0.metadata()?.mode();
-        let workspace = Self { mode, directory, out, is_pool, staged: Mutex::default() };
+        let workspace = Self { mode, directory, out, is_pool, shared, staged: Mutex::default() };
         workspace.record().map(|()| workspace)
+    }
+
+    /// Visits the entries that are not shared.
+    fn walk(&self, visit: &mut Visitor<'_>) -> io::Result<()> {
+        self.directory.walk(&mut |parent, path, metadata| {
+            Ok(!self.shared.0.contains(path) && visit(parent, path, metadata)?)
+        })
     }
 
     fn record(&self) -> io::Result<()> {
         let mut staged = lock(&self.staged);
         staged.clear();
-        self.directory
-            .walk(&mut |_, path, metadata| Ok(staged.insert(path.into(), fingerprint(metadata)).is_none()))
+        self.walk(&mut |_, path, metadata| Ok(staged.insert(path.into(), fingerprint(metadata)).is_none()))
     }
 
     fn staged(&self, path: &Path) -> Option<Fingerprint> {
@@ -142,9 +153,12 @@ impl Workspace {
     /// Removes all new and changed entries.
     fn reset(&self) -> io::Result<Report> {
         let mut intact = 0;
-        self.directory.walk(&mut |parent, path, metadata| {
+        self.walk(&mut |parent, path, metadata| {
             let is_intact = self.staged(path) == Some(fingerprint(metadata));
             intact += usize::from(is_intact);
+            if !is_intact && self.shared.any_within(path) {
+                return Err(io::Error::other("the item changed a directory that contains shared files"));
+            }
             if is_intact { Ok(true) } else { parent.remove(path).map(|()| false) }
         })?;
         if self.is_complete(intact) {
@@ -179,7 +193,7 @@ impl Workspace {
         let content =
             |(inode, _, times): &Fingerprint| (*inode, times.map(|[size, at, nanos, ..]| [size, at, nanos]));
         let (mut remains, mut intact, mut entries) = (Remains::default(), 0, 0);
-        let walked = self.directory.walk(&mut |_, path, metadata| {
+        let walked = self.walk(&mut |_, path, metadata| {
             let (now, staged) = (fingerprint(metadata), self.staged(path));
             (intact, entries) = (intact + usize::from(staged == Some(now)), entries + 1);
             let before = staged.as_ref().or(input.filter(|input| input.0 == path).map(|input| &input.1));
@@ -250,7 +264,9 @@ pub(in crate::process) fn run() -> i32 {
     });
     let is_alone = sweep();
     // The worker removes what remains, now or at its next start.
-    let _ = workspace.directory.walk(&mut |parent, path, _| parent.remove(path).map(|()| false));
+    let _ = workspace.walk(&mut |parent, path, _| {
+        if workspace.shared.any_within(path) { Ok(true) } else { parent.remove(path).map(|()| false) }
+    });
     i32::from(!is_alone)
 }
 
@@ -267,7 +283,7 @@ fn prepare(setup: &Setup) -> io::Result<(Workspace, File)> {
         launch::switch_user(user, group, &setup.user_groups)
             .map_err(|error| launch::with_context("cannot switch user", &error))?;
     }
-    let workspace = Workspace::open(&setup.directory, setup.is_pool)
+    let workspace = Workspace::open(setup)
         .map_err(|error| launch::with_context(&setup.directory.display().to_string(), &error))?;
     Ok((workspace, File::open(&setup.stdin)?))
 }
