@@ -52,6 +52,8 @@ pub struct StoredFiles {
     pub is_short: bool,
     /// Whether a file was found that no node has.
     pub is_lost: bool,
+    /// Whether a file was found that only nodes which have not answered may have.
+    pub is_unavailable: bool,
 }
 
 /// A worker that stores files.
@@ -78,6 +80,8 @@ pub enum StorageState {
     Retiring,
     /// The worker's store does not respond.
     Unreachable,
+    /// The worker runs without `store-files`. The metrics count it as unreachable.
+    Unconfigured,
 }
 
 impl StorageState {
@@ -87,6 +91,6 @@ impl StorageState {
     /// Returns the name in metrics and JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
-        ["ready", "full", "damaged", "retiring", "unreachable"][self as usize]
+        ["ready", "full", "damaged", "retiring", "unreachable", "unconfigured"][self as usize]
     }
 }

@@ -33,6 +33,9 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a wait for results survives an outage. It outlasts a restart of the whole cluster.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// How long a transfer is repeated before its wait is reported.
+const NOTICE_DELAY: Duration = Duration::from_secs(5);
+
 /// The first and the longest backoff.
 const BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 
@@ -121,18 +124,20 @@ impl Batches {
     #[doc(hidden)]
     #[must_use]
     pub fn chunks(&self, id: BatchId) -> Arc<dyn ChunkStore> {
-        self.chunks_with_outage(id, None)
+        self.chunks_with_outage(id, None, |_| ())
     }
 
     /// With `outage`, transfers retry for five minutes. The error that ends them is kept there, and fails later ones.
+    /// `on_wait` gets the error of each such transfer that has failed for a few seconds.
     #[doc(hidden)]
     #[must_use]
     pub fn chunks_with_outage(
         &self,
         id: BatchId,
         outage: Option<Arc<OnceLock<BatchError>>>,
+        on_wait: fn(&BatchError),
     ) -> Arc<dyn ChunkStore> {
-        Arc::new(Chunks { batches: self.clone(), id, outage })
+        Arc::new(Chunks { batches: self.clone(), id, outage, on_wait })
     }
 
     /// Wraps the chunks of a batch, so that those which its owner has stored before are not sent again.
@@ -188,14 +193,23 @@ struct Chunks {
     batches: Batches,
     id: BatchId,
     outage: Option<Arc<OnceLock<BatchError>>>,
+    on_wait: fn(&BatchError),
 }
 
 impl Chunks {
+    async fn outlast(&self, request: Request) -> Result<Response, BatchError> {
+        match self.batches.repeat(request.clone(), NOTICE_DELAY).await {
+            Err(error) if error.kind() == BatchErrorKind::Unavailable => (self.on_wait)(&error),
+            response => return response,
+        }
+        self.batches.repeat(request, OUTAGE_TIMEOUT.saturating_sub(NOTICE_DELAY)).await
+    }
+
     async fn call(&self, request: Request) -> Result<Response, ContentError> {
         let response = match self.outage.as_ref().map(|outage| (outage, outage.get())) {
             None => self.batches.call(request).await,
             Some((_, Some(error))) => Err(error.clone()),
-            Some((outage, None)) => self.batches.repeat(request, OUTAGE_TIMEOUT).await.inspect_err(|error| {
+            Some((outage, None)) => self.outlast(request).await.inspect_err(|error| {
                 if error.kind() == BatchErrorKind::Unavailable {
                     outage.get_or_init(|| error.clone());
                 }

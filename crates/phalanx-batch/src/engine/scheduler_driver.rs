@@ -179,7 +179,7 @@ impl Driver {
         let ids = self.scopes.keys().filter(|id| only.is_none_or(|only| only == **id));
         let describe = |&id: &BatchId| {
             let mut activity = self.core.activity(Instant::now(), id, &self.me)?;
-            activity.waiting.extend(self.files.wait_reason(self.core.header(id)?.spec.group_id(id)));
+            activity.waiting.splice(..0, self.files.wait_reason(self.core.header(id)?.spec.group_id(id)));
             Some((id, activity))
         };
         ids.filter_map(describe).collect()

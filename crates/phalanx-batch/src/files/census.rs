@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::holder::Record;
 use super::placement::{REPLICAS, Stage, in_stage};
-use super::replicas::{REQUEST_TIMEOUT, Replicas, alive};
+use super::replicas::{REPAIRS_IN_FLIGHT, REQUEST_TIMEOUT, Replicas, alive};
 use super::server::{Reply, Request};
 use crate::storage_model::StoredFiles;
 
@@ -19,6 +19,12 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a description waits for the nodes, and how long any request waits once most have replied.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The number of chunks that each node reads and verifies for a description.
+const VERIFIED_MAX: usize = 8;
+
+/// The number of holders in each generation of [`Replicas::seen`].
+const SEEN_MAX: usize = 1 << 16;
 
 /// The chunks that each responding node lacks.
 struct Lacking(BTreeMap<NodeId, BTreeSet<ChunkHash>>);
@@ -93,6 +99,46 @@ impl Replicas {
         hashes
     }
 
+    /// Repairs chunks of a holder on one node by linking them to its owner's other holders. Returns the rest.
+    pub(super) async fn link_on(
+        &self,
+        node: &NodeId,
+        (holder, group): (BatchId, Option<u64>),
+        hashes: &[ChunkHash],
+    ) -> Vec<ChunkHash> {
+        let siblings = self.siblings.get().filter(|_| !hashes.is_empty());
+        let sources = siblings.map(|of| of(holder)).unwrap_or_default();
+        let (mut missing, mut parts) = (Vec::new(), hashes.chunks(REPAIRS_IN_FLIGHT));
+        for part in &mut parts {
+            let request = Request::Link { holder, group, sources: sources.clone(), hashes: part.to_vec() };
+            let Ok(Reply::Missing(rest)) = self.call(node, &request).await.1 else {
+                missing.extend_from_slice(part);
+                break;
+            };
+            missing.extend(rest);
+        }
+        missing.extend(parts.flatten());
+        missing
+    }
+
+    pub(super) fn note_holders<'a>(&self, holders: impl Iterator<Item = &'a BatchId>) {
+        self.seen.send_modify(|[newer, older]| {
+            if newer.len() >= SEEN_MAX {
+                *older = std::mem::take(newer);
+            }
+            newer.extend(holders);
+        });
+    }
+
+    /// Returns whether this node remembers a holder with this ID, or a responding node has chunks of one.
+    pub(super) async fn was_used(&self, holder: BatchId) -> bool {
+        let mut nodes = alive(&self.network.members());
+        nodes.extend(self.network.workers().into_iter().map(|worker| worker.node));
+        let replies = self.gather(&nodes, &Request::List(holder, None), BRIEF_TIMEOUT / 2).await;
+        self.seen.borrow().iter().any(|seen| seen.contains(&holder))
+            || replies.iter().any(|(_, reply)| matches!(reply, Reply::Hashes(hashes) if !hashes.is_empty()))
+    }
+
     /// Records that no node has a chunk which an item needs, so that every later description checks it.
     pub(super) async fn note_loss(&self, holder: BatchId, hash: ChunkHash) {
         if self.local.signals.lost.send_if_modified(|lost| lost.insert(holder)) {
@@ -108,14 +154,16 @@ impl Replicas {
     pub(super) async fn describe(&self, holder: BatchId, mut sample: Vec<ChunkHash>) -> StoredFiles {
         let (members, listed) = (self.network.members(), self.network.workers());
         let (controls, active) = (alive(&members), in_stage(&listed, Stage::Active));
-        let workers = [active.clone(), in_stage(&listed, Stage::Retiring)].concat();
+        let workers = [active, in_stage(&listed, Stage::Retiring)].concat();
         let (nodes, mut files) = ([&controls[..], &workers].concat(), StoredFiles::default());
         let all_controls = members.len() + self.network.absent().len();
         files.unanswered = (all_controls + workers.len()) as u32;
-        for (_, reply) in self.gather(&nodes, &Request::Describe(holder), BRIEF_TIMEOUT).await {
+        let mut holding = Vec::new();
+        for (node, reply) in self.gather(&nodes, &Request::Describe(holder), BRIEF_TIMEOUT).await {
             let Reply::Description { usage, corrupt, is_short } = reply else { continue };
             files.bytes = files.bytes.saturating_add(usage.bytes);
             files.nodes += u32::from(usage.chunks > 0);
+            holding.extend((usage.chunks > 0).then_some(node));
             files.unanswered -= 1;
             files.is_short |= is_short;
             sample.extend(corrupt);
@@ -123,12 +171,15 @@ impl Replicas {
         if sample.is_empty() {
             return files;
         }
+        // A node discards the chunks that fail, so the comparison reports them as missing.
+        let verify = Request::Verify(holder, sample[..sample.len().min(VERIFIED_MAX)].to_vec());
+        self.gather(&holding, &verify, BRIEF_TIMEOUT).await;
         let lacking = self.lacking(&nodes, &Request::Compare(holder, sample.clone()), BRIEF_TIMEOUT).await;
         for hash in &sample {
             let copies = [&controls, &workers].map(|nodes| lacking.copies(nodes, hash));
+            files.is_unavailable |= copies == [0, 0] && lacking.0.len() < all_controls + workers.len();
             files.is_lost |= copies == [0, 0] && lacking.0.len() == all_controls + workers.len();
-            files.is_short |=
-                copies[0] < all_controls.min(REPLICAS) && copies[1] < active.len().clamp(2, REPLICAS);
+            files.is_short |= copies[0] < all_controls.min(REPLICAS) && copies[1] < REPLICAS;
         }
         files
     }

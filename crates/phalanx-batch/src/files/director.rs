@@ -214,6 +214,7 @@ impl Director {
             }
             copies.retain(|hash, _| end.is_none_or(|end| *hash <= end));
             self.verify(holder, &mut copies, survey).await;
+            self.link(holder, &mut copies, survey).await;
             let repairs =
                 stream::iter(copies).map(|(hash, nodes)| self.repair_chunk(holder, hash, nodes, survey));
             let outcomes: Vec<_> = repairs.buffer_unordered(REPAIRS_IN_FLIGHT).collect().await;
@@ -243,6 +244,24 @@ impl Director {
         }
     }
 
+    /// Adds the copies that nodes can make from their other holders, so that shared chunks stay shared.
+    async fn link(&self, holder: BatchId, copies: &mut BTreeMap<ChunkHash, Vec<NodeId>>, survey: &Survey) {
+        let workers = Vec::from_iter(reachable(survey).into_iter().map(|(worker, _)| worker.clone()));
+        let (active, holder) = (in_stage(&workers, Stage::Active), (holder, group(survey, holder)));
+        // The control nodes also verify the copies that they have already.
+        for node in [active.clone(), alive(&self.replicas.network.members())].concat() {
+            let wanted = if active.contains(&node) { REPLICAS } else { 2 };
+            let is_due = |nodes: &[NodeId]| {
+                !nodes.contains(&node) && nodes.iter().filter(|it| active.contains(it)).count() < wanted
+            };
+            let due = Vec::from_iter(copies.iter().filter(|(_, nodes)| is_due(nodes)).map(|(hash, _)| *hash));
+            let missing = BTreeSet::from_iter(self.replicas.link_on(&node, holder, &due).await);
+            for hash in due.into_iter().filter(|hash| !missing.contains(hash)) {
+                copies.entry(hash).or_default().push(node.clone());
+            }
+        }
+    }
+
     /// Copies a chunk that `nodes` have to further active workers, or to the control nodes if fewer than two take it.
     async fn repair_chunk(
         &self,
@@ -251,9 +270,8 @@ impl Director {
         nodes: Vec<NodeId>,
         survey: &Survey,
     ) -> Outcome {
-        let (mut active, mut count, mut candidates, mut group) = (0, 0, Vec::new(), None);
+        let (mut active, mut count, mut candidates) = (0, 0, Vec::new());
         for (worker, inventory) in survey {
-            group = group.or_else(|| inventory.as_ref()?.holders.get(&holder)?.as_ref()?.0.group);
             if worker.stage == Stage::Active {
                 active += 1;
                 if nodes.contains(&worker.node) {
@@ -271,7 +289,7 @@ impl Director {
             return Outcome::Short;
         }
         let Ok(chunk) = replicas.get(holder, hash).await else { return Outcome::Failed };
-        let put = Request::Put(holder, group, chunk);
+        let put = Request::Put(holder, group(survey, holder), chunk);
         for node in rank(&hash, &candidates) {
             count += usize::from(replicas.call(&node, &put).await.1.is_ok());
             if count == wanted {
@@ -289,4 +307,9 @@ impl Director {
 fn reachable(survey: &Survey) -> Vec<(&Listed, &Inventory)> {
     let counted = survey.iter().filter(|(worker, _)| worker.stage != Stage::Emptying);
     counted.filter_map(|(worker, inventory)| Some((worker, inventory.as_ref()?))).collect()
+}
+
+/// Returns the Raft group of a holder.
+fn group(survey: &Survey, holder: BatchId) -> Option<u64> {
+    survey.iter().find_map(|(_, inventory)| inventory.as_ref()?.holders.get(&holder)?.as_ref()?.0.group)
 }

@@ -47,6 +47,17 @@ const RESERVE_BYTES: u64 = 1 << 30;
 /// The amount of a damaged database that is salvaged in one commit.
 const SALVAGE_BYTES: usize = 16 << 20;
 
+/// The number of chunks that a scrub verifies between other operations.
+const SCRUB_CHUNKS: usize = 8;
+
+/// The progress of verifying all chunks of a holder.
+#[derive(Default)]
+struct Scrub {
+    after: Option<ChunkHash>,
+    /// Whether the holder has lost chunks, so that the holders which link to it need a scrub too.
+    has_losses: bool,
+}
+
 /// Returns whether format 2 may be written, which rules out a downgrade.
 pub(super) type MayUpgrade = Box<dyn Fn() -> bool + Send>;
 
@@ -73,6 +84,11 @@ pub(super) struct Disk {
     open: VecDeque<(BatchId, Holder)>,
     /// The usage of the holders that have not changed since it was read.
     usages: BTreeMap<BatchId, Usage>,
+    /// The sizes in which this node has left each holder's database and pack.
+    pub(super) sizes: BTreeMap<BatchId, [u64; 2]>,
+    /// The holders that were used since the last [`confirm`](Self::confirm).
+    used: BTreeSet<BatchId>,
+    scrubs: BTreeMap<BatchId, Scrub>,
     /// The limit of a storage worker.
     bytes_max: Option<u64>,
     /// The size of the last commit that was refused, since space was last freed.
@@ -143,6 +159,9 @@ impl Disk {
             batches: None,
             open: VecDeque::new(),
             usages: BTreeMap::new(),
+            sizes: BTreeMap::new(),
+            used: BTreeSet::new(),
+            scrubs: BTreeMap::new(),
             bytes_max,
             refused_bytes: 0,
             may_upgrade,
@@ -214,6 +233,67 @@ impl Disk {
         Ok(())
     }
 
+    /// Returns whether another program has deleted or truncated a holder's files, which open handles and caches would
+    /// hide. If so, the holder is reopened and scrubbed. A database that `was_used` may have shrunk by itself.
+    fn detect_loss(&mut self, batch: BatchId, was_used: bool) -> bool {
+        let files =
+            if self.signals.damaged.borrow().contains(&batch) { &self.replacements } else { &self.files };
+        let Some((database, pack)) = files.size(batch.0).zip(self.packs.size(batch.0)) else { return false };
+        let [old_database, old_pack] = self.sizes.insert(batch, [database, pack]).unwrap_or_default();
+        let open = self.open.iter().find(|(id, _)| *id == batch).map(|(_, holder)| holder);
+        let is_deleted = database == 0 && (old_database > 0 || open.is_some());
+        let old_pack = old_pack.max(open.and_then(Holder::open_pack_size).unwrap_or(0));
+        if !is_deleted && pack >= old_pack && (was_used || database >= old_database) {
+            return false;
+        }
+        tracing::error!(%batch, "a batch's stored files were deleted or truncated; repair needs another node's copies");
+        self.evict(batch);
+        if is_deleted {
+            self.signals.damaged.send_if_modified(|damaged| damaged.insert(batch));
+            self.links.restored.remove(&batch);
+        }
+        self.scrubs.insert(batch, Scrub { after: None, has_losses: true });
+        true
+    }
+
+    fn evict(&mut self, batch: BatchId) {
+        let _ = catch_unwind(AssertUnwindSafe(|| self.open.retain(|(id, _)| *id != batch)));
+        self.usages.remove(&batch);
+        self.sizes.remove(&batch);
+    }
+
+    fn begin_use(&mut self, batch: BatchId) {
+        if self.used.insert(batch) {
+            self.detect_loss(batch, false);
+        }
+    }
+
+    /// Checks that the files which were just used still exist. Must precede the acknowledgement of a write.
+    pub(super) fn confirm(&mut self) -> Result<(), String> {
+        match std::mem::take(&mut self.used).into_iter().filter(|id| self.detect_loss(*id, true)).count() {
+            0 => Ok(()),
+            _ => Err("its files were deleted or truncated during the write".to_owned()),
+        }
+    }
+
+    /// Does one step of a scrub, which discards corrupt chunks so that repair replaces them.
+    fn scrub(&mut self) {
+        let Some((&batch, &Scrub { after, has_losses })) = self.scrubs.first_key_value() else { return };
+        // The disk logs its own errors.
+        drop(self.restore_links());
+        let hashes = self.list(batch, after, SCRUB_CHUNKS).unwrap_or_default();
+        if let Some(last) = hashes.last() {
+            self.scrubs.entry(batch).or_default().after = Some(*last);
+            return drop(self.intact(batch, &hashes));
+        }
+        self.scrubs.remove(&batch);
+        if has_losses {
+            for link in self.unless_ruined(batch, Holder::backlinks).unwrap_or_default() {
+                self.scrubs.entry(link.other).or_default();
+            }
+        }
+    }
+
     /// Runs `work` on a batch's database, which is created with `initial` if needed, and replaced if it is damaged.
     pub(super) fn with<T>(
         &mut self,
@@ -226,6 +306,7 @@ impl Disk {
             entry.insert(None);
             self.signals.created.send_replace(());
         }
+        self.begin_use(batch);
         loop {
             let error = match guarded(|| self.attempt(batch, initial, &work)) {
                 Ok(value) => return Ok(value),
@@ -287,6 +368,8 @@ impl Disk {
 
     /// Closes all databases but the `kept` most recently used ones.
     pub(super) fn close(&mut self, kept: usize) {
+        let closed = Vec::from_iter(self.open.iter().rev().skip(kept).map(|(id, _)| *id));
+        closed.into_iter().for_each(|id| self.begin_use(id));
         for database in self.open.drain(..self.open.len().saturating_sub(kept)) {
             let _ = catch_unwind(AssertUnwindSafe(|| drop(database)));
         }
@@ -351,7 +434,8 @@ impl Disk {
             Holder::add_rows
         };
         self.changed(batch, &hashes);
-        self.with(batch, &initial, |holder| add(holder, &chunks, needs_sync))
+        self.with(batch, &initial, |holder| add(holder, &chunks, needs_sync))?;
+        self.confirm()
     }
 
     /// Returns those of `hashes` that the holder has, after verifying them.
@@ -391,6 +475,7 @@ impl Disk {
             if self.unless_ruined(batch, |it| it.discard(&hash))? {
                 tracing::error!(%batch, "a chunk is corrupt; repair needs another node's copy. Check this disk");
                 self.usages.remove(&batch);
+                self.scrubs.entry(batch).or_default().has_losses = true;
                 self.signals.miss(batch);
             }
         }
@@ -407,6 +492,7 @@ impl Disk {
 
     pub(super) fn inventory(&mut self) -> Result<Inventory, String> {
         let ids = Vec::from_iter(self.batches()?.keys().copied()).into_iter();
+        ids.clone().for_each(|id| self.begin_use(id));
         let holders: BTreeMap<_, _> =
             ids.map(|id| (id, self.record(id).ok().flatten().zip(self.usage(id).ok()))).collect();
         let is_damaged = !self.signals.damaged.borrow().is_empty() || holders.values().any(Option::is_none);
@@ -456,8 +542,8 @@ impl Disk {
 
     /// Deletes a holder, whether or not others link to it.
     pub(super) fn delete(&mut self, batch: BatchId) -> Result<(), String> {
-        let _ = catch_unwind(AssertUnwindSafe(|| self.open.retain(|(id, _)| *id != batch)));
-        self.usages.remove(&batch);
+        self.evict(batch);
+        self.used.remove(&batch);
         self.refused_bytes = 0;
         let removed =
             [&*self.packs, &self.files, &self.replacements].iter().try_for_each(|it| it.remove(batch.0));
@@ -480,6 +566,8 @@ impl Disk {
             let result = self.put(batch, &puts);
             puts.into_iter().for_each(|put| drop(put.done.send(result.clone())));
         }
+        self.scrub();
+        drop(self.confirm());
     }
 }
 
@@ -575,6 +663,7 @@ async fn drive(mut disk: Disk, mut queue: mpsc::Receiver<Operation>, spawn: Arc<
             count = queue.recv_many(&mut operations, QUEUE_MAX) => if count == 0 {
                 return;
             },
+            () = std::future::ready(()), if !disk.scrubs.is_empty() => {}
             () = sleep(IDLE_TIMEOUT), if is_open => operations.push(Operation::Other(Box::new(|it| it.close(0)))),
         }
         let (sender, returned) = oneshot::channel();

@@ -94,6 +94,10 @@ impl Holder {
         Ok(self.pack.get_or_init(|| Pack::new(file)))
     }
 
+    pub(super) fn open_pack_size(&self) -> Option<u64> {
+        self.pack.get()?.size().ok()
+    }
+
     /// Reads a table. A table that was never written yields the default.
     fn view<K: Key + 'static, V: Value + 'static, T: Default>(
         &self,

@@ -32,7 +32,7 @@ pub(super) struct Links {
     /// The remaining work of the current removal.
     removal: Option<(BatchId, Moves)>,
     /// The damaged holders whose links and backlinks have been restored.
-    restored: BTreeSet<BatchId>,
+    pub(super) restored: BTreeSet<BatchId>,
 }
 
 fn prefix(hash: &ChunkHash) -> u32 {
@@ -110,7 +110,8 @@ impl Disk {
             self.with_existing(links[0].other, |target| target.add_backlinks(&backlinks))?;
         }
         self.changed(holder, links.iter().map(|link| &link.hash));
-        self.with(holder, initial, |it| it.add_links(&links))
+        self.with(holder, initial, |it| it.add_links(&links))?;
+        self.confirm()
     }
 
     /// Restores the links and backlinks of damaged databases from their other ends. Returns whether there were any.
@@ -171,6 +172,7 @@ impl Disk {
         };
         // The pack shrinks as its chunks move, so that a removal also works on a full disk.
         self.unless_ruined(target, |it| Ok(it.pack()?.truncate(end)?))?;
+        self.sizes.remove(&target);
         self.move_chunks(target, &chunks)?;
         self.links.removal = (!self.restore_links()?).then_some((target, moves));
         Ok(false)

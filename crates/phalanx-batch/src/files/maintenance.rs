@@ -139,6 +139,7 @@ pub(super) async fn collect(
     let mut created = replicas.local.signals.created.subscribe();
     loop {
         let existing = cx.batches();
+        replicas.note_holders(existing.keys());
         for batches in [&replicas.written, &replicas.local.signals.short, &replicas.local.signals.lost] {
             batches.send_modify(|batches| batches.retain(|batch| existing.contains_key(batch)));
         }

@@ -11,8 +11,8 @@
 //! | too few control nodes are reachable | items wait, and clients retry |
 //! | too few disks work, or have space beyond the reserve of 1 GiB or a tenth | a client's put fails; items wait, and fail after ten minutes |
 //! | all replicas crash before they have synced the input of an item under a lease | the chunk is lost, and the item fails |
-//! | a chunk is corrupt | the read uses another replica, and repair replaces the copy |
-//! | a database is damaged | it is kept until the batch is removed; its intact chunks move to a new one, which repair completes |
+//! | a chunk is corrupt | the read uses another replica, the node verifies the whole holder, and repair replaces the copies |
+//! | a database is damaged or deleted | it is kept until the batch is removed; its intact chunks move to a new one, which repair completes |
 //! | that new database is damaged too | it is kept as well, and the node refuses what it cannot read or write |
 //! | a chunk may be on a node that is down, has left or cannot read its disk | items wait, until the node answers or is removed |
 //! | fewer than two storage workers accept a chunk | the control nodes store it |
@@ -49,7 +49,8 @@ mod tests;
 mod transfer;
 mod workers;
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,6 +109,9 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(45);
 /// The minimum interval between warnings that items wait for the storage.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The number of a user's newest batches in which a chunk is searched.
+const SOURCES_MAX: usize = 1_024;
+
 metric_definitions! {
     SHORT "phalanx_batch_files_short" Gauge Control []
         "Batches whose files had too few copies when this control node last wrote or repaired them."
@@ -131,6 +135,8 @@ pub(crate) struct Files {
     director: Director,
     issuer: Arc<Issuer>,
     state: Consensus,
+    /// The unreachable chunk that each batch's items have last requested, and when.
+    awaited: watch::Sender<BTreeMap<BatchId, (ChunkHash, Instant)>>,
     warned: watch::Sender<Option<Instant>>,
 }
 
@@ -157,6 +163,7 @@ impl Files {
             worker_permits: Arc::new(Semaphore::new(WORKER_TRANSFERS_MAX)),
             object_permits: Arc::new(Semaphore::new(OBJECT_TRANSFERS_MAX)),
             issuer: Arc::default(),
+            awaited: watch::Sender::default(),
             warned: watch::Sender::new(None),
         };
         cx.add(files.clone());
@@ -167,6 +174,8 @@ impl Files {
     pub(crate) fn maintain(&self, cx: &ControlContext, catalog: Catalog) {
         let (mut view, entries) = (cx.control.membership.view(), catalog.entries());
         view.mark_changed();
+        let all = entries.clone();
+        self.replicas.siblings.get_or_init(|| Box::new(move |holder| siblings(&all.borrow(), holder)));
         let views = stream::unfold((view, None), |(mut view, last)| async move {
             loop {
                 view.changed().await.ok()?;
@@ -207,6 +216,11 @@ impl Files {
         hashes: Vec<ChunkHash>,
     ) -> Vec<ChunkHash> {
         self.replicas.link(holder, sources, hashes).await
+    }
+
+    /// Returns whether an ID is known to name the chunks of an artifact, or of a current or removed batch.
+    pub(crate) async fn was_used(&self, holder: BatchId) -> bool {
+        storage_ids(&self.director.records).contains(&Some(holder)) || self.replicas.was_used(holder).await
     }
 
     /// Measures a holder, and checks the replicas of a `sample` of its chunks.
@@ -264,8 +278,12 @@ impl Files {
         self.for_client(batch, data_set.map(str::to_owned), Transfer::Get(hash)).await
     }
 
-    /// Returns why the items of a batch that this node schedules cannot store their results, if they wait for that.
+    /// Returns why the items of a batch that this node schedules cannot transfer their files, if they wait for that.
     pub(crate) fn wait_reason(&self, batch: BatchId) -> Option<WaitReason> {
+        if self.awaited.borrow().get(&batch).is_some_and(|(_, at)| at.elapsed() < WORKER_TIMEOUT) {
+            let text = "Items wait for files that are on no reachable node; see `phalanx doctor`.";
+            return Some(WaitReason { text: text.to_owned(), is_stalled: true });
+        }
         let text = "Results cannot be stored, because the control nodes' disks are full or failing; free space, or \
                     remove old batches. Items wait for up to ten minutes.";
         self.replicas.refuses_items(batch).then(|| WaitReason { text: text.to_owned(), is_stalled: true })
@@ -322,6 +340,7 @@ impl Files {
         set: Option<String>,
         transfer: Transfer,
     ) -> Result<Bytes, BatchError> {
+        let wanted = if let Transfer::Get(hash) = transfer { Some(hash) } else { None };
         let result = match (transfer, template) {
             (Transfer::Get(hash), Some(template)) => {
                 let get = |owner| self.transfer(owner, set.clone(), Transfer::Get(hash)).boxed();
@@ -346,6 +365,13 @@ impl Files {
             }
             (transfer, _) => self.transfer(batch, set, transfer).await,
         };
+        let is_unavailable = result.as_ref().is_err_and(|error| error.kind() == BatchErrorKind::Unavailable);
+        self.awaited.send_modify(|awaited| {
+            awaited.retain(|id, (hash, at)| {
+                (*id, Some(*hash)) != (batch, wanted) && at.elapsed() < WORKER_TIMEOUT
+            });
+            awaited.extend(wanted.filter(|_| is_unavailable).map(|hash| (batch, (hash, Instant::now()))));
+        });
         result.inspect_err(|error| {
             if self.warned.borrow().is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
                 self.warned.send_replace(Some(Instant::now()));
@@ -464,6 +490,26 @@ fn call<C: JobClass<Request = Bytes, Reply = Bytes, Error = Nothing>>(
     Box::pin(async move { node.request::<C>(request).await.map_err(|error| error.to_string()) })
 }
 
+/// Returns the holders of the newest `selected` batches whose chunks can be linked.
+pub(crate) fn link_sources(
+    entries: &BTreeMap<BatchId, Entry>,
+    selected: impl Fn(&Entry) -> bool,
+) -> Vec<BatchId> {
+    let (mut sources, mut seen) = (Vec::new(), BTreeSet::new());
+    for (id, Entry { header, .. }) in entries.iter().filter(|(_, entry)| selected(entry)) {
+        if header.spec.data_set.is_none() && header.spec.lease.is_none() {
+            sources.push((Reverse(header.created_ms), header.spec.group_id(*id)));
+        }
+    }
+    sources.sort_unstable();
+    sources.into_iter().map(|it| it.1).filter(|id| seen.insert(*id)).take(SOURCES_MAX).collect()
+}
+
+fn siblings(entries: &BTreeMap<BatchId, Entry>, holder: BatchId) -> Vec<BatchId> {
+    let own = entries.iter().find(|(id, entry)| entry.header.spec.group_id(**id) == holder);
+    link_sources(entries, |entry| own.is_some_and(|(_, own)| own.header.owner == entry.header.owner))
+}
+
 fn is_upgraded(state: &Consensus) -> bool {
     state.local_status().has_epochs
 }
@@ -536,7 +582,7 @@ impl Network for ControlNodes {
         let node = self.service.worker(node.clone()).with(options);
         Box::pin(async move {
             node.request::<ChunksClass>(request).await.map_err(|error| match error.reason() {
-                Some(Reason::NotSupported) => NoReply::Unsupported,
+                Some(Reason::NotSupported | Reason::NoSuchClass) => NoReply::Unsupported,
                 _ => NoReply::Failed(error.to_string()),
             })
         })

@@ -53,6 +53,10 @@ impl Pack {
         self.file.write(end, &buffer).map(|()| extents)
     }
 
+    pub(super) fn size(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
     pub(super) fn sync(&self) -> io::Result<()> {
         if !self.is_synced.get() {
             self.file.sync_data()?;

@@ -1,7 +1,7 @@
 //! The replication of chunks by a control node: quorum writes, reads, and repair between control nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +37,9 @@ const PUT_OVERHEAD_BYTES: usize = 1 << 10;
 /// The number of chunks that repair has in flight.
 pub(super) const REPAIRS_IN_FLIGHT: usize = 64;
 
+/// Returns the other holders of a holder's owner, to whose chunks repair may link.
+type Siblings = Box<dyn Fn(BatchId) -> Vec<BatchId> + Send + Sync>;
+
 /// The chunks on all nodes, as one control node reaches them.
 pub(super) struct Replicas {
     pub(super) me: NodeId,
@@ -54,6 +57,9 @@ pub(super) struct Replicas {
     pub(super) shortages: watch::Sender<()>,
     /// When each node last made a query wait until its deadline.
     pub(super) late: watch::Sender<BTreeMap<NodeId, Instant>>,
+    pub(super) siblings: OnceLock<Siblings>,
+    /// The holders that this node has seen in the cluster state, in a newer and an older generation.
+    pub(super) seen: watch::Sender<[BTreeSet<BatchId>; 2]>,
     /// The lanes to each node, by whether they carry gets.
     lanes: Mutex<BTreeMap<(NodeId, bool), Lane>>,
 }
@@ -84,9 +90,23 @@ type Call = BoxFuture<'static, (NodeId, Result<Reply, Failure>)>;
 
 impl Replicas {
     pub(super) fn new(me: NodeId, local: Server, network: Arc<dyn Network>, spawn: Arc<dyn Spawn>) -> Self {
-        let (written, volatile, refused, shortages, late, lanes) = Default::default();
+        let (written, volatile, refused, shortages, late, siblings, seen, lanes) = Default::default();
         let stragglers = Arc::new(Semaphore::new(STRAGGLER_BYTES_MAX));
-        Self { me, local, network, spawn, written, volatile, refused, stragglers, shortages, late, lanes }
+        Self {
+            me,
+            local,
+            network,
+            spawn,
+            written,
+            volatile,
+            refused,
+            stragglers,
+            shortages,
+            late,
+            siblings,
+            seen,
+            lanes,
+        }
     }
 
     fn lane(&self, node: &NodeId, is_get: bool) -> Lane {
@@ -396,6 +416,7 @@ impl Replicas {
             let Reply::Missing(missing) = self.call(node, &Request::Compare(batch, hashes)).await.1? else {
                 return Err(Failure::Unreachable("its reply is invalid".to_owned()));
             };
+            let missing = self.link_on(node, (batch, group), &missing).await;
             let copy = |hash| async move {
                 if let Some(chunk) = self.local.disk.run(move |disk| disk.get(batch, hash)).await? {
                     self.call(node, &Request::Put(batch, group, chunk)).await.1?;

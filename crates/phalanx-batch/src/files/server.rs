@@ -85,7 +85,7 @@ pub(super) type Response = (Result<Reply, Failure>, bool);
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum NoReply {
-    #[error("it is too old for the request")]
+    #[error("it is too old for the request, or lacks `store-files`")]
     Unsupported,
     #[error("{0}")]
     Failed(String),

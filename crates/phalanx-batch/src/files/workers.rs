@@ -2,20 +2,23 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use phalanx_base::NodeId;
 use phalanx_node::internal::{NodeContext, RecordError, Records, Service, StopPhase, Write};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Files;
 use super::disk::Inventory;
 use super::placement::{Listed, Stage, TABLE, listed, writable};
-use super::server::{Request, Server};
+use super::server::{NoReply, Request, Server, send};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::storage_model::{StorageState, StorageWorker, WorkerChange};
 
 /// How long a new cluster state may take to confirm that no control node is old.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a connected worker takes to report that it has no store.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A storage worker's store. Cheap to clone.
 #[derive(Clone)]
@@ -69,7 +72,16 @@ impl Files {
             }),
             node: worker.node,
         };
-        self.director.take_survey().await.into_iter().map(describe).collect()
+        let diagnose = |mut worker: StorageWorker| async move {
+            if worker.state == StorageState::Unreachable {
+                let probe = send(&*self.replicas.network, &worker.node, &Request::Probe);
+                if matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Err(NoReply::Unsupported))) {
+                    worker.state = StorageState::Unconfigured;
+                }
+            }
+            worker
+        };
+        join_all(self.director.take_survey().await.into_iter().map(describe).map(diagnose)).await
     }
 
     pub(crate) async fn change_worker(&self, node: &NodeId, change: WorkerChange) -> Result<(), BatchError> {

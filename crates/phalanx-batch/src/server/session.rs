@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::try_join;
 use phalanx_data::Copies;
 use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
@@ -229,7 +230,7 @@ impl Session {
         let spec = short.as_ref().unwrap_or(spec);
         let checked = match catalog.exists(id, spec, owner)? {
             true => Ok(Vec::new()),
-            false => self.check(spec).await,
+            false => try_join(self.check(spec), self.check_holder(spec.group_id(id))).await.map(|it| it.0),
         };
         // An earlier try of this request may have been committed meanwhile, and must not be reported as refused.
         if catalog.exists(id, spec, owner)? {

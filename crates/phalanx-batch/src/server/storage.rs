@@ -1,6 +1,5 @@
 //! Serves the requests about stored files and storage workers.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -12,11 +11,9 @@ use crate::artifact_model::HASHES_MAX;
 use crate::backend::Response;
 use crate::catalog::{Entry, Stored};
 use crate::error::{BatchError, BatchErrorKind};
+use crate::files::link_sources;
 use crate::model::{BatchState, Items};
 use crate::storage_model::{StorageRequest, StorageResponse, StoredFiles};
-
-/// The number of a user's newest batches in which a chunk is searched.
-const SOURCES_MAX: usize = 1_024;
 
 /// How long a description reads items and results.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,21 +38,27 @@ impl Session {
                 && header.spec.lease.is_none()
                 && self.may_read_output(&header.spec).is_ok()
         };
-        let (holder, mut sources) = (stored.entry.header.spec.group_id(id), Vec::new());
-        for (id, entry) in
-            self.parts.catalog.entries().borrow().iter().filter(|(_, entry)| is_eligible(entry))
-        {
-            sources.push((Reverse(entry.header.created_ms), entry.header.spec.group_id(*id)));
-        }
-        sources.sort_unstable();
-        let mut seen = BTreeSet::new();
-        let sources: Vec<_> =
-            sources.into_iter().map(|it| it.1).filter(|id| seen.insert(*id)).take(SOURCES_MAX).collect();
+        let holder = stored.entry.header.spec.group_id(id);
+        let sources = link_sources(&self.parts.catalog.entries().borrow(), is_eligible);
         let is_first = sources == [holder] && !stored.entry.header.is_open;
         if is_first || !is_eligible(&stored.entry) || !self.parts.files.is_upgraded() {
             return Ok(Response::Done);
         }
         Ok(Response::Hashes(self.parts.files.link(holder, sources, hashes).await))
+    }
+
+    /// Checks that a new batch does not inherit chunks through the ID that its client has chosen.
+    pub(super) async fn check_holder(&self, holder: BatchId) -> Result<(), BatchError> {
+        let is_own =
+            || self.parts.catalog.group(holder).map(|it| it.first().header.owner == self.principal.name());
+        let is_allowed = match is_own() {
+            Ok(is_own) => is_own,
+            // Another step of the same pipeline may be created meanwhile.
+            Err(_) => !self.parts.files.was_used(holder).await || is_own() == Ok(true),
+        };
+        let error =
+            || BatchError::conflict(format!("the ID {holder} has been used before; submit the batch again"));
+        is_allowed.then_some(()).ok_or_else(error)
     }
 
     pub(super) async fn storage(&self, request: StorageRequest) -> Result<Response, BatchError> {

@@ -234,6 +234,10 @@ fn read_store_files(reader: &mut Reader<'_>, role: Role) -> Option<u64> {
         reader
             .add_error("store-files", "store-files: set it only on a worker that has a data-dir".to_owned());
     }
+    if bytes < 1 << 20 {
+        let message = "store-files: the minimum is 1MiB; give a size with a unit, such as 500GiB";
+        reader.add_error("store-files", message.to_owned());
+    }
     Some(bytes)
 }
 
@@ -423,6 +427,13 @@ mod tests {
         for (name, value) in &wrong[1..] {
             assert!(reported.contains(&format!("{name} = {value:?}: ")), "{name}: {reported}");
         }
+    }
+
+    #[test]
+    fn tiny_file_store_is_refused() {
+        let errors = read(&[("cluster", "m"), ("store-files", "500")]).unwrap_err();
+        assert!(errors.iter().any(|error| error.message.contains("the minimum is 1MiB")));
+        assert!(errors.iter().any(|error| error.message.contains("the minimum is 1MiB")));
     }
 
     #[test]

@@ -29,6 +29,10 @@ pub struct Facts {
     pub(crate) orphaned_tasks: BTreeMap<String, String>,
     /// The batches that have items left but run none, with the reason, by name.
     pub(crate) stalled_batches: BTreeMap<String, String>,
+    /// The batches whose sampled files are lost, on no reachable node, or under-replicated.
+    pub(crate) lost_files: Vec<String>,
+    pub(crate) unavailable_files: Vec<String>,
+    pub(crate) short_files: Vec<String>,
     /// The secrets in the vault that the queried node cannot decrypt.
     pub(crate) unreadable_secrets: Vec<String>,
     /// The problems of schedules: the schedule's name, and the problem's kind, description and remedy.

@@ -303,6 +303,8 @@ fn short_and_damaged_files_of_batches_are_reported() {
     assert_eq!(fault(short), expected("batch-files-short", &["c2"]));
     let lost = |facts: &mut Facts| set_metric(facts, "c2", "phalanx_batch_files_lost", 1.0);
     assert_eq!(fault(lost), expected("batch-files-lost", &["c2"]));
+    let sampled = |facts: &mut Facts| facts.unavailable_files.push("a".to_owned());
+    assert_eq!(fault(sampled), expected("batch-files-unavailable", &["a"]));
     let full = |facts: &mut Facts| set_metric(facts, "c2", "phalanx_batch_storage_workers", 1.0);
     assert_eq!(fault(full), expected("storage-workers-degraded", &["c2"]));
     let damaged = single_finding(|facts| set_metric(facts, "c2", "phalanx_batch_files_damaged", 1.0));

@@ -121,28 +121,41 @@ pub(super) fn unchecked(facts: &Facts) -> Vec<Finding> {
     facts.unchecked.map(finding).into_iter().collect()
 }
 
-/// Reports control nodes that hold files of batches with too few copies.
-pub(super) fn short_batch_files(facts: &Facts) -> Vec<Finding> {
-    let nodes = facts.nodes_where("phalanx_batch_files_short", &[], |count| count > 0.0);
-    if nodes.is_empty() {
-        return Vec::new();
-    }
-    let description = format!("Files of batches have too few copies, as reported by {}.", name_list(&nodes));
-    let remedy = "Keep these nodes running until repair has finished. Start the missing control nodes, or \
-         remove them with `phalanx remove NODE`, and check that they and any storage workers have disk space.";
-    vec![Finding::new("batch-files-short", nodes, description, remedy)]
-}
-
-/// Reports control nodes that could not find an item's file on any node.
-pub(super) fn lost_batch_files(facts: &Facts) -> Vec<Finding> {
-    let nodes = facts.nodes_where("phalanx_batch_files_lost", &[], |count| count > 0.0);
-    if nodes.is_empty() {
-        return Vec::new();
-    }
-    let description = format!("Files of batches are lost, as reported by {}.", name_list(&nodes));
-    let remedy =
-        "`phalanx batch describe` shows whether a batch is affected. Remove it, and submit it again.";
-    vec![Finding::new("batch-files-lost", nodes, description, remedy)]
+/// Reports the batches whose files lack replicas, or else the control nodes that know of such batches.
+pub(super) fn batch_files(facts: &Facts) -> Vec<Finding> {
+    let finding = |code, problem: &str, batches: &[String], metric: Option<&str>, remedy| {
+        if !batches.is_empty() {
+            let description = format!("Files of these batches {problem}: {}.", name_list(batches));
+            return Some(Finding::new(code, batches.to_vec(), description, remedy));
+        }
+        let nodes = facts.nodes_where(metric?, &[], |count| count > 0.0);
+        let description = format!("Files of batches {problem}, as reported by {}.", name_list(&nodes));
+        (!nodes.is_empty()).then(|| Finding::new(code, nodes, description, remedy))
+    };
+    let lost = "If a forgotten storage worker is back, run `phalanx node store NODE`. Otherwise remove each batch \
+         for which `phalanx batch describe` shows the loss, and submit it again.";
+    let unavailable = "Start the missing control nodes and storage workers.";
+    let short = "Keep the nodes running until repair has finished. Start the missing control nodes, or remove them \
+         with `phalanx remove NODE`, and check their disk space. If you use storage workers, `phalanx node store` \
+         must list three that are ready.";
+    let findings = [
+        finding("batch-files-lost", "are lost", &facts.lost_files, Some("phalanx_batch_files_lost"), lost),
+        finding(
+            "batch-files-unavailable",
+            "are on no reachable node",
+            &facts.unavailable_files,
+            None,
+            unavailable,
+        ),
+        finding(
+            "batch-files-short",
+            "have too few copies",
+            &facts.short_files,
+            Some("phalanx_batch_files_short"),
+            short,
+        ),
+    ];
+    findings.into_iter().flatten().collect()
 }
 
 /// Reports storage workers that cannot store or serve all their files.
@@ -153,8 +166,9 @@ pub(super) fn storage_workers(facts: &Facts) -> Vec<Finding> {
     );
     let Some(first) = states.first() else { return Vec::new() };
     let description = format!("Storage workers are {}.", states.join(" or "));
-    let remedy = "`phalanx node store` names them. Start an unreachable worker, or run `phalanx node forget NODE` if \
-         it will not return. For a full one, remove old batches, free its disk or raise `store-files`. Check the disk of a damaged one.";
+    let remedy = "`phalanx node store` names them. Start an unreachable worker with `store-files` set, or run \
+         `phalanx node forget NODE` if it will not return. For a full one, remove old batches, free its disk or \
+         raise `store-files`. Check the disk of a damaged one.";
     vec![Finding::new("storage-workers-degraded", reporters(first), description, remedy)]
 }
 

@@ -79,3 +79,15 @@ async fn replaced_or_abandoned_submission_keeps_its_files_until_its_name_is_remo
     );
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn id_of_a_removed_batch_does_not_grant_its_files() {
+    let (cluster, ann, hash) = start().await;
+    let (bob, id) = (batches_of(&cluster, "bob", Permissions::new(OperatorRole::Run)).await, BatchId(1));
+    let spec = Box::new(Spec::new("second".to_owned(), ClassId { name: "public".into(), version: 1 }));
+    ann.call(Request::Change(id, Change::Remove)).await.unwrap();
+    let created = bob.call(Request::Create { id, spec, items: Items::List(Vec::new()), start: None }).await;
+    assert_eq!(created.unwrap_err().kind(), BatchErrorKind::Conflict);
+    bob.call(Request::GetChunk(id, hash)).await.unwrap_err();
+    cluster.stop().await;
+}

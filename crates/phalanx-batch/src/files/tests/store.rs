@@ -90,6 +90,8 @@ async fn link_needs_a_quorum_and_a_source_that_has_the_chunk() {
     assert_eq!(link(&nodes[0], SECOND, BATCH, &chunks).await, 0);
     let files = nodes[0].describe(SECOND, vec![chunks[0].1, [0; 32]]).await;
     assert_eq!((files.bytes, files.unanswered, files.is_short, files.is_lost), (400, 1, true, false));
+    assert!(files.is_unavailable);
+    assert!(nodes[1].was_used(SECOND).await && !nodes[1].was_used(THIRD).await);
     world.kill(&nodes[1]);
     assert_eq!(link(&nodes[0], THIRD, BATCH, &chunks).await, 2);
 }
@@ -184,4 +186,47 @@ async fn worker_refuses_writes_beyond_its_limit_and_while_it_is_sealed() {
     assert!(!disk.run(Disk::inventory).await.unwrap().has_space);
     open().seal(true).unwrap();
     assert!(!put(3, 1).await.unwrap_err().is_full());
+}
+
+#[cfg(unix)]
+#[tokio::test(start_paused = true)]
+async fn files_that_vanish_while_they_are_open_are_neither_linked_nor_written() {
+    for (kinds, lost) in [(&["packs"][..], 2), (&["packs", "chunks"], 2), (&["chunks"], 0)] {
+        let machine = Machine::new();
+        let node = machine.start().await;
+        let chunks = put_all(&node, 2, 70_000).await;
+        kinds.iter().for_each(|kind| std::fs::remove_file(machine.path(kind, BATCH)).unwrap());
+        assert_eq!(link(&node, SECOND, BATCH, &chunks).await, lost);
+        let chunks = put_all(&node, 3, 70_000).await;
+        assert_readable(&*machine.start().await, BATCH, &chunks).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn truncation_or_one_corrupt_sample_starts_a_scrub_that_follows_links() {
+    for is_truncated in [false, true] {
+        let machine = Machine::new();
+        let node = machine.start().await;
+        let chunks = put_all(&node, 10, 7_000).await;
+        link(&node, SECOND, BATCH, &chunks).await;
+        let len = if is_truncated { 1 } else { machine.packed_bytes() as usize };
+        std::fs::write(machine.path("packs", BATCH), vec![1; len]).unwrap();
+        node.local.disk.run(Disk::inventory).await.unwrap();
+        assert!(is_truncated || node.describe(BATCH, vec![chunks[0].1]).await.is_lost);
+        pass(1).await;
+        assert_eq!(node.local.disk.run(|disk| disk.usage(SECOND)).await.unwrap().chunks, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_keeps_chunks_shared() {
+    let (world, nodes) = cluster(3);
+    world.kill(&nodes[2]);
+    link(&nodes[0], SECOND, BATCH, &put_all(&nodes[0], 2, 100).await).await;
+    nodes[0].siblings.get_or_init(|| Box::new(|_| vec![BATCH, SECOND]));
+    for (holder, own_bytes) in [(SECOND, 200), (BATCH, 0)] {
+        assert!(nodes[0].repair(holder, vec![nodes[2].me.clone()], 1, &mut BTreeSet::new()).await);
+        let usage = nodes[2].local.disk.run(move |disk| disk.usage(holder)).await.unwrap();
+        assert_eq!((usage.chunks, usage.own_bytes), (2, own_bytes));
+    }
 }

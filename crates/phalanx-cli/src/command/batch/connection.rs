@@ -1,6 +1,6 @@
 //! The requests about batches that are not operations, because they carry bulk data or wait.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -112,7 +112,7 @@ impl Connection {
     }
 
     pub(super) fn chunks(&self, id: BatchId) -> Chunks<'_> {
-        let store = self.batches.chunks_with_outage(id, Some(self.outage.clone()));
+        let store = self.batches.chunks_with_outage(id, Some(self.outage.clone()), report_wait);
         Chunks { connection: self, id, store, meter: None }
     }
 
@@ -120,6 +120,11 @@ impl Connection {
     pub(super) fn prepare_transfers(&self) {
         self.batches.prepare_transfers();
     }
+}
+
+fn report_wait(error: &BatchError) {
+    static REPORTED: Once = Once::new();
+    REPORTED.call_once(|| errln!("phalanx: warning: retrying a transfer for up to five minutes: {error}"));
 }
 
 /// Returns the error for a response of the wrong kind.

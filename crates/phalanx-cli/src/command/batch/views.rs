@@ -264,7 +264,9 @@ fn stored(files: &StorageView) -> String {
             .then(|| format!("{} did not answer", plural(u64::from(files.unanswered), "node"))),
     );
     if files.lost {
-        parts.push("files are lost: submit the batch again".to_owned());
+        parts.push("files are lost: submit the batch again, or run `phalanx node store NODE` if a forgotten worker is back".to_owned());
+    } else if files.unavailable {
+        parts.push("files are unavailable: see `phalanx doctor`".to_owned());
     } else if files.under_replicated {
         parts.push("files are under-replicated: see `phalanx doctor`".to_owned());
     }

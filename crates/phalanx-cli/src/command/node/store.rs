@@ -49,6 +49,9 @@ fn show(list: &StorageWorkers) -> Result<(), Failure> {
         ]);
     }
     print_table(&table)?;
+    if list.workers.iter().any(|worker| worker.state == "unconfigured") {
+        print("An unconfigured worker lacks `store-files`; set it, and restart the worker.\n")?;
+    }
     match list.in_use {
         true => Ok(()),
         false => print("New files go to the control nodes until there are three storage workers.\n"),

@@ -63,6 +63,15 @@ impl ServiceFiles {
         Ok(file)
     }
 
+    /// Returns the size of the file that the directory has now, which is 0 if it has none. Returns `None` if the store
+    /// has no directory, or the file system fails.
+    pub fn size(&self, number: u64) -> Option<u64> {
+        match fs::metadata(self.directory.as_ref()?.join(format!("{number:016x}"))) {
+            Ok(metadata) => Some(metadata.len()),
+            Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some(0),
+        }
+    }
+
     /// Deletes a closed file, if it exists.
     ///
     /// # Errors

@@ -32,6 +32,7 @@ pub use self::running::{
     ALL_ITEMS, CancelBatchItems, RetryBatchItems, WorkerItemView, running_items, stopped_attempts,
 };
 pub use self::storage::StorageView;
+pub(super) use self::storage::describe as describe_files;
 pub use self::submit::{AddBatchItems, AddedItems, SubmitBatch, SubmittedBatch};
 pub(super) use self::submit::{Submission, discard};
 pub use self::views::{

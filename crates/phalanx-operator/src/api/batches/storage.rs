@@ -17,11 +17,13 @@ pub struct StorageView {
     /// The number of nodes that may have replicas, and have not answered.
     pub unanswered: u32,
     pub under_replicated: bool,
+    /// Whether a file has no reachable replica, but may have others.
+    pub unavailable: bool,
     pub lost: bool,
 }
 
 /// Returns `None` if the batch has no stored files, or the control node cannot say.
-pub(super) async fn describe(cx: &Context, id: BatchId) -> Option<StorageView> {
+pub(in crate::api) async fn describe(cx: &Context, id: BatchId) -> Option<StorageView> {
     let response = cx.batches().call(Request::Storage(StorageRequest::Describe(id))).await;
     let Ok(Response::Storage(StorageResponse::Files(files))) = response else { return None };
     (files.bytes > 0 || files.is_short || files.is_lost).then_some(StorageView {
@@ -29,6 +31,7 @@ pub(super) async fn describe(cx: &Context, id: BatchId) -> Option<StorageView> {
         nodes: files.nodes,
         unanswered: files.unanswered,
         under_replicated: files.is_short,
+        unavailable: files.is_unavailable,
         lost: files.is_lost,
     })
 }

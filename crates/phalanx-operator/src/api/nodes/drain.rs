@@ -72,6 +72,7 @@ impl ApiOperation for DrainNode {
             control.records().catch_up().await?;
         }
         let name = self.name.0.clone();
+        let warning = super::storage::retirement_warning(cx, &name);
         let drain = move |mut worker: Leaving| async move {
             let Some(control) = control else { return worker.drain(deadline, force).await };
             let mut worker = worker.with_kind(DrainKind::Persistent);
@@ -86,6 +87,7 @@ impl ApiOperation for DrainNode {
             run_recorded(&control, &name, deadline_ms, Box::pin(worker.drain(deadline, force))).await
         };
         let progress = start(cx, (self.name.0, false), drain).await?;
+        warning.into_iter().for_each(|warning| cx.warn(warning));
         if !cx.is_in_node() {
             cx.warn("this control node cannot run the drain itself: keep this command running");
         }

@@ -306,6 +306,10 @@ impl ApiOperation for ForgetNode {
         if storage::is_listed(cx, name) && forgotten.as_ref().err().is_none_or(|it| it.code == Code::NotFound)
         {
             storage::change(cx, name, WorkerChange::Forget).await?;
+            cx.warn(format!(
+                "{name} was a storage worker, so files that only it has now count as lost; check with \
+                 `phalanx doctor`, and run `phalanx node store {name}` if it returns"
+            ));
         } else {
             forgotten?;
         }

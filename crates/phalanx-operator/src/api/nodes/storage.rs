@@ -92,6 +92,16 @@ pub(crate) fn is_listed(cx: &Context, node: &NodeId) -> bool {
     cx.control().is_ok_and(|control| is_storage_worker(control.records(), node))
 }
 
+/// Returns the warning that a drain retires a storage worker, if the node is one.
+pub(super) fn retirement_warning(cx: &Context, node: &NodeId) -> Option<String> {
+    is_listed(cx, node).then(|| {
+        format!(
+            "{node} stops being a storage worker until you run `phalanx node store {node}`; if only two others \
+             remain, their files have two copies instead of three"
+        )
+    })
+}
+
 /// Changes the list as a part of an operation that is authorized and audited already.
 pub(crate) async fn change(cx: &Context, node: &NodeId, change: WorkerChange) -> Result<(), ApiError> {
     cx.control()?.batches().call(Request::Storage(StorageRequest::Change(node.clone(), change))).await?;
