@@ -433,7 +433,6 @@ mod tests {
     fn tiny_file_store_is_refused() {
         let errors = read(&[("cluster", "m"), ("store-files", "500")]).unwrap_err();
         assert!(errors.iter().any(|error| error.message.contains("the minimum is 1MiB")));
-        assert!(errors.iter().any(|error| error.message.contains("the minimum is 1MiB")));
     }
 
     #[test]
