@@ -17,6 +17,7 @@ use crate::error::{BatchError, BatchErrorKind};
 use crate::files::Files;
 use crate::model::{Items, Spec, Step};
 use crate::schedule::ScheduleService;
+use crate::schedule_model::ScheduleRequest;
 
 /// The size above which a list of uploads enters the cluster state only if a node of 0.1.13 may need it.
 const UPLOAD_LIST_BYTES_MAX: usize = 4 << 10;
@@ -66,9 +67,7 @@ impl Session {
                 let chunk = self.parts.files.get(spec.group_id(id), spec.data_set.as_deref(), hash).await;
                 chunk.map(Response::Chunk)
             }
-            Request::Schedule(request) => {
-                Box::pin(self.parts.schedules.serve(&*self.principal, request)).await
-            }
+            Request::Schedule(request) => Box::pin(self.schedule(request)).await,
             Request::Artifact { class, hash, request } => {
                 self.principal.may_run(&class).map_err(denied)?;
                 Box::pin(self.parts.artifacts.serve(hash, request)).await
@@ -239,6 +238,17 @@ impl Session {
         let warnings = checked?;
         catalog.create(id, spec, owner, items, start).await?;
         Ok(Response::Warnings(warnings))
+    }
+
+    async fn schedule(&self, request: ScheduleRequest) -> Result<Response, BatchError> {
+        if let ScheduleRequest::Run { id, .. } = request {
+            self.parts.catalog.catch_up().await?;
+            // An admin's run belongs to the schedule's owner, so repeating the request would fail the check.
+            if !self.principal.is_admin() {
+                self.check_holder(id).await?;
+            }
+        }
+        self.parts.schedules.serve(&*self.principal, request).await
     }
 
     /// Returns a batch to which the principal may add chunks.

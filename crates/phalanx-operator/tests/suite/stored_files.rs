@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use phalanx::{BatchErrorKind, Batches, OperatorRole, Permissions};
-use phalanx_batch::internal::{Change, Items, Request, Response, Spec, Start, StorageRequest, WorkerChange};
+use phalanx_batch::internal::{
+    Change, Items, Request, Response, ScheduleRequest, Spec, Start, StorageRequest, WorkerChange,
+};
 use phalanx_jobs::items::{BatchId, ChunkHash, Content};
 use phalanx_jobs::wire::ClassId;
 
@@ -88,6 +90,8 @@ async fn id_of_a_removed_batch_does_not_grant_its_files() {
     ann.call(Request::Change(id, Change::Remove)).await.unwrap();
     let created = bob.call(Request::Create { id, spec, items: Items::List(Vec::new()), start: None }).await;
     assert_eq!(created.unwrap_err().kind(), BatchErrorKind::Conflict);
+    let run = Request::Schedule(ScheduleRequest::Run { name: "nightly".to_owned(), id });
+    assert_eq!(bob.call(run).await.unwrap_err().kind(), BatchErrorKind::Conflict);
     bob.call(Request::GetChunk(id, hash)).await.unwrap_err();
     cluster.stop().await;
 }

@@ -169,7 +169,9 @@ impl Run {
         let store = PlanningStore(self.target.local_files());
         let parts = definition.prepare(&name, id, self.out.as_deref(), &store).await?;
         if let Some(files) = &store.0 {
-            parts.iter().for_each(|it| files.claims.add_batch(it.id, &it.spec, &it.command, self.out.is_some()));
+            parts
+                .iter()
+                .for_each(|it| files.claims.add_batch(it.id, &it.spec, &it.command, self.out.is_some()));
         }
         self.check_out(definition, &parts)?;
         if schedule.is_some() {

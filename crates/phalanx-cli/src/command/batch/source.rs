@@ -486,10 +486,14 @@ mod tests {
         let open = |text: &'static str| {
             table::open(Lines::new(text.as_bytes(), false).unwrap(), true, Warnings { strict: true })
         };
-        for text in ["0.1,a\n2,b", "s1,x\ns2,y", "cat.jpg\ndog.jpg", "/a\n/b", "fig\npear", "2026-01-31\n2026-02-01"] {
+        for text in
+            ["0.1,a\n2,b", "s1,x\ns2,y", "cat.jpg\ndog.jpg", "/a\n/b", "fig\npear", "2026-01-31\n2026-02-01"]
+        {
             assert!(open(text).unwrap().is_header_doubtful, "{text:?}");
         }
-        for text in ["a,b\n1,2", "sample,fastq_1\nsample1,a.fq", "model.depth,km/h\n1.5,3", ",nan\n,1", "Name\nfig"] {
+        for text in
+            ["a,b\n1,2", "sample,fastq_1\nsample1,a.fq", "model.depth,km/h\n1.5,3", ",nan\n,1", "Name\nfig"]
+        {
             assert!(!open(text).unwrap().is_header_doubtful, "{text:?}");
         }
         assert!(open("a,b\n1,\"x\n2,7\"\n").is_err() && open("a,b\n1,\"x\ny, z\"\n").is_ok());

@@ -112,11 +112,7 @@ impl Batch {
     }
 
     /// Checks a pooled process after its first result.
-    async fn inspect(
-        &self,
-        slot: &mut Slot,
-        capture: &mut Capture,
-    ) -> Result<(), ItemFailure> {
+    async fn inspect(&self, slot: &mut Slot, capture: &mut Capture) -> Result<(), ItemFailure> {
         let leftover = files::leftover(&slot.site, &self.template).await;
         if slot.is_opaque() && !self.is_tested.load(Ordering::Relaxed) {
             let warning = slot.confirm_by_exit().await;
@@ -189,7 +185,8 @@ impl ProcessLauncher {
         }
         let mut template = self.decode(&run.template)?;
         template.files.trees.clone_from(&run.uploads);
-        let batch = Arc::new(Batch { template, idle: Mutex::default(), is_tested: false.into(), doubt: None.into() });
+        let batch =
+            Arc::new(Batch { template, idle: Mutex::default(), is_tested: false.into(), doubt: None.into() });
         tokio::spawn(Batch::end_idle_slots(Arc::downgrade(&batch)));
         batches.insert(run.batch, batch.clone());
         Ok(batch)

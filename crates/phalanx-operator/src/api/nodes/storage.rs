@@ -27,7 +27,7 @@ pub struct StorageWorkers {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct StorageWorkerView {
     pub node: String,
-    /// One of ready, full, damaged, retiring and unreachable.
+    /// One of ready, full, damaged, retiring, unconfigured and unreachable.
     pub state: String,
     pub bytes: Option<u64>,
     /// The worker's `store-files`.
@@ -76,6 +76,9 @@ impl ApiOperation for StoreOnNode {
         control.records().catch_up().await?;
         if self.retire && !is_listed(cx, name) {
             return Err(ApiError::new(Code::NotFound, format!("{name} is not a storage worker")));
+        }
+        if !self.retire {
+            cx.node(name.clone()).await?;
         }
         if !self.retire && control.machines().list().contains(name) {
             return Err(ApiError::failed(format!(
