@@ -231,7 +231,7 @@ def fanout(program: str, _: int) -> None:
 
 
 def scale(program: str, _: int) -> None:
-    size, rates = make_inputs(120, MB // 2), {}
+    size, rates = make_inputs(360, MB // 2), {}
     for count in 3, 12:
         with cluster(program, workers=count, storing=count) as ours:
             rates[count] = size / 2**20 / slow_seconds(ours, "b", f"-- {SHIFT}", "--each in")
