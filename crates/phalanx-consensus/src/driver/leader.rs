@@ -109,8 +109,13 @@ impl<'a> Leader<'a> {
             Some(peer) => (peer.announcement(), peer.generation.as_u64(), peer.absent_since.is_none()),
             None => (None, u64::MAX, false),
         };
+        let is_voter = self.progress.members.voters.last().is_some_and(|voters| voters.contains(&id));
+        let is_removed = self.own.extra.history.removed.contains(&id);
+        let is_running = is_live && node.is_some_and(|node| node.raft_id == Some(id));
         let condition = match node {
-            _ if self.own.extra.history.removed.contains(&id) => Condition::Removed,
+            // A removed node runs on for a moment, during which it must not get its vote back.
+            _ if is_removed && (is_voter || is_running) => Condition::Removed,
+            _ if is_removed => Condition::Gone,
             _ if peer.is_some_and(Peer::is_excluded) => Condition::Gone,
             None if peer.is_none() && Instant::now() >= self.started_at + GONE_AFTER => Condition::Gone,
             None => Condition::Behind,
@@ -119,7 +124,6 @@ impl<'a> Leader<'a> {
             Some(_) if is_live && self.is_in_sync(id) => Condition::Ready,
             Some(_) => Condition::Behind,
         };
-        let is_voter = self.progress.members.voters.last().is_some_and(|voters| voters.contains(&id));
         Candidate {
             id,
             zone: node.map_or("", |node| &node.zone),

@@ -50,7 +50,7 @@ pub(crate) struct History {
     pub(crate) awaits_voters: bool,
     /// When an operator last chose this history, in milliseconds since the Unix epoch.
     pub(crate) decided_ms: u64,
-    /// The voters that an operator has removed.
+    /// The voters that an operator has removed, until they are no longer learners either.
     pub(crate) removed: Vec<RaftId>,
     /// The log index of the last comparison of the replicas, and the hash of this one's map at that index.
     pub(crate) compared: Option<(u64, u64)>,

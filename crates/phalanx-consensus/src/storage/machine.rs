@@ -56,7 +56,7 @@ impl Map<'_> {
             Payload::Blank => {}
             Payload::Members(members) => {
                 self.header.members = (Some(entry.position), members.clone());
-                self.header.history.removed.retain(|id| members.is_voter(*id));
+                self.header.history.removed.retain(|id| members.names.contains_key(id));
             }
             Payload::Proposal(bytes) => return self.apply_proposal(bytes),
         }

@@ -76,6 +76,20 @@ async fn only_a_removal_shrinks_the_voters() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removed_voter_votes_again_only_after_a_restart() {
+    for removed in ['a', 'c'] {
+        let cluster = Cluster::strict("abc").await;
+        cluster.consensus('b').remove_voter(&id(removed)).await.unwrap();
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(voters(&cluster.status('b')).len(), 1);
+        cluster.stop(removed).await;
+        cluster.until("the learner is dropped", || cluster.status('b').members.len() == 2).await;
+        cluster.start(&removed.to_string());
+        cluster.until("three nodes vote", || voters(&cluster.status('b')) == "abc").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn learner_gets_the_vote_at_a_stop_but_never_takes_it() {
     let cluster = Cluster::formed("ab").await;
     cluster.consensus('b').make_strict().await.unwrap();
