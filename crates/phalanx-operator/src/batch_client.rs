@@ -345,7 +345,7 @@ impl Dispatcher {
     fn bulk(&self) -> BulkConnection {
         let mut bulk = self.bulk.lock().unwrap_or_else(PoisonError::into_inner);
         let failed = self.remote.failed.load(Ordering::Relaxed);
-        // Nobody may have awaited a prepared connection yet, so `peek` would miss that it has closed.
+        // A prepared connection may not have been polled yet, so `peek` would miss that it has closed.
         bulk.take_if(|bulk| match bulk.clone().now_or_never() {
             Some(Ok((pipe, node))) => node.route < failed || pipe.is_some_and(|pipe| pipe.is_closed()),
             outcome => outcome.is_some(),

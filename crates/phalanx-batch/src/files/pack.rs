@@ -107,7 +107,7 @@ impl Pack {
 
 impl Drop for Pack {
     fn drop(&mut self) {
-        // Nobody was promised that these chunks are durable.
+        // An error loses only chunks that were not acknowledged as durable.
         drop(self.sync());
     }
 }

@@ -19,7 +19,7 @@ use super::server::Server;
 use super::server::{Member, Network, NoReply, PAGE_HASHES, Reply, Request, send};
 use crate::error::{BatchError, BatchErrorKind};
 
-/// The time limit of a query for which somebody waits.
+/// The time limit of a query that delays a caller.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long a read waits for one node before it also tries the next, and how long a check waits for all.
