@@ -147,9 +147,24 @@ impl Extension for WarningGroups {
     const IS_CRITICAL: bool = false;
 }
 
+/// The check of the pooled processes of a batch that had results before it was closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum FinalCheck {
+    /// The batch is not finished, even if all its items are.
+    Pending,
+    Passed,
+    /// The check gave a warning, and the batch is strict.
+    Failed,
+}
+
+impl Extension for FinalCheck {
+    const TAG: u16 = 5;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Totals {
     const KIND: u8 = 5;
-    const TAGS: &'static [u16] = &[WarningGroups::TAG, crate::statistics::Statistics::TAG];
+    const TAGS: &'static [u16] = &[WarningGroups::TAG, FinalCheck::TAG, crate::statistics::Statistics::TAG];
 }
 
 impl Totals {
@@ -157,6 +172,15 @@ impl Totals {
     #[must_use]
     pub fn warnings(&self) -> Vec<WarningGroup> {
         self.fields.get::<WarningGroups>().ok().flatten().unwrap_or_default().0
+    }
+
+    pub(crate) fn final_check(&self) -> Option<FinalCheck> {
+        self.fields.get().ok().flatten()
+    }
+
+    pub(crate) fn set_final_check(&mut self, check: FinalCheck) {
+        // The other fields are bounded, and leave space for this byte.
+        let _ = self.fields.set(&check);
     }
 
     pub(crate) fn count_warning(&mut self, index: u64, warning: ItemWarning) {

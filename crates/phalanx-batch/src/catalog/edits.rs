@@ -10,7 +10,7 @@ use super::layout::{
     ADDED, ITEMS, ItemPage, KEY_BYTES, PROGRESS, Recorded, Root, SETTINGS, Settings, Stored, child_key,
     claim_key, encode, name_key, numbered_key, root_key,
 };
-use super::{Catalog, Entry, Group, LOST_ITEMS, Phase};
+use super::{Catalog, Entry, Group, Phase};
 use crate::backend::{Change, Start};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Items, Spec};
@@ -453,6 +453,12 @@ fn changed(entry: &Entry, old: Settings, change: Change) -> Result<Settings, Bat
     let (state, name) = (entry.state(), &entry.header.spec.name);
     let refuse = |problem: &str| Err(BatchError::conflict(format!("batch {name} {problem}")));
     let is_stopped = state == BatchState::Cancelled || old.gate.halt.is_some();
+    if let (Change::Retry(_), Some((_, reason))) = (change, entry.permanent_failure())
+        && entry.failed() == 0
+        && !is_stopped
+    {
+        return refuse(&format!("cannot succeed: {reason}"));
+    }
     Ok(match (change, old.phase) {
         (Change::Remove, _) => old,
         (Change::Start(Start { is_open }), Phase::Submitting) => old.started(&entry.header.spec, is_open),
@@ -465,9 +471,6 @@ fn changed(entry: &Entry, old: Settings, change: Change) -> Result<Settings, Bat
         (Change::Resume, _) => Settings { phase: Phase::Active, ..old },
         (Change::Cancel, _) if state.is_finished() => old,
         (Change::Cancel, _) => Settings { phase: Phase::Cancelled, ..old },
-        (Change::Retry(_), _) if entry.has_lost_items && entry.failed() == 0 && !is_stopped => {
-            return refuse(&format!("cannot succeed: {LOST_ITEMS}"));
-        }
         (Change::Retry(round), _) if round != old.round || (entry.failed() == 0 && !is_stopped) => old,
         (Change::Retry(_), phase) => {
             let phase = if state.is_finished() { Phase::Active } else { phase };

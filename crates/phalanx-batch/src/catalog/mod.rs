@@ -29,7 +29,7 @@ use bytes::Bytes;
 use phalanx_base::{Entropy, NodeId};
 use phalanx_consensus::internal::{Consensus, View};
 use phalanx_consensus::{StateError, Transaction};
-use phalanx_jobs::items::{BatchId, Content};
+use phalanx_jobs::items::{BatchId, Cause, Content};
 use phalanx_node::WallClock;
 use phalanx_node::internal::{ControlContext, Records};
 use serde::de::DeserializeOwned;
@@ -39,12 +39,13 @@ use tokio::sync::{Mutex, watch};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::files::Files;
 use crate::model::{BatchState, ItemResult, Spec, Totals};
+use crate::options::FinalCheck;
 use cache::Cache;
 pub(crate) use group::Group;
 pub(crate) use layout::Stored;
 use layout::{CHECKPOINT, PROGRESS, child_key, claim_key, decode, encode};
 pub use losses::ItemLoss;
-pub(crate) use losses::LOST_ITEMS;
+use losses::LOST_ITEMS;
 pub(crate) use retried::Retried;
 
 /// The part of a batch that operators write.
@@ -126,11 +127,14 @@ impl Entry {
     pub(crate) fn state(&self) -> BatchState {
         let (header, failed) = (&self.header, self.failed());
         let Gate { is_waiting, halt } = self.gate;
-        let is_complete = !header.is_open && !is_waiting && self.unfinished() == 0;
+        let is_complete = !header.is_open
+            && !is_waiting
+            && self.unfinished() == 0
+            && self.progress.totals.final_check() != Some(FinalCheck::Pending);
         let is_halted = halt.is_some() && (is_waiting || self.unfinished() == 0);
         match header.phase {
             Phase::Submitting | Phase::Template | Phase::Released => BatchState::Submitting,
-            _ if is_complete && failed == 0 && !self.has_lost_items => BatchState::Succeeded,
+            _ if is_complete && failed == 0 && self.permanent_failure().is_none() => BatchState::Succeeded,
             _ if is_complete || header.spec.max_failures.is_some_and(|max| failed >= max) => {
                 BatchState::Failed
             }
@@ -141,6 +145,15 @@ impl Entry {
             Phase::Active if is_waiting => BatchState::Waiting,
             Phase::Active => BatchState::Running,
         }
+    }
+
+    /// Returns why the batch cannot succeed, even if all its items do.
+    pub(crate) fn permanent_failure(&self) -> Option<(Cause, &'static str)> {
+        if self.has_lost_items {
+            return Some((Cause::Storage, LOST_ITEMS));
+        }
+        let message = "a pooled process failed its final check; correct the program, and submit a new batch";
+        (self.progress.totals.final_check() == Some(FinalCheck::Failed)).then_some((Cause::Aborted, message))
     }
 
     /// Returns whether the batch needs a scheduler.

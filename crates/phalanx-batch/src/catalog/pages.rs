@@ -13,6 +13,7 @@ use super::{Catalog, Commit, Header, Progress};
 use crate::backend::Filter;
 use crate::error::BatchError;
 use crate::model::{ItemResult, Items, PAGE_BYTES_MAX, encoded_len};
+use crate::options::FinalCheck;
 use crate::pipeline::step_id;
 
 /// The space in the cluster state above which a batch's pages are stored as chunks.
@@ -107,7 +108,11 @@ impl Catalog {
             true => stored.entry.progress.updated_ms,
             false => self.0.clock.unix_ms(),
         };
-        let progress = Progress { pages, updated_ms, ..commit.progress.clone() };
+        let mut progress = Progress { pages, updated_ms, ..commit.progress.clone() };
+        // A node of 0.1.13 would consider the batch finished, and never run the check that the others wait for.
+        if progress.totals.final_check() == Some(FinalCheck::Pending) && !self.0.files.is_upgraded() {
+            progress.totals.set_final_check(FinalCheck::Passed);
+        }
         let recorded = encode(&Recorded { progress, bytes, checkpoint_bytes });
         Ok((transaction.put(child_key(id, PROGRESS), recorded), pages))
     }

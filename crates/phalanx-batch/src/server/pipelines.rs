@@ -3,18 +3,18 @@
 use bytes::Bytes;
 use phalanx_jobs::items::Cause;
 
-use crate::catalog::{Entry, Group, Halt, LOST_ITEMS};
+use crate::catalog::{Entry, Group, Halt};
 use crate::model::{
     Activity, BatchState, FailureGroup, PAGE_BYTES_MAX, Spec, Status, WaitReason, encoded_len,
 };
 
-/// Returns the failure of a step to which the upstream results cannot be passed, or of a batch that lost items.
+/// Returns the failure of a step to which the upstream results cannot be passed, or of a batch that cannot succeed.
 pub(super) fn halt_failure(entry: &Entry) -> Option<FailureGroup> {
     let message = "the results of an earlier step cannot be read, or this step's items cannot be stored; \
                    see the control nodes' logs and `phalanx doctor`, then retry";
-    let message = if entry.has_lost_items { LOST_ITEMS } else { message };
-    (entry.has_lost_items || entry.gate.halt == Some(Halt::Storage)).then(|| FailureGroup {
-        cause: Cause::Storage,
+    let halt = (entry.gate.halt == Some(Halt::Storage)).then_some((Cause::Storage, message));
+    entry.permanent_failure().or(halt).map(|(cause, message)| FailureGroup {
+        cause,
         count: 0,
         examples: Vec::new(),
         message: message.to_owned(),

@@ -43,6 +43,17 @@ fn warning_stays_with_a_detached_batch() {
     let late = ["sh", "-c", "cat | while read n; do [ $n = 3 ] && echo retrying && cat; echo $n; done"];
     let pooled = batch(&env, "run --name late --pool lines --strict -j 1 --range 1..3", &late).exits_with(1);
     assert!(pooled.err.contains("an extra line"), "{pooled:?}");
+
+    for (last, code) in [(2, 0), (3, 1)] {
+        let run = format!("run --name q{last} --open --detach --pool lines --strict -j 1 --range 1..{last}");
+        batch(&env, &run, &late).exits_with(0);
+        let status = || batch(&env, &format!("describe q{last} -o json"), &[]).json();
+        eventually("the queue's results", || (status()["succeeded"] == last).then_some(()));
+        batch(&env, &format!("add q{last} --close"), &[]).exits_with(0);
+        let waited = batch(&env, &format!("wait q{last}"), &[]).exits_with(code);
+        assert_eq!(waited.err.contains("an extra line"), code == 1, "{waited:?}");
+        assert_eq!(status()["state"], if code == 0 { "succeeded" } else { "failed" });
+    }
 }
 
 #[test]

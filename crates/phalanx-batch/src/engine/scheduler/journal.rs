@@ -137,7 +137,7 @@ pub(super) struct Journal {
     cancellations: (usize, usize),
     /// The state after the commit in flight.
     stored: Checkpoint,
-    progress: Progress,
+    pub(super) progress: Progress,
     queue: VecDeque<(Queued, usize)>,
     in_flight: Option<Vec<Receipt>>,
     next_commit: Instant,

@@ -1,17 +1,25 @@
-//! Delays the last result of a batch until all workers have checked their pooled processes.
+//! Delays the end of a batch until all workers have checked their pooled processes.
 //!
 //! No later item notices what a process does after its last one. The runner keeps the delayed result, and repeats the
-//! outcome of its check, so a new scheduler needs no state for this.
+//! outcome of its check, so a new scheduler needs no state for this. A queue or a step may be closed after its last
+//! result, so its totals have a [`FinalCheck`] instead.
 
-use phalanx_jobs::items::ItemEnd;
+use phalanx_jobs::items::{ItemEnd, ItemWarning};
 
 use super::{Batch, Post};
 use crate::engine::protocol::{PoolCheck, fail_on_warning};
-use crate::options::Strict;
+use crate::options::{FinalCheck, Strict};
 
 impl Post {
     fn owes_check(&self) -> bool {
         self.is_usable() && self.active.is_empty() && matches!(self.pool_check, Some(PoolCheck::Pending))
+    }
+
+    fn pool_warning(&self) -> Option<&ItemWarning> {
+        match &self.pool_check {
+            Some(PoolCheck::Failed(warning)) => Some(warning),
+            _ => None,
+        }
     }
 }
 
@@ -24,9 +32,28 @@ impl Batch {
         self.is_ending() && self.posts.values().any(Post::owes_check)
     }
 
+    fn has_pending_check(&self) -> bool {
+        self.journal.progress.totals.final_check() == Some(FinalCheck::Pending)
+    }
+
+    fn record_final_check(&mut self) {
+        let totals = &mut self.journal.progress.totals;
+        let warning = self.posts.values().find_map(Post::pool_warning);
+        if let Some(warning) = warning {
+            totals.count_warning(self.header.items.saturating_sub(1), warning.clone());
+        }
+        let has_failed = warning.is_some() && self.header.spec.has::<Strict>();
+        totals.set_final_check(if has_failed { FinalCheck::Failed } else { FinalCheck::Passed });
+        self.journal.needs_checkpoint = true;
+    }
+
     /// Returns whether a result may be accepted now. The batch's last one gets the warning of a check. `post` belongs
     /// to the reporting worker, and is not among the others.
-    pub(super) fn conclude(&self, post: &Post, index: u64, end: &mut ItemEnd) -> bool {
+    pub(super) fn conclude(&mut self, post: &Post, index: u64, end: &mut ItemEnd) -> bool {
+        if self.is_pooled && (self.header.is_open || self.has_pending_check()) {
+            self.journal.progress.totals.set_final_check(FinalCheck::Pending);
+            return true;
+        }
         let done = &self.journal.live.done;
         if !self.is_ending() || done.len() + 1 < self.header.items || done.contains(index) {
             return true;
@@ -34,8 +61,7 @@ impl Batch {
         if post.owes_check() || self.awaits_checks() {
             return false;
         }
-        let mut checks = self.posts.values().chain([post]).flat_map(|post| &post.pool_check);
-        if let Some(PoolCheck::Failed(warning)) = checks.find(|check| matches!(check, PoolCheck::Failed(_))) {
+        if let Some(warning) = self.posts.values().chain([post]).find_map(Post::pool_warning) {
             end.set_warning(warning);
             if self.header.spec.has::<Strict>() {
                 *end = fail_on_warning(std::mem::take(end));
@@ -44,11 +70,15 @@ impl Batch {
         true
     }
 
-    /// Notifies the workers when the checks are due, and requests the delayed result once they are done.
+    /// Notifies the workers when the checks are due, and ends the batch once they are done.
     pub(super) fn advance_conclusion(&mut self) {
         if self.was_ending != self.is_ending() {
             self.was_ending = !self.was_ending;
             self.posts.keys().cloned().collect::<Vec<_>>().iter().for_each(|worker| self.touch(worker));
+        }
+        let is_done = self.is_ending() && self.journal.live.done.len() >= self.header.items;
+        if is_done && self.has_pending_check() && self.awaited.is_empty() && !self.awaits_checks() {
+            self.record_final_check();
         }
         if !self.delayed.is_empty() && !self.awaits_checks() {
             std::mem::take(&mut self.delayed).iter().for_each(|worker| self.touch(worker));
