@@ -48,7 +48,8 @@ pub enum StateError {
     },
     /// The transaction would grow the state beyond its quota.
     #[error(
-        "the cluster state has reached its quota of {quota} bytes; delete keys that are no longer needed"
+        "the cluster state has reached its quota of {quota} bytes; delete keys that are no longer needed, \
+         or free space if the control nodes' disks are full"
     )]
     #[non_exhaustive]
     QuotaExceeded {

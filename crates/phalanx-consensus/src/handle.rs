@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::backup::Transfers;
 use crate::command::{Command, Import, Merge, Outcome, Row, Version, encode};
+use crate::driver::allowance::Allowance;
 use crate::driver::queue::{Confirmed, Waiting};
 use crate::driver::shared::{Input, Shared};
 use crate::driver::{self, Settings};
@@ -234,6 +235,19 @@ impl Consensus {
     pub fn local_status(&self) -> StateStatus {
         let Header { revision, bytes, conflicts, .. } = **self.shared.storage.header().borrow();
         StateStatus { revision, bytes, conflicts, ..self.shared.status.borrow().clone() }
+    }
+
+    /// Returns the replica's share of the node's disk.
+    #[must_use]
+    pub fn allowance(&self) -> Allowance {
+        self.shared.allowance()
+    }
+
+    /// Changes the replica's share of the node's disk.
+    pub fn set_allowance(&self, allowance: Allowance) {
+        if self.shared.allowance.send_replace(allowance) != allowance {
+            self.shared.wake.notify_one();
+        }
     }
 
     /// Returns the ID of the group to which the local replica belongs. A takeover, a recovery or a merge changes it.

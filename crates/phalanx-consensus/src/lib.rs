@@ -29,8 +29,10 @@ pub use transaction::{StateEntry, Transaction};
 /// The interface for the other Phalanx crates. It is unsupported, and may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::backup::{SnapshotDecoder, SnapshotError, SnapshotInfo};
+    pub use crate::backup::{SnapshotDecoder, SnapshotEncoder, SnapshotError, SnapshotInfo};
     pub use crate::command::RestoreRules;
+    pub use crate::driver::allowance::{Allowance, LOG_BYTES};
+    pub use crate::driver::damage::DAMAGED;
     pub use crate::driver::{DEFAULT_QUOTA, Settings};
     pub use crate::error::{HistoryError, Obstacle, StateFault};
     pub use crate::handle::Consensus;

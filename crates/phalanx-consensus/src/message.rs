@@ -142,6 +142,8 @@ pub(crate) enum Response {
         is_recorded: bool,
         bulletin: Box<(Bulletin, Extra)>,
     },
+    /// Like `Done`, for an append with epochs. The member has sent no read or write lately, so it awaits no commit.
+    DoneAndPassive,
 }
 
 /// The reason why a request got no response.

@@ -13,7 +13,7 @@ use crate::storage::map::Changes;
 use crate::transaction::{StateEntry, Transaction, qualified, unqualified};
 
 /// The prefix of the application's keys.
-const NAMESPACE: &str = "app/";
+pub(crate) const NAMESPACE: &str = "app/";
 
 /// A durable, ordered key-value map that all control nodes share. Cheap to clone.
 ///

@@ -33,7 +33,7 @@ pub struct StateStatus {
     pub revision: u64,
     /// The size of all keys and values, as counted toward the quota.
     pub bytes: u64,
-    /// The quota in bytes that applies while this node is the leader.
+    /// The quota in bytes that applies while this node is the leader. Full disks lower it.
     pub quota: u64,
     /// The number of values that lost a conflict when two groups merged, and are kept for an operator to review.
     pub conflicts: u64,

@@ -133,7 +133,9 @@ fn fork_is_resolved_in_favor_of_the_side_without_a_leader() {
     let (c1, file) = (start(&env, "c1", None), env.path("c1.data/node.redb.state"));
     assert_waits(&c1);
     c1.cli(&["state", "create"]).exits_with(0);
+    stop(c1);
     let backup = fs::read(&file).unwrap();
+    let c1 = start(&env, "c1", None);
     let c2 = start(&env, "c2", Some(&c1));
     wait_for_voters(&c2, 1);
     apply(&env, &c2, "right", 1);

@@ -34,15 +34,17 @@ pub struct SnapshotInfo {
 }
 
 /// Produces a snapshot file piece by piece.
-pub(super) struct Encoder {
+pub struct SnapshotEncoder {
     output: Vec<u8>,
     /// The hash of the bytes that have been taken.
     hasher: blake3::Hasher,
     keys: u64,
 }
 
-impl Encoder {
-    pub(super) fn new(cluster: &str, unix_ms: u64, revision: u64) -> Self {
+impl SnapshotEncoder {
+    /// Starts a file with this header.
+    #[must_use]
+    pub fn new(cluster: &str, unix_ms: u64, revision: u64) -> Self {
         let mut encoder = Self { output: MAGIC.to_vec(), hasher: blake3::Hasher::new(), keys: 0 };
         encoder.output.put_u32(FORMAT);
         encoder.field(cluster.as_bytes());
@@ -57,7 +59,7 @@ impl Encoder {
     }
 
     /// Appends an entry, and returns the number of bytes that wait to be taken.
-    pub(super) fn entry(&mut self, key: &str, value: &[u8]) -> usize {
+    pub fn entry(&mut self, key: &str, value: &[u8]) -> usize {
         self.output.put_u8(ENTRY);
         self.field(key.as_bytes());
         self.field(value);
@@ -66,13 +68,14 @@ impl Encoder {
     }
 
     /// Returns the next bytes of the file.
-    pub(super) fn take(&mut self) -> Vec<u8> {
+    pub fn take(&mut self) -> Vec<u8> {
         self.hasher.update(&self.output);
         std::mem::take(&mut self.output)
     }
 
     /// Returns the rest of the file.
-    pub(super) fn finish(mut self) -> Vec<u8> {
+    #[must_use]
+    pub fn finish(mut self) -> Vec<u8> {
         self.output.put_u8(TRAILER);
         self.output.put_u64(self.keys);
         let mut rest = self.take();
@@ -195,7 +198,7 @@ mod tests {
     use super::*;
 
     fn file(entries: &[(String, Bytes)]) -> Vec<u8> {
-        let (mut encoder, mut file) = (Encoder::new("shop", 5, 7), Vec::new());
+        let (mut encoder, mut file) = (SnapshotEncoder::new("shop", 5, 7), Vec::new());
         for (key, value) in entries {
             encoder.entry(key, value);
             file.extend(encoder.take());
@@ -236,7 +239,7 @@ mod tests {
         assert_eq!(verify(b"name"), Err(SnapshotError::NotASnapshot));
         assert_eq!(verify(b"phalanx snapshot\0\0\0\x02"), Err(SnapshotError::LaterFormat(2)));
         assert!(matches!(
-            verify(&Encoder::new("shop", 0, u64::MAX).finish()),
+            verify(&SnapshotEncoder::new("shop", 0, u64::MAX).finish()),
             Err(SnapshotError::Corrupt(_))
         ));
     }

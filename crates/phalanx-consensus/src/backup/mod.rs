@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-pub use format::{SnapshotDecoder, SnapshotInfo};
+pub use format::{SnapshotDecoder, SnapshotEncoder, SnapshotInfo};
 
 use crate::command::{Command, Restore, RestoreRules};
 use crate::error::{Obstacle, StateError};
@@ -21,7 +21,6 @@ use crate::network::CHUNK_BYTES;
 use crate::storage::restore::Entries;
 use crate::storage::{self, Storage};
 use crate::transaction::weight;
-use format::Encoder;
 
 /// How long a cursor stays valid. An open download keeps the database from reusing its pages.
 const CURSOR_LIFETIME: Duration = Duration::from_secs(60);
@@ -82,7 +81,7 @@ enum Transfer {
 struct Download {
     /// `None` if the node has no state.
     entries: Option<Entries>,
-    encoder: Encoder,
+    encoder: SnapshotEncoder,
 }
 
 impl Download {
@@ -105,7 +104,8 @@ pub(crate) fn save_replica(storage: &Storage, cluster: &str, unix_ms: u64) -> st
     else {
         return Ok(String::new());
     };
-    let mut rest = Some(Box::new(Download { entries, encoder: Encoder::new(cluster, unix_ms, revision) }));
+    let mut rest =
+        Some(Box::new(Download { entries, encoder: SnapshotEncoder::new(cluster, unix_ms, revision) }));
     let mut chunks = std::iter::from_fn(|| {
         let advanced = rest.take()?.advance().map_err(std::io::Error::other);
         Some(advanced.map(|(bytes, download)| {
@@ -151,7 +151,7 @@ impl Consensus {
         self.transfers.check_capacity()?;
         let entries = self.read(|reader| Entries::open(reader).map(Some)).await?;
         let revision = entries.as_ref().map_or(0, |entries| entries.revision);
-        let encoder = Encoder::new(cluster, (self.shared.unix_ms)(), revision);
+        let encoder = SnapshotEncoder::new(cluster, (self.shared.unix_ms)(), revision);
         Ok(self.park(Transfer::Download(Box::new(Download { entries, encoder }))))
     }
 
@@ -196,8 +196,8 @@ impl Consensus {
         for (key, value) in entries {
             let weight = weight(&key, &value);
             upload.bytes += weight as u64;
-            if upload.bytes > self.shared.quota {
-                return Err(SnapshotError::QuotaExceeded(self.shared.quota));
+            if upload.bytes > self.shared.quota() {
+                return Err(SnapshotError::QuotaExceeded(self.shared.quota()));
             }
             if upload.chunk_bytes > 0 && upload.chunk_bytes + weight > CHUNK_BYTES {
                 let next = Restore {

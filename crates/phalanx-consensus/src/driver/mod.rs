@@ -1,6 +1,8 @@
 //! The task that keeps a node in the right group. It applies the [rules](crate::rules) to the announcements of the
 //! control nodes, and publishes where requests must go.
 
+pub(crate) mod allowance;
+pub(crate) mod damage;
 mod leader;
 mod observation;
 mod peers;
@@ -62,8 +64,9 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a failed import is repeated.
 const IMPORT_RETRY: Duration = Duration::from_millis(500);
 
-/// The log keeps between one and two times this many bytes, however few entries that is.
-const LOG_BYTES: u64 = 64 << 20;
+/// The age from which log entries are removed, once they weigh [`COMPACT_BYTES_MIN`] and an eighth of the state.
+const COMPACT_AGE: Duration = Duration::from_secs(60);
+const COMPACT_BYTES_MIN: u64 = 32 << 10;
 
 /// The interval at which the leader compares the replicas, if the state has changed.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
@@ -123,7 +126,7 @@ pub(crate) fn start(settings: Settings) -> (Arc<Shared>, [mpsc::Sender<Waiting>;
         storage: Storage::new(disk, spawn.clone(), mirror),
         entropy,
         unix_ms,
-        quota,
+        allowance: watch::Sender::new(allowance::Allowance::new(quota)),
         cluster: settings.cluster,
         time_scale: time_scale.into(),
         lineage: lineage.subscribe(),
@@ -134,6 +137,7 @@ pub(crate) fn start(settings: Settings) -> (Arc<Shared>, [mpsc::Sender<Waiting>;
         wants_group: Default::default(),
         handover_epoch: Default::default(),
         contact: Default::default(),
+        requested_at: Default::default(),
     });
     let driver = Driver {
         replica: Replica::new(shared.clone()),
@@ -148,10 +152,11 @@ pub(crate) fn start(settings: Settings) -> (Arc<Shared>, [mpsc::Sender<Waiting>;
         exchanges: FuturesUnordered::new(),
         import: None,
         change: None,
+        damage_report: None,
         departure: None,
         started_at: Instant::now(),
         is_settled: false,
-        compacted: (0, 0),
+        compacted: (0, 0, Instant::now()),
         lineage,
         expected_nodes: settings.expected_nodes,
         time_scale_min: time_scale,
@@ -187,13 +192,15 @@ struct Driver {
     import: Option<Import>,
     /// The leader's change of the members that is in flight.
     change: Option<BoxFuture<'static, ()>>,
+    /// The report of damage that is in flight. It returns whether it has succeeded.
+    damage_report: Option<BoxFuture<'static, bool>>,
     /// The deadline of this node's departure, and the request that waits for it.
     departure: Option<(Instant, oneshot::Sender<()>)>,
     started_at: Instant,
     /// Whether the other members have had their chance to report a takeover since this node started.
     is_settled: bool,
-    /// The member's appended bytes and applied index when its log was last compacted.
-    compacted: (u64, u64),
+    /// The member's appended bytes, its applied index and the time when its log was last compacted.
+    compacted: (u64, u64, Instant),
     lineage: watch::Sender<Lineage>,
     expected_nodes: usize,
     time_scale_min: u32,
@@ -240,6 +247,10 @@ impl Driver {
                     }
                 }
                 Some(()) = optional(self.change.as_mut()) => self.change = None,
+                Some(is_reported) = optional(self.damage_report.as_mut()) => {
+                    self.damage_report = None;
+                    self.replica.damaged_at.take_if(|_| is_reported);
+                }
                 Some(()) = optional(self.replica.member.as_mut().map(|(_, watch)| watch.changed(is_detailed))) => {}
                 Ok(()) = self.nodes.changed() => {}
                 Ok(()) = failure.changed() => {}
@@ -329,6 +340,7 @@ impl Driver {
         self.lead();
         self.compact().await;
         self.publish();
+        self.report_damage();
         self.announce();
         if self
             .departure
@@ -578,13 +590,16 @@ impl Driver {
         };
     }
 
-    /// Shortens a log of few but large entries. openraft limits only their number.
+    /// Shortens a log of large or old entries. openraft limits only their number.
     async fn compact(&mut self) {
         let Some((member, _)) = &self.replica.member else { return };
-        let (bytes, index) = self.compacted;
-        if member.appended_bytes().abs_diff(bytes) >= LOG_BYTES {
-            let applied = self.shared.storage.header().borrow().applied;
-            self.compacted = (member.appended_bytes(), applied.map_or(0, |applied| applied.index));
+        let ((bytes, index, at), header) = (self.compacted, self.shared.storage.header().borrow().clone());
+        let appended = member.appended_bytes().abs_diff(bytes);
+        let is_old =
+            Instant::now() >= at + COMPACT_AGE && appended >= COMPACT_BYTES_MIN.max(header.bytes / 8);
+        if is_old || appended >= self.shared.allowance().log_bytes {
+            self.compacted =
+                (member.appended_bytes(), header.applied.map_or(0, |it| it.index), Instant::now());
             member.compact(index).await;
         }
     }

@@ -65,6 +65,7 @@ impl Driver {
         let is_current = header.group.as_ref().map(|it| it.id) == group.map(|it| it.id);
         let member = self.replica.member.as_ref();
         Extra {
+            cap: self.shared.allowance().cap,
             history: if is_current { header.history.clone() } else { Default::default() },
             applied: header.applied.filter(|_| is_current).map(|applied| applied.index),
             is_sole_voter: member.is_some_and(|(member, _)| self.progress.members.is_sole_voter(member.id)),

@@ -142,6 +142,7 @@ impl Queue {
                 Request::Propose { group, proposal }
             }
         };
+        self.shared.requested_at.send_replace(Some(Instant::now()));
         let mut route = self.route.clone();
         let is_replaced =
             |route: &Route| route.facts.leader.as_ref() != Some(leader) || route.facts.group != Some(group);

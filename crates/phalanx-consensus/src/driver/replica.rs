@@ -18,7 +18,7 @@ use crate::rules::handover::Handover;
 use crate::rules::history::History;
 use crate::storage::identity::{self, Founding, Identity};
 use crate::storage::merge::{DISCARDED, Export, FORKED};
-use crate::storage::{Result, Storage, StorageError, Writer};
+use crate::storage::{Result, Storage, StorageError, Writer, checkpoint};
 
 /// The bounds of the backoff between attempts to use a failed disk. Each attempt checks the whole file.
 const REOPEN_BACKOFF: std::ops::Range<Duration> = Duration::from_secs(1)..Duration::from_secs(10);
@@ -26,11 +26,13 @@ const REOPEN_BACKOFF: std::ops::Range<Duration> = Duration::from_secs(1)..Durati
 pub(super) struct Replica {
     shared: Arc<Shared>,
     /// The handle whose clones the current member writes through.
-    storage: Storage,
+    pub(super) storage: Storage,
     /// `None` if the node has never been in a group, or cannot read its file.
     pub(super) identity: Option<Identity>,
     pub(super) member: Option<(Arc<Member>, ProgressWatch)>,
     pub(super) failure: Option<Failure>,
+    /// The wall-clock time at which the node found damage that it has yet to report.
+    pub(super) damaged_at: Option<u64>,
 }
 
 /// A lasting storage error.
@@ -43,7 +45,14 @@ pub(super) struct Failure {
 
 impl Replica {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { storage: shared.storage.clone(), shared, identity: None, member: None, failure: None }
+        Self {
+            storage: shared.storage.clone(),
+            shared,
+            identity: None,
+            member: None,
+            failure: None,
+            damaged_at: None,
+        }
     }
 
     /// Returns the description of the node's group.
@@ -59,10 +68,21 @@ impl Replica {
         let (me, must_probe) = (self.shared.client.me.clone(), self.failure.is_some());
         let opened = self.storage.run(move |storage| {
             storage.reopen(discards)?;
-            storage.read(identity::read)
+            Ok((storage.read(identity::read)?, storage.read(checkpoint::has_loss)?))
         });
         match opened.await {
-            Ok(identity) => self.identity = identity,
+            Ok((identity, has_loss)) => {
+                if has_loss && self.damaged_at.is_none() {
+                    tracing::error!(
+                        "this node's last writes to the cluster state are damaged on disk, and are lost unless \
+                         another control node has them; check the disk, and run `phalanx doctor`"
+                    );
+                }
+                if has_loss || discards {
+                    self.damaged_at.get_or_insert_with(&self.shared.unix_ms);
+                }
+                self.identity = identity;
+            }
             Err(error) => return self.fail(error, false),
         }
         // Without the probe, a node with a full disk would report itself healthy until its next write.
@@ -195,7 +215,7 @@ impl Replica {
         self.stop();
         if self.identity.is_some() {
             // After an error, the next start applies the entries again.
-            let _ = self.storage.run(|storage| storage.write(|_| Ok(()))).await;
+            let _ = self.storage.run(|storage| storage.write(Writer::close_wal)).await;
         }
     }
 }

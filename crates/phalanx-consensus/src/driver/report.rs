@@ -52,7 +52,7 @@ impl Driver {
             storage_error: facts.storage_error.clone(),
             failing: failing.map(|(name, _)| (*name).clone()).collect(),
             rivals: rival_nodes.into_iter().cloned().collect(),
-            quota: self.shared.quota,
+            quota: self.quota(),
             is_strict: own.extra.history.is_strict,
             has_epochs: own.extra.history.has_epochs(),
             forked: facts.forked.clone(),

@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
@@ -15,6 +16,9 @@ use crate::network::REQUEST_TIMEOUT;
 use crate::raft::{Member, NotCommitted};
 use crate::rules::group::{GroupId, RaftId};
 use crate::rules::history::{Admission, Outline};
+
+/// The time without reads and writes after which a member lets the leader delay its commit notices.
+const PASSIVE_AFTER: Duration = Duration::from_millis(200);
 
 impl Shared {
     /// Sends a request to a node, which may be this one.
@@ -84,6 +88,9 @@ impl Shared {
         if rpc == Rpc::LogReverted {
             return self.ask(|reply| Input::LogReverted(to, reply)).await.map(|()| Response::Done);
         }
+        let is_passive = matches!(rpc, Rpc::Append { .. })
+            && !log.epochs.is_empty()
+            && self.requested_at.borrow().is_none_or(|at| Instant::now() >= at + PASSIVE_AFTER);
         let response = member.serve(rpc).await;
         if is_from_leader && matches!(response, Response::Done | Response::Conflict) {
             let is_news = self.route.borrow().facts.leader.as_ref() != Some(&from);
@@ -92,7 +99,7 @@ impl Shared {
                 self.wake.notify_one();
             }
         }
-        Some(response)
+        Some(if is_passive && response == Response::Done { Response::DoneAndPassive } else { response })
     }
 
     async fn relay(&self, to: &NodeId, is_bulk: bool, request: Bytes) -> Response {
@@ -118,7 +125,7 @@ impl Shared {
 
     /// Encodes a proposal as a log entry, with this node's clock and quota.
     pub(super) fn stamp(&self, proposal: &Proposal) -> Bytes {
-        encode(&(Stamp { unix_ms: (self.unix_ms)(), quota: self.quota }, proposal))
+        encode(&(Stamp { unix_ms: (self.unix_ms)(), quota: self.quota() }, proposal))
     }
 
     async fn commit(&self, group: GroupId, proposal: &Proposal) -> Option<Response> {

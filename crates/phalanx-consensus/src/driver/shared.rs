@@ -8,6 +8,7 @@ use phalanx_base::{Entropy, NodeId};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use super::allowance::Allowance;
 use crate::error::{HistoryError, RecoverError};
 use crate::message::{Bulletin, Response};
 use crate::network::Client;
@@ -22,7 +23,7 @@ pub(crate) struct Shared {
     pub(crate) storage: Storage,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) unix_ms: Box<dyn Fn() -> u64 + Send + Sync>,
-    pub(crate) quota: u64,
+    pub(crate) allowance: watch::Sender<Allowance>,
     pub(crate) cluster: String,
     /// The factor by which timeouts are stretched now.
     pub(crate) time_scale: AtomicU32,
@@ -38,9 +39,19 @@ pub(crate) struct Shared {
     pub(super) handover_epoch: AtomicU64,
     /// The node that last replicated to this one, and when.
     pub(super) contact: Mutex<Option<(NodeId, Instant)>>,
+    /// When this node last sent a read or a write to a leader.
+    pub(super) requested_at: watch::Sender<Option<Instant>>,
 }
 
 impl Shared {
+    pub(crate) fn allowance(&self) -> Allowance {
+        *self.allowance.borrow()
+    }
+
+    pub(crate) fn quota(&self) -> u64 {
+        self.status.borrow().quota
+    }
+
     pub(super) fn scaled(&self, timeout: Duration) -> Duration {
         timeout * self.time_scale.load(Ordering::Relaxed)
     }

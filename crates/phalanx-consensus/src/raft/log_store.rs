@@ -71,7 +71,7 @@ impl LogStore {
     pub(super) async fn open(storage: Storage) -> Result<Self, StorageError> {
         let start = storage.header().borrow().applied.map_or(0, |applied| applied.index);
         let read = move |reader: &_| Ok((log::state(reader)?, log::boundaries(reader, start)?));
-        let (state, boundaries) = storage.run(move |storage| storage.read(read)).await?;
+        let (state, boundaries) = storage.run(move |storage| storage.read_log(read)).await?;
         let tail = Arc::new(Mutex::new(Tail { state, boundaries, ..Tail::default() }));
         Ok(Self { storage, tail, appended: Arc::default() })
     }
@@ -137,9 +137,9 @@ impl LogStore {
         if queue.is_empty() {
             return false;
         }
-        let result =
-            self.storage.write(|writer| queue.iter().try_for_each(|(write, _)| writer.write_log(write)));
-        for (_, synced) in queue {
+        let (writes, callbacks): (_, Vec<_>) = queue.into_iter().unzip();
+        let result = self.storage.write_log(writes);
+        for synced in callbacks {
             synced.io_completed(result.clone().map_err(io::Error::other));
         }
         true
@@ -165,7 +165,7 @@ impl LogStore {
             let range = range.start..range.end.min(first_cached);
             let read = move |storage: &Storage| {
                 storage
-                    .read(|reader| log::entries(reader, range, bytes_max))
+                    .read_log(|reader| log::entries(reader, range, bytes_max))
                     .inspect_err(|error| storage.fail(error))
             };
             let stored = self.storage.run(read).await.map_err(io::Error::other)?;

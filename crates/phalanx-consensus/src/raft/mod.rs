@@ -1,5 +1,6 @@
 //! Runs openraft. No type of openraft is used outside this module.
 
+mod commit_notices;
 mod log_store;
 mod runtime;
 mod state_machine;

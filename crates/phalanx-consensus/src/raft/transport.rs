@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::Stream;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::RPCOption;
+use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -15,6 +18,7 @@ use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use phalanx_base::{Entropy, NodeId};
 use tokio::time::Instant;
 
+use super::commit_notices;
 use super::log_store::LogStore;
 use super::state_machine::SnapshotData;
 use super::types::{self, Types};
@@ -49,7 +53,15 @@ pub(super) struct Transport {
 impl Transport {
     fn channel(&self, to: RaftId, name: &str, is_heartbeat: bool) -> Channel {
         let node = NodeId::new(name).ok();
-        Channel { transport: self.clone(), to, node, is_heartbeat, acknowledged: None, may_abridge: false }
+        Channel {
+            transport: self.clone(),
+            to,
+            node,
+            is_heartbeat,
+            acknowledged: None,
+            may_abridge: false,
+            is_passive: Arc::default(),
+        }
     }
 }
 
@@ -75,6 +87,8 @@ pub(super) struct Channel {
     acknowledged: Option<Acknowledged>,
     /// Whether the member has accepted the previous append.
     may_abridge: bool,
+    /// Whether the member awaited no commit at that time.
+    is_passive: Arc<AtomicBool>,
 }
 
 #[derive(Clone, Copy)]
@@ -179,9 +193,10 @@ impl RaftNetworkV2<Types> for Channel {
         // openraft sends no heartbeat while one is in flight, so a lost one must fail before an election starts.
         let limit = if self.is_heartbeat { option.hard_ttl().max(HEARTBEAT_TIMEOUT) } else { APPEND_TIMEOUT };
         let response = self.send(Rpc::Append { vote, previous, entries, committed }, limit).await?;
-        self.may_abridge = response == Response::Done;
+        self.may_abridge = matches!(response, Response::Done | Response::DoneAndPassive);
+        self.is_passive.store(response == Response::DoneAndPassive, Ordering::Relaxed);
         match response {
-            Response::Done => {
+            Response::Done | Response::DoneAndPassive => {
                 self.acknowledged = Some(Acknowledged { sent_at, vote, last, committed });
                 return Ok(Ok(last.map(types::log_id)));
             }
@@ -193,6 +208,18 @@ impl RaftNetworkV2<Types> for Channel {
             _ => {}
         }
         Err(unreachable(RequestError::Lost).into())
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        appends: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        let appends = commit_notices::merge(appends, self.is_passive.clone());
+        stream_append_sequential(self, appends, option)
     }
 
     async fn vote(

@@ -35,6 +35,8 @@ pub(crate) struct Extra {
     pub(crate) is_sole_voter: bool,
     /// Whether the node would wait for a group after losing its disk.
     pub(crate) is_strict_node: bool,
+    /// The size of the state that the node can hold, while its disk is full.
+    pub(crate) cap: Option<u64>,
 }
 
 /// The condition of a node's storage.

@@ -1,14 +1,16 @@
 //! Opens the database on a node's disk.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use redb::{Database, ReadableDatabase, StorageBackend};
 
+use super::checkpoint::Backlog;
 use super::{LOCAL, LOG, Result, STATE, StorageError};
 
 /// The versions of the tables and their records. A file keeps the first, which 0.1.13 reads, until it has an epoch.
+/// Only the second has a WAL.
 const FORMAT: u8 = 1;
 pub(super) const EPOCHS_FORMAT: u8 = 2;
 
@@ -32,6 +34,12 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns an error if the file cannot be opened.
     fn open(&self) -> io::Result<Box<dyn StorageBackend>>;
 
+    /// Like [`open`](Self::open), for the database's write-ahead log.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be opened.
+    fn open_wal(&self) -> io::Result<Box<dyn StorageBackend>>;
+
     /// Moves a damaged file out of the way.
     ///
     /// # Errors
@@ -48,6 +56,7 @@ pub trait Disk: Send + Sync + 'static {
 /// An open database. Dropping it does not touch the file, which a restarted node may already be using.
 pub(super) struct OpenDatabase {
     pub(super) database: Database,
+    pub(super) backlog: Mutex<Backlog>,
     is_connected: Arc<AtomicBool>,
 }
 
@@ -58,9 +67,10 @@ impl OpenDatabase {
         let mut builder = Database::builder();
         // Without the check, redb trusts a cleanly closed file and may panic if it is damaged.
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
-        let open = Self { database: builder.create_with_backend(file)?, is_connected };
+        let open =
+            Self { database: builder.create_with_backend(file)?, backlog: Mutex::default(), is_connected };
         match open.format()? {
-            Some(FORMAT | EPOCHS_FORMAT) => {}
+            Some(FORMAT | EPOCHS_FORMAT) => open.replay(disk)?,
             Some(format) => {
                 let reason =
                     format!("a later version of Phalanx wrote it, in format {format}; upgrade this node");
@@ -69,6 +79,10 @@ impl OpenDatabase {
             None => open.create_tables()?,
         }
         Ok(open)
+    }
+
+    pub(super) fn open_wal(&self, disk: &dyn Disk) -> Result<Box<dyn StorageBackend>> {
+        Ok(Box::new(File { backend: disk.open_wal()?, is_connected: self.is_connected.clone() }))
     }
 
     fn format(&self) -> Result<Option<u8>> {

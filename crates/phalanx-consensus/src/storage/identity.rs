@@ -51,7 +51,7 @@ pub(crate) fn read(reader: &ReadTransaction) -> Result<Option<Identity>> {
 }
 
 impl Writer {
-    fn identity(&self) -> Result<Option<Identity>> {
+    pub(super) fn identity(&self) -> Result<Option<Identity>> {
         log::local(&self.transaction.open_table(LOCAL)?, IDENTITY)
     }
 
@@ -59,6 +59,7 @@ impl Writer {
     /// committed, but if they are, this node may hold their only surviving copy.
     pub(crate) fn detach(&mut self, node: NodeId) -> Result<()> {
         let Some(identity) = self.identity()? else { return Ok(()) };
+        self.store_backlog()?;
         let table = self.transaction.open_table(LOG)?;
         let last = log::state_of(&table, &self.transaction.open_table(LOCAL)?)?.last;
         let applied = super::map::header(&self.transaction.open_table(super::STATE)?)?.applied;

@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use redb::{ReadTransaction, ReadableTable};
-use serde::Serialize;
+use redb::{ReadTransaction, ReadableTable, Table};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::backend::EPOCHS_FORMAT;
 use super::{LOCAL, LOG, Result, Writer, decode};
-use crate::command::{Ballot, LogEntry, encode};
+use crate::command::{Ballot, LogEntry, Payload, encode};
 use crate::rules::group::Position;
 use crate::rules::history::Boundary;
 
@@ -25,8 +25,8 @@ pub(crate) struct LogState {
     pub(crate) last: Option<Position>,
 }
 
-/// A change to the log or the vote.
-#[derive(Debug)]
+/// A change to the log or the vote. The WAL stores this type.
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum LogWrite {
     Vote(Ballot),
     Append(Vec<LogEntry>),
@@ -34,6 +34,18 @@ pub(crate) enum LogWrite {
     Truncate(u64),
     /// Removes the entries up to and including this one.
     Purge(Position),
+}
+
+impl LogWrite {
+    /// Returns whether the write bypasses the WAL. A purge needs a synced replica, and a node with a damaged WAL must
+    /// still know whether its group has other members.
+    pub(super) fn needs_checkpoint(&self) -> bool {
+        match self {
+            Self::Vote(_) => false,
+            Self::Append(entries) => entries.iter().any(|entry| matches!(entry.payload, Payload::Members(_))),
+            Self::Truncate(_) | Self::Purge(_) => true,
+        }
+    }
 }
 
 pub(super) fn local<T: DeserializeOwned>(
@@ -95,11 +107,13 @@ impl Writer {
         Ok(())
     }
 
-    pub(crate) fn write_log(&mut self, write: &LogWrite) -> Result<()> {
-        if phalanx_base::planted!("ack-before-sync") {
-            self.is_synced = false;
-        }
-        let mut log = self.transaction.open_table(LOG)?;
+    /// Brings the log and the vote in the tables up to date.
+    pub(super) fn store_backlog(&mut self) -> Result<()> {
+        let (writes, mut log) = (std::mem::take(&mut self.backlog), self.transaction.open_table(LOG)?);
+        writes.iter().try_for_each(|write| self.store(&mut log, write))
+    }
+
+    fn store(&self, log: &mut Table<'_, u64, &'static [u8]>, write: &LogWrite) -> Result<()> {
         match write {
             LogWrite::Vote(vote) => self.set_local(VOTE, vote)?,
             LogWrite::Append(entries) => {

@@ -9,9 +9,13 @@ use super::map::{self, CLAIMS, KEY, Map, SESSION, row_key};
 use super::mirror::REVOCATIONS;
 use super::{Result, Writer, decode};
 use crate::command::{Command, LogEntry, Outcome, Payload, Proposal, Stamp, encode};
+use crate::namespace::NAMESPACE;
 use crate::rules::group::Position;
 use crate::rules::history::Boundary;
 use crate::transaction::{Operation, Transaction, weight};
+
+/// The growth of one of the framework's keys that the quota ignores, so that work can be stopped.
+const REWRITE_BYTES_MAX: u64 = 64;
 
 /// The number of clients at which the half that has been idle longest is forgotten. Each run of a control node
 /// is at most two clients, and retries for less than a minute.
@@ -172,6 +176,13 @@ impl Map<'_> {
             weights.insert(key.clone(), (before, after));
         }
         weights.retain(|key, _| !key.starts_with(CLAIMS));
+        // Replicas of 0.1.13 lack this rule.
+        if self.header.history.has_epochs() {
+            weights.retain(|key, (before, after)| {
+                let is_rewrite = *before > 0 && (*before..=*before + REWRITE_BYTES_MAX).contains(after);
+                key.starts_with(NAMESPACE) || !is_rewrite
+            });
+        }
         let (before, after) = weights.values().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
         Ok(after > before && self.header.bytes + (after - before) > quota)
     }

@@ -1,9 +1,12 @@
 //! A node's redb database, which holds its Raft log and its replica of the state.
 //!
-//! Log writes are synced, and applying an entry is not. redb rolls back to its last synced commit after a crash,
-//! so the replica is then older than the log, but never inconsistent with it.
+//! Log writes are synced, most of them only to the [WAL](wal), and applying an entry is not. After a crash, the
+//! replica may therefore be older than the log, but is never inconsistent with it.
 
 mod backend;
+pub(crate) mod checkpoint;
+#[cfg(test)]
+mod crash_tests;
 pub(crate) mod identity;
 pub(crate) mod log;
 pub(crate) mod machine;
@@ -14,22 +17,24 @@ pub(crate) mod restore;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
+mod wal;
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use phalanx_base::Spawn;
-use redb::{Durability, ReadTransaction, ReadableDatabase, TableDefinition, WriteTransaction};
+use redb::{ReadTransaction, ReadableDatabase, TableDefinition, WriteTransaction};
 use tokio::sync::{broadcast, oneshot, watch};
 
 pub use backend::Disk;
 use backend::OpenDatabase;
+use log::LogWrite;
 pub use map::CONFLICTS;
 use map::{Changes, Header};
 use mirror::Mirror;
 
-/// The Raft log, by index.
+/// The Raft log, by index. It may lack the entries in the WAL.
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 /// The values that belong to this node alone, such as its Raft ID and its vote.
 const LOCAL: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("local");
@@ -76,6 +81,10 @@ pub(crate) fn decode<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<T
 /// A write transaction.
 pub(crate) struct Writer {
     transaction: WriteTransaction,
+    /// The log writes that the tables lack.
+    backlog: Vec<LogWrite>,
+    /// Whether log writes may go to the WAL after this transaction.
+    uses_wal: bool,
     /// Whether the commit waits for the disk.
     is_synced: bool,
     /// The new header, if the transaction changes the replica.
@@ -204,6 +213,30 @@ impl Storage {
 
     /// Runs a synced write transaction, and creates the database first if necessary. Blocks.
     pub(crate) fn write<T>(&self, work: impl FnOnce(&mut Writer) -> Result<T>) -> Result<T> {
+        self.exclusively(|| self.commit(work))
+    }
+
+    /// Makes changes to the log or the vote durable. Blocks.
+    pub(crate) fn write_log(&self, writes: Vec<LogWrite>) -> Result<()> {
+        self.exclusively(|| {
+            let applied = self.shared.header.borrow().applied.map(|applied| applied.index);
+            if self.files()?.database.map_or(Ok(false), |open| open.append(applied, &writes))? {
+                return Ok(());
+            }
+            self.commit(|writer| {
+                writer.backlog.extend(writes);
+                Ok(())
+            })
+        })
+    }
+
+    /// Like [`read`](Self::read), but the transaction also has the log writes that are only in the WAL.
+    pub(crate) fn read_log<T: Default>(&self, work: impl FnOnce(&ReadTransaction) -> Result<T>) -> Result<T> {
+        self.write(Writer::expose_log)?;
+        self.read(work)
+    }
+
+    fn exclusively<T>(&self, write: impl FnOnce() -> Result<T>) -> Result<T> {
         let _writing = lock(&self.shared.writing);
         if self.is_fenced() {
             return Err(StorageError::Closed);
@@ -212,23 +245,16 @@ impl Storage {
         if let Some(error) = self.shared.failure.borrow().clone() {
             return Err(error);
         }
-        self.commit(work).inspect_err(|error| self.fail(error))
+        let value = write().inspect_err(|error| self.fail(error))?;
+        self.shared.completed.fetch_add(1, Ordering::Relaxed);
+        Ok(value)
     }
 
     fn commit<T>(&self, work: impl FnOnce(&mut Writer) -> Result<T>) -> Result<T> {
         let Files { disk, database } = self.files()?;
         let open = database.map_or_else(|| self.open(disk.as_ref()), Ok)?;
-        let transaction = open.database.begin_write()?;
-        let mut writer =
-            Writer { transaction, is_synced: true, header: None, changes: Changes::Keys(Vec::new()) };
-        let value = work(&mut writer)?;
-        let Writer { mut transaction, is_synced, header, changes } = writer;
-        if !is_synced {
-            transaction.set_durability(Durability::None)?;
-        }
-        transaction.commit()?;
-        self.shared.completed.fetch_add(1, Ordering::Relaxed);
-        if let Some(header) = header {
+        let (value, changed) = open.transact(disk.as_ref(), work)?;
+        if let Some((header, changes)) = changed {
             self.publish(header, changes)?;
         }
         Ok(value)
@@ -270,7 +296,7 @@ impl Storage {
                 disk.set_aside()?;
             }
             let header = match disk.exists()? {
-                true => map::header(&self.open(disk.as_ref())?.database.begin_read()?.open_table(STATE)?)?,
+                true => self.open(disk.as_ref())?.header()?,
                 false => self.set_database(None).map(|()| Header::default())?,
             };
             self.publish(header, Changes::Everything)

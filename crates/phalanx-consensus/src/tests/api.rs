@@ -180,3 +180,27 @@ async fn keys_may_contain_any_character() {
     state.lock("l\0renewal").await.unwrap();
     assert!(Instant::now() - began < Duration::from_secs(1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn full_majority_refuses_growth_but_not_deletions_and_small_rewrites() {
+    let cluster = Cluster::formed("abc").await;
+    let leader = cluster.leader();
+    let set_cap = async |nodes: &str, cap| {
+        for node in nodes.chars().map(|node| cluster.consensus(node)) {
+            node.set_allowance(crate::internal::Allowance { cap, ..node.allowance() });
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    };
+    let put = async |bytes| {
+        cluster.consensus(leader).commit(Transaction::new().put("batch/1", vec![0; bytes])).await
+    };
+    set_cap(&leader.to_string(), Some(0)).await;
+    put(1).await.unwrap();
+    set_cap(&leader.to_string(), None).await;
+    set_cap(&cluster.others(leader), Some(0)).await;
+    assert_eq!(put(100).await, Err(StateError::QuotaExceeded { quota: 0 }));
+    put(10).await.unwrap();
+    cluster.consensus(leader).commit(Transaction::new().delete("batch/1")).await.unwrap();
+    set_cap("abc", None).await;
+    put(100).await.unwrap();
+}

@@ -6,6 +6,7 @@ use tokio::time::sleep;
 
 use super::cluster::{Cluster, id, letters};
 use crate::StateError;
+use crate::internal::{CONFLICTS, DAMAGED};
 
 #[tokio::test(start_paused = true)]
 async fn wiped_voter_rejoins_as_a_new_member() {
@@ -87,7 +88,7 @@ async fn first_write_works_once_a_full_disk_has_space() {
 async fn damaged_file_is_replaced_only_if_another_node_has_the_state() {
     let cluster = Cluster::formed("abc").await;
     cluster.kill("abc");
-    cluster.file('a').lock().unwrap().bytes[4_096..].fill(0x55);
+    cluster.file('a').lock().unwrap().state.bytes[4_096..].fill(0x55);
     cluster.start("a");
     sleep(Duration::from_secs(20)).await;
     assert!(matches!(cluster.state('a').watch("").next().await, Err(StateError::Storage(_))));
@@ -98,6 +99,50 @@ async fn damaged_file_is_replaced_only_if_another_node_has_the_state() {
     cluster.settle().await;
     assert!(cluster.file('a').lock().unwrap().was_set_aside);
     assert_eq!(cluster.contents('a').await, "first=1");
+    cluster.until("the damage is reported", || cluster.status('b').conflicts == 1).await;
+}
+
+/// Writes `last=v`, kills all nodes, and flips a bit of that write on one of them.
+async fn damage_last_write(cluster: &Cluster, node: char) {
+    cluster.put(node, "last", "v").await.unwrap();
+    cluster.kill(&cluster.running());
+    let file = cluster.file(node);
+    let wal = &mut file.lock().unwrap().wal.bytes;
+    let at = wal.windows(4).position(|bytes| bytes == b"last").unwrap();
+    wal[at] ^= 1;
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_last_write_is_reported_once_and_lost_only_without_another_replica() {
+    for (nodes, is_strict) in ["a", "ab", "abc"].into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let cluster = if is_strict { Cluster::strict(nodes).await } else { Cluster::formed(nodes).await };
+        damage_last_write(&cluster, cluster.leader()).await;
+        for is_first in [true, false] {
+            cluster.start(nodes);
+            sleep(Duration::from_secs(10)).await;
+            if is_first && is_strict && nodes == "ab" {
+                assert_eq!(cluster.consensus('a').recover().await, Ok(id('b')));
+                sleep(Duration::from_secs(10)).await;
+            }
+            assert_eq!(cluster.contents('a').await, if nodes == "a" { "first=1" } else { "first=1 last=v" });
+            let conflicts = cluster.consensus('a').local_entries(CONFLICTS.to_owned()).await.unwrap();
+            assert!(matches!(&conflicts[..], [only] if only.key.contains(DAMAGED)), "{nodes}: {conflicts:?}");
+            cluster.kill(nodes);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn voter_with_a_damaged_last_write_does_not_help_a_stale_one_to_a_majority() {
+    let cluster = Cluster::formed("abc").await;
+    cluster.kill("c");
+    damage_last_write(&cluster, 'b').await;
+    cluster.start("bc");
+    sleep(Duration::from_secs(10)).await;
+    assert!(matches!(cluster.state('c').get("last").await, Err(StateError::NoQuorum { .. })));
+    cluster.start("a");
+    cluster.settle().await;
+    assert_eq!(cluster.contents('b').await, "first=1 last=v");
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,6 +178,17 @@ async fn renamed_node_keeps_its_state_and_a_clone_does_not_vote_twice() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn files_stop_growing_under_steady_writes() {
+    let (cluster, value, mut sizes) = (Cluster::formed("a").await, "x".repeat(10_000), Vec::new());
+    for _ in 0..180 {
+        cluster.put('a', "k", &value).await.unwrap();
+        sleep(Duration::from_secs(10)).await;
+        sizes.push(cluster.file('a').lock().unwrap().state.bytes.len());
+    }
+    assert!(sizes[30..].iter().max() <= sizes[..30].iter().max(), "{sizes:?}");
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "writes 300 MB"]
 async fn log_of_large_entries_is_compacted_and_a_late_node_gets_a_snapshot() {
     let (cluster, value) = (Cluster::formed("a").await, "x".repeat(1_000_000));
@@ -140,7 +196,7 @@ async fn log_of_large_entries_is_compacted_and_a_late_node_gets_a_snapshot() {
         cluster.put('a', "k", &value).await.unwrap();
         sleep(Duration::from_millis(50)).await;
     }
-    let bytes = cluster.file('a').lock().unwrap().bytes.len();
+    let bytes = cluster.file('a').lock().unwrap().state.bytes.len();
     assert!(bytes < 300_000_000, "{bytes}");
     cluster.start("b");
     assert_eq!(cluster.state('b').get("k").await.unwrap().unwrap().value, value);

@@ -18,7 +18,7 @@ async fn no_file_exists_until_the_first_write() {
     cluster.start("ab");
     assert_eq!(cluster.contents('b').await, "");
     assert_eq!(cluster.status('a').mode, StateMode::Unformed);
-    assert!(cluster.file('a').lock().unwrap().bytes.is_empty());
+    assert!(cluster.file('a').lock().unwrap().state.bytes.is_empty());
 
     let began = Instant::now();
     cluster.put('b', "k", "v").await.unwrap();

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::internal::Disk;
 
-/// A disk with one file. Writes that were not synced are lost in a power cut.
+/// A disk with a database and its WAL. Writes that were not synced are lost in a power cut.
 #[derive(Debug, Default)]
 pub(crate) struct TestDisk {
     pub(crate) is_volatile: bool,
@@ -19,9 +19,9 @@ pub(crate) struct TestDisk {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct File {
-    pub(crate) bytes: Vec<u8>,
-    /// The length at the last sync, and what each later write has overwritten.
-    undo: (usize, Vec<(usize, Vec<u8>)>),
+    pub(crate) state: Content,
+    pub(crate) wal: Content,
+    observer: Option<Arc<Mutex<dyn Observer>>>,
     pub(crate) is_full: bool,
     pub(crate) syncs: u64,
     pub(crate) was_set_aside: bool,
@@ -30,15 +30,45 @@ pub(crate) struct File {
     pub(crate) cannot_save: bool,
 }
 
+trait Observer: FnMut(&File) + Send {}
+
+impl<F: FnMut(&File) + Send> Observer for F {}
+
+impl std::fmt::Debug for dyn Observer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Observer")
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Content {
+    pub(crate) bytes: Vec<u8>,
+    /// The length at the last sync, and what each later write has overwritten.
+    undo: (usize, Vec<(usize, Vec<u8>)>),
+}
+
 impl File {
+    /// Calls `observer` after each write, resize and sync.
+    pub(crate) fn observe(&mut self, observer: impl FnMut(&Self) + Send + 'static) {
+        self.observer = Some(Arc::new(Mutex::new(observer)));
+    }
+
     pub(crate) fn cut_power(&mut self) {
-        self.bytes.resize(self.bytes.len().max(self.undo.0), 0);
-        for (offset, old) in std::mem::take(&mut self.undo.1).into_iter().rev() {
-            let end = offset + old.len();
-            self.bytes.resize(self.bytes.len().max(end), 0);
-            self.bytes[offset..end].copy_from_slice(&old);
+        self.tear(|| false);
+    }
+
+    /// Cuts the power. `survives` decides about each unsynced sector, and about each file's length.
+    pub(crate) fn tear(&mut self, mut survives: impl FnMut() -> bool) {
+        for Content { bytes, undo } in [&mut self.state, &mut self.wal] {
+            undo.0 = if survives() { bytes.len() } else { undo.0 };
+            for (offset, old) in std::mem::take(&mut undo.1).into_iter().rev() {
+                bytes.resize(bytes.len().max(offset + old.len()), 0);
+                for (number, sector) in old.chunks(512).enumerate().filter(|_| !survives()) {
+                    bytes[offset + number * 512..][..sector.len()].copy_from_slice(sector);
+                }
+            }
+            bytes.resize(undo.0, 0);
         }
-        self.bytes.truncate(self.undo.0);
     }
 }
 
@@ -48,11 +78,15 @@ impl Disk for TestDisk {
     }
 
     fn exists(&self) -> io::Result<bool> {
-        Ok(!self.file.lock().unwrap().bytes.is_empty())
+        Ok(!self.file.lock().unwrap().state.bytes.is_empty())
     }
 
     fn open(&self) -> io::Result<Box<dyn StorageBackend>> {
-        Ok(Box::new(OpenFile(self.file.clone())))
+        Ok(Box::new(OpenFile(self.file.clone(), |file| &mut file.state)))
+    }
+
+    fn open_wal(&self) -> io::Result<Box<dyn StorageBackend>> {
+        Ok(Box::new(OpenFile(self.file.clone(), |file| &mut file.wal)))
     }
 
     fn save(&self, name: &str, bytes: &mut dyn Iterator<Item = io::Result<Vec<u8>>>) -> io::Result<String> {
@@ -72,28 +106,33 @@ impl Disk for TestDisk {
 }
 
 #[derive(Debug)]
-struct OpenFile(Arc<Mutex<File>>);
+struct OpenFile(Arc<Mutex<File>>, fn(&mut File) -> &mut Content);
 
 impl OpenFile {
-    fn change(&self, change: impl FnOnce(&mut File)) -> io::Result<()> {
+    fn change(&self, change: impl FnOnce(&mut Content)) -> io::Result<()> {
         let mut file = self.0.lock().unwrap();
         if file.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        change(&mut file);
+        change(self.1(&mut file));
+        if let Some(observer) = file.observer.take() {
+            observer.lock().unwrap()(&file);
+            file.observer = Some(observer);
+        }
         Ok(())
     }
 }
 
 impl StorageBackend for OpenFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.lock().unwrap().bytes.len() as u64)
+        Ok(self.1(&mut self.0.lock().unwrap()).bytes.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let file = self.0.lock().unwrap();
+        let mut file = self.0.lock().unwrap();
         out.copy_from_slice(
-            file.bytes
+            self.1(&mut file)
+                .bytes
                 .get(offset as usize..offset as usize + out.len())
                 .ok_or(io::ErrorKind::UnexpectedEof)?,
         );
@@ -108,7 +147,8 @@ impl StorageBackend for OpenFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.change(|file| (file.undo, file.syncs) = ((file.bytes.len(), Vec::new()), file.syncs + 1))
+        self.0.lock().unwrap().syncs += 1;
+        self.change(|file| file.undo = (file.bytes.len(), Vec::new()))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {

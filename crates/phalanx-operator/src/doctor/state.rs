@@ -42,6 +42,8 @@ pub(crate) struct StateLosses {
     pub(crate) merged: Vec<String>,
     /// The batches that have lost items.
     pub(crate) batches: Vec<String>,
+    /// The nodes that have found their files damaged, once for each conflict.
+    pub(crate) damaged: Vec<String>,
 }
 
 /// Returns a finding whose description ends with `names`, unless there are none.
@@ -191,7 +193,7 @@ pub(super) fn histories(facts: &Facts) -> Vec<Finding> {
     [forked, refused, lenient].into_iter().flatten().collect()
 }
 
-/// Reports discarded writes, merged forks and lost items, until their conflicts are dismissed.
+/// Reports damaged and discarded writes, merged forks and lost items, until their conflicts are dismissed.
 pub(super) fn losses(facts: &Facts) -> Vec<Finding> {
     let dismiss =
         |remedy| format!("{remedy} Then dismiss this finding with `phalanx state conflicts --clear`.");
@@ -216,7 +218,16 @@ pub(super) fn losses(facts: &Facts) -> Vec<Finding> {
         "These batches have lost accepted items in a merge of the cluster state, and will not succeed",
         &dismiss("Submit the missing items in a new batch."),
     );
-    [discarded, merged, batches].into_iter().flatten().collect()
+    let damaged = listing(
+        "state-disk-damaged",
+        &facts.state.losses.damaged,
+        "These control nodes found writes to the cluster state damaged on their disks",
+        &dismiss(
+            "Check the disks. If no other control node had those writes, repeat the last changes before the time \
+             that `phalanx state conflicts` shows.",
+        ),
+    );
+    [discarded, merged, batches, damaged].into_iter().flatten().collect()
 }
 
 /// Reports voters that are unreachable.
@@ -265,7 +276,8 @@ pub(super) fn rivals(facts: &Facts) -> Vec<Finding> {
 /// Reports values that lost a merge.
 pub(super) fn conflicts(facts: &Facts) -> Vec<Finding> {
     let count = facts.sums("phalanx_state_conflicts", &[]).into_values().fold(0.0, f64::max);
-    let count = count - (facts.state.losses.discarded.len() + facts.state.losses.merged.len()) as f64;
+    let StateLosses { discarded, merged, damaged, .. } = &facts.state.losses;
+    let count = count - (discarded.len() + merged.len() + damaged.len()) as f64;
     if count <= 0.0 {
         return Vec::new();
     }
@@ -288,9 +300,9 @@ pub(super) fn quota(facts: &Facts) -> Vec<Finding> {
     }
     let description = format!(
         "The cluster state uses {:.0}% of its quota. At the quota, writes that grow it are refused.",
-        ratio * 100.0
+        ratio.min(1.0) * 100.0
     );
-    let remedy = "Have the applications delete keys that they no longer need, or raise `state_quota` in \
-         the builder of every control node.";
+    let remedy = "Have the applications delete keys that they no longer need, or raise `state-quota` on \
+         every control node. Full disks lower the quota.";
     vec![Finding::new("state-nearly-full", Vec::new(), description, remedy)]
 }

@@ -2,7 +2,7 @@
 //! the named values of any other store.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
@@ -24,12 +24,17 @@ pub(crate) struct StateDisk(pub(crate) Arc<dyn Store>);
 
 impl StateDisk {
     fn file(&self) -> io::Result<HeldFile> {
-        Ok(HeldFile::new(match self.0.state_path() {
+        self.file_at(self.0.state_path(), NAME)
+    }
+
+    fn file_at(&self, path: Option<PathBuf>, name: &str) -> io::Result<HeldFile> {
+        Ok(HeldFile::new(match path {
             Some(path) => Box::new(
                 FileBackend::new(permissions::open(&path).map_err(at(&path))?).map_err(io::Error::other)?,
             ),
-            None => Box::new(Blocks::open(self.0.clone(), NAME.to_owned())?),
-        }))
+            None => Box::new(Blocks::open(self.0.clone(), name.to_owned())?),
+        })
+        .with_reserve(self.0.state_path()))
     }
 }
 
@@ -54,6 +59,15 @@ impl Disk for StateDisk {
         if file.is_unused()? {
             file.clear()?;
             self.0.state_path().as_deref().map_or(Ok(()), sync_directory)?;
+        }
+        Ok(Box::new(file))
+    }
+
+    fn open_wal(&self) -> io::Result<Box<dyn StorageBackend>> {
+        let path = self.0.state_path().map(|path| path.with_added_extension("wal"));
+        let file = self.file_at(path.clone(), "state-wal")?;
+        if file.len()? == 0 {
+            path.as_deref().map_or(Ok(()), sync_directory)?;
         }
         Ok(Box::new(file))
     }

@@ -10,7 +10,7 @@ use phalanx::{
 use phalanx_base::fields;
 use phalanx_batch::internal::ItemLoss;
 use phalanx_consensus::RecoverError;
-use phalanx_consensus::internal::{CONFLICTS, DISCARDED, FORKED};
+use phalanx_consensus::internal::{CONFLICTS, DAMAGED, DISCARDED, FORKED};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -313,14 +313,17 @@ fn split_conflict(entry: &StateEntry) -> (&str, &str) {
 }
 
 fn explain(key: &str, value: &[u8], loss: Option<&ItemLoss>) -> String {
-    match (key.strip_prefix(DISCARDED), key.strip_prefix(FORKED), loss) {
+    match (key.strip_prefix(DISCARDED), key.strip_prefix(FORKED), key.strip_prefix(DAMAGED), loss) {
         (Some(node), ..) if value.is_empty() => {
             format!("{node} discarded writes, and had no disk to save them")
         }
         (Some(node), ..) => {
             format!("{node} discarded writes, and saved them in {}", String::from_utf8_lossy(value))
         }
-        (_, Some(node), _) => format!("the replica of {node} had forked, and was merged"),
+        (_, Some(node), ..) => format!("the replica of {node} had forked, and was merged"),
+        (.., Some(node), _) => {
+            format!("{node} found damage on its disk, and lost any writes that only it had")
+        }
         (.., Some(loss)) => format!("batch {} lost accepted items, and will not succeed", loss.name),
         _ if value.is_empty() => "a later write replaced a deletion or an empty value".to_owned(),
         _ => "a later change replaced this value, or records that belong to it".to_owned(),
@@ -346,7 +349,7 @@ impl ApiOperation for ListStateLosses {
                 .collect()
         };
         let batches = ItemLoss::all(consensus).await?.into_values().map(|loss| loss.name).collect();
-        Ok(StateLosses { discarded: nodes(DISCARDED), merged: nodes(FORKED), batches })
+        Ok(StateLosses { discarded: nodes(DISCARDED), merged: nodes(FORKED), batches, damaged: nodes(DAMAGED) })
     }
 }
 

@@ -74,6 +74,7 @@ impl Cluster {
             is_stopping: has(self.stopping, node),
             wants_group: disk.joined.is_none(),
             extra: Extra {
+                cap: None,
                 history: disk.current().map(|replica| replica.history.clone()).unwrap_or_default(),
                 applied: disk.applied_index(),
                 is_sole_voter: disk.is_sole_voter(),
