@@ -1,5 +1,7 @@
 //! The error of every operation on batches.
 
+use phalanx_base::extensions::Extension;
+use phalanx_base::fields::{Extensible, Fields};
 use phalanx_consensus::StateError;
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +11,21 @@ use serde::{Deserialize, Serialize};
 pub struct BatchError {
     kind: BatchErrorKind,
     message: String,
+    fields: Fields<Self>,
+}
+
+/// The marker of [`BatchError::is_expired`]. A client of 0.1.13 could not decode another kind.
+#[derive(Serialize, Deserialize)]
+struct Expiry;
+
+impl Extension for Expiry {
+    const TAG: u16 = 1;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extensible for BatchError {
+    const KIND: u8 = 15;
+    const TAGS: &'static [u16] = &[Expiry::TAG];
 }
 
 /// The category of a [`BatchError`].
@@ -17,7 +34,7 @@ pub struct BatchError {
 pub enum BatchErrorKind {
     /// The request is malformed, or exceeds a limit.
     Invalid,
-    /// The batch does not exist.
+    /// The batch does not exist, or the requested results have [expired](BatchError::is_expired).
     NotFound,
     /// The name is taken, or the batch's state does not allow the change.
     Conflict,
@@ -38,7 +55,7 @@ pub enum BatchErrorKind {
 impl BatchError {
     #[doc(hidden)]
     pub fn new(kind: BatchErrorKind, message: impl std::fmt::Display) -> Self {
-        Self { kind, message: message.to_string() }
+        Self { kind, message: message.to_string(), fields: Fields::default() }
     }
 
     pub(crate) fn invalid(message: impl std::fmt::Display) -> Self {
@@ -55,6 +72,18 @@ impl BatchError {
 
     pub(crate) fn no_quorum() -> Self {
         Self::unavailable("the control node has no quorum; retry, and see `phalanx status` if this persists")
+    }
+
+    pub(crate) fn expired(message: impl std::fmt::Display) -> Self {
+        let mut error = Self::new(BatchErrorKind::NotFound, message);
+        error.fields.set(&Expiry).expect("an empty field fits");
+        error
+    }
+
+    /// Returns whether the requested results have outlived their queue's [retention](crate::BatchBuilder::retention).
+    #[must_use]
+    pub fn is_expired(&self) -> bool {
+        matches!(self.fields.get(), Ok(Some(Expiry)))
     }
 
     /// Returns the error's category.

@@ -8,6 +8,7 @@
 //! | `batch/ID\0i INDEX` | an [`ItemPage`], under the index of its last item |
 //! | `batch/ID\0a KEY` | the first index and the hash of the items that were added with this idempotency key |
 //! | `batch/ID\0r NUMBER` | a [`ResultPage`] |
+//! | `batch/ID\0m` | the [`Archive`] of merged and expired pages |
 //! | `batch/ID\0f` | the items that a step was [`Fed`] from its `each` step |
 //! | `batch/ID\0c` | the scheduler's checkpoint, and the first page that it does not cover |
 //! | `batch/ID\0l` | present if a merge has dropped items, and its conflict was dismissed |
@@ -19,6 +20,7 @@
 //! of an existing batch, leaves it consistent. The name index only orders concurrent submissions: lists come from the
 //! roots, because a merge or restore can leave an index entry without a batch, or two batches with one name.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,9 +33,11 @@ use phalanx_jobs::items::{BatchId, ChunkHash, Content};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::overrides::{Overrides, current_spec};
 use super::{Entry, Gate, Halt, Header, Phase, Progress, Retried};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
+use crate::retention::Expired;
 
 /// The first byte of every value and page.
 const FORMAT: u8 = 1;
@@ -45,6 +49,7 @@ pub(super) const ITEMS: char = 'i';
 pub(super) const ADDED: char = 'a';
 pub(super) const RESULTS: char = 'r';
 pub(super) const CHECKPOINT: char = 'c';
+pub(super) const ARCHIVE: char = 'm';
 pub(super) const FED: char = 'f';
 pub(super) const LOST: char = 'l';
 pub(super) const STOPPED: char = 'x';
@@ -101,6 +106,13 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BatchError>
     }
 }
 
+/// Returns the value and the revision of a key that is absent at first.
+fn optional<T: DeserializeOwned + Default>(
+    entry: Option<StateEntry>,
+) -> Result<(T, Option<u64>), BatchError> {
+    entry.map_or_else(|| Ok(Default::default()), |entry| Ok((decode(&entry.value)?, Some(entry.revision))))
+}
+
 pub(super) fn damaged() -> BatchError {
     BatchError::new(BatchErrorKind::Storage, "a stored record of the batch is missing or damaged")
 }
@@ -141,7 +153,7 @@ impl Extension for Abandoned {
 
 impl Extensible for Settings {
     const KIND: u8 = 3;
-    const TAGS: &'static [u16] = &[Retried::TAG, Abandoned::TAG];
+    const TAGS: &'static [u16] = &[Retried::TAG, Abandoned::TAG, Overrides::TAG];
 }
 
 impl Settings {
@@ -207,6 +219,43 @@ pub(super) struct ResultPage {
     pub(super) results: Content,
 }
 
+/// A page at level 0. At a higher level, the content is a list of consecutive nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Node {
+    pub(super) level: u8,
+    pub(super) positions: Range<u64>,
+    /// The least and the greatest index.
+    pub(super) indexes: (u64, u64),
+    pub(super) has_failures: bool,
+    pub(super) content: Content,
+}
+
+/// The record of a batch's merged and expired pages. The arrays are for the results and the items.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Archive {
+    pub(super) roots: [Vec<Node>; 2],
+    /// The positions below which pages are deleted.
+    pub(super) floors: [u64; 2],
+    /// The space of the deleted keys, which the batch's other records still count.
+    pub(super) freed_bytes: u64,
+    pub(super) expired: Expired,
+    /// A checkpoint that covers exactly the expired pages.
+    pub(super) checkpoint: Option<Content>,
+    /// The time that has been counted toward the retention.
+    pub(super) clock_ms: u64,
+    /// Earlier values of the clock, each with the number of pages of results at that time.
+    pub(super) marks: Vec<(u64, u64)>,
+    /// Whether the files of a temporary step are deleted.
+    pub(super) is_swept: bool,
+}
+
+impl Archive {
+    /// Returns the positions below which pages have expired.
+    pub(super) fn starts(&self) -> [u64; 2] {
+        [self.expired.pages, self.expired.items]
+    }
+}
+
 /// A batch in the local replica, with the revisions on which changes are conditional.
 #[derive(Debug)]
 pub(crate) struct Stored {
@@ -220,6 +269,8 @@ pub(crate) struct Stored {
     pub(super) progress_revision: u64,
     pub(super) fed: Fed,
     pub(super) fed_revision: Option<u64>,
+    pub(super) archive: Archive,
+    pub(super) archive_revision: Option<u64>,
 }
 
 impl Stored {
@@ -239,7 +290,8 @@ impl Stored {
         let [settings, progress] = [SETTINGS, PROGRESS].map(|kind| view.entry(&child_key(id, kind)));
         let is_fed = root.as_ref().is_ok_and(|root: &Arc<Root>| root.spec.is_fed());
         let fed = if is_fed { view.entry(&child_key(id, FED))? } else { None };
-        let entries = [settings?, progress?, view.entry(&claim_key(id))?, fed];
+        let entries =
+            [settings?, progress?, view.entry(&claim_key(id))?, fed, view.entry(&child_key(id, ARCHIVE))?];
         // A removal after the changes that were reported has deleted the root too.
         if known.is_some() && entries[0].is_none() {
             return Self::read(view, id, None);
@@ -249,28 +301,28 @@ impl Stored {
 
     fn decode(
         root: Arc<Root>,
-        entries: [Option<StateEntry>; 4],
+        entries: [Option<StateEntry>; 5],
         known: Option<&Self>,
     ) -> Result<Self, BatchError> {
-        let [Some(settings), Some(progress), claim, fed] = entries else { return Err(damaged()) };
+        let [Some(settings), Some(progress), claim, fed, archive] = entries else { return Err(damaged()) };
         let (settings_revision, progress_revision) = (settings.revision, progress.revision);
         let (settings, settings_fields): (Settings, Fields<Settings>) = decode(&settings.value)?;
         let recorded: Recorded = decode(&progress.value)?;
         let claim = claim.map(|claim| decode::<NodeId>(&claim.value).map(|node| (claim.revision, node)));
-        let fed_revision = fed.as_ref().map(|fed| fed.revision);
-        let fed: Fed = fed.map(|fed| decode(&fed.value)).transpose()?.unwrap_or_default();
+        let ((fed, fed_revision), (archive, archive_revision)) =
+            (optional::<Fed>(fed)?, optional::<Archive>(archive)?);
         let header = match known {
             Some(known)
                 if known.settings == settings
                     && known.settings_fields == settings_fields
-                    && known.fed.items == fed.items =>
+                    && (known.fed.items, known.archive.expired) == (fed.items, archive.expired) =>
             {
                 known.entry.header.clone()
             }
             _ => {
                 let Settings { phase, is_open, items, round, .. } = settings;
-                let (mut spec, owner, Root { key, created_ms, .. }) =
-                    (root.spec.clone(), root.owner.clone(), &*root);
+                let (owner, Root { key, created_ms, .. }) = (root.owner.clone(), &*root);
+                let mut spec = current_spec(&root.spec, &settings_fields).map_err(|_| damaged())?;
                 if let Some(step) = &mut spec.step {
                     step.inputs = settings.inputs.map(|(len, hash)| Content::Stored { len, hash });
                 }
@@ -282,6 +334,7 @@ impl Stored {
                     phase,
                     is_open,
                     items: items + fed.items,
+                    expired: archive.expired,
                     retried: settings_fields
                         .get::<Retried>()
                         .map_err(|_| damaged())?
@@ -309,12 +362,15 @@ impl Stored {
             progress_revision,
             fed,
             fed_revision,
+            archive,
+            archive_revision,
         })
     }
 
     /// Returns the space that the batch takes in the cluster state.
     pub(super) fn bytes(&self) -> u64 {
-        self.settings.bytes + self.fed.bytes + self.recorded.bytes + self.recorded.checkpoint_bytes
+        (self.settings.bytes + self.fed.bytes + self.recorded.bytes + self.recorded.checkpoint_bytes)
+            .saturating_sub(self.archive.freed_bytes)
     }
 
     /// Returns the time of the last change or result, in Unix milliseconds.

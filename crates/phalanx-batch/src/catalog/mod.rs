@@ -3,19 +3,28 @@
 //! `layout` defines the keys, and `cache` mirrors the small ones. `edits` has the writes of operators, `pages` the
 //! items and results, and `expiry` deletes old batches, and `leases` those whose client is gone. `group` treats the steps
 //! of a pipeline as one, `feed` passes results between them, and `templates` has the batches that schedules copy.
+//! The `compactor` bounds the size of a batch: it fills the `archive`, expires the results of `queues`, and runs a `sweep`.
 
 mod abandoned;
+mod archive;
 mod cache;
+mod compactor;
 mod edits;
 mod expiry;
 mod feed;
 mod group;
+mod holders;
 mod layout;
 mod leases;
 mod losses;
+mod overrides;
 mod pages;
+mod queues;
+mod references;
+mod replay;
 mod retried;
 mod stopped;
+mod sweep;
 mod templates;
 #[cfg(test)]
 mod tests;
@@ -29,7 +38,7 @@ use bytes::Bytes;
 use phalanx_base::{Entropy, NodeId};
 use phalanx_consensus::internal::{Consensus, View};
 use phalanx_consensus::{StateError, Transaction};
-use phalanx_jobs::items::{BatchId, Cause, Content};
+use phalanx_jobs::items::{BatchId, Cause};
 use phalanx_node::WallClock;
 use phalanx_node::internal::{ControlContext, Records};
 use serde::de::DeserializeOwned;
@@ -40,10 +49,11 @@ use crate::error::{BatchError, BatchErrorKind};
 use crate::files::Files;
 use crate::model::{BatchState, ItemResult, Spec, Totals};
 use crate::options::FinalCheck;
+use crate::retention::Expired;
 use cache::Cache;
 pub(crate) use group::Group;
 pub(crate) use layout::Stored;
-use layout::{CHECKPOINT, PROGRESS, child_key, claim_key, decode, encode};
+use layout::{PROGRESS, child_key, claim_key, decode, encode};
 pub use losses::ItemLoss;
 use losses::LOST_ITEMS;
 pub(crate) use retried::Retried;
@@ -62,6 +72,7 @@ pub(crate) struct Header {
     /// The number of times that the failures were reopened.
     pub(crate) round: u32,
     pub(crate) retried: Option<Retried>,
+    pub(crate) expired: Expired,
 }
 
 /// The state of a batch that its operator has requested.
@@ -220,6 +231,7 @@ struct Inner {
     clock: Arc<dyn WallClock>,
     entropy: Arc<dyn Entropy>,
     cache: Cache,
+    nodes: Mutex<archive::NodeCache>,
     /// Locks by the batch's ID, so that this node's concurrent edits of a batch do not fail each other's conditions.
     edits: [Mutex<()>; 16],
     /// The numbers of successes and failures that this node has recorded.
@@ -237,6 +249,7 @@ impl Catalog {
             clock: cx.node.environment.wall_clock.clone(),
             entropy: cx.node.environment.entropy.clone(),
             cache: Cache::start(cx),
+            nodes: Mutex::default(),
             edits: Default::default(),
             results: Default::default(),
         }));
@@ -332,17 +345,9 @@ impl Catalog {
             return Err(lost());
         }
         // Only a later scheduler can change the checkpoint from here on, and the second check detects its claim.
-        let checkpoint = self.value::<(Content, u64)>(child_key(id, CHECKPOINT)).await?;
+        let checkpoint = self.checkpoint(id).await?;
         self.0.cache.update().await?;
         let stored = Some(self.get(id)?).filter(|stored| is_claimed(stored)).ok_or_else(lost)?;
-        let checkpoint = match checkpoint {
-            Some((content, page)) => match self.fetch(id, content).await {
-                // The scheduler can replay all pages instead.
-                Err(error) if error.kind() == BatchErrorKind::Storage => None,
-                bytes => Some((bytes?, page)),
-            },
-            None => None,
-        };
         Ok(Claim { epoch, entry: stored.entry.clone(), checkpoint })
     }
 

@@ -5,9 +5,10 @@ use phalanx_consensus::Transaction;
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, ItemEnd, ItemWarning};
 use serde::Serialize;
 
+use super::archive::Series;
 use super::layout::{
-    CHECKPOINT, ITEMS, ItemPage, KEY_BYTES, PROGRESS, RESULTS, Recorded, ResultPage, Stored, child_key,
-    damaged, decode, encode, numbered_key,
+    CHECKPOINT, KEY_BYTES, Node, PROGRESS, RESULTS, Recorded, ResultPage, Stored, child_key, damaged, decode,
+    encode, numbered_key,
 };
 use super::{Catalog, Commit, Header, Progress};
 use crate::backend::Filter;
@@ -29,15 +30,22 @@ const TINY_BYTES_MAX: usize = 128;
 const SCAN_MAX: (u64, u64) = (2_048, 4 << 20);
 
 impl Catalog {
+    /// Returns the size of the batches in the cluster state, and their limit.
+    pub(crate) fn state_usage(&self) -> (u64, u64) {
+        let used = self.0.cache.contents.borrow().bytes;
+        (used, used + self.free_bytes())
+    }
+
     /// Returns the space that batches may still take in the cluster state. They leave half of the quota to the rest.
     pub(super) fn free_bytes(&self) -> u64 {
         let (used, status) = (self.0.cache.contents.borrow().bytes, self.0.state.local_status());
         (status.quota / 2).saturating_sub(used).min(status.quota.saturating_sub(status.bytes))
     }
 
-    /// Returns the space in the cluster state for further pages of a batch.
+    /// Returns the space in the cluster state for further pages of a batch. They leave a quarter of the quota to new batches.
     pub(super) fn page_space(&self, stored: &Stored) -> u64 {
-        BATCH_BYTES_MAX.saturating_sub(stored.bytes()).min(self.free_bytes()).min(TRANSACTION_BYTES_MAX)
+        let free = self.free_bytes().saturating_sub(self.0.state.local_status().quota / 4);
+        BATCH_BYTES_MAX.saturating_sub(stored.bytes()).min(free).min(TRANSACTION_BYTES_MAX)
     }
 
     /// Returns `bytes` inline if they fit into `space`, which shrinks. Otherwise stores them durably as chunks.
@@ -125,10 +133,9 @@ impl Catalog {
             (Some(template), Some(step)) if step.each.is_none() => step_id(template, &step.name),
             _ => id,
         };
-        let found = self.view(move |view| view.seek(&child_key(id, ITEMS), &numbered_key(id, ITEMS, index)));
-        let Some(found) = found.await? else { return Err(self.missing(id).await) };
-        let ItemPage { first, items } = decode(&found.value)?;
-        let items: Items = decode(&self.fetch(id, items).await?)?;
+        let page = self.pages(id, Series::Items, index..index + 1, |_| true).await?.swap_remove(0);
+        let (first, items): (_, Items) =
+            (page.positions.start, decode(&self.fetch(id, page.content).await?)?);
         match index.checked_sub(first) {
             Some(offset) if offset < items.count() => Ok((first, items)),
             _ => Err(damaged()),
@@ -137,10 +144,8 @@ impl Catalog {
 
     /// Returns one page of results.
     pub(crate) async fn results(&self, id: BatchId, page: u64) -> Result<Vec<ItemResult>, BatchError> {
-        match self.value::<ResultPage>(numbered_key(id, RESULTS, page)).await? {
-            Some(page) => decode(&self.fetch(id, page.results).await?),
-            None => Err(self.missing(id).await),
-        }
+        let page = self.pages(id, Series::Results, page..page + 1, |_| true).await?.swap_remove(0);
+        decode(&self.fetch(id, page.content).await?)
     }
 
     /// Returns the selected attempts of the pages from `cursor` on, as many as fit a response, and the next cursor.
@@ -151,23 +156,13 @@ impl Catalog {
         mut cursor: u64,
         filter: Filter,
     ) -> Result<(Vec<ItemResult>, u64), BatchError> {
-        let end = stored.entry.progress.pages.min(cursor.saturating_add(SCAN_MAX.0));
+        let (end, mut visited) = (stored.entry.progress.pages, 0);
         let (mut selected, mut selected_bytes, mut scanned_bytes) = (Vec::new(), 0, 0);
         while cursor < end {
-            let pages = self.read_pages(id, cursor, end).await?;
-            for page in pages {
-                let page: ResultPage = decode(&page)?;
-                scanned_bytes += page.results.size();
-                let may_match = match filter {
-                    Filter::Failed => page.has_failures,
-                    Filter::Item(index) => (page.indexes.0..=page.indexes.1).contains(&index),
-                    Filter::Summaries { first, end, only_failed } => {
-                        first <= page.indexes.1 && page.indexes.0 < end && (page.has_failures || !only_failed)
-                    }
-                    Filter::Final | Filter::Timings | Filter::Attempts => true,
-                };
-                if may_match {
-                    let results: Vec<ItemResult> = decode(&self.fetch(id, page.results).await?)?;
+            for page in self.pages(id, Series::Results, cursor..end, |node| filter.may_match(node)).await? {
+                (visited, scanned_bytes) = (visited + 1, scanned_bytes + page.content.size());
+                if filter.may_match(&page) {
+                    let results: Vec<ItemResult> = decode(&self.fetch(id, page.content).await?)?;
                     let results: Vec<_> =
                         results.into_iter().filter_map(|it| filter.apply(it, &stored.entry.header)).collect();
                     selected_bytes += encoded_len(&results);
@@ -176,37 +171,13 @@ impl Catalog {
                     }
                     selected.extend(results);
                 }
-                cursor += 1;
-                if scanned_bytes > SCAN_MAX.1 {
+                cursor = page.positions.end.min(end);
+                if visited >= SCAN_MAX.0 || scanned_bytes > SCAN_MAX.1 {
                     return Ok((selected, cursor));
                 }
             }
         }
         Ok((selected, cursor))
-    }
-
-    /// Returns the first of these pages, and further ones while they are small.
-    async fn read_pages(&self, id: BatchId, first: u64, end: u64) -> Result<Vec<Bytes>, BatchError> {
-        let pages = self.view(move |view| {
-            let (mut pages, mut bytes) = (Vec::new(), 0);
-            for number in first..end {
-                let Some(page) = view.entry(&numbered_key(id, RESULTS, number))? else { break };
-                bytes += page.value.len();
-                pages.push(page.value);
-                if bytes >= PAGE_BYTES_MAX {
-                    break;
-                }
-            }
-            Ok(pages)
-        });
-        let pages = pages.await?;
-        if pages.is_empty() { Err(self.missing(id).await) } else { Ok(pages) }
-    }
-
-    /// Returns the reason why a page is not in the local replica.
-    async fn missing(&self, id: BatchId) -> BatchError {
-        let found = self.catch_up().await.and_then(|()| self.get(id));
-        found.err().unwrap_or_else(|| BatchError::unavailable("this node lacks a page of the batch; retry"))
     }
 }
 
@@ -227,6 +198,17 @@ pub(super) fn paginate<T: Serialize>(mut results: &[T]) -> Vec<&[T]> {
 }
 
 impl Filter {
+    fn may_match(self, Node { indexes: (least, greatest), has_failures, .. }: &Node) -> bool {
+        match self {
+            Self::Failed => *has_failures,
+            Self::Item(index) => (*least..=*greatest).contains(&index),
+            Self::Summaries { first, end, only_failed } => {
+                first <= *greatest && *least < end && (*has_failures || !only_failed)
+            }
+            Self::Final | Self::Timings | Self::Attempts => true,
+        }
+    }
+
     /// Returns what the filter selects of an attempt.
     fn apply(self, mut result: ItemResult, header: &Header) -> Option<ItemResult> {
         let has_failed = result.end.failure.is_some();
@@ -254,10 +236,14 @@ impl Filter {
 impl ItemResult {
     /// Removes everything that comes from the item's program.
     pub(crate) fn redact(&mut self) {
+        let is_cached = self.is_cached();
         let (warning, usage) = (self.end.warning(), self.end.usage());
+        let settings = self.settings();
         self.end = ItemEnd { failure: self.end.failure.take(), ..ItemEnd::default() };
         self.end.failure.iter_mut().for_each(|failure| failure.message.clear());
         self.end.set_usage(usage);
+        _ = is_cached.then(|| self.end.fields.set(&crate::reuse::Hit));
+        _ = settings.map(|settings| self.end.fields.set(&settings));
         if let Some(warning) = warning {
             self.end.set_warning(&ItemWarning::new(warning.kind, ""));
         }

@@ -90,4 +90,4 @@ impl Catalog {
 }
 
 /// An item's index, the round and the number of its attempt, and the encoded [`ItemResult`].
-type Record = (u64, (u32, u32), Content);
+pub(super) type Record = (u64, (u32, u32), Content);

@@ -49,9 +49,9 @@ type Arrival<C> =
 pub struct BatchResults<C: JobClass>(Option<BoxStream<'static, Arrival<C>>>);
 
 impl<C: JobClass> BatchResults<C> {
-    pub(super) fn new(batches: Batches, id: BatchId) -> Self {
+    pub(super) fn new(batches: Batches, id: BatchId, cursor: u64) -> Self {
         let store = batches.chunks(id);
-        let pages = stream::try_unfold(Some(0), move |cursor| page(batches.clone(), id, cursor));
+        let pages = stream::try_unfold(Some(cursor), move |cursor| page(batches.clone(), id, cursor));
         let results = pages.map_ok(|page| stream::iter(page).map(Ok::<_, BatchError>)).try_flatten();
         Self(Some(results.map(move |result| decode::<C>(store.clone(), result)).buffered(DOWNLOADS).boxed()))
     }

@@ -4,6 +4,7 @@
 //! its first [link](super::links). The pack is synced before the commit that refers to it.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use redb::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::pack::{Extent, Pack};
+use super::pack::{Extent, Move, Pack};
 use super::transfer::encode;
 
 /// Holds the encoded [`Record`], under the holder's format. A database of a later format is left untouched.
@@ -99,7 +100,7 @@ impl Holder {
     }
 
     /// Reads a table. A table that was never written yields the default.
-    fn view<K: Key + 'static, V: Value + 'static, T: Default>(
+    pub(super) fn view<K: Key + 'static, V: Value + 'static, T: Default>(
         &self,
         table: TableDefinition<'_, K, V>,
         read: impl FnOnce(ReadOnlyTable<K, V>) -> Result<T, Error>,
@@ -110,7 +111,7 @@ impl Holder {
         }
     }
 
-    fn commit(
+    pub(super) fn commit(
         &self,
         needs_sync: bool,
         change: impl FnOnce(&WriteTransaction) -> Result<(), Error>,
@@ -194,6 +195,61 @@ impl Holder {
                 table.insert((&link.hash, link.other.0), link.len)?;
             }
             upgrade(write)
+        })
+    }
+
+    /// Deletes chunks and their backlinks, which leaves gaps in the pack.
+    pub(super) fn remove(&self, deleted: &[ChunkHash]) -> Result<(), Error> {
+        let Usage { mut bytes, mut own_bytes, .. } = self.usage()?;
+        self.commit(true, |write| {
+            let (mut hashes, mut backlinks) = (write.open_table(HASHES)?, write.open_table(BACKLINKS)?);
+            let (mut rows, mut packed) = (write.open_table(CHUNKS)?, write.open_table(PACKED)?);
+            let mut links = write.open_table(LINKS)?;
+            for hash in deleted {
+                hashes.remove(hash)?;
+                backlinks.retain_in((hash, 0)..=(hash, u64::MAX), |_, _| false)?;
+                let own = rows.remove(hash)?.map_or(0, |it| it.value().len() as u32)
+                    + packed.remove(hash)?.map_or(0, |it| it.value().1);
+                bytes = bytes.saturating_sub((own + links.remove(hash)?.map_or(0, |it| it.value().1)).into());
+                own_bytes = own_bytes.saturating_sub(own.into());
+            }
+            Ok(write.open_table(SIZE)?.insert((), (bytes, own_bytes)).map(drop)?)
+        })
+    }
+
+    /// Copies chunks into gaps of the pack. Their old places stay valid until the commit.
+    pub(super) fn relocate(&self, moves: &[Move]) -> Result<(), Error> {
+        self.commit(true, |write| {
+            let mut packed = write.open_table(PACKED)?;
+            for (hash, from, to) in moves {
+                let is_unchanged = packed.get(hash)?.is_some_and(|it| it.value() == *from);
+                if is_unchanged && let Some(chunk) = self.pack()?.read(*from)? {
+                    packed.insert(hash, self.pack()?.write(*to, &[(*hash, &chunk)])?[0])?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Cuts off the gap at the end of the pack.
+    pub(super) fn truncate_pack(&self) -> Result<(), Error> {
+        if self.packs.list()?.contains(&self.id.0) {
+            let ends = self.extents()?.into_keys().map(|(offset, len)| offset + u64::from(len));
+            self.pack()?.truncate(ends.max().unwrap_or(0))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn extents(&self) -> Result<BTreeMap<Extent, ChunkHash>, Error> {
+        self.view(PACKED, |it| {
+            it.iter()?.map(|row| Ok(row.map(|it| (it.1.value(), *it.0.value()))?)).collect()
+        })
+    }
+
+    /// Returns the holders that may link to a chunk.
+    pub(super) fn linkers(&self, hash: &ChunkHash) -> Result<Vec<BatchId>, Error> {
+        self.view(BACKLINKS, |it| {
+            it.range((hash, 0)..=(hash, u64::MAX))?.map(|row| Ok(BatchId(row?.0.value().1))).collect()
         })
     }
 

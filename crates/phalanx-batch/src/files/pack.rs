@@ -1,4 +1,4 @@
-//! The append-only file that holds the bytes of a holder's chunks.
+//! The file that holds the bytes of a holder's chunks.
 //!
 //! Each chunk follows a header with a marker, its length and its hash, so the index can be rebuilt from the pack.
 
@@ -9,13 +9,16 @@ use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash};
 use redb::StorageBackend;
 
 const MARKER: [u8; 4] = *b"\xffPX2";
-const HEADER_BYTES: usize = 40;
+pub(super) const HEADER_BYTES: usize = 40;
 
 /// The size below which a chunk is copied, so that it shares a write with its neighbours.
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
 /// The offset and the length of a chunk in a pack.
 pub(super) type Extent = (u64, u32);
+
+/// A chunk, its place in the pack, and the offset of the gap to which it moves.
+pub(super) type Move = (ChunkHash, Extent, u64);
 
 pub(super) struct Pack {
     file: Box<dyn StorageBackend>,
@@ -30,11 +33,11 @@ impl Pack {
     /// Appends chunks without syncing them. After an error, their space is free again.
     pub(super) fn append(&self, chunks: &[(ChunkHash, &[u8])]) -> io::Result<Vec<Extent>> {
         let start = self.file.len()?;
-        self.is_synced.set(false);
         self.write(start, chunks).inspect_err(|_| drop(self.file.set_len(start)))
     }
 
-    fn write(&self, mut end: u64, chunks: &[(ChunkHash, &[u8])]) -> io::Result<Vec<Extent>> {
+    pub(super) fn write(&self, mut end: u64, chunks: &[(ChunkHash, &[u8])]) -> io::Result<Vec<Extent>> {
+        self.is_synced.set(false);
         let (mut buffer, mut extents) = (Vec::new(), Vec::new());
         for (hash, chunk) in chunks {
             let len = chunk.len() as u32;

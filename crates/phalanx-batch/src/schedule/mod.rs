@@ -11,9 +11,9 @@ mod record;
 mod requests;
 mod status;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use phalanx_base::{Entropy, planted};
@@ -200,12 +200,23 @@ impl ScheduleService {
             name = format!("{name}-{id}");
         }
         let condition = if planted!("tick-without-condition") { Transaction::new() } else { condition };
-        let transaction = self.0.catalog.instantiate(condition, record.template, id, &name, owner).await?;
+        let time = record.timetable()?.format(tick.at.unsigned_abs() * 1_000);
+        let transaction = self.0.catalog.instantiate(condition, record.template, id, (&name, &time), owner).await?;
         record.start(Some(tick), id, name.clone(), now_ms);
         self.0.state.commit(transaction.put(key(&record.schedule.name), record.encode())).await?;
         tracing::debug!(schedule = record.schedule.name, batch = name, "started a run");
         Ok(())
     }
+}
+
+/// Returns the runs whose batches their schedules keep, or `None` if a schedule cannot be read.
+pub(crate) async fn kept_runs(state: &Consensus) -> Result<Option<BTreeSet<BatchId>>, BatchError> {
+    let mut runs = BTreeSet::new();
+    for entry in state.local_entries(PREFIX.to_owned()).await? {
+        let Ok(record) = Record::decode(&entry.key, &entry.value) else { return Ok(None) };
+        runs.extend(record.history.iter().filter_map(|(run, id)| id.filter(|_| run.is_kept)));
+    }
+    Ok(Some(runs))
 }
 
 fn log_changes(old: &Record, new: &Record) {

@@ -16,6 +16,13 @@ const START: i64 = 1_767_225_600;
 const HOUR: i64 = 3_600;
 const DAY: i64 = 24 * HOUR;
 
+/// Returns the encoded record of a schedule that has this run.
+pub(crate) fn record_with_run(run: BatchId) -> bytes::Bytes {
+    let mut record = Subject::new(Schedule::new("monthly", "0 0 1 * *")).record;
+    record.start(None, run, "run".to_owned(), 0);
+    record.encode()
+}
+
 struct Subject {
     record: Record,
     timetable: Timetable,

@@ -57,6 +57,7 @@ impl Session {
                 sleep(RETRY_DELAY).await;
             }
         }
+        cursor = cursor.max(stored.entry.header.expired.pages);
         let mut cancelled = Ranges::default();
         while cursor < stored.entry.progress.pages {
             let (results, next) = catalog.scan(id, &stored, cursor, Filter::Failed).await?;
@@ -83,7 +84,7 @@ impl Session {
         let (catalog, stored) = (&self.parts.catalog, self.own_batch(id).await?);
         let whole = catalog.group(stored.entry.header.spec.group_id(id))?;
         whole.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;
-        self.parts.schedulers.check_upgraded().await?;
+        self.parts.schedulers.check_upgraded("retry single items").await?;
         catalog.retry_items(id, round, indexes).await.map(|()| Response::Done)
     }
 

@@ -80,6 +80,10 @@ impl Session {
         if self.may_read_output(&spec).is_err() {
             totals.redact();
         }
+        if header.expired.pages > 0 {
+            // Without the field, a reader starts at the first page, and gets an error.
+            let _ = totals.fields.set(&header.expired);
+        }
         totals.failures.extend(halt_failure(&stored.entry));
         let activity = match state {
             BatchState::Waiting | BatchState::Paused if stored.entry.gate.is_waiting => {
@@ -191,6 +195,7 @@ impl Session {
                  recovered or merged; read its results from the start",
             ));
         }
+        let cursor = self.parts.catalog.first_page(id, stored, cursor, filter).await?;
         let (mut results, cursor) = self.parts.catalog.scan(id, stored, cursor, filter).await?;
         self.parts.catalog.complete_cancelled(id, stored, &mut results).await;
         results.iter_mut().filter(|_| is_redacted).for_each(ItemResult::redact);

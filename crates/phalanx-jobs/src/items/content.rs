@@ -138,6 +138,21 @@ impl Content {
         }
     }
 
+    /// Returns the hashes of all chunks. Reads only the inner ones.
+    ///
+    /// # Errors
+    /// Returns an error if an inner chunk is missing or corrupt.
+    pub async fn chunks(&self, store: &dyn ChunkStore) -> Result<Vec<ChunkHash>, ContentError> {
+        let Self::Stored { len, hash } = *self else { return Ok(Vec::new()) };
+        let mut level: Vec<_> = leaves(store, len, hash).map_ok(|(_, hash)| hash).try_collect().await?;
+        let mut all = level.clone();
+        while level.len() > 1 {
+            level = level.chunks(FAN_OUT).filter_map(|parts| Self::root_hash(parts.to_vec())).collect();
+            all.extend(&level);
+        }
+        Ok(all)
+    }
+
     /// Returns all bytes. The caller checks the [size](Self::size) first.
     ///
     /// # Errors

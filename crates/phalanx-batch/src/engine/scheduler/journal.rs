@@ -7,15 +7,18 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use phalanx_base::{Generation, NodeId};
 use phalanx_jobs::items::Cause;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::catalog::{Commit, Header, Progress, Retried};
+use crate::engine::bitmap::Bitmap;
 use crate::engine::protocol::{encode, size};
 use crate::engine::ranges::{Ranges, single};
 use crate::model::{EXAMPLES_MAX, FailureGroup, ItemResult, Totals};
+use crate::retention::Expired;
 
 /// The minimum interval between commits that nothing waits for.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(50);
@@ -26,7 +29,7 @@ const COMMIT_BYTES: usize = 512 << 10;
 /// The number of commits after which a checkpoint is due, if it is no larger than their results.
 const CHECKPOINT_COMMITS: u32 = 32;
 
-/// The number of commits after which a checkpoint of any size is due.
+/// The number of commits after which a checkpoint is due, if it is at most eight times as large as their results.
 const CHECKPOINT_COMMITS_MAX: u32 = 1_024;
 
 const FAILURE_GROUPS_MAX: usize = 16;
@@ -45,27 +48,33 @@ pub(super) struct Retry {
 
 /// The state of all items, as it follows from a sequence of results.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(in crate::engine) struct Tally {
+pub(crate) struct Tally {
     pub(super) round: u32,
     /// The items that have a final result.
     pub(super) done: Ranges,
-    pub(super) failed: Ranges,
+    /// The failures in the encoding of 0.1.13. Empty except while a checkpoint is encoded or decoded.
+    failed_ranges: Ranges,
+    /// The failures that a retry can reopen, and the number of those that have expired.
+    #[serde(skip)]
+    failed: (Bitmap, u64),
     pub(super) retries: BTreeMap<u64, Retry>,
     /// The index after the highest one that has a recorded attempt.
     high: u64,
     /// The header's list, which decides what a new round reopens.
     #[serde(skip)]
-    pub(in crate::engine) retried: Option<Retried>,
+    pub(crate) retried: Option<Retried>,
 }
 
 impl Tally {
-    pub(in crate::engine) fn apply(&mut self, result: &ItemResult) {
+    pub(crate) fn apply(&mut self, result: &ItemResult) {
         self.reopen(result.round);
         self.high = self.high.max(result.index + 1);
         let earlier = self.retries.remove(&result.index);
         if result.is_final {
             self.done.insert(single(result.index));
-            self.failed.extend(result.end.failure.as_ref().map(|_| single(result.index)));
+            if result.end.failure.is_some() {
+                self.failed.0.set(result.index, true);
+            }
         } else {
             let is_loss =
                 result.end.failure.as_ref().is_some_and(|failure| failure.cause == Cause::WorkerLost);
@@ -79,21 +88,50 @@ impl Tally {
 
     fn reopen(&mut self, round: u32) {
         if round > self.round {
-            let reopened = match Retried::since(self.retried.as_ref(), self.round) {
-                Some(items) => {
-                    items.map(|(index, _)| single(index)).collect::<Ranges>().intersection(&self.failed)
-                }
+            match Retried::since(self.retried.as_ref(), self.round) {
+                Some(items) => items
+                    .filter(|(index, _)| self.failed.0.set(*index, false))
+                    .for_each(|(index, _)| self.done.remove(single(index))),
                 None => {
                     self.retries.clear();
-                    self.failed.clone()
+                    std::mem::take(&mut self.failed.0).runs().for_each(|run| self.done.remove(run));
                 }
-            };
-            for range in reopened.iter() {
-                self.failed.remove(range.clone());
-                self.done.remove(range);
             }
             self.round = round;
         }
+    }
+
+    /// Returns the tally without the failures that the header has reopened.
+    pub(crate) fn in_round(mut self, header: &Header) -> Self {
+        self.retried.clone_from(&header.retried);
+        self.reopen(header.round);
+        self
+    }
+
+    pub(super) fn failures(&self) -> u64 {
+        self.failed.0.len() + self.failed.1
+    }
+
+    pub(crate) fn is_done(&self, index: u64) -> bool {
+        self.done.contains(index)
+    }
+
+    /// Returns the lowest index without a result.
+    pub(crate) fn first_open(&self) -> u64 {
+        self.done.iter().next().filter(|range| range.start == 0).map_or(0, |range| range.end)
+    }
+
+    /// Makes the failures below `end` final.
+    pub(crate) fn expire(&mut self, end: u64) {
+        self.failed.1 += self.failed.0.remove_below(end);
+    }
+
+    /// Expires the items that cannot have a later result, given that the tally covers exactly this many pages.
+    pub(crate) fn expire_pages(&mut self, header: &Header, pages: u64) -> Expired {
+        let current = self.clone().in_round(header);
+        let (items, results) = (current.first_open(), current.done.len());
+        self.expire(items);
+        Expired { pages, results, items, failed: self.failed.1, intact_from: self.high }
     }
 }
 
@@ -101,15 +139,40 @@ impl Tally {
 pub(super) type Roll = BTreeMap<NodeId, bool>;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(in crate::engine) struct Checkpoint {
-    pub(in crate::engine) tally: Tally,
+pub(crate) struct Checkpoint {
+    pub(crate) tally: Tally,
     pub(super) workers: Roll,
     window: u64,
+    /// Whether the failures are encoded as a trailing bitmap, which version 0.1.13 would ignore.
+    #[serde(skip)]
+    pub(crate) is_compact: bool,
 }
 
 impl Checkpoint {
+    pub(crate) fn encode(&mut self) -> Bytes {
+        // Failures expire only after the upgrade.
+        if self.is_compact || self.tally.failed.1 > 0 {
+            return encode(&(&*self, &self.tally.failed));
+        }
+        self.tally.failed_ranges = self.tally.failed.0.runs().collect();
+        let bytes = encode(self);
+        self.tally.failed_ranges = Ranges::default();
+        bytes
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut this, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        if !rest.is_empty() {
+            this.tally.failed = postcard::from_bytes(rest).ok()?;
+        }
+        for index in std::mem::take(&mut this.tally.failed_ranges).iter().flatten() {
+            this.tally.failed.0.set(index, true);
+        }
+        Some(this)
+    }
+
     /// Returns the index from which no item has ever been granted.
-    pub(super) fn limit(&self) -> u64 {
+    pub(crate) fn limit(&self) -> u64 {
         self.tally.high.saturating_add(self.window)
     }
 }
@@ -150,8 +213,7 @@ pub(super) struct Journal {
 
 impl Journal {
     pub(super) fn new(now: Instant, mut stored: Checkpoint, progress: Progress, header: &Header) -> Self {
-        stored.tally.retried.clone_from(&header.retried);
-        stored.tally.reopen(header.round);
+        stored.tally = stored.tally.in_round(header);
         let (is_reopened, progress) = (progress.round < header.round, progress.reopened(header));
         Self {
             live: stored.tally.clone(),
@@ -170,6 +232,11 @@ impl Journal {
             uncovered: (0, 0),
             checkpoint_bytes: 0,
         }
+    }
+
+    pub(super) fn expire(&mut self, end: u64) {
+        self.live.expire(end);
+        self.stored.tally.expire(end);
     }
 
     pub(super) fn push(&mut self, result: ItemResult) {
@@ -242,14 +309,15 @@ impl Journal {
         self.uncovered = (self.uncovered.0 + 1, self.uncovered.1 + bytes);
         let is_worthwhile =
             self.uncovered.0 >= CHECKPOINT_COMMITS && self.uncovered.1 >= self.checkpoint_bytes;
-        let is_due =
-            is_worthwhile || self.uncovered.0 >= CHECKPOINT_COMMITS_MAX || self.is_checkpoint_urgent(items);
+        let is_due = is_worthwhile
+            || (self.uncovered.0 >= CHECKPOINT_COMMITS_MAX && self.uncovered.1 >= self.checkpoint_bytes / 8)
+            || self.is_checkpoint_urgent(items);
         let checkpoint = is_due.then(|| {
             self.stored.workers = roll();
             self.stored.window =
                 self.outstanding().saturating_mul(2) + 4 * self.stored.workers.len() as u64 + 8;
             self.limit = self.limit.min(self.stored.limit());
-            let checkpoint = encode(&self.stored);
+            let checkpoint = self.stored.encode();
             (self.needs_checkpoint, self.uncovered, self.checkpoint_bytes) =
                 (false, (0, 0), checkpoint.len());
             checkpoint

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::*;
+use crate::files::server::Reply;
 
 const SECOND: BatchId = BatchId(8);
 const THIRD: BatchId = BatchId(9);
@@ -229,4 +230,24 @@ async fn repair_keeps_chunks_shared() {
         let usage = nodes[2].local.disk.run(move |disk| disk.usage(holder)).await.unwrap();
         assert_eq!((usage.chunks, usage.own_bytes), (2, own_bytes));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_needs_its_watch_keeps_linked_chunks_and_shrinks_the_pack() {
+    let machine = Machine::new();
+    let node = machine.start().await;
+    let chunks = put_all(&node, 12, 70_000).await;
+    assert_eq!(link(&node, SECOND, BATCH, &chunks[..3]).await, 0);
+    let call = async |request| node.local.respond(request).await.0.unwrap();
+    call(Request::Watch(BATCH, 1)).await;
+    for (token, count) in [(2, 12), (1, 7)] {
+        call(Request::Release(BATCH, token, chunks[..count].iter().map(|it| it.1).collect())).await;
+    }
+    while matches!(call(Request::Compact(BATCH, 1)).await, Reply::Compacted(false)) {}
+    assert_eq!(machine.packed_bytes(), (5 + 3) * 70_040);
+    assert!(node.get(BATCH, chunks[0].1).await.is_err() && node.local.signals.damaged.borrow().is_empty());
+    drop(node);
+    let node = machine.start().await;
+    assert_readable(&node, BATCH, &chunks[7..]).await;
+    assert_readable(&node, SECOND, &chunks[..3]).await;
 }

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx::BatchErrorKind;
 use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Spec, Status};
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, ContentError, NamedFile, transfer_files};
-use phalanx_operator::api::batches::{ALL_ITEMS, ItemView, items};
+use phalanx_operator::api::batches::{ALL_ITEMS, ItemView, expiry_warning, items};
 use phalanx_operator::forms::ApiError;
 use tokio::time::sleep;
 
@@ -60,6 +60,8 @@ pub(super) struct Reader<'a> {
     pub(super) is_step: bool,
     /// The first page that has not been read.
     pub(super) cursor: u64,
+    /// The index below which results may have expired.
+    pub(super) intact_from: u64,
     pub(super) keeps_order: bool,
     pub(super) printer: Option<Printer>,
     /// The reader of running items, if their output is printed too.
@@ -82,6 +84,7 @@ impl<'a> Reader<'a> {
             step: None,
             is_step: false,
             cursor: 0,
+            intact_from: 0,
             keeps_order: false,
             live: None,
             printer,
@@ -122,9 +125,13 @@ impl<'a> Reader<'a> {
     pub(super) async fn read(&mut self, status: &Status, follows: bool) -> Result<Status, Failure> {
         if status.steps.is_empty() {
             self.is_step = status.spec.step.is_some();
+            self.skip_expired(status);
             return self.read_batch((!follows).then_some(status)).await;
         }
         let mut readers: Vec<_> = status.steps.iter().map(|step| self.of_step(step, status)).collect();
+        for (reader, step) in readers.iter_mut().zip(&status.steps) {
+            reader.iter_mut().for_each(|reader| reader.skip_expired(step));
+        }
         let mut status = status.clone();
         if follows {
             let following = stream::iter(readers.iter_mut().flatten()).map(|reader| reader.read_batch(None));
@@ -145,6 +152,17 @@ impl<'a> Reader<'a> {
             self.errors += reader.errors;
         }
         Ok(status)
+    }
+
+    /// Starts at a queue's first retained result, with a warning. The node does that itself for a single item.
+    fn skip_expired(&mut self, status: &Status) {
+        if self.cursor == 0 && !matches!(self.filter, Filter::Item(_)) {
+            let expired = status.totals.expired();
+            (self.cursor, self.intact_from) = (expired.pages, expired.intact_from);
+            if let Some(warning) = expiry_warning(status) {
+                self.progress.suspend(|| super::warnings::print(&warning));
+            }
+        }
     }
 
     /// Returns the reader of one step, unless the step is skipped.
@@ -170,6 +188,7 @@ impl<'a> Reader<'a> {
             (self.id, self.filter, if snapshot.is_some() { Duration::ZERO } else { POLL });
         let (mut cursor, mut order) =
             (self.cursor, self.keeps_order.then(|| ReorderBuffer::new(HELD_BYTES_MAX)));
+        order.iter_mut().filter(|_| snapshot.is_none()).for_each(|order| order.start_at(self.intact_from));
         let (mut is_item_done, printing_step) = (false, self.printing_step().await?);
         self.note_caught_up(false);
         loop {
@@ -298,10 +317,10 @@ impl<'a> Reader<'a> {
         let printed =
             results.iter().filter(|result| result.end.failure.is_none() && result.end.files.is_empty());
         let indexes: Vec<u64> = printed.clone().map(|result| result.index).collect();
-        let (inputs, root) =
-            (items(&self.connection.cx.batches(), self.id, &indexes).await?, spec.input_root());
+        let (inputs, layout) =
+            (items(&self.connection.cx.batches(), self.id, &indexes).await?, spec.layout());
         let files = printed.zip(inputs).map(|(ItemResult { index, end, .. }, item)| {
-            let path = item.name(*index, root.as_deref());
+            let path = item.name(*index, &layout);
             (*index, NamedFile { path, is_executable: false, content: end.output.clone() })
         });
         Ok(files.collect())

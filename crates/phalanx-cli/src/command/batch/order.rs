@@ -3,7 +3,7 @@
 //! A slow item holds back every later result. When too many are held, those of the last items are dropped,
 //! and read from the cluster again when their turn comes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_batch::internal::ItemResult;
 use phalanx_jobs::items::Content;
@@ -24,6 +24,8 @@ pub(super) struct ReorderBuffer {
     dropped: Option<(u64, u64)>,
     /// The rounds of the released failures, which `batch retry` may supersede.
     failures: BTreeMap<u64, u32>,
+    /// The index at which the order starts, and the earlier items that have been released.
+    start: (u64, BTreeSet<u64>),
 }
 
 fn size_of(result: &ItemResult) -> usize {
@@ -37,6 +39,11 @@ impl ReorderBuffer {
         Self { bytes_max, ..Self::default() }
     }
 
+    /// Releases the results below `index` as they arrive, because the others may have expired.
+    pub(super) fn start_at(&mut self, index: u64) {
+        (self.start.0, self.next) = (index, index);
+    }
+
     /// Takes the results that were read from `cursor`, and returns those whose turn has come. If `is_last` is
     /// set, items without a result are skipped. Also returns the cursor from which to read again, if any.
     pub(super) fn push(
@@ -48,7 +55,8 @@ impl ReorderBuffer {
         let mut released = Vec::new();
         for result in results {
             if result.index < self.next {
-                if self.failures.get(&result.index).is_some_and(|round| *round < result.round) {
+                let is_new = result.index < self.start.0 && self.start.1.insert(result.index);
+                if is_new || self.failures.get(&result.index).is_some_and(|round| *round < result.round) {
                     self.release(result, &mut released);
                 }
             } else if self.dropped.is_some_and(|(lowest, _)| result.index >= lowest) {

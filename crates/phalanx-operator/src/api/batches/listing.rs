@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::find;
-use super::results::{check_not_pipeline, items, page};
+use super::results::{check_not_pipeline, expiry_warning, items, page};
 use super::running::{running_items, stopped_attempts};
 use super::views::AttemptView;
 use crate::api::{ApiOperation, Context, Notice, Spec};
@@ -34,6 +34,9 @@ pub struct ItemRow {
     pub state: String,
     /// The item's values, if it is a command and the caller may run it.
     pub values: Vec<String>,
+    /// Whether the result comes from the cache, so that the item has no attempt.
+    #[serde(default)]
+    pub cached: bool,
     pub worker: Option<String>,
     pub attempt: Option<u32>,
     pub started: Option<String>,
@@ -41,6 +44,8 @@ pub struct ItemRow {
     pub cpu_seconds: Option<f64>,
     /// The highest measured memory in bytes.
     pub peak_memory: Option<u64>,
+    /// Null unless the attempt has failed, or has succeeded with changed settings or raised memory.
+    pub settings: Option<super::SettingsView>,
     /// The category of the attempt's failure.
     pub cause: Option<String>,
     /// The standard output of a command that has ended, if it is text of at most 1 KiB and the caller may read it.
@@ -50,6 +55,9 @@ pub struct ItemRow {
 impl ItemRow {
     fn new(index: u64, state: &str, attempt: Option<AttemptView>) -> Self {
         let row = Self { item: index + 1, state: state.to_owned(), ..Self::default() };
+        if attempt.as_ref().is_some_and(|attempt| attempt.cached) {
+            return Self { cached: true, ..row };
+        }
         let Some(AttemptView { attempt, cause, worker, started, seconds, cpu_seconds, peak_memory, .. }) =
             attempt
         else {
@@ -161,6 +169,12 @@ impl ItemLister {
         }
         let (batches, batch, next) = (cx.batches(), find(cx, &query.name).await?, query.after.unwrap_or(0));
         check_not_pipeline(&batch)?;
+        let expired = batch.totals.expired();
+        expiry_warning(&batch)
+            .filter(|_| next < expired.intact_from)
+            .into_iter()
+            .for_each(|text| cx.warn(text));
+        let next = next.max(expired.items);
         let has_text = match batches.call(Request::Items(batch.id, Vec::new())).await {
             Err(error) if error.kind() == BatchErrorKind::Denied => false,
             response => response.map(|_| matches!(&*batch.spec.class.name, "process" | "docker"))?,
@@ -225,18 +239,23 @@ impl ItemLister {
         let is_dense = query.state.is_empty() && query.worker.is_none();
         let size = query.limit.filter(|_| is_dense).unwrap_or(WINDOW_MAX).min(WINDOW_MAX);
         self.end = if is_dense { self.batch.items.min(first + size as u64) } else { self.batch.items };
+        let expired = self.batch.totals.expired();
+        // Below that index, an item without a retained attempt may have had a result.
+        let is_doubtful = first < expired.intact_from;
+        self.end = if is_doubtful { self.end.min(expired.intact_from) } else { self.end };
         // The results are read last, so that an item that ends meanwhile is not taken for waiting.
         let running = running_items(&self.batches, id, first..self.end).await?;
         self.is_complete &=
             running.is_known || is_dense || !(query.wants("running") || query.wants("waiting"));
         self.idle_state = match (self.batch.state.is_finished(), running.is_known) {
+            _ if is_doubtful => "unknown",
             (true, _) => "unfinished",
             (false, true) => "waiting",
             (false, false) => "unknown",
         };
         self.window =
             running.items.iter().map(|it| (it.index, ItemRow::running(it, running.now_ms))).collect();
-        let mut next = (!only_running).then_some(0);
+        let mut next = (!only_running).then_some(expired.pages);
         while let Some(cursor) = next {
             let filter = Filter::Summaries { first, end: self.end, only_failed };
             let (results, after) = page(&self.batches, id, cursor, filter).await?;
@@ -268,6 +287,7 @@ impl ItemLister {
         if let (Content::Inline(output), true) = (&result.end.output, self.has_text && has_run) {
             row.output = String::from_utf8(output.to_vec()).ok();
         }
+        row.settings = result.settings().map(Into::into);
         self.window.insert(result.index, row);
     }
 }

@@ -100,6 +100,13 @@ pub async fn attempts(batches: &Batches, batch: &Status, number: u64) -> Result<
     Ok(attempts)
 }
 
+/// Returns the warning for a reader that starts after the expired results of a queue.
+#[must_use]
+pub fn expiry_warning(batch: &Status) -> Option<String> {
+    let (count, Status { items, spec, .. }) = (batch.totals.expired().results, batch);
+    (count > 0).then(|| format!("the results of {count} of {items} items of {} have expired", spec.name))
+}
+
 pub(super) fn check_not_pipeline(batch: &Status) -> Result<(), ApiError> {
     let Some(step) = batch.steps.first() else { return Ok(()) };
     let (name, step) = (&batch.spec.name, &step.spec.name);
@@ -229,10 +236,12 @@ impl ApiOperation for ListBatchResults {
     async fn run(self, cx: &Context) -> Result<Vec<ItemView>, ApiError> {
         let invalid = || ApiError::usage("after: expected the cursor of the previous page");
         let after = self.after.map(|text| parse_cursor(&text).ok_or_else(invalid)).transpose()?;
-        let (batches, id) = (cx.batches(), find(cx, &self.name).await?.id);
+        let (batches, batch) = (cx.batches(), find(cx, &self.name).await?);
+        let (id, first) = (batch.id, after.map_or(batch.totals.expired().pages, |after| after.0));
+        expiry_warning(&batch).filter(|_| after.is_none()).into_iter().for_each(|text| cx.warn(text));
         let filter = if self.failed { Filter::Failed } else { Filter::Final };
         let (limit, mut rows) = (self.limit.unwrap_or(usize::MAX), Vec::new());
-        let (mut next, mut seen) = (Some(after.map_or(0, |after| after.0)), after.map(|after| after.1));
+        let (mut next, mut seen) = (Some(first), after.map(|after| after.1));
         while let Some(cursor) = next.filter(|_| rows.len() <= limit) {
             let (results, following) = page(&batches, id, cursor, filter).await?;
             // If a retry has superseded the last result, some are repeated, but none is skipped.
@@ -351,11 +360,11 @@ impl ApiOperation for GetBatchTimeline {
 /// Returns the last `limit` attempts of a batch, without their contents.
 async fn timings(batches: &Batches, batch: &Status, limit: usize) -> Result<Vec<ItemResult>, ApiError> {
     // A page holds one attempt or thousands, so look back further until there are enough.
-    let mut pages = 4_u64;
+    let (mut pages, oldest) = (4_u64, batch.totals.expired().pages);
     loop {
-        let first = batch.pages.saturating_sub(pages);
+        let first = batch.pages.saturating_sub(pages).max(oldest);
         let results = latest(batches, batch, first, Filter::Timings, limit).await?;
-        if first == 0 || results.len() >= limit {
+        if first == oldest || results.len() >= limit {
             return Ok(results);
         }
         pages = pages.saturating_mul(4);

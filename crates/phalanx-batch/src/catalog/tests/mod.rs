@@ -1,5 +1,7 @@
 //! Tests of the catalog on a real control node that has no scheduler.
 
+mod compaction;
+
 use std::future::ready;
 
 use futures_util::future::BoxFuture;
@@ -8,7 +10,7 @@ use phalanx_base::fields::UnknownField;
 use phalanx_consensus::internal::RestoreRules;
 use phalanx_data::{KnownSet, SetName};
 use phalanx_jobs::WorkerHandle;
-use phalanx_jobs::items::{Command, Item, ItemEnd, NamedFile, Piece, Word};
+use phalanx_jobs::items::{Command, Content, Item, ItemEnd, NamedFile, Piece, Word};
 use phalanx_jobs::wire::ClassId;
 use phalanx_node::internal::{ControlOptions, Running, Setup};
 use phalanx_transport::Secret;
@@ -271,7 +273,7 @@ async fn template_is_hidden_and_outlives_its_runs() {
     assert!(catalog.hold_template(Transaction::new(), template, "eve").is_err());
     apply(catalog.hold_template(Transaction::new(), template, "ada").unwrap(), 26).await;
     assert!(catalog.change(template, Change::Remove).await.is_err());
-    apply(catalog.instantiate(Transaction::new(), template, run, "night", "ada").await.unwrap(), 0).await;
+    apply(catalog.instantiate(Transaction::new(), template, run, ("night", ""), "ada").await.unwrap(), 0).await;
     assert_eq!(Vec::from_iter(catalog.groups(|_| true).iter().map(Group::name)), ["b", "night"]);
 
     apply(catalog.release_template(Transaction::new(), template), 3).await;

@@ -1,0 +1,165 @@
+//! Lists the chunks to which a batch refers. A [sweep](super::sweep) deletes any others, so every field that can hold
+//! a [`Content`] must be visited here.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use futures_util::TryStreamExt;
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, Content, ItemEnd, TreeEntry, read_tree};
+
+use super::archive::Series;
+use super::layout::{CHECKPOINT, Node, STOPPED, child_key, decode};
+use super::stopped::Record;
+use super::tree_store::TreeStore;
+use super::{Catalog, Group, Stored};
+use crate::error::BatchError;
+use crate::model::{ItemResult, Items};
+
+/// Adds the chunks of one batch to a set.
+pub(super) struct References<'a> {
+    pub(super) catalog: &'a Catalog,
+    pub(super) id: BatchId,
+    pub(super) stored: &'a Stored,
+    pub(super) chunks: &'a mut BTreeSet<ChunkHash>,
+}
+
+impl<'a> References<'a> {
+    fn store(&self) -> TreeStore<'a> {
+        TreeStore::new(&self.catalog.0.files, self.id, &self.stored.root.spec)
+    }
+
+    /// Adds everything that has neither expired nor been released.
+    pub(super) async fn add_live(&mut self, group: &Group) -> Result<(), BatchError> {
+        let (catalog, id, Stored { entry, archive, root, .. }) = (self.catalog, self.id, self.stored);
+        for spec in [&root.spec, &entry.header.spec] {
+            if root.template.is_some() && spec.uploads() == root.spec.uploads() {
+                continue;
+            }
+            for tree in spec
+                .uploads()
+                .into_iter()
+                .flat_map(|it| it.shared.into_iter().chain([it.tree]))
+                .collect::<Vec<_>>()
+            {
+                self.add_tree(&tree).await?;
+            }
+            for file in spec.command().unwrap_or_default().uploads {
+                self.add(&file.content).await?;
+            }
+        }
+        let checkpoint = catalog.value::<(Content, u64)>(child_key(id, CHECKPOINT)).await?.map(|it| it.0);
+        let inputs = entry.header.spec.step.as_ref().and_then(|step| step.inputs.clone());
+        for content in [checkpoint, archive.checkpoint.clone(), inputs] {
+            self.add(&content.unwrap_or_default()).await?;
+        }
+        for record in catalog.keys(id, STOPPED, String::new(), u64::MAX).await? {
+            let (.., content): Record = decode(&record.value)?;
+            self.add(&content).await?;
+            self.add_attempt(decode::<ItemResult>(&catalog.fetch(id, content).await?)?.end, true).await?;
+        }
+        // A schedule's template holds the other items of a run, like its uploads.
+        let items = if root.template.is_some() { self.stored.fed.items } else { entry.header.items };
+        self.add_pages(Series::Items, archive.floors[1]..items, !group.has_released_input(self.stored))
+            .await?;
+        self.add_pages(Series::Results, archive.floors[0]..entry.progress.pages, !group.is_released(id)).await
+    }
+
+    /// Adds pages and their contents. The files that steps pass to each other are added only `with_files`.
+    pub(super) async fn add_pages(
+        &mut self,
+        series: Series,
+        mut rest: Range<u64>,
+        with_files: bool,
+    ) -> Result<(), BatchError> {
+        while !rest.is_empty() {
+            let mut path = Vec::new();
+            let note = |node: &Node| {
+                path.push(node.content.clone());
+                true
+            };
+            for page in self.catalog.pages(self.id, series, rest.clone(), note).await? {
+                self.add(&page.content).await?;
+                let bytes = self.catalog.fetch(self.id, page.content).await?;
+                if series == Series::Results {
+                    for result in decode::<Vec<ItemResult>>(&bytes)? {
+                        self.add_attempt(result.end, with_files).await?;
+                    }
+                } else if with_files {
+                    self.add_items(
+                        decode(&bytes)?,
+                        rest.start - page.positions.start..rest.end - page.positions.start,
+                    )
+                    .await?;
+                }
+                rest.start = page.positions.end;
+            }
+            for list in path {
+                self.add(&list).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_items(&mut self, items: Items, offsets: Range<u64>) -> Result<(), BatchError> {
+        let (Items::List(items), layout) = (items, self.stored.root.spec.layout()) else { return Ok(()) };
+        for item in items.into_iter().take(offsets.end as usize).skip(offsets.start as usize) {
+            for content in layout.contents(&item) {
+                self.add(&content).await?;
+            }
+            if let Some(tree) = layout.file_list(&item).and_then(|list| list.tree) {
+                self.add_tree(&tree).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_attempt(&mut self, mut end: ItemEnd, with_files: bool) -> Result<(), BatchError> {
+        let with_files = with_files || end.failure.is_some();
+        self.add(&end.log).await?;
+        // Without collected files, the output is what a step passes on.
+        if with_files || !end.files.is_empty() {
+            self.add(&end.output).await?;
+        }
+        if !with_files {
+            return self.add(&end.tree().unwrap_or_default()).await;
+        }
+        self.add_files(&end).await?;
+        end.files.clear();
+        let store = self.store();
+        end.load_partial_files(&store).await.map_err(|error| store.explain(error))?;
+        self.add_files(&end).await
+    }
+
+    async fn add_files(&mut self, end: &ItemEnd) -> Result<(), BatchError> {
+        if let Some(tree) = end.tree() {
+            return self.add_tree(&tree).await;
+        }
+        for file in &end.files {
+            self.add(&file.content).await?;
+        }
+        Ok(())
+    }
+
+    async fn add_tree(&mut self, tree: &Content) -> Result<(), BatchError> {
+        let store = self.store();
+        let mut entries = read_tree(tree, &store);
+        while let Some(entry) = entries.try_next().await.map_err(|error| store.explain(error))? {
+            if let TreeEntry::File(file, _) = entry {
+                self.add(&file.content).await?;
+            }
+        }
+        self.add(tree).await
+    }
+
+    async fn add(&mut self, content: &Content) -> Result<(), BatchError> {
+        match *content {
+            Content::Inline(_) => {}
+            Content::Stored { len, hash } if len <= CHUNK_BYTES as u64 => _ = self.chunks.insert(hash),
+            Content::Stored { .. } => {
+                let store = self.store();
+                self.chunks.extend(content.chunks(&store).await.map_err(|error| store.explain(error))?);
+            }
+        }
+        Ok(())
+    }
+}

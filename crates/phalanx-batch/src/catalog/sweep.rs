@@ -1,0 +1,223 @@
+//! Deletes the files of expired results and of temporary steps, by mark and sweep.
+//!
+//! Equal chunks are stored once, so a result that is not recorded yet may need a chunk of an expired one. A sweep
+//! therefore has the nodes watch the holder's writes, and waits until every item that may have run before has a result.
+//! It then lists the references, and the nodes delete the other chunks unless they were written meanwhile.
+//!
+//! Nothing is stored about a sweep. The chunks that an interrupted one leaves behind count as orphans.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use phalanx_base::NodeId;
+use phalanx_consensus::Transaction;
+use phalanx_jobs::items::{BatchId, ChunkHash};
+use tokio::time::Instant;
+
+use super::archive::Series;
+use super::layout::Archive;
+use super::references::References;
+use super::{Catalog, Group, Stored};
+use crate::engine::Checkpoint;
+use crate::error::{BatchError, BatchErrorKind};
+use crate::model::BatchState;
+
+/// The bounds of a sweep's wait for the clients that have sent files, and have not added their items yet.
+const GRACE_MIN: Duration = Duration::from_secs(5);
+const GRACE_MAX: Duration = Duration::from_secs(6 * 3_600);
+
+/// How long a chunk is kept if no reference to it has been seen. It may belong to a slow upload.
+const ORPHAN_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
+
+impl Group {
+    /// Returns whether a step is temporary, and all steps that read it have succeeded.
+    pub(crate) fn is_released(&self, id: BatchId) -> bool {
+        let members = || self.members.iter().map(|(member, it)| (*member, &it.root.spec, it.entry.state()));
+        let mut readers = members()
+            .filter(|(_, spec, _)| {
+                spec.step.iter().any(|step| step.upstream().any(|name| step.id_of(name) == id))
+            })
+            .peekable();
+        members().any(|(member, spec, _)| member == id && spec.is_temporary() && spec.data_set.is_none())
+            && !self.lacks_steps()
+            && readers.peek().is_some()
+            && readers.all(|(.., state)| state == BatchState::Succeeded)
+    }
+
+    /// Returns whether the items of a step are the files of a released one.
+    pub(crate) fn has_released_input(&self, stored: &Stored) -> bool {
+        stored
+            .root
+            .spec
+            .step
+            .iter()
+            .any(|step| step.each.iter().any(|name| self.is_released(step.id_of(name))))
+    }
+}
+
+/// The sweeps of one holder.
+#[derive(Default)]
+pub(super) struct Sweeper {
+    /// The chunks that have lost a reference, until they turn out to have another, or no node lists them.
+    garbage: BTreeSet<ChunkHash>,
+    /// The temporary steps whose files are in the garbage.
+    steps: BTreeSet<BatchId>,
+    /// When each of the other unreferenced chunks was first seen.
+    orphans: BTreeMap<ChunkHash, Instant>,
+    watch: Option<Watch>,
+}
+
+struct Watch {
+    token: u64,
+    nodes: Vec<NodeId>,
+    due: Instant,
+    /// For each batch, the index from which no item had been granted when the watch began.
+    limits: Vec<(BatchId, u64)>,
+}
+
+impl Sweeper {
+    /// Notes the chunks of pages that are about to lose their files.
+    pub(super) async fn discard(
+        &mut self,
+        catalog: &Catalog,
+        id: BatchId,
+        series: Series,
+        positions: Range<u64>,
+    ) -> Result<(), BatchError> {
+        let stored = &*catalog.get(id)?;
+        if stored.root.spec.data_set.is_some() {
+            return Ok(());
+        }
+        let mut references = References { catalog, id, stored, chunks: &mut self.garbage };
+        match references.add_pages(series, positions, true).await {
+            Err(error) if error.kind() == BatchErrorKind::Unavailable => Err(error),
+            // An interrupted predecessor may have deleted a part.
+            _ => Ok(()),
+        }
+    }
+
+    /// Starts or finishes a sweep, if that is due.
+    pub(super) async fn advance(
+        &mut self,
+        catalog: &Catalog,
+        group: &Group,
+        now: Instant,
+    ) -> Result<(), BatchError> {
+        for (id, stored) in &group.members {
+            if stored.archive.is_swept || !group.is_released(*id) {
+                continue;
+            } else if !self.steps.contains(id) {
+                self.discard(
+                    catalog,
+                    *id,
+                    Series::Results,
+                    stored.archive.floors[0]..stored.entry.progress.pages,
+                )
+                .await?;
+                self.steps.insert(*id);
+            } else if self.garbage.is_empty() {
+                let archive = Archive { is_swept: true, ..stored.archive.clone() };
+                catalog.save_archive(Transaction::new(), *id, stored, &archive).await?;
+            }
+        }
+        let grace =
+            if group.is_queue() { group.retention().map_or(GRACE_MAX, |it| it / 2) } else { GRACE_MIN };
+        let grace = grace.min(GRACE_MAX);
+        match self.watch.take_if(|watch| watch.due <= now) {
+            Some(watch) if catalog.has_passed(&watch.limits).await? => {
+                self.sweep(catalog, group.id, &watch, now).await?
+            }
+            Some(watch) => self.watch = Some(Watch { due: now + grace / 4, ..watch }),
+            None if self.watch.is_none() && !self.garbage.is_empty() => {
+                let (token, mut limits) = (catalog.0.entropy.bits64(), Vec::new());
+                let nodes = catalog.0.files.watch_writes(group.id, token).await;
+                catalog.catch_up().await?;
+                for (id, _) in &group.members {
+                    let (stored, checkpoint) = catalog.current(*id).await?;
+                    limits.extend(checkpoint.map(|it| (*id, it.limit().min(stored.entry.header.items))));
+                }
+                self.watch = Some(Watch { token, nodes, due: now + grace, limits });
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    async fn sweep(
+        &mut self,
+        catalog: &Catalog,
+        holder: BatchId,
+        watch: &Watch,
+        now: Instant,
+    ) -> Result<(), BatchError> {
+        catalog.catch_up().await?;
+        let (group, files, mut live) = (catalog.group(holder)?, &catalog.0.files, BTreeSet::new());
+        // A backup that starts after this check has no reference that `group` has dropped.
+        if group.lacks_steps() || catalog.is_disputed() || files.is_held(holder).await {
+            return Ok(());
+        }
+        for (id, stored) in &group.members {
+            References { catalog, id: *id, stored, chunks: &mut live }.add_live(&group).await?;
+        }
+        let (mut garbage, mut orphans) = (BTreeSet::new(), BTreeMap::new());
+        for node in &watch.nodes {
+            let is_due = |hash: &ChunkHash| {
+                if live.contains(hash) {
+                    false
+                } else if self.garbage.contains(hash) {
+                    garbage.insert(*hash);
+                    true
+                } else {
+                    let since = *orphans.entry(*hash).or_insert(*self.orphans.get(hash).unwrap_or(&now));
+                    now >= since + ORPHAN_LIFETIME
+                }
+            };
+            if !files.release(node, holder, watch.token, is_due).await {
+                garbage.extend(self.garbage.difference(&live));
+            }
+        }
+        (self.garbage, self.orphans) = (garbage, orphans);
+        Ok(())
+    }
+}
+
+impl Catalog {
+    /// Replaces the error for a chunk that no node has, if a sweep may have deleted it.
+    pub(crate) fn explain_loss(&self, id: BatchId, stored: &Stored, error: BatchError) -> BatchError {
+        let spec = &stored.root.spec;
+        if error.kind() != BatchErrorKind::Storage {
+            error
+        } else if self.group(spec.group_id(id)).is_ok_and(|group| group.is_released(id)) {
+            BatchError::expired(format!(
+                "the files of {} were deleted, because the step is temporary",
+                spec.name
+            ))
+        } else if stored.archive.floors[0] > 0 {
+            BatchError::new(error.kind(), format!("{error}; its result may have expired while it was read"))
+        } else {
+            error
+        }
+    }
+
+    /// Returns a batch, and the recorded state of its items unless it has finished.
+    async fn current(&self, id: BatchId) -> Result<(Arc<Stored>, Option<Checkpoint>), BatchError> {
+        let stored = self.get(id)?;
+        if stored.entry.state().is_finished() {
+            return Ok((stored, None));
+        }
+        let checkpoint = self.restore(id, &stored.entry, self.checkpoint(id).await?.as_ref()).await?;
+        Ok((stored, Some(checkpoint)))
+    }
+
+    async fn has_passed(&self, limits: &[(BatchId, u64)]) -> Result<bool, BatchError> {
+        for (id, limit) in limits {
+            let (stored, checkpoint) = self.current(*id).await?;
+            if checkpoint.is_some_and(|it| it.tally.in_round(&stored.entry.header).first_open() < *limit) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,203 @@
+//! Tests of merged pages, retention and sweeps.
+
+use std::time::Duration;
+
+use phalanx_jobs::items::{Cause, ItemFailure};
+use tokio::time::Instant;
+
+use super::super::archive::MERGED_PAGES;
+use super::super::compactor::Compactor;
+use super::*;
+use crate::retention::Retention;
+
+const QUEUE: BatchId = BatchId(5);
+const RETENTION: Duration = Duration::from_secs(7_200);
+
+/// A queue that has a retention, and the test as its scheduler.
+struct Queue {
+    _node: Arc<Running>,
+    catalog: Catalog,
+    epoch: u64,
+    compactor: Compactor,
+    now: Instant,
+}
+
+impl Queue {
+    async fn start(items: u64) -> Self {
+        let (_node, catalog) = start().await;
+        let mut spec = Spec::new("queue".to_owned(), ClassId { name: "class".into(), version: 1 });
+        spec.fields.set(&Retention(RETENTION)).unwrap();
+        catalog.create(QUEUE, &spec, "ada", &range(items), Some(Start { is_open: true })).await.unwrap();
+        until("the cluster is upgraded", async || catalog.0.files.is_upgraded()).await;
+        let epoch = catalog.claim(QUEUE).await.unwrap().epoch;
+        Self { _node, catalog, epoch, compactor: Compactor::default(), now: Instant::now() }
+    }
+
+    fn stored(&self) -> Arc<Stored> {
+        self.catalog.get(QUEUE).unwrap()
+    }
+
+    async fn record(&self, index: u64, end: ItemEnd) {
+        let mut commit =
+            Commit { progress: self.stored().entry.progress.clone(), ..commit(0, index..index + 1, 0) };
+        let Totals { succeeded, failed, .. } = &mut commit.progress.totals;
+        *end.failure.as_ref().map_or(succeeded, |_| failed) += 1;
+        commit.results[0].end = end;
+        self.catalog.record(QUEUE, self.epoch, &commit).await.unwrap();
+        self.catalog.update().await.unwrap();
+    }
+
+    async fn read(&self, cursor: u64, filter: Filter) -> Result<Vec<u64>, BatchError> {
+        let (stored, mut indexes) = (self.stored(), Vec::new());
+        let mut cursor = self.catalog.first_page(QUEUE, &stored, cursor, filter).await?;
+        while cursor < stored.entry.progress.pages {
+            let (results, next) = self.catalog.scan(QUEUE, &stored, cursor, filter).await?;
+            indexes.extend(results.iter().map(|result| result.index));
+            cursor = next;
+        }
+        Ok(indexes)
+    }
+
+    /// Lets eighths of the retention pass.
+    async fn pass(&mut self, ticks: u32) {
+        for _ in 0..ticks {
+            self.now += RETENTION / 8;
+            self.compactor.advance(&self.catalog, QUEUE, || self.now).await.unwrap();
+        }
+    }
+}
+
+fn end(is_failure: bool) -> ItemEnd {
+    ItemEnd { failure: is_failure.then(|| ItemFailure::new(Cause::Exit(1), "")), ..ItemEnd::default() }
+}
+
+async fn check_state_is_bounded(commits: u64, merged_pages: u64) {
+    let (queue, mut early) = (Queue::start(commits).await, 0);
+    for index in 0..commits {
+        queue.record(index, end(index % 100 == 7)).await;
+        queue.catalog.merge(QUEUE, merged_pages).await.unwrap();
+        early = if index < commits / 10 { queue.catalog.0.state.local_status().bytes } else { early };
+    }
+    let late = queue.catalog.0.state.local_status().bytes;
+    assert!(late <= 2 * early, "the state has grown from {early} to {late} bytes");
+    assert!(queue.read(0, Filter::Final).await.unwrap().into_iter().eq(0..commits));
+    assert!(queue.read(0, Filter::Failed).await.unwrap().into_iter().eq((7..commits).step_by(100)));
+
+    queue.catalog.0.nodes.lock().await.clear();
+    assert_eq!(queue.read(0, Filter::Item(commits / 2)).await.unwrap(), [commits / 2]);
+    assert!(queue.catalog.0.nodes.lock().await.len() <= 3, "a lookup reads one path of the tree");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn state_at_most_doubles_with_ten_times_the_commits() {
+    check_state_is_bounded(300, 8).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn state_after_100_000_commits_is_at_most_twice_that_after_10_000() {
+    check_state_is_bounded(100_000, MERGED_PAGES).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cursors_and_items_survive_merging_and_nothing_outlives_the_retention() {
+    let mut queue = Queue::start(0).await;
+    let (catalog, empty) = (queue.catalog.clone(), queue.stored().bytes());
+    for index in 0..40 {
+        catalog.add(QUEUE, index.into(), &range(1), true).await.unwrap();
+        queue.record(index, end(false)).await;
+    }
+    // One of two concurrent merges may fail its condition.
+    let _ = tokio::join!(catalog.merge(QUEUE, 2), catalog.merge(QUEUE, 2));
+    assert!(queue.stored().archive.roots.iter().all(|roots| !roots.is_empty()));
+    for at in 0..40 {
+        assert!(queue.read(at, Filter::Final).await.unwrap().into_iter().eq(at..40));
+        assert_eq!(catalog.items(QUEUE, at).await, Ok((at, range(1))));
+    }
+    queue.pass(10).await;
+    assert_eq!(queue.read(0, Filter::Final).await.unwrap().len(), 40);
+    assert_eq!(catalog.add(QUEUE, 3, &range(1), true).await, Ok((3, true)));
+    queue.pass(1).await;
+    assert!(queue.read(39, Filter::Final).await.unwrap_err().is_expired());
+    assert!(catalog.items(QUEUE, 0).await.unwrap_err().is_expired());
+    let keys = catalog.0.state.local_entries(layout::root_key(QUEUE)).await.unwrap();
+    assert_eq!((keys.len(), queue.stored().bytes()), (4, empty));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn takeover_and_retry_never_reopen_an_expired_item() {
+    let mut queue = Queue::start(5).await;
+    for index in [0, 1, 3] {
+        queue.record(index, end(index > 0)).await;
+    }
+    queue.pass(11).await;
+    queue.record(2, end(true)).await;
+    assert_eq!(queue.read(0, Filter::Item(2)).await, Ok(vec![2]));
+    let sent = encode(&queue.read(0, Filter::Item(3)).await.unwrap_err());
+    assert!(decode::<BatchError>(&sent).unwrap().is_expired());
+
+    queue.catalog.change(QUEUE, Change::Retry(0)).await.unwrap();
+    for _ in 0..2 {
+        let entry = queue.catalog.claim(QUEUE).await.unwrap().entry;
+        let tally = queue.catalog.restore(QUEUE, &entry, None).await.unwrap().tally.in_round(&entry.header);
+        assert!((0..5).filter(|index| tally.is_done(*index)).eq(0..2));
+        assert_eq!((entry.failed(), entry.unfinished(), entry.header.expired.items), (1, 3, 2));
+        queue.pass(11).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sweep_spares_files_that_are_shared_or_still_being_added() {
+    let mut queue = Queue::start(4).await;
+    let store = queue.catalog.0.files.store(QUEUE, None);
+    let write = async |byte: u64| Content::write(&*store, &vec![byte as u8; 300_000]).await.unwrap();
+    let files = futures_util::future::join_all((0..4).map(write)).await;
+    let output = |at: u64| ItemEnd { output: files[at as usize].clone(), ..ItemEnd::default() };
+    for index in 0..3 {
+        queue.record(index, output(index)).await;
+    }
+    queue.pass(11).await;
+    queue.record(3, output(1)).await;
+    write(2).await;
+    queue.pass(4).await;
+    for (file, is_kept) in files.iter().zip([false, true, true, true]) {
+        assert_eq!(file.read(&*store).await.is_ok(), is_kept);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_batch_expires_after_its_retention() {
+    let queue = Queue::start(0).await;
+    queue.catalog.change(QUEUE, Change::Close).await.unwrap();
+    for hour in 0..=2 {
+        queue.catalog.count_hour(ready(())).await.unwrap();
+        queue.catalog.update().await.unwrap();
+        assert_eq!(queue.catalog.get(QUEUE).is_ok(), hour < 2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn run_expires_only_once_its_schedule_no_longer_keeps_it() {
+    let ((_node, catalog), template, runs) = (start().await, BatchId(2), [BatchId(3), BatchId(4)]);
+    let apply = async |transaction| {
+        catalog.0.state.commit(transaction).await.unwrap();
+        catalog.update().await.unwrap();
+    };
+    create(&catalog, template, "template", None).await.unwrap();
+    apply(Transaction::new().put("schedule/monthly", crate::schedule::tests::record_with_run(runs[0]))).await;
+    apply(catalog.hold_template(Transaction::new(), template, "ada").unwrap()).await;
+    for run in runs {
+        apply(
+            catalog
+                .instantiate(Transaction::new(), template, run, (&run.to_string(), ""), "ada")
+                .await
+                .unwrap(),
+        )
+        .await;
+        catalog.change(run, Change::Cancel).await.unwrap();
+    }
+    for _ in 0..7 * 24 + 2 {
+        catalog.count_hour(ready(())).await.unwrap();
+    }
+    assert_eq!(runs.map(|run| catalog.get(run).is_ok()), [true, false]);
+}
