@@ -188,6 +188,22 @@ impl Vault {
         values.check().map(|()| values)
     }
 
+    /// Returns a MAC that identifies the values, and does not help to guess them without the cluster secret.
+    #[must_use]
+    pub fn fingerprint(&self, values: &SecretValues) -> Option<Vec<u8>> {
+        use ring::hkdf::{HKDF_SHA256, Salt};
+        use ring::hmac::{HMAC_SHA256, Key, sign};
+
+        if values.0.is_empty() {
+            return Some(Vec::new());
+        }
+        let keys = self.0.credential.encryption_keys();
+        let secret =
+            Salt::new(HKDF_SHA256, b"phalanx vault fingerprint").extract(keys.first()?.bytes.as_slice());
+        let key = Key::from(secret.expand(&[], HMAC_SHA256).ok()?);
+        Some(values.0.iter().flat_map(|(_, value)| sign(&key, value).as_ref().to_vec()).collect())
+    }
+
     /// Like [`resolve`](Self::resolve), for the encoded task of a stored job.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use phalanx_batch::internal::{Backend, BatchService, Principal, Spec};
+use phalanx_batch::internal::{Backend, BatchService, Principal, ResultStore, Spec};
 use phalanx_batch::{BatchBuilder, Batches};
 use phalanx_jobs::JobClass;
 
@@ -46,6 +46,11 @@ impl Control {
     #[doc(hidden)]
     pub fn batch_backend(&self, principal: Arc<dyn Principal>) -> Arc<dyn Backend> {
         self.node.service::<BatchService>().backend(principal)
+    }
+
+    #[doc(hidden)]
+    pub fn set_result_store(&self, store: Arc<dyn ResultStore>) {
+        self.node.service::<BatchService>().set_result_store(store);
     }
 
     #[doc(hidden)]

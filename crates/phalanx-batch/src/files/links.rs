@@ -2,7 +2,7 @@
 //!
 //! A *link* names the holder that has a chunk's bytes, its *target*. The target syncs a *backlink* before the link is
 //! written. Before a target is deleted, each linked chunk moves to one of the holders that link to it, and the others
-//! link to that one. So there are no reference counts and no chains of links, and only whole holders are deleted.
+//! link to that one. So there are no reference counts and no chains of links.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ type Moves = BTreeMap<(u64, ChunkHash), Vec<BatchId>>;
 #[derive(Default)]
 pub(super) struct Links {
     /// The prefixes of each source's hashes, so that a search opens only the holders that are likely to match.
-    filters: BTreeMap<BatchId, BTreeSet<u32>>,
+    pub(super) filters: BTreeMap<BatchId, BTreeSet<u32>>,
     /// The remaining work of the current removal.
     removal: Option<(BatchId, Moves)>,
     /// The damaged holders whose links and backlinks have been restored.
@@ -192,7 +192,7 @@ impl Disk {
         })
     }
 
-    fn move_chunks(
+    pub(super) fn move_chunks(
         &mut self,
         target: BatchId,
         chunks: &[(ChunkHash, Bytes, Vec<BatchId>)],

@@ -6,6 +6,7 @@ use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, ChunkStore, ContentError, Inpu
 use serde::Serialize;
 
 /// An operation of a [`ChunkStore`]. Only the result of a get is not empty.
+#[derive(Clone)]
 pub(super) enum Transfer {
     Put(Bytes),
     Get(ChunkHash),

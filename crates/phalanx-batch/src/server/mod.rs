@@ -1,5 +1,6 @@
 //! Starts the batch service on a node, and serves the requests of clients on a control node.
 
+mod amendments;
 mod items;
 mod metrics;
 mod pipelines;
@@ -25,6 +26,7 @@ use crate::engine::{Schedulers, start_runner};
 use crate::error::BatchError;
 use crate::files::{Courier, Files, Peers};
 use crate::model::{BatchState, Spec};
+use crate::reuse::ResultStore;
 use crate::schedule::ScheduleService;
 use session::{Parts, Session};
 
@@ -51,6 +53,7 @@ pub fn start_on_control(
     let files = Files::start(cx, data);
     let catalog = Catalog::start(cx, files.clone());
     files.maintain(cx, catalog.clone());
+    cx.spawn(catalog.clone().compact(cx.owned(|name: &String| hashed_key(name))));
     let schedulers = Schedulers::start(cx, catalog.clone(), files.clone(), vault);
     let schedules = ScheduleService::start(cx, catalog.clone());
     let artifacts = Artifacts::start(cx, catalog.clone(), files.clone(), jobs);
@@ -81,6 +84,11 @@ impl BatchService {
         Batches::new(self.backend(Arc::new(Application)), self.0.entropy.clone(), self.0.spawn.clone())
     }
 
+    /// Makes this node keep cached results in `store` instead of the cluster. Call it once, before the first batch.
+    pub fn set_result_store(&self, store: Arc<dyn ResultStore>) {
+        self.0.parts.files.set_result_store(store);
+    }
+
     /// Returns a backend that serves requests on behalf of `principal`.
     pub fn backend(&self, principal: Arc<dyn Principal>) -> Arc<dyn Backend> {
         let session = Arc::new(Session { parts: self.0.parts.clone(), principal });
@@ -95,7 +103,8 @@ impl BatchService {
         let mut queries = Vec::new();
         for (id, stored) in batches {
             queries.push(async move {
-                let running: u64 = schedulers.activity(id).await?.running.into_values().map(u64::from).sum();
+                let activity = schedulers.activity(id).await.filter(|it| !it.is_held())?;
+                let running: u64 = activity.running.into_values().map(u64::from).sum();
                 let (spec, unfinished) = (&stored.entry.header.spec, stored.entry.unfinished());
                 let wanted = unfinished.min(spec.max_running.map_or(u64::MAX, u64::from));
                 (wanted > running).then(|| (spec.clone(), wanted - running))

@@ -51,6 +51,7 @@ pub(super) fn combine(group: &Group, mut steps: Vec<Status>) -> Status {
         sum.is_open |= step.is_open;
         sum.items += step.items;
         sum.totals.succeeded += step.totals.succeeded;
+        sum.totals.add_cached(step.totals.cached());
         sum.totals.failed += step.totals.failed;
         sum.totals.retried += step.totals.retried;
         sum.totals.busy_us = sum.totals.busy_us.saturating_add(step.totals.busy_us);
@@ -79,6 +80,10 @@ fn activity(steps: &[Status]) -> Option<Activity> {
             sum = Some(part);
             continue;
         };
+        if part.is_held() {
+            // A marker always fits.
+            _ = sum.fields.set(&crate::options::Held);
+        }
         part.running.into_iter().for_each(|(worker, count)| *sum.running.entry(worker).or_default() += count);
         sum.waiting.extend(part.waiting);
         sum.items_per_second += part.items_per_second;

@@ -19,7 +19,7 @@ use super::traces::Traces;
 use crate::credential::NodeCredential;
 use crate::dev_sockets::{START_TIMEOUT, is_private};
 use crate::exit::Failure;
-use crate::local_files::LocalFiles;
+use crate::local_files::{LocalCache, LocalFiles, is_inherited};
 
 /// The name of the cluster, of its node, and of the node's data directory.
 const NAME: &str = "local";
@@ -84,6 +84,10 @@ impl Embedded {
         let directory = self.directory.get_or_try_init(|| async { Scratch::create(&parent) }).await?;
         let mut keys = Personal::new(NAME, NAME, directory.path.join(NAME));
         keys.allow_programs(true)?;
+        let cache = self.files.as_ref().and_then(LocalCache::of);
+        if cache.is_some() {
+            keys.isolate_items(is_inherited);
+        }
         if let Some(files) = &self.files {
             files.start(directory.path.join("outputs")).map_err(|error| unusable(&parent, &error))?;
         }
@@ -93,11 +97,13 @@ impl Embedded {
         if phalanx::Environment::detect_cores().get() < self.cores_min {
             keys.set("resources", format!("cores={}", self.cores_min));
         }
-        let (settings, _) = keys.read()?;
+        let (mut settings, _) = keys.read()?;
+        settings.is_scratch = true;
         super::files::raise_limit();
         let secret = NodeCredential::Shared(Secret::generate(&SystemEntropy::new()).into());
         let node = Node::start(&settings, secret, &Traces::none(), self.files.clone()).await?;
         if let Node::Control(control) = &node {
+            cache.into_iter().for_each(|cache| control.set_result_store(Arc::new(cache)));
             // Until the node's own worker has joined, a batch that it would refuse is accepted and waits.
             let joined = async {
                 while !control.nodes().await.nodes.iter().any(|worker| worker.status == NodeStatus::Ready) {

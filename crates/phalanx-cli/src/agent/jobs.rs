@@ -227,6 +227,7 @@ fn process_policy(allowed: &crate::config::ProcessSettings) -> Result<drivers::p
         let variables = std::env::vars_os();
         let text =
             variables.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let text = text.filter(|(name, _)| (shell.inherits)(name));
         policy = policy.like_shell(shell.directory.clone(), text.collect(), shell.hosts_items);
     }
     if allowed.keeps {

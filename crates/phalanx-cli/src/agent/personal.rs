@@ -43,7 +43,7 @@ impl Personal {
         DirBuilder::new().recursive(true).mode(0o700).create(&items).map_err(|error| {
             Failure::failed(format!("cannot create the directory {}: {error}", items.display()))
         })?;
-        self.shell = Some(Shell { directory: current_directory()?, hosts_items });
+        self.shell = Some(Shell { directory: current_directory()?, hosts_items, inherits: |_| true });
         self.set("drivers.process.programs", "sh").set("drivers.process.programs-max", PROGRAMS_MAX);
         self.set("drivers.process.logs-bytes-max", "8GiB");
         self.set("drivers.process.roots", items.display()).set("drivers.process.roots", "/");
@@ -53,6 +53,11 @@ impl Personal {
             self.set("drivers.python.interpreter", python);
         }
         Ok(())
+    }
+
+    /// Starts batch items in fresh directories, with only the environment variables that `inherits` selects.
+    pub(super) fn isolate_items(&mut self, inherits: fn(&str) -> bool) {
+        self.shell = self.shell.take().map(|shell| Shell { hosts_items: false, inherits, ..shell });
     }
 
     /// Lets the node run any image on the Docker daemon at `socket`, with ports published only on loopback.

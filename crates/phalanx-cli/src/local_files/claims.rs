@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use phalanx_batch::internal::Spec;
-use phalanx_jobs::items::{BatchId, Command, ItemEnd};
+use phalanx_jobs::items::{BatchId, Command, Feed, ItemEnd};
 use tokio::sync::Notify;
 
 use super::lock;
@@ -28,7 +28,7 @@ struct Role {
     is_upstream: bool,
     is_saved: bool,
     writes_files: bool,
-    /// Whether a pooled step takes the outputs as values. The node reads those from its own store.
+    /// Whether a step takes the outputs or their lines as values. The node reads those from its own store.
     needs_chunks: bool,
     consumers: BTreeSet<(BatchId, Use)>,
     /// The steps that have succeeded by the time that the batch's first item starts.
@@ -66,7 +66,7 @@ impl Claims {
             let (role, is_each) =
                 (roles.entry(step.id_of(name)).or_default(), step.each.as_ref() == Some(name));
             role.is_upstream = true;
-            role.needs_chunks |= is_each && command.pool.is_some();
+            role.needs_chunks |= is_each && (command.pool.is_some() || spec.layout().feed == Feed::Line);
             role.consumers.extend(is_each.then_some((id, Use::Each)));
             role.consumers
                 .extend((step.after.contains(name) && command.reads_inputs()).then_some((id, Use::After)));
@@ -97,11 +97,11 @@ impl Claims {
         Arc::strong_count(&self.running) > 1
     }
 
-    /// Keeps those `outputs` of an attempt that are needed. `input` is the number of the item's input file.
+    /// Keeps those `outputs` of an attempt that are needed. `inputs` are the numbers of the item's input files.
     pub(super) fn finish(
         &self,
         (batch, index): (BatchId, u64),
-        input: Option<u64>,
+        inputs: &[u64],
         end: &ItemEnd,
         outputs: Vec<Output>,
     ) {
@@ -111,7 +111,7 @@ impl Claims {
         let role = roles.entry(batch).or_default();
         // With `--strict`, a warning fails the attempt later.
         let has_succeeded = end.failure.is_none() && end.warning().is_none();
-        if let Some(input) = input.filter(|_| has_succeeded) {
+        for &input in inputs.iter().filter(|_| has_succeeded) {
             held.remove(&(batch, Use::Each, input));
         }
         let mut claim = |holder, purpose, key, outputs: &[Arc<Output>]| {

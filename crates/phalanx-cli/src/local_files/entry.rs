@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use phalanx_jobs::items::CHUNK_BYTES;
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, renameat, unlinkat};
 
 /// How often an input is read before a change time that keeps advancing counts as a write.
@@ -16,8 +16,10 @@ const READ_ATTEMPTS: u32 = 5;
 
 /// A file of the user, or an output, which is deleted on drop.
 pub(crate) struct Entry {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     is_output: bool,
+    /// The hash of each chunk, if the file is named by its content. Every read verifies them.
+    hashes: Option<Vec<ChunkHash>>,
     version: Version,
 }
 
@@ -49,11 +51,37 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 impl Entry {
     pub(super) fn input(path: &Path) -> io::Result<Self> {
-        let metadata = open(path)?.metadata()?;
+        Ok(Self::open_input(path)?.0)
+    }
+
+    fn open_input(path: &Path) -> io::Result<(Self, File)> {
+        let file = open(path)?;
+        let metadata = file.metadata()?;
         if !metadata.is_file() {
             return Err(io::Error::other("it is not a regular file"));
         }
-        Ok(Self { path: path.to_owned(), is_output: false, version: Version::of(&metadata, false) })
+        Ok((
+            Self {
+                path: path.to_owned(),
+                is_output: false,
+                hashes: None,
+                version: Version::of(&metadata, false),
+            },
+            file,
+        ))
+    }
+
+    /// Reads a file, and also returns the hash that it would have in a chunk store.
+    pub(super) fn hashed(path: &Path) -> io::Result<(Self, ChunkHash)> {
+        let (mut this, file) = Self::open_input(path)?;
+        let (mut hashes, mut piece) = (Vec::new(), Vec::new());
+        for offset in (0..this.len().max(1)).step_by(CHUNK_BYTES) {
+            piece.resize((this.len() - offset).min(CHUNK_BYTES as u64) as usize, 0);
+            file.read_exact_at(&mut piece, offset)?;
+            hashes.push(blake3::hash(&piece).into());
+        }
+        this.hashes = Some(hashes.clone());
+        Ok((this, Content::root_hash(hashes).unwrap_or_default()))
     }
 
     /// Creates `path` from `range` of `file`, followed by `tail`.
@@ -63,7 +91,7 @@ impl Entry {
         range: Range<u64>,
         tail: &[u8],
     ) -> io::Result<Self> {
-        let mut this = Self { path, is_output: true, version: Version::default() };
+        let mut this = Self { path, is_output: true, hashes: None, version: Version::default() };
         let len = range.end.saturating_sub(range.start);
         let kept = match file.filter(|_| len > 0) {
             Some(file) => link_or_copy(file, range, &this.path)?,
@@ -91,6 +119,9 @@ impl Entry {
     /// Fails if the file has changed. Returns the change time of an input.
     fn check(&self, file: &File) -> io::Result<Option<(i64, i64)>> {
         let it = file.metadata()?;
+        if self.hashes.is_some() && it.len() == self.len() {
+            return Ok(None);
+        }
         let time = (!self.is_output).then(|| (it.ctime(), it.ctime_nsec()));
         if Version::of(&it, self.is_output) == self.version { Ok(time) } else { Err(self.changed()) }
     }
@@ -115,14 +146,21 @@ impl Entry {
         Err(self.changed())
     }
 
-    /// Returns at most `len_max` bytes from `offset` on.
-    pub(super) fn read(&self, offset: u64, len_max: usize) -> io::Result<Vec<u8>> {
-        let mut piece = vec![0; (self.len() - offset).min(len_max as u64) as usize];
-        self.read_unchanged(|file| file.read_exact_at(&mut piece, offset)).map(|()| piece)
+    /// Returns the chunk that starts at `offset`.
+    pub(super) fn read(&self, offset: u64) -> io::Result<Vec<u8>> {
+        let mut piece = vec![0; (self.len() - offset).min(CHUNK_BYTES as u64) as usize];
+        self.read_unchanged(|file| file.read_exact_at(&mut piece, offset))?;
+        let expected = self.hashes.as_ref().map(|hashes| hashes[(offset / CHUNK_BYTES as u64) as usize]);
+        if expected.is_none_or(|hash| blake3::hash(&piece) == hash) { Ok(piece) } else { Err(self.changed()) }
     }
 
-    /// Copies the file with `copy_file_range`, which makes a reflink where the file system has them.
+    /// Copies the file. Without hashes, `copy_file_range` makes a reflink where the file system has them.
     pub(super) fn copy_to(&self, mut target: &File) -> io::Result<()> {
+        if self.hashes.is_some() {
+            return (0..self.len())
+                .step_by(CHUNK_BYTES)
+                .try_for_each(|at| target.write_all_at(&self.read(at)?, at));
+        }
         self.read_unchanged(|file| {
             target.rewind()?;
             io::copy(&mut file.take(self.len() + 1), &mut target)
@@ -136,7 +174,7 @@ impl Entry {
             if offset > 0 {
                 tokio::task::consume_budget().await;
             }
-            let ours = self.read(offset, CHUNK_BYTES)?;
+            let ours = self.read(offset)?;
             let mut theirs = vec![0; ours.len()];
             other.read_exact_at(&mut theirs, offset)?;
             if ours != theirs {

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::mem::take;
 use std::ops::Range;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -12,18 +13,22 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use phalanx_jobs::items::{
-    BatchId, Cause, ChunkHash, ChunkStore, Content, ContentError, ItemEnd, ItemFailure, ItemRun, ItemWarning,
-    Launcher, WholeFiles,
+    BatchId, Cause, ChunkHash, ChunkStore, Content, ContentError, INLINE_BYTES_MAX, ItemEnd, ItemFailure,
+    ItemRun, ItemWarning, Launcher, WholeFiles,
 };
 use phalanx_jobs::{JobClass, JobHandler};
 use tokio::time::timeout;
 
+use super::cache::LocalCache;
 use super::lock;
 use super::space::{backlog_bytes_max, is_disk_full, space_hint};
 use super::store::{LocalFiles, Output, number_of};
 
 /// How long a chunk waits for a full disk. A cluster would wait for minutes, until an operator frees space.
 const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The size of the small outputs that stay in a cached result. More would take a detour through the node's store.
+const INLINE_TOTAL_MAX: u64 = 8 << 10;
 
 /// A driver that runs only the items of a local run.
 pub(crate) struct LocalHandler<H>(pub(crate) H, pub(crate) Arc<LocalFiles>);
@@ -60,15 +65,21 @@ impl Launcher for LocalLauncher {
 
     fn run(self: Arc<Self>, mut run: ItemRun) -> BoxFuture<'static, ItemEnd> {
         Box::pin(async move {
-            let (batch, index, input) = (run.batch, run.index, run.item.file.as_ref().and_then(number_of));
+            let (batch, index) = (run.batch, run.index);
+            let inputs: Vec<_> = run.layout.contents(&run.item).iter().filter_map(number_of).collect();
             let _running = self.files.claims.admit(batch, self.backlog_bytes_max).await;
             let files = self.files.clone();
-            let attempt =
-                Arc::new(Attempt { files, batch, outputs: Mutex::default(), input_error: Arc::default() });
+            let attempt = Arc::new(Attempt {
+                files,
+                batch,
+                outputs: Mutex::default(),
+                input_error: Arc::default(),
+                inline_bytes: 0.into(),
+            });
             run.store = Arc::new(AttemptStore { chunks: run.store, attempt: attempt.clone() });
             let mut end = self.driver.clone().run(run).await;
             end.failure = end.failure.map(|failure| attempt.explain(failure));
-            self.files.claims.finish((batch, index), input, &end, take(&mut lock(&attempt.outputs)));
+            self.files.claims.finish((batch, index), &inputs, &end, take(&mut lock(&attempt.outputs)));
             end
         })
     }
@@ -88,6 +99,7 @@ struct Attempt {
     batch: BatchId,
     outputs: Mutex<Vec<Output>>,
     input_error: Arc<OnceLock<String>>,
+    inline_bytes: AtomicU64,
 }
 
 impl Attempt {
@@ -111,6 +123,16 @@ impl WholeFiles for Attempt {
     fn keep(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Option<Content>> {
         if self.files.claims.needs_chunks(self.batch) {
             return Ok(None);
+        }
+        if let Some(cache) = LocalCache::of(&self.files) {
+            let len = range.end.saturating_sub(range.start) + tail.len() as u64;
+            if len <= INLINE_BYTES_MAX as u64
+                && self.inline_bytes.fetch_add(len, Ordering::Relaxed) + len <= INLINE_TOTAL_MAX
+            {
+                return Ok(None);
+            } else if let Some(content) = cache.add(file, range.clone(), tail) {
+                return Ok(Some(content));
+            }
         }
         let output = self.files.output(file, range, tail)?;
         let content = output.content.clone();

@@ -8,6 +8,8 @@
     allow(unused, reason = "no driver runs items")
 )]
 
+mod cache;
+mod cache_directory;
 mod claims;
 mod entry;
 mod launcher;
@@ -18,6 +20,8 @@ mod tests;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+pub(crate) use cache::{LocalCache, is_inherited};
+pub(crate) use cache_directory::CacheDirectory;
 pub(crate) use claims::Use;
 pub(crate) use entry::Entry;
 pub(crate) use launcher::LocalHandler;

@@ -10,8 +10,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use phalanx_jobs::items::{CHUNK_BYTES, Content, ContentError, WholeFiles};
+use phalanx::{Entropy, SystemEntropy};
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, ContentError, WholeFiles};
 
+use super::cache_directory::CacheDirectory;
 use super::claims::Claims;
 use super::entry::{Entry, blocking};
 use super::lock;
@@ -26,6 +28,9 @@ type Table = Arc<Mutex<BTreeMap<u64, Arc<Entry>>>>;
 pub(crate) struct LocalFiles {
     table: Table,
     next_number: AtomicU64,
+    /// The files that are named by their content, if the run needs the keys of the result cache.
+    hashed: Option<Mutex<BTreeMap<ChunkHash, Arc<Entry>>>>,
+    pub(super) cache: Option<Arc<CacheDirectory>>,
     /// The directory of the outputs, once the node has started.
     directory: OnceLock<PathBuf>,
     pub(crate) claims: Claims,
@@ -53,6 +58,21 @@ pub(super) fn number_of(content: &Content) -> Option<u64> {
 }
 
 impl LocalFiles {
+    /// Returns files that are named by their content. Without a `cache`, inputs get the same hashes as in a cluster.
+    pub(crate) fn hashing(cache: Option<CacheDirectory>) -> Self {
+        // An output that is not cached has a number instead, which must match no key of another run.
+        let next_number = SystemEntropy::new().bits64().into();
+        Self { next_number, hashed: Some(Mutex::default()), cache: cache.map(Arc::new), ..Self::default() }
+    }
+
+    pub(super) fn insert_hashed(&self, hash: ChunkHash, entry: Entry) -> Content {
+        let len = entry.len();
+        if let Some(hashed) = &self.hashed {
+            lock(hashed).insert(hash, Arc::new(entry));
+        }
+        Content::Stored { len, hash }
+    }
+
     /// Creates the directory of the outputs, which must share a file system with the items' directories.
     pub(crate) fn start(&self, directory: PathBuf) -> io::Result<()> {
         fs::create_dir_all(self.directory.get_or_init(|| directory))
@@ -60,8 +80,13 @@ impl LocalFiles {
 
     /// Returns the file that `content` names, or `None` unless it is the handle of a file that is still needed.
     pub(crate) fn entry(&self, content: &Content) -> Option<Arc<Entry>> {
-        let number = number_of(content)?;
-        lock(&self.table).get(&number).cloned()
+        match (number_of(content), content) {
+            (Some(number), _) => lock(&self.table).get(&number).cloned(),
+            (None, Content::Stored { len, hash }) => {
+                lock(self.hashed.as_ref()?).get(hash).filter(|entry| entry.len() == *len).cloned()
+            }
+            (None, Content::Inline(_)) => None,
+        }
     }
 
     fn insert(&self, number: u64, entry: Entry) -> Content {
@@ -81,6 +106,13 @@ impl LocalFiles {
 
 impl WholeFiles for LocalFiles {
     fn refer(&self, path: &Path) -> io::Result<Content> {
+        if self.hashed.is_some() {
+            let (entry, hash) = Entry::hashed(path)?;
+            // The user's file may change, so it must not replace an equal output or upload.
+            let hash =
+                if self.cache.is_some() { blake3::derive_key("phalanx local input", &hash) } else { hash };
+            return Ok(self.insert_hashed(hash, entry));
+        }
         Ok(self.insert(self.next_number.fetch_add(1, Ordering::Relaxed), Entry::input(path)?))
     }
 
@@ -102,8 +134,8 @@ impl WholeFiles for LocalFiles {
             async move {
                 // Thousands of small files are read at once, which would take hundreds of threads.
                 let piece = match entry.is_small() {
-                    true => entry.read(offset, CHUNK_BYTES),
-                    false => blocking(move || entry.read(offset, CHUNK_BYTES)).await,
+                    true => entry.read(offset),
+                    false => blocking(move || entry.read(offset)).await,
                 };
                 piece.map(Bytes::from).map_err(|error| ContentError(error.to_string()))
             }

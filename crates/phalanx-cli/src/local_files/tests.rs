@@ -35,7 +35,7 @@ fn output_is_copied_if_it_is_partial_or_has_another_name() {
         .map(|(range, tail)| files.output(Some(&file), range, tail.as_bytes()).unwrap());
     fs::write(&path, "new").unwrap();
     assert_eq!(
-        outputs.map(|it| files.entry(&it.content).unwrap().read(0, 9).unwrap()),
+        outputs.map(|it| files.entry(&it.content).unwrap().read(0).unwrap()),
         [&b"l!"[..], b"new", b"old"]
     );
     assert_eq!(fs::read_dir(root.path().join("outputs")).unwrap().count(), 0);
@@ -48,7 +48,7 @@ fn items_wait_for_a_slow_reader_but_not_for_their_turn() {
     let (claims, output) = (&files.claims, files.output(None, 0..0, b"printed").unwrap());
     let end = ItemEnd { output: output.content.clone(), ..ItemEnd::default() };
     claims.note_caught_up(batch, Use::Print, false);
-    claims.finish((batch, 5), None, &end, vec![output]);
+    claims.finish((batch, 5), &[], &end, vec![output]);
     let mut next = Box::pin(claims.admit(batch, 6));
     assert!((&mut next).now_or_never().is_none());
     claims.note_caught_up(batch, Use::Print, false);

@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
@@ -16,6 +17,7 @@ use phalanx_jobs::items::{
     transfer_files,
 };
 
+use super::file_columns::FileColumns;
 use super::source::unreadable;
 use crate::compat::remote_failure;
 use crate::exit::Failure;
@@ -56,13 +58,13 @@ pub(super) async fn store_file(store: &dyn ChunkStore, file: File, size: u64) ->
 
 /// Stores a file, and returns whether it is executable. Fails if the file changes or vanishes meanwhile.
 pub(super) async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool), Failure> {
-    send_file_to(store, store.whole_files().as_deref(), path).await
+    send_file_to(store, store.whole_files(), path).await
 }
 
 /// Like [`send_file`], but stores chunks unless `whole_files` is given.
 pub(super) async fn send_file_to(
     store: &dyn ChunkStore,
-    whole_files: Option<&dyn WholeFiles>,
+    whole_files: Option<Arc<dyn WholeFiles>>,
     path: &Path,
 ) -> Result<(Content, bool), Failure> {
     let unreadable = |error| Failure::usage(unreadable(path, &error));
@@ -72,6 +74,12 @@ pub(super) async fn send_file_to(
         return Err(Failure::usage(format!("{} is not a regular file", path.display())));
     }
     let content = match whole_files {
+        // A run with a cache hashes the file, which must not keep Ctrl-C from being handled.
+        Some(files) if metadata.len() > CHUNK_BYTES as u64 => {
+            let path = path.to_owned();
+            let content = tokio::task::spawn_blocking(move || files.refer(&path)).await;
+            Ok(content.unwrap_or_else(|error| Err(error.into())).map_err(unreadable)?)
+        }
         Some(files) => Ok(files.refer(path).map_err(unreadable)?),
         None => store_file(store, File::open(path).map_err(unreadable)?, metadata.len()).await,
     };
@@ -85,12 +93,15 @@ pub(super) async fn send_file_to(
     Ok((content, is_executable))
 }
 
-/// Stores the items' files from below `root`, and yields the pages with their contents. Works ahead across pages.
+/// Stores the items' files from below `root` or from their `columns`, and yields the pages with their contents.
 pub(super) fn send_pages<'a>(
     store: &'a dyn ChunkStore,
-    root: Option<&'a Path>,
+    (root, columns): (Option<&'a Path>, Option<&'a FileColumns>),
     pages: impl Stream<Item = Result<Items, Failure>> + 'a,
 ) -> LocalBoxStream<'a, Result<Items, Failure>> {
+    if let Some(columns) = columns {
+        return columns.send(store, pages);
+    }
     let Some(root) = root else { return pages.boxed_local() };
     // `None` ends a page.
     let entries =

@@ -1,16 +1,17 @@
-//! `phalanx batch run --dry-run`: prints the command of each item, and submits nothing.
+//! `phalanx batch run --dry-run`: prints the command of each item, and runs nothing.
 
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
 
-use phalanx_batch::internal::Request;
-use phalanx_jobs::items::{Command, Item, Word};
+use phalanx_batch::internal::{Request, Spec};
+use phalanx_jobs::items::{Command, Feed, Item, Word};
 use phalanx_operator::api::batches::FileTotals;
 use phalanx_operator::forms::batch::show_word;
 use serde_json::{Value, json};
 
 use super::connection::Connection;
+use super::forecast;
 use super::source::unreadable;
 use super::submit::{Part, print_warnings, refuse_empty};
 use super::uploads::warn_of_lost_links;
@@ -26,7 +27,14 @@ pub(super) async fn run(
     is_open: bool,
     format: Format,
 ) -> Result<(), Failure> {
-    match check(target, &parts).await {
+    let checked = match Connection::open(target).await {
+        Ok(connection) if !is_open && parts.iter().any(|part| part.spec.is_cached()) => {
+            return Box::pin(forecast::run(connection, parts, format)).await;
+        }
+        Ok(connection) => check(&connection, &parts).await,
+        Err(failure) => Err(failure),
+    };
+    match checked {
         Err(failure) if failure.is_unreachable() => {
             errln!("phalanx: not checked against a cluster: {failure}")
         }
@@ -47,10 +55,9 @@ pub(super) async fn run(
 }
 
 /// Asks the cluster whether it would accept the batches.
-async fn check(target: &Target, parts: &[Part]) -> Result<(), Failure> {
-    let connection = Connection::open(target).await?;
+async fn check(connection: &Connection, parts: &[Part]) -> Result<(), Failure> {
     for part in parts {
-        warn_of_lost_links(&connection, &part.spec).await;
+        warn_of_lost_links(connection, &part.spec).await;
         print_warnings(&connection.call(Request::Check(Box::new(part.spec.clone()))).await?);
     }
     Ok(())
@@ -66,7 +73,12 @@ fn print_step(Part { spec, command, .. }: &Part, format: Format) -> Result<(), F
         (Format::Table, None) => print_while_read(&format!("# {}{after}\n", step.name)),
         (Format::Table, Some(each)) => {
             let line = words.map(|word| quote(word.as_bytes())).collect::<Vec<_>>().join(" ");
-            print_while_read(&format!("# {}{after}, for each result of {each}\n{line}\n", step.name))
+            let unit = match spec.layout().feed {
+                Feed::File => "result",
+                Feed::Item => "item",
+                Feed::Line => "line",
+            };
+            print_while_read(&format!("# {}{after}, for each {unit} of {each}\n{line}\n", step.name))
         }
         (Format::Json, None) => Ok(()),
         (Format::Json, Some(each)) => print_json_while_read(
@@ -77,33 +89,45 @@ fn print_step(Part { spec, command, .. }: &Part, format: Format) -> Result<(), F
 
 /// Prints one line for each item, and returns their number.
 async fn print_items(Part { spec, command, source, .. }: &mut Part, format: Format) -> Result<u64, Failure> {
-    let (mut count, input_root) = (0, spec.input_root());
+    let mut count = 0;
     while let Some(page) = source.pages.next().await? {
         for item in (0..).map_while(|offset| page.get(offset)) {
-            let expand = |word: &Word| word.expand(count, &item, input_root.as_deref(), b".");
             if let (Some(root), [name]) = (&source.root, &item.values[..]) {
                 let path = root.join(OsStr::from_bytes(name));
                 File::open(&path).map_err(|error| Failure::usage(unreadable(&path, &error)))?;
             }
-            if let Some(name) = &command.stdout_file {
-                check_file_name(count, &expand(name))?;
-            }
-            match format {
-                Format::Table => print_while_read(&line(command, &item, expand))?,
-                Format::Json => {
-                    let text = |word: &Word| String::from_utf8_lossy(&expand(word)).into_owned();
-                    let words: Vec<String> = command.words.iter().map(text).collect();
-                    let mut line = json!({"item": count + 1, "command": words});
-                    if let Some(step) = &spec.step {
-                        line["step"] = Value::from(step.name.as_str());
-                    }
-                    print_json_while_read(&line)?;
-                }
-            }
+            print_item(spec, command, count, &item, format)?;
             count += 1;
         }
     }
     Ok(count)
+}
+
+pub(super) fn print_item(
+    spec: &Spec,
+    command: &Command,
+    index: u64,
+    item: &Item,
+    format: Format,
+) -> Result<(), Failure> {
+    let layout = spec.layout();
+    let expand = |word: &Word| word.expand(index, item, &layout, b".");
+    if let Some(name) = &command.stdout_file {
+        check_file_name(index, &expand(name))?;
+    }
+    match format {
+        Format::Table => print_while_read(&line(command, item, expand))?,
+        Format::Json => {
+            let text = |word: &Word| String::from_utf8_lossy(&expand(word)).into_owned();
+            let words: Vec<String> = command.words.iter().map(text).collect();
+            let mut line = json!({"item": index + 1, "command": words});
+            if let Some(step) = &spec.step {
+                line["step"] = Value::from(step.name.as_str());
+            }
+            print_json_while_read(&line)?;
+        }
+    }
+    Ok(())
 }
 
 /// Checks the name of an item's `--stdout` file, by the rules of the workers.

@@ -18,7 +18,7 @@ use super::content::Discard;
 use crate::agent::{Embedded, docker_socket};
 use crate::command::interrupts::Interrupts;
 use crate::exit::{Exit, Failure};
-use crate::local_files::{LocalFiles, is_disk_full, space_hint};
+use crate::local_files::{CacheDirectory, LocalFiles, is_disk_full, space_hint};
 use crate::target::Target;
 
 /// The interval between checks of the temporary directory's free space.
@@ -42,6 +42,8 @@ pub(super) struct Options<'a> {
     pub(super) has_image: bool,
     /// Whether files bypass the node's store. The command must then release each result that it has read.
     pub(super) has_files: bool,
+    /// Whether the run uses the result cache in the user's cache directory. This needs `has_files`.
+    pub(super) has_cache: bool,
 }
 
 /// The cluster of one local run.
@@ -64,10 +66,14 @@ impl Local {
         }
         let docker = options.has_image.then(docker_socket).transpose();
         let docker = docker.map_err(|why| Failure::usage(format!("cannot run the image: {why}")))?;
+        let files = match options.has_cache {
+            true => LocalFiles::hashing(Some(CacheDirectory::open()?)),
+            false => LocalFiles::default(),
+        };
         let cluster = Arc::new(Embedded::new(
             options.parallelism.unwrap_or(0) as usize,
             docker,
-            options.has_files.then(Arc::default),
+            options.has_files.then(|| Arc::new(files)),
         ));
         target.embed(cluster.clone());
         Ok(Self { cluster, is_attached: Cell::new(false) })

@@ -113,6 +113,8 @@ pub(crate) struct Shell {
     pub(crate) directory: PathBuf,
     /// Whether batch items start in the directory too, and not only tasks.
     pub(crate) hosts_items: bool,
+    /// Selects the environment variables that programs inherit.
+    pub(crate) inherits: fn(&str) -> bool,
 }
 
 /// A directory for file transfers, and the name by which callers refer to it.

@@ -65,10 +65,11 @@ impl Batch {
         }
     }
 
-    fn record_cancellation(&mut self, now: Now, node: &NodeId, index: u64, attempt: u32) {
+    pub(super) fn record_cancellation(&mut self, now: Now, node: &NodeId, index: u64, attempt: u32) {
         self.pool.take(single(index), &mut Ranges::default());
         self.withdrawn.remove(single(index));
         self.failed_on.remove(&index);
+        self.raises.remove(&index);
         let message =
             if attempt == 0 { "the item was cancelled before it started" } else { "the item was terminated" };
         self.journal.push(ItemResult {

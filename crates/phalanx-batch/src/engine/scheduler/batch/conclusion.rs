@@ -12,7 +12,8 @@ use crate::options::{FinalCheck, Strict};
 
 impl Post {
     fn owes_check(&self) -> bool {
-        self.is_usable() && self.active.is_empty() && matches!(self.pool_check, Some(PoolCheck::Pending))
+        let is_present = self.is_usable() || (self.is_unmatched && !self.is_silent);
+        is_present && self.active.is_empty() && matches!(self.pool_check, Some(PoolCheck::Pending))
     }
 
     fn pool_warning(&self) -> Option<&ItemWarning> {
@@ -50,7 +51,9 @@ impl Batch {
     /// Returns whether a result may be accepted now. The batch's last one gets the warning of a check. `post` belongs
     /// to the reporting worker, and is not among the others.
     pub(super) fn conclude(&mut self, post: &Post, index: u64, end: &mut ItemEnd) -> bool {
-        if self.is_pooled && (self.header.is_open || self.has_pending_check()) {
+        self.reuse.iter_mut().for_each(|reuse| reuse.note_attempt(end));
+        // The last result of a cached batch may be a hit.
+        if self.is_pooled && (self.header.is_open || self.reuse.is_some() || self.has_pending_check()) {
             self.journal.progress.totals.set_final_check(FinalCheck::Pending);
             return true;
         }
@@ -79,6 +82,7 @@ impl Batch {
         let is_done = self.is_ending() && self.journal.live.done.len() >= self.header.items;
         if is_done && self.has_pending_check() && self.awaited.is_empty() && !self.awaits_checks() {
             self.record_final_check();
+            self.approve_pool();
         }
         if !self.delayed.is_empty() && !self.awaits_checks() {
             std::mem::take(&mut self.delayed).iter().for_each(|worker| self.touch(worker));

@@ -25,7 +25,7 @@ impl RunTimes {
         match round {
             0 => Self {
                 seconds: totals.busy_us as f64 / 1e6,
-                items: (totals.succeeded + totals.failed) as f64,
+                items: (totals.computed() + totals.failed) as f64,
             },
             // The totals have the run time of the failures of earlier rounds, but not their number.
             _ => Self::default(),

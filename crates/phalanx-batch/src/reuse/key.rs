@@ -1,0 +1,166 @@
+//! Computes the keys of items.
+//!
+//! A key covers the whole spec except the settings that are named here, so a new setting cannot cause a stale hit.
+//! Files count by path, content and executable bit, and not by age, order or whether they are inline.
+
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use blake3::Hasher;
+use bytes::{Buf, BytesMut};
+use futures_util::TryStreamExt;
+use phalanx_base::extensions::Extension;
+use phalanx_base::{Resources, fields};
+use phalanx_jobs::items::{
+    ChunkHash, ChunkStore, Content, Item, ItemLayout, NamedFile, TreeEntry, read_tree,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{DryRun, ResultKey};
+use crate::flow::Temporary;
+use crate::model::Spec;
+use crate::options::{Strict, ThreadLimit, Trees, TreesOnly};
+use crate::retention::Retention;
+use crate::revision::{RetryPolicy, Revision};
+
+/// The part of the key that all items of a batch share.
+pub(crate) struct Recipe {
+    hash: [u8; 32],
+    layout: ItemLayout,
+    shows_position: bool,
+}
+
+/// The replacement of a field whose presence and value do not count.
+#[derive(Serialize, Deserialize)]
+struct Ignored<E>(PhantomData<E>);
+
+impl<E: Extension> Extension for Ignored<E> {
+    const TAG: u16 = E::TAG;
+    const IS_CRITICAL: bool = false;
+}
+
+fn ignore<E: Extension>(spec: &mut Spec) -> Option<()> {
+    spec.fields.set(&Ignored::<E>(PhantomData)).ok()
+}
+
+/// Returns a spec without the settings that do not affect a success, and without the trees of its files.
+fn essential(spec: &Spec) -> Option<Spec> {
+    let mut spec = Spec {
+        name: String::new(),
+        needs: Resources::new(),
+        retries: 0,
+        timeout: None,
+        max_running: None,
+        max_failures: None,
+        priority: 0,
+        lost_after: Duration::ZERO,
+        lease: None,
+        step: None,
+        ..spec.clone()
+    };
+    // A strict batch rejects hits that have a warning.
+    ignore::<Strict>(&mut spec)?;
+    ignore::<ThreadLimit>(&mut spec)?;
+    ignore::<Trees>(&mut spec)?;
+    ignore::<TreesOnly>(&mut spec)?;
+    ignore::<Temporary>(&mut spec)?;
+    ignore::<Retention>(&mut spec)?;
+    ignore::<RetryPolicy>(&mut spec)?;
+    ignore::<Revision>(&mut spec)?;
+    ignore::<DryRun>(&mut spec)?;
+    Some(spec)
+}
+
+impl Recipe {
+    /// Returns `None` if a list of files is unreadable. `context` has the inputs that are not in the spec.
+    pub(super) async fn new(spec: &Spec, context: impl Serialize, store: &dyn ChunkStore) -> Option<Self> {
+        let (mut settings, layout) = (essential(spec)?, spec.layout());
+        let [mut uploads, mut shared, mut inputs] = <[FileSet; 3]>::default();
+        let command = spec.command().filter(|_| matches!(&*spec.class.name, "process" | "docker"));
+        let shows_position = command.as_ref().is_some_and(|command| layout.shows_position(command));
+        if let Some(mut command) = command {
+            let listed = std::mem::take(&mut command.uploads);
+            listed.iter().filter(|_| spec.uploads().is_none()).try_for_each(|file| uploads.add(file))?;
+            settings.template = postcard::to_allocvec(&command).ok()?.into();
+        }
+        if let Some(trees) = spec.uploads() {
+            uploads.add_tree(&trees.tree, store).await?;
+            shared.add_tree(&trees.shared.unwrap_or_default(), store).await?;
+        }
+        if let Some(list) = spec.step.as_ref().and_then(|step| step.inputs.as_ref()) {
+            inputs.add_inputs(list, store).await?;
+        }
+        let files = [uploads, shared, inputs].map(FileSet::finish);
+        let bytes = fields::encode(&(settings, spec.is_fed(), files, context)).ok()?;
+        Some(Self { hash: blake3::derive_key("phalanx result cache 1", &bytes), layout, shows_position })
+    }
+
+    /// Returns `None` if the item's list of files is unreadable.
+    pub(super) async fn key(&self, index: u64, item: &Item, store: &dyn ChunkStore) -> Option<ResultKey> {
+        let input = match self.layout.file_list(item) {
+            Some(list) => {
+                let mut files = FileSet::default();
+                list.files.iter().try_for_each(|(file, _)| files.add(file))?;
+                files.add_tree(&list.tree.unwrap_or_default(), store).await?;
+                Err((list.name, list.problem, files.finish()))
+            }
+            None => Ok(item.file.as_ref().map(identity)),
+        };
+        let (position, name) = (self.shows_position.then_some(index), item.name(index, &self.layout));
+        hash(&(self.hash, position, name, &item.values, input))
+    }
+}
+
+fn hash(value: &impl Serialize) -> Option<[u8; 32]> {
+    Some(blake3::hash(&postcard::to_allocvec(value).ok()?).into())
+}
+
+fn identity(content: &Content) -> (u64, ChunkHash) {
+    match content {
+        Content::Inline(bytes) => (content.size(), blake3::hash(bytes).into()),
+        Content::Stored { len, hash } => (*len, *hash),
+    }
+}
+
+/// The hashes of some files, directories and links, in any order.
+#[derive(Default)]
+struct FileSet(Vec<[u8; 32]>);
+
+impl FileSet {
+    fn add(&mut self, file: &NamedFile) -> Option<()> {
+        let (len, root) = identity(&file.content);
+        let file = NamedFile { content: Content::Stored { len, hash: root }, ..file.clone() };
+        hash(&TreeEntry::File(file, 0)).map(|hash| self.0.push(hash))
+    }
+
+    async fn add_tree(&mut self, tree: &Content, store: &dyn ChunkStore) -> Option<()> {
+        let mut entries = read_tree(tree, store);
+        while let Some(entry) = entries.try_next().await.ok()? {
+            match entry {
+                TreeEntry::File(file, _) => self.add(&file)?,
+                other => self.0.push(hash(&other)?),
+            }
+        }
+        Some(())
+    }
+
+    /// Adds the files for `{inputs}`, which are listed in the order in which their items have ended.
+    async fn add_inputs(&mut self, list: &Content, store: &dyn ChunkStore) -> Option<()> {
+        let (mut pieces, mut buffer) = (list.stream(store), BytesMut::new());
+        while let Some(piece) = pieces.try_next().await.ok()? {
+            buffer.extend_from_slice(&piece);
+            while let Some((len, rest)) = buffer.split_first_chunk()
+                && let Some(entry) = rest.get(..u32::from_le_bytes(*len) as usize)
+            {
+                self.add(&postcard::from_bytes(entry).ok()?)?;
+                buffer.advance(len.len() + entry.len());
+            }
+        }
+        buffer.is_empty().then_some(())
+    }
+
+    fn finish(mut self) -> [u8; 32] {
+        self.0.sort_unstable();
+        Hasher::new().update(self.0.as_flattened()).finalize().into()
+    }
+}

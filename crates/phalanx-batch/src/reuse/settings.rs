@@ -1,0 +1,104 @@
+//! The fields of specs, results and totals that belong to the result cache.
+
+use phalanx_base::extensions::Extension;
+use serde::{Deserialize, Serialize};
+
+use crate::model::{ItemResult, Spec, Totals};
+
+/// Turns the result cache on. Only batches with the same salt share results.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheSalt([u8; 32]);
+
+/// Makes the scheduler cancel each item that has no cached result, instead of running it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DryRun;
+
+/// Marks a result that comes from the cache.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Hit;
+
+/// The number of successes that come from the cache.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CachedCount(u64);
+
+impl CacheSalt {
+    /// Hashes a text of any length. The default is the empty one.
+    #[must_use]
+    pub fn new(text: &str) -> Self {
+        Self(blake3::hash(text.as_bytes()).into())
+    }
+}
+
+impl Extension for CacheSalt {
+    const TAG: u16 = 6;
+    const IS_CRITICAL: bool = true;
+}
+
+impl Extension for DryRun {
+    const TAG: u16 = 7;
+    const IS_CRITICAL: bool = true;
+}
+
+impl Extension for Hit {
+    const TAG: u16 = 5;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extension for CachedCount {
+    const TAG: u16 = 3;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Spec {
+    /// Returns whether the batch uses the result cache.
+    #[must_use]
+    pub fn is_cached(&self) -> bool {
+        self.has::<CacheSalt>()
+    }
+
+    /// Returns why the batch cannot use the cache, if it asks for it.
+    #[must_use]
+    pub fn cache_conflict(&self) -> Option<&'static str> {
+        let command = self.is_cached().then(|| self.command().unwrap_or_default())?;
+        if self.input_root().is_some() {
+            Some("the cache cannot notice changes of files that are not copied: remove `no-copy`")
+        } else if command.directory.is_some() {
+            Some(
+                "the cache cannot notice changes in a working directory: replace `cwd` by `upload` or `share`",
+            )
+        } else if command.image.is_some_and(|it| !it.contains("@sha256:") && !it.starts_with("sha256:")) {
+            Some("the cache cannot notice that an image's tag has moved: use IMAGE@sha256:DIGEST")
+        } else {
+            self.data_set.as_ref().map(|_| "the cache cannot keep the files of a data set: remove `data`")
+        }
+    }
+}
+
+impl ItemResult {
+    /// Returns whether the result comes from the cache. Its `worker` is then the scheduler.
+    #[must_use]
+    pub fn is_cached(&self) -> bool {
+        matches!(self.end.fields.get(), Ok(Some(Hit)))
+    }
+}
+
+impl Totals {
+    /// Returns the number of successes that come from the cache.
+    #[must_use]
+    pub fn cached(&self) -> u64 {
+        self.fields.get().ok().flatten().map_or(0, |CachedCount(count)| count)
+    }
+
+    /// Returns the number of successes that workers have computed, and that `busy_us` therefore includes.
+    #[must_use]
+    pub fn computed(&self) -> u64 {
+        self.succeeded.saturating_sub(self.cached())
+    }
+
+    pub(crate) fn add_cached(&mut self, count: u64) {
+        if count > 0 {
+            // The other fields are bounded, and leave space for one number.
+            let _ = self.fields.set(&CachedCount(self.cached() + count));
+        }
+    }
+}

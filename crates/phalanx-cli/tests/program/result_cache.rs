@@ -1,0 +1,223 @@
+//! Tests of `phalanx batch run --cache`, on a cluster and with `--local`.
+
+use std::fs::{self, File};
+use std::process::Stdio;
+use std::time::SystemTime;
+
+use rustix::process::Signal;
+
+use crate::agents::{CommandOutput, TestEnv, eventually};
+use crate::workers::{Cluster, via_control};
+
+/// A pipeline whose report shows every input. `count` has the same result for inputs of the same size.
+const PIPELINE: &str = r#"[steps]
+copy = { each = "in/", upload = ["copy.sh", "suffix"], command = ["sh", "copy.sh", "{in}", "{out}"] }
+count = { each = "copy", command = ["sh", "-c", "wc -c < $0", "{in}"] }
+pool = { each = "count", pool = "lines", command = ["cat"] }
+rows = { lines = "rows", command = ["sh", "-c", "echo $0 $1 $(basename $2) $(env | grep X_INDEX) > $2", "{}", "WORD", "{out}"] }
+[steps.report]
+after = ["copy", "pool", "rows"]
+env = { TITLE = "HEADING" }
+command = ["sh", "-c", "cd $0; echo $TITLE; cksum */*", "{inputs}"]
+"#;
+
+/// Copies a file. While `DIRECTORY/trap` exists, the item `z` hangs instead.
+const SCRIPT: &str =
+    r#"case $1 in */z) rm DIRECTORY/trap 2>/dev/null && sleep 600; esac; cat $1 suffix > $2"#;
+
+struct Project {
+    cluster: Option<Cluster>,
+    env: TestEnv,
+}
+
+impl Project {
+    fn new(is_local: bool) -> Self {
+        let mut env = TestEnv::new();
+        for (variable, directory) in [("TMPDIR", "tmp"), ("XDG_CACHE_HOME", "cache")] {
+            let path = env.path(directory);
+            env.variables.push((variable, path.display().to_string()));
+            fs::create_dir(path).unwrap();
+        }
+        fs::create_dir(env.path("in")).unwrap();
+        let this = Self { cluster: (!is_local).then(|| Cluster::start(&env)), env };
+        this.write("copy.sh", &SCRIPT.replace("DIRECTORY", this.env.path("").to_str().unwrap()));
+        for (path, text) in [("p.toml", PIPELINE), ("suffix", "0"), ("rows", "p\nq\n"), ("in/z", "z")] {
+            this.write(path, text);
+        }
+        (0..3).for_each(|number| this.write_input(number, 0));
+        this
+    }
+
+    /// Writes a file, always with the same modification time.
+    fn write(&self, path: &str, text: &str) {
+        fs::write(self.env.path(path), text).unwrap();
+        File::open(self.env.path(path)).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    }
+
+    /// Writes an input whose size depends only on its number: inline, one chunk, or several.
+    fn write_input(&self, number: usize, version: usize) {
+        self.write(
+            &format!("in/{number}"),
+            &format!("{}{version}", "x".repeat([9, 5_000, 300_000][number % 3])),
+        );
+    }
+
+    fn arguments<'a>(&self, line: &'a str, command: &[&'a str]) -> Vec<&'a str> {
+        let words: Vec<_> = line.split(' ').collect();
+        match self.cluster {
+            Some(_) => via_control(&words, command),
+            None => [&words[..], &["--local"], command].concat(),
+        }
+    }
+
+    fn cli(&self, line: &str, command: &[&str]) -> CommandOutput {
+        self.env.run(&self.arguments(line, command))
+    }
+
+    /// Runs the pipeline, and returns the number of items that have run in each step.
+    fn executions(&self) -> [u64; 5] {
+        let output = self.cli("batch run -f p.toml --cache -o json", &[]).exits_with(0);
+        let last: serde_json::Value = serde_json::from_str(output.out.lines().last().unwrap()).unwrap();
+        let count = |at: usize, key| last["batch"]["steps"][at][key].as_u64().unwrap();
+        std::array::from_fn(|at| count(at, "succeeded") - count(at, "cached"))
+    }
+
+    /// Ends a run with `signal` while the item `z` hangs.
+    fn interrupt(&self, round: usize, signal: Signal) {
+        self.write("in/z", &round.to_string());
+        self.write("trap", "");
+        let mut run = self.env.start(&self.arguments("batch run -f p.toml --cache", &[]), Stdio::null());
+        eventually("the item hangs", || (!self.env.path("trap").exists()).then_some(()));
+        run.signal(if self.cluster.is_some() { Signal::INT } else { signal });
+        run.wait();
+    }
+
+    /// Clears a cluster's cache, or deletes and corrupts some files of the local one.
+    fn evict(&self, random: &mut impl FnMut(usize) -> usize) {
+        if self.cluster.is_some() {
+            self.cli("batch cache clear", &[]).exits_with(0);
+            return;
+        }
+        let list = |name| fs::read_dir(self.env.path("cache/phalanx/results").join(name)).unwrap();
+        let (paths, first) =
+            (list("entries").chain(list("files")).map(|entry| entry.unwrap().path()), random(3));
+        for (turn, path) in (first..).zip(paths.collect::<Vec<_>>()) {
+            let mut bytes = fs::read(&path).unwrap();
+            bytes.iter_mut().rev().take(12).for_each(|byte| *byte ^= 1);
+            match turn % 3 {
+                0 => fs::remove_file(path).unwrap(),
+                1 => fs::write(path, bytes).unwrap(),
+                _ => {}
+            }
+        }
+    }
+
+    fn edit(&self, random: &mut impl FnMut(usize) -> usize) {
+        let input = |number| self.env.path(&format!("in/{number}"));
+        match random(7) {
+            0 | 1 => self.write_input(random(5), random(3)),
+            2 => drop(fs::remove_file(input(random(5)))),
+            3 => drop(fs::rename(input(random(5)), input(random(5)))),
+            4 => self.write("suffix", &random(3).to_string()),
+            5 => self.write("rows", ["p\nq\n", "q\np\n", "r\np\nq\n", "q\n"][random(4)]),
+            _ => {
+                let (word, title) = (["a", "{#}"][random(2)], ["a", "b"][random(2)]);
+                self.write("p.toml", &PIPELINE.replace("WORD", word).replace("HEADING", title));
+            }
+        }
+    }
+}
+
+/// `CACHE_SEED` selects other edits.
+fn check_random_history(is_local: bool) {
+    let (mut project, seed) = (Project::new(is_local), std::env::var("CACHE_SEED").unwrap_or_default());
+    let mut bytes = blake3::Hasher::new().update(format!("{seed} {is_local}").as_bytes()).finalize_xof();
+    let mut random = |limit| {
+        let mut byte = [0];
+        bytes.fill(&mut byte);
+        usize::from(byte[0]) % limit
+    };
+    project.executions();
+    for round in 0..8 {
+        (0..=random(3)).for_each(|_| project.edit(&mut random));
+        project.env.variables.push(("PHALANX_CACHE_SIZE", ["200KiB", "1GiB", "1GiB"][random(3)].to_owned()));
+        match round % 4 {
+            1 => project.evict(&mut random),
+            3 => project.interrupt(round, [Signal::KILL, Signal::INT][round / 4]),
+            _ => {}
+        }
+        let report = |flag: &str| project.cli(&format!("batch run -f p.toml {flag}"), &[]).exits_with(0).out;
+        // No earlier run has had this salt, so every item runs.
+        assert_eq!(report("--cache"), report(&format!("--cache={round}")), "round {round}");
+    }
+}
+
+#[test]
+fn cached_results_equal_fresh_ones_on_a_cluster() {
+    check_random_history(false);
+}
+
+#[test]
+fn cached_results_equal_fresh_ones_locally() {
+    check_random_history(true);
+}
+
+#[test]
+fn only_what_has_changed_runs() {
+    for project in [false, true].map(Project::new) {
+        assert_eq!(project.executions(), [4, 4, 4, 2, 1]);
+        project.write("rows", "q\np\n");
+        fs::write(project.env.path("suffix"), "0").unwrap();
+        assert_eq!(project.executions(), [0; 5]);
+        project.write_input(2, 1);
+        let plan = project.cli("batch run -f p.toml --cache --dry-run", &[]).exits_with(0).out;
+        assert!(
+            plan.starts_with("# copy: 1 item would run, 3 cached\nsh copy.sh ./in/2 ./out/2\n"),
+            "{plan}"
+        );
+        assert!(plan.contains("# rows: 0 items would run, 2 cached\n# report: may run"), "{plan}");
+        assert_eq!(project.executions(), [1, 1, 0, 0, 1]);
+        project.write("copy.sh", "cat $1 suffix > $2");
+        assert_eq!(project.executions(), [4, 0, 0, 0, 0]);
+        project.cli("batch cache clear", &[]).exits_with(0);
+        assert_eq!(project.executions(), [4, 4, 4, 2, 1]);
+    }
+}
+
+#[test]
+fn results_of_a_pooled_process_that_misbehaves_later_are_not_reused() {
+    let project = Project::new(true);
+    let run = |script, last| {
+        project.cli("batch run --cache -j 1 --pool lines", &["sh", "-c", script, ":::", "a", "b", last]).err
+    };
+    for script in [
+        "while read x; do case $x in bad) printf 'x\\ny\\n';; *) echo $x;; esac; done",
+        "while read x; do case $x in bad) : > lost; esac; echo $x; done",
+    ] {
+        assert!(run(script, "bad").contains("warning"));
+        assert!(!run(script, "c").contains("cached"));
+        assert!(run(script, "d").contains("(2 cached)"));
+    }
+}
+
+#[test]
+fn absolute_path_of_a_file_needs_a_salt() {
+    let project = Project::new(true);
+    let path = project.env.path("rows");
+    let command = ["cat", ":::", path.to_str().unwrap()];
+    assert!(project.cli("batch run --strict --cache", &command).exits_with(2).err.contains("--cache=SALT"));
+    project.cli("batch run --strict --cache=1", &command).exits_with(0);
+}
+
+#[test]
+fn new_value_of_a_secret_is_a_miss() {
+    let project = Project::new(false);
+    for (value, is_hit) in [("one", false), ("one", true), ("three", false)] {
+        project.write("value", value);
+        let input = File::open(project.env.path("value")).unwrap();
+        project.env.start(&project.arguments("vault put key", &[]), input.into()).wait().exits_with(0);
+        let run = project
+            .cli("batch run --cache --range 1..1 --secret KEY=key", &["sh", "-c", "printf $KEY | wc -c"]);
+        assert_eq!((run.out.trim(), run.err.contains("1 cached")), (&*value.len().to_string(), is_hit));
+    }
+}
