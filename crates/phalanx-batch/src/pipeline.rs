@@ -6,7 +6,7 @@
 //! 2. Each step is submitted as an ordinary batch, but not started: `Create` without `start`, `PutChunk`, `Add`.
 //! 3. `Change::Start` with the pipeline's ID starts all steps in one transaction.
 
-use phalanx_jobs::items::{BatchId, Command};
+use phalanx_jobs::items::{BatchId, Command, Feed, Piece};
 
 use crate::error::BatchError;
 use crate::model::{BatchState, Spec, Step, is_name_character};
@@ -85,7 +85,7 @@ impl Spec {
 pub struct StepError {
     /// The position of the step at fault. It is 0 if there are no steps.
     pub step: usize,
-    /// The key at fault: `name`, `after`, `each`, `command` or `data`.
+    /// The key at fault: `name`, `after`, `each`, `command`, `data` or `temporary`.
     pub key: &'static str,
     /// The problem and its remedy. It names the step.
     pub message: String,
@@ -150,11 +150,32 @@ pub(crate) fn check_graph(specs: &[&Spec]) -> Result<(), StepError> {
         let (command, source) = (spec.command(), step.each.as_ref().and_then(find));
         if command.is_none() && source.is_some_and(|source| specs[source].command().is_some()) {
             return refuse("each", "is a class in Rust, which cannot decode the output of a command");
+        } else if source.is_some_and(|source| lacks_input(spec, specs[source])) {
+            return refuse(
+                "command",
+                "uses {in}, which is the {out} of the earlier step, but that has only {outdir}; use {indir}",
+            );
         } else if step.after.is_empty() && command.is_some_and(|command| command.reads_inputs()) {
             return refuse("command", "uses {inputs}, the files of the steps in `after`, but has no `after`");
+        } else if spec.is_temporary() && spec.data_set.is_some() {
+            return refuse("temporary", "cannot release files in a data set; remove `temporary` or `data`");
+        } else if spec.is_temporary() && !steps.iter().any(|it| it.upstream().any(|name| *name == step.name))
+        {
+            return refuse(
+                "temporary",
+                "is a final step, so its files are the pipeline's results; remove `temporary`",
+            );
         }
     }
     check_cycles(&steps)
+}
+
+/// Returns whether a step that takes whole items refers to a result that `upstream` does not write.
+fn lacks_input(spec: &Spec, upstream: &Spec) -> bool {
+    let Some((reader, writer)) = spec.command().zip(upstream.command()) else { return false };
+    let has_result = writer.stdout_file.is_some() || writer.pieces().any(|it| matches!(it, Piece::Out(_)));
+    let reads_result = spec.layout().feed == Feed::Item && reader.pieces().any(|piece| *piece == Piece::In);
+    reads_result && writer.writes_files() && !has_result
 }
 
 fn key_of(step: &Step, upstream: &String) -> &'static str {

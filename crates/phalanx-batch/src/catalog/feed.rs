@@ -10,7 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use phalanx_consensus::{StateError, Transaction};
-use phalanx_jobs::items::{BatchId, ChunkHash, Content, ContentWriter, Item, NamedFile};
+use phalanx_jobs::items::{
+    BatchId, ChunkHash, Content, ContentWriter, Feed, FileList, Item, ItemLayout, NamedFile,
+};
 
 use super::layout::{
     FED, Fed, ITEMS, ItemPage, KEY_BYTES, SETTINGS, Settings, child_key, encode, numbered_key,
@@ -19,7 +21,8 @@ use super::tree_store::TreeStore;
 use super::{Catalog, Entry, Halt, Stored};
 use crate::backend::Filter;
 use crate::error::{BatchError, BatchErrorKind};
-use crate::model::{BatchState, ItemResult, Items, PAGE_BYTES_MAX, Step, encoded_len};
+use crate::flow::{LineSplitter, whole_item};
+use crate::model::{BatchState, ItemResult, Items, PAGE_BYTES_MAX, Spec, Step, encoded_len};
 
 /// The number of upstream pages of items that are kept for looking up names.
 const NAME_PAGES_MAX: usize = 8;
@@ -119,6 +122,7 @@ impl Catalog {
     ) -> Result<Transaction, BatchError> {
         let (first, mut space) = (stored.fed.cursor, self.page_space(stored));
         let (mut results, mut cursor) = self.scan(source, upstream, first, Filter::Final).await?;
+        let feed = stored.root.spec.layout().feed;
         if results.iter().any(|result| result.end.tree().is_some()) {
             // A tree yields many items, so take as few results as possible, and keep the items out of the state.
             (results, cursor, space) = (self.results(source, first).await?, first + 1, 0);
@@ -138,10 +142,7 @@ impl Catalog {
         };
         for result in results.into_iter().filter(|result| result.is_final && result.end.failure.is_none()) {
             if takes_files {
-                let mut files = outputs.files(result).await?;
-                while let Some((file, _)) = files.try_next().await? {
-                    writer.push(Item { values: vec![file.path], file: Some(file.content) }).await?;
-                }
+                outputs.pass_on(result, feed, &mut writer).await?;
                 continue;
             }
             let item = match result.end.output {
@@ -254,7 +255,9 @@ struct PageWriter<'a> {
 impl PageWriter<'_> {
     async fn push(&mut self, item: Item) -> Result<(), BatchError> {
         let bytes = encoded_len(&item);
-        if self.bytes + bytes > PAGE_BYTES_MAX {
+        if bytes > PAGE_BYTES_MAX {
+            return Err(BatchError::invalid("the values and the list of files of an item are too large"));
+        } else if self.bytes + bytes > PAGE_BYTES_MAX {
             self.flush().await?;
         }
         self.bytes += bytes;
@@ -262,11 +265,23 @@ impl PageWriter<'_> {
         Ok(())
     }
 
+    async fn push_lines(&mut self, file: &NamedFile, store: &TreeStore<'_>) -> Result<(), BatchError> {
+        let mut lines = LineSplitter::new(&self.stored.root.spec, &file.path);
+        let mut pieces = file.content.stream(store);
+        while let Some(piece) = pieces.try_next().await.map_err(|error| store.explain(error))? {
+            for item in lines.push(&piece) {
+                self.push(item).await?;
+            }
+        }
+        let Some(last) = lines.end_line() else { return Ok(()) };
+        self.push(last).await
+    }
+
     async fn flush(&mut self) -> Result<(), BatchError> {
         if self.items.is_empty() {
             return Ok(());
         } else if self.pages.len() == PAGES_MAX {
-            return Err(BatchError::invalid("the earlier step has returned too many files at once"));
+            return Err(BatchError::invalid("the earlier step has returned too many files or lines at once"));
         }
         let items = Items::List(std::mem::take(&mut self.items));
         let content = self.catalog.place(self.id, self.stored, encode(&items), &mut self.space).await?;
@@ -287,7 +302,8 @@ struct Outputs<'a> {
     has_names: bool,
     /// Whether the command has `{out}` or `{outdir}`, so that an item without files has nothing to pass on.
     writes_files: bool,
-    input_root: Option<Bytes>,
+    spec: &'a Spec,
+    layout: ItemLayout,
     store: TreeStore<'a>,
     pages: VecDeque<(u64, Items)>,
 }
@@ -299,10 +315,41 @@ impl<'a> Outputs<'a> {
             id,
             has_names: !stored.root.spec.template.is_empty(),
             writes_files: stored.root.spec.command().is_some_and(|command| command.writes_files()),
-            input_root: stored.root.spec.input_root(),
+            spec: &stored.root.spec,
+            layout: stored.root.spec.layout(),
             store: TreeStore::new(&catalog.0.files, id, &stored.root.spec),
             pages: VecDeque::new(),
         }
+    }
+
+    /// Writes the items that a command gets from a successful result.
+    async fn pass_on(
+        &mut self,
+        result: ItemResult,
+        feed: Feed,
+        writer: &mut PageWriter<'_>,
+    ) -> Result<(), BatchError> {
+        if feed == Feed::Item {
+            let (index, mut list) =
+                (result.index, FileList { tree: result.end.tree(), ..FileList::default() });
+            if list.tree.is_none() {
+                list.files = self.files(result).await?.try_collect().await?;
+            }
+            if list == FileList::default() {
+                return Ok(());
+            }
+            let item = self.item(index).await?.ok_or_else(|| BatchError::invalid("a result has no item"))?;
+            return writer.push(whole_item(self.spec, index, item, list)).await;
+        }
+        let store = TreeStore::new(&self.catalog.0.files, self.id, self.spec);
+        let mut files = self.files(result).await?;
+        while let Some((file, _)) = files.try_next().await? {
+            match feed {
+                Feed::Line => writer.push_lines(&file, &store).await?,
+                _ => writer.push(Item { values: vec![file.path], file: Some(file.content) }).await?,
+            }
+        }
+        Ok(())
     }
 
     /// Returns the collected files, or else the output under the name that `{out}` had.
@@ -314,11 +361,14 @@ impl<'a> Outputs<'a> {
         if self.writes_files || !end.files.is_empty() {
             return Ok(end.read_files(&self.store).map_err(|error| self.store.explain(error)).boxed());
         }
-        let path = self.name(index).await?.unwrap_or_else(|| (index + 1).to_string().into());
+        let path = self
+            .item(index)
+            .await?
+            .map_or_else(|| (index + 1).to_string().into(), |it| it.name(index, &self.layout));
         Ok(stream::iter([Ok((NamedFile { path, is_executable: false, content: end.output }, 0))]).boxed())
     }
 
-    async fn name(&mut self, index: u64) -> Result<Option<Bytes>, BatchError> {
+    async fn item(&mut self, index: u64) -> Result<Option<Item>, BatchError> {
         if !self.has_names {
             return Ok(None);
         }
@@ -329,6 +379,6 @@ impl<'a> Outputs<'a> {
             self.pages.push_front(self.catalog.items(self.id, index).await?);
             item = self.pages.front().and_then(find);
         }
-        Ok(item.map(|item| item.name(index, self.input_root.as_deref())))
+        Ok(item)
     }
 }

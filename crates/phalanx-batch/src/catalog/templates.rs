@@ -76,7 +76,7 @@ impl Catalog {
         transaction: Transaction,
         template: BatchId,
         run: BatchId,
-        name: &str,
+        (name, tick): (&str, &str),
         owner: &str,
     ) -> Result<Transaction, BatchError> {
         let mut transaction = self.take_name(transaction, run, name, owner).await?;
@@ -88,6 +88,7 @@ impl Catalog {
             }
             let (mut spec, mut id) = (stored.root.spec.clone(), run);
             spec.name = name.to_owned();
+            spec.set_tick(tick);
             if let Some(step) = &mut spec.step {
                 (step.pipeline, step.pipeline_id) = (name.to_owned(), run);
                 (id, spec.name) = (step_id(run, &step.name), step.batch_name());

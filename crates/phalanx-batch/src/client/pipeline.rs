@@ -58,6 +58,13 @@ impl<C: JobClass> BatchBuilder<'_, C> {
         self.after.push(step.name.clone());
         self
     }
+
+    /// Deletes the large outputs of this step of a pipeline once all steps that depend on it have succeeded.
+    pub fn temporary(mut self) -> Self {
+        // The builder's other fields are small, and this one has no value.
+        let _ = self.spec.fields.set(&crate::flow::Temporary);
+        self
+    }
 }
 
 impl<'a> PipelineBuilder<'a> {

@@ -10,6 +10,7 @@ use phalanx_placement::Selector;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec, encoded_len, is_name_character};
 use crate::pipeline::{STEPS_MAX, is_step_name};
+use crate::revision::{RetryPolicy, memory_of};
 
 const NAME_BYTES_MAX: usize = 128;
 const COLUMNS_BYTES_MAX: usize = 16 << 10;
@@ -43,6 +44,7 @@ pub(super) fn check_spec(spec: &Spec) -> Result<(), BatchError> {
             && spec.name == step.batch_name();
         require(is_valid, "the step's name or its place in the pipeline is invalid")?;
     }
+    require(spec.step.is_some() || !spec.is_temporary(), "only a step of a pipeline can be temporary")?;
     let has_inputs = spec.step.as_ref().is_some_and(|step| !step.after.is_empty());
     require(
         has_inputs || !spec.command().is_some_and(|command| command.reads_inputs()),
@@ -61,8 +63,11 @@ pub(super) fn check_spec(spec: &Spec) -> Result<(), BatchError> {
     check_size("the batch's command and list of uploads", encoded_len(spec), PAGE_BYTES_MAX)?;
     check_size("the column names", encoded_len(&spec.columns), COLUMNS_BYTES_MAX)?;
     phalanx_jobs::internal::SecretRef::check_count(&spec.secrets).map_err(BatchError::invalid)?;
+    spec.check_retention()?;
+    spec.cache_conflict().map_or(Ok(()), |problem| Err(BatchError::invalid(problem)))?;
     spec.needs.check().map_err(BatchError::invalid)?;
     require(spec.retries <= RETRIES_MAX, format_args!("an item may have at most {RETRIES_MAX} retries"))?;
+    check_retry_policy(spec)?;
     require(spec.max_running != Some(0), "max-running must be at least 1")?;
     require(spec.max_failures != Some(0), "max-failures must be at least 1")?;
     for (what, time) in [("the timeout", spec.timeout), ("lost-after", Some(spec.lost_after))] {
@@ -80,6 +85,15 @@ pub(super) fn check_spec(spec: &Spec) -> Result<(), BatchError> {
     Ok(())
 }
 
+fn check_retry_policy(spec: &Spec) -> Result<(), BatchError> {
+    let (RetryPolicy { delay, max_memory }, memory) = (spec.retry_policy(), memory_of(&spec.needs));
+    require(delay <= TIME_MAX, "retry-delay must be at most 365 days")?;
+    require(
+        max_memory == 0 || (1..=max_memory).contains(&memory),
+        "max-memory limits how far an item's memory doubles; set memory too, and to no more than max-memory",
+    )
+}
+
 pub(super) fn check_items(spec: &Spec, items: &Items) -> Result<(), BatchError> {
     let check_values = |count: usize| {
         let expected = spec.values.unwrap_or(count);
@@ -91,10 +105,18 @@ pub(super) fn check_items(spec: &Spec, items: &Items) -> Result<(), BatchError> 
             ),
         )
     };
+    let layout = spec.layout();
+    let check_files = |has_list: bool| {
+        let problem =
+            "the batch has file columns: add its items with `phalanx batch add`, which sends their files";
+        require(has_list || layout.file_columns.is_empty(), problem)
+    };
     match items {
-        Items::Range { .. } => check_values(1)?,
+        Items::Range { .. } => check_values(1).and(check_files(false))?,
         Items::List(items) => items.iter().try_for_each(|item| {
             check_values(item.values.len())?;
+            check_files(layout.file_list(item).is_some())?;
+            layout.check_name(0, item).map_err(BatchError::invalid)?;
             check_size("an item", encoded_len(item), ITEM_BYTES_MAX)
         })?,
     }

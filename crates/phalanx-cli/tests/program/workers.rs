@@ -38,12 +38,20 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn start(env: &TestEnv) -> Self {
+        Self::with_drivers(env, DRIVERS)
+    }
+
+    pub(crate) fn start_with_bash(env: &TestEnv) -> Self {
+        Self::with_drivers(env, &DRIVERS.replace("\"sh\"", "\"bash\""))
+    }
+
+    fn with_drivers(env: &TestEnv, drivers: &str) -> Self {
         for dir in ["box", "shelf", "work"] {
             fs::create_dir(env.path(dir)).unwrap();
         }
         let dir = env.path("");
         let dir = dir.to_str().unwrap().trim_end_matches('/');
-        fs::write(env.path("worker.toml"), DRIVERS.replace("PLACE", dir)).unwrap();
+        fs::write(env.path("worker.toml"), drivers.replace("PLACE", dir)).unwrap();
         let control = env.agent("control-1", &[]);
         control.wait_until_ready();
         let listen = control.listen();

@@ -26,8 +26,8 @@ pub(crate) struct Template {
 pub(crate) struct Invocation {
     pub(crate) words: Vec<Vec<u8>>,
     pub(crate) environment: BTreeMap<String, Vec<u8>>,
-    /// The path of the input file.
-    pub(crate) input: Option<Vec<u8>>,
+    /// The input files, with their ages.
+    pub(crate) inputs: Vec<(NamedFile, u32)>,
     /// The directories below `out/` that the placeholders refer to.
     pub(crate) directories: BTreeSet<Vec<u8>>,
     /// The name of the collected file that holds the standard output.
@@ -79,7 +79,7 @@ impl Template {
 
     /// Returns the words and environment variables for an item without values, to check what all items share.
     pub(crate) fn sample(&self) -> Invocation {
-        self.substitute(|word| word.expand(0, &Item::default(), None, b""))
+        self.substitute(|word| word.expand(0, &Item::default(), &Default::default(), b""))
     }
 
     fn substitute(&self, expand: impl Fn(&Word) -> Vec<u8> + Copy) -> Invocation {
@@ -90,8 +90,7 @@ impl Template {
 
     /// Expands the template for an attempt whose directory has the absolute path `directory`.
     pub(crate) fn expand(&self, run: &ItemRun, directory: &[u8]) -> Result<Invocation, ItemFailure> {
-        let root = run.input_root.as_deref();
-        let expand = |word: &Word, directory| word.expand(run.index, &run.item, root, directory);
+        let expand = |word: &Word, directory| word.expand(run.index, &run.item, &run.layout, directory);
         let mut invocation = self.substitute(|word| expand(word, directory));
         let mut set = |name: &str, value: Vec<u8>| _ = invocation.environment.insert(name.to_owned(), value);
         set("PHALANX_BATCH", run.batch.to_string().into());
@@ -105,21 +104,14 @@ impl Template {
             ));
         }
         set("PHALANX_ITEM", run.item.values.join(&b'\t'));
-        set("PHALANX_INDEX", (run.index + 1).to_string().into());
-        set("PHALANX_ATTEMPT", run.attempt.to_string().into());
-        if let Some(file) = &run.item.file {
-            if file.size() > self.bytes_max {
-                return Err(not_started(format!(
-                    "the input exceeds the worker's limit of {} bytes",
-                    self.bytes_max
-                )));
-            }
-            let path = valid(run.item.values.first().map_or(&[], |path| path)).map_err(not_started)?;
-            invocation.input = Some([b"in/", path].concat());
+        if run.layout.shows_position(&self.command) {
+            set("PHALANX_INDEX", (run.index + 1).to_string().into());
         }
-        if run.item.file.is_some() || root.is_some() {
+        set("PHALANX_ATTEMPT", run.attempt.to_string().into());
+        invocation.inputs = self.inputs(run).map_err(not_started)?;
+        if run.item.file.is_some() || run.layout.input_root.is_some() || run.layout.out_name.is_some() {
             for piece in self.command.pieces().filter(|piece| matches!(piece, Piece::Out(_))) {
-                valid(&run.item.name(run.index, root)).map_err(not_started)?;
+                valid(&run.item.name(run.index, &run.layout)).map_err(not_started)?;
                 let path = expand(&Word(vec![piece.clone()]), b"");
                 let end = path.iter().rposition(|byte| *byte == b'/').unwrap_or(1);
                 invocation.directories.insert(path[1..end].to_vec());
@@ -134,14 +126,26 @@ impl Template {
         }
         Ok(invocation)
     }
+
+    /// Returns the files of an item, with their paths in the attempt's directory.
+    fn inputs(&self, ItemRun { item, layout, .. }: &ItemRun) -> Result<Vec<(NamedFile, u32)>, String> {
+        let path = item.values.first().cloned().unwrap_or_default();
+        let single = item.file.clone().map(|content| (NamedFile { path, is_executable: false, content }, 0));
+        let mut files = layout.file_list(item).map_or_else(|| Vec::from_iter(single), |list| list.files);
+        if files.iter().map(|(file, _)| file.content.size()).fold(0, u64::saturating_add) > self.bytes_max {
+            return Err(format!("the input exceeds the worker's limit of {} bytes", self.bytes_max));
+        }
+        for (file, _) in &mut files {
+            file.path = [b"in/", valid(&file.path)?].concat().into();
+        }
+        Ok(files)
+    }
 }
 
 impl Invocation {
-    /// Returns the entries that only this attempt has: its input file, and the directories of its output paths.
-    pub(crate) fn entries(&self, run: &ItemRun) -> Vec<TreeEntry> {
-        let file =
-            |(path, content): (Vec<u8>, _)| NamedFile { path: path.into(), is_executable: false, content };
-        let input = self.input.clone().zip(run.item.file.clone()).map(|it| TreeEntry::File(file(it), 0));
+    /// Returns the entries that only this attempt has: its input files, and the directories of its output paths.
+    pub(crate) fn entries(&self) -> Vec<TreeEntry> {
+        let input = self.inputs.iter().map(|(file, age)| TreeEntry::File(file.clone(), *age));
         let directories = self.directories.iter().filter(|path| *path != b"out");
         directories.map(|path| TreeEntry::Directory(path.clone().into())).chain(input).collect()
     }

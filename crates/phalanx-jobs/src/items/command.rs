@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Item, NamedFile};
+use super::{Item, ItemLayout, NamedFile};
 
 /// The template of a batch of the class `process` or `docker`.
 ///
@@ -44,6 +44,13 @@ impl Command {
             || self.pieces().any(|piece| matches!(piece, Piece::Out(_) | Piece::OutDirectory))
     }
 
+    /// Returns whether an argument or the value of an environment variable contains the name of `variable`.
+    #[must_use]
+    pub fn mentions(&self, variable: &str) -> bool {
+        self.pieces()
+            .any(|it| matches!(it, Piece::Text(text) if String::from_utf8_lossy(text).contains(variable)))
+    }
+
     /// Returns the texts and placeholders of the arguments and the environment variables.
     pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
         self.words.iter().chain(self.environment.values()).flat_map(|word| &word.0)
@@ -74,12 +81,14 @@ pub enum Piece {
     Number,
     /// The path of the input file. Without a shipped file, it is the item's first value.
     In,
-    /// A path below `out/` whose directory exists: the input file's relative path, or else the item's number.
+    /// A path below `out/` whose directory exists: the item's [name](Item::name).
     Out(Transform),
     /// The path of `out/`.
     OutDirectory,
     /// The path of `inputs/`, which has a directory of files for each step that a pipeline's step waits for.
     Inputs,
+    /// The path of `in/`. Only a batch with [`Feed::Item`](super::Feed::Item) has it, which 0.1.13 never runs.
+    InDirectory,
 }
 
 /// The part of a path that a placeholder selects.
@@ -98,7 +107,7 @@ pub enum Transform {
 }
 
 impl Transform {
-    fn apply(self, path: &[u8]) -> &[u8] {
+    pub(super) fn apply(self, path: &[u8]) -> &[u8] {
         let name = path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
         let dot = path[name..].iter().rposition(|byte| *byte == b'.').filter(|dot| *dot > 0);
         let end = dot.map_or(path.len(), |dot| name + dot);
@@ -114,25 +123,32 @@ impl Transform {
 }
 
 impl Word {
-    /// Returns the argument for the item at `index`, whose attempt has `directory`. See [`Item::name`] for
-    /// `input_root`.
+    /// Returns the argument for the item at `index`, whose attempt has `directory`.
     #[must_use]
-    pub fn expand(&self, index: u64, item: &Item, input_root: Option<&[u8]>, directory: &[u8]) -> Vec<u8> {
-        let number = (index + 1).to_string();
+    pub fn expand(&self, index: u64, item: &Item, layout: &ItemLayout, directory: &[u8]) -> Vec<u8> {
         let value = |position: u32| item.values.get(position as usize).map_or(&[][..], |value| value);
-        let name = &*item.name(index, input_root);
-        let parts = self.0.iter().flat_map(|piece| -> [&[u8]; 3] {
+        let mut word = Vec::new();
+        let mut add = |parts: &[&[u8]]| parts.iter().for_each(|part| word.extend_from_slice(part));
+        for piece in &self.0 {
             match piece {
-                Piece::Text(text) => [text, b"", b""],
-                Piece::Value(position, transform) => [transform.apply(value(*position)), b"", b""],
-                Piece::Number => [number.as_bytes(), b"", b""],
-                Piece::In if item.file.is_none() => [value(0), b"", b""],
-                Piece::In => [directory, b"/in/", name],
-                Piece::Out(transform) => [directory, b"/out/", transform.apply(name)],
-                Piece::OutDirectory => [directory, b"/out", b""],
-                Piece::Inputs => [directory, b"/inputs", b""],
+                Piece::Text(text) => add(&[text]),
+                Piece::Value(position, transform) => match layout.column_path(item, *position) {
+                    Some(path) if *transform == Transform::Whole => add(&[directory, b"/in/", &path]),
+                    _ => add(&[transform.apply(value(*position))]),
+                },
+                Piece::Number => add(&[(index + 1).to_string().as_bytes()]),
+                Piece::In => match layout.input_name(item) {
+                    Some(name) => add(&[directory, b"/in/", &name]),
+                    None => add(&[value(layout.file_columns.first().copied().unwrap_or(0))]),
+                },
+                Piece::Out(transform) => {
+                    add(&[directory, b"/out/", transform.apply(&item.name(index, layout))])
+                }
+                Piece::OutDirectory => add(&[directory, b"/out"]),
+                Piece::Inputs => add(&[directory, b"/inputs"]),
+                Piece::InDirectory => add(&[directory, b"/in"]),
             }
-        });
-        parts.flatten().copied().collect()
+        }
+        word
     }
 }

@@ -69,10 +69,12 @@ pub struct ItemRun {
     pub needs: Arc<Resources>,
     /// The environment variables that name the reserved devices.
     pub devices: Vec<(String, String)>,
-    /// The directory of the batch's input files, if they are not shipped.
-    pub input_root: Option<Bytes>,
+    /// The names of the item's input files and result.
+    pub layout: super::ItemLayout,
     /// Whether the thread pools of the item's program are limited to the cores that it needs.
     pub limits_threads: bool,
+    /// Whether large outputs stay in the worker's cache, where they would outlive a short retention.
+    pub caches_outputs: bool,
     /// Whether enough items of the batch are queued that another one will follow this one at once.
     pub is_followed: bool,
     /// The runner's runtime. An attempt that waits for a pipe which is registered there resumes without a change of

@@ -4,6 +4,7 @@ pub mod artifact;
 mod command;
 mod content;
 mod launcher;
+mod layout;
 mod outputs;
 mod probe;
 #[cfg(feature = "tokio")]
@@ -28,6 +29,7 @@ pub use content::{
     CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, INLINE_BYTES_MAX, InputRequest,
 };
 pub use launcher::{ItemRun, Launcher};
+pub use layout::{Feed, FileList, ItemLayout};
 pub use probe::{ItemUsage, LIVE_BYTES_MAX, LiveOutput, Probe, Readings};
 #[cfg(feature = "tokio")]
 pub use stop::{STOP_GRACE, StopListener, StopSignal};
@@ -55,21 +57,8 @@ pub struct Item {
     /// The item's fields. An item of a job class has one, the encoded task. An item with a file has one, the file's
     /// relative path.
     pub values: Vec<Bytes>,
-    /// The item's input file.
+    /// The item's input file, or a [`FileList`] if the batch's [`ItemLayout`] says so.
     pub file: Option<Content>,
-}
-
-impl Item {
-    /// Returns the name of the item's result: the relative path of its input file, or else its number. `input_root` is
-    /// the directory of the input files if they are not shipped.
-    #[must_use]
-    pub fn name(&self, index: u64, input_root: Option<&[u8]>) -> Bytes {
-        match (self.values.first(), input_root) {
-            (Some(path), _) if self.file.is_some() => path.clone(),
-            (Some(path), Some(root)) if path.starts_with(root) => path.slice(root.len()..),
-            _ => (index + 1).to_string().into(),
-        }
-    }
 }
 
 /// A file that is shipped to workers, or collected from an item.

@@ -1,5 +1,7 @@
 //! The parsers of a batch's command and range, which the CLI and the HTTP API share.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use phalanx_batch::internal::Items;
 use phalanx_jobs::items::{Piece, Transform, Word};
@@ -29,6 +31,10 @@ pub struct Values<'a> {
     pub has_files: bool,
     /// Whether further items can be added.
     pub is_open: bool,
+    /// Whether each item has all files of an earlier step's item.
+    pub takes_whole_items: bool,
+    /// The parameters of the batch.
+    pub params: &'a BTreeMap<String, String>,
 }
 
 impl Values<'_> {
@@ -58,6 +64,7 @@ enum Placeholder {
     Position(u64, Transform),
     Other(Piece),
     UnknownColumn,
+    UnknownParameter,
     /// The slot number of GNU parallel.
     Slot,
     /// A name that does not exist, such as one of Snakemake, with the placeholders to use instead.
@@ -69,6 +76,10 @@ fn placeholder(text: &[u8], values: Values<'_>) -> Option<(Placeholder, usize)> 
     let text = text.strip_prefix(b"{")?;
     let end = text.iter().position(|byte| matches!(byte, b'{' | b'}')).filter(|end| text[*end] == b'}')?;
     let name = std::str::from_utf8(&text[..end]).ok()?;
+    if let Some(name) = name.strip_prefix("params.").filter(|_| !values.params.is_empty()) {
+        let value = values.params.get(name).map(|value| Piece::Text(value.clone().into()));
+        return Some((value.map_or(Placeholder::UnknownParameter, Placeholder::Other), end + 2));
+    }
     let resolve = |base: &str, transform| {
         let is_number = base.bytes().all(|byte| byte.is_ascii_digit());
         let number = is_number.then(|| base.parse().unwrap_or(u64::MAX));
@@ -79,6 +90,9 @@ fn placeholder(text: &[u8], values: Values<'_>) -> Option<(Placeholder, usize)> 
             ("#", _, Transform::Whole) => Placeholder::Other(Piece::Number),
             (_, Some(position), _) => Placeholder::Position(position, transform),
             ("in", _, Transform::Whole) => Placeholder::Other(Piece::In),
+            ("indir", _, Transform::Whole) if values.takes_whole_items => {
+                Placeholder::Other(Piece::InDirectory)
+            }
             ("outdir", _, Transform::Whole) => Placeholder::Other(Piece::OutDirectory),
             ("inputs", _, Transform::Whole) => Placeholder::Other(Piece::Inputs),
             ("out", _, Transform::Whole | Transform::NoExtension) => {
@@ -135,7 +149,7 @@ pub fn parse_word(text: &[u8], values: Values<'_>) -> Result<Word, ApiError> {
 
 fn expand(
     placeholder: Placeholder,
-    Values { count, columns, is_open, .. }: Values<'_>,
+    Values { count, columns, is_open, takes_whole_items, params, .. }: Values<'_>,
 ) -> Result<Vec<Piece>, String> {
     let hint =
         if is_open && columns.is_empty() { "; a queue can name its values with --columns" } else { "" };
@@ -147,7 +161,7 @@ fn expand(
         Placeholder::Position(position, transform) if (1..=count as u64).contains(&position) => {
             Ok(vec![Piece::Value(position as u32 - 1, transform)])
         }
-        Placeholder::Other(Piece::In) if count == 0 => {
+        Placeholder::Other(Piece::In) if count == 0 && !takes_whole_items => {
             Err("is the file of an item, and there are no items: use `each`, or {inputs} with `after`".into())
         }
         Placeholder::Other(piece) => Ok(vec![piece]),
@@ -157,9 +171,17 @@ fn expand(
         }
         Placeholder::UnknownColumn if columns.is_empty() => Err(format!("names no column{hint}")),
         Placeholder::UnknownColumn => Err(format!("names no column: the columns are {columns:?}")),
+        Placeholder::UnknownParameter => Err(unknown_parameter(params)),
         Placeholder::Slot => {
             Err("is not supported: use {#} for the item's number, or --gpu for a device".into())
         }
+    }
+}
+
+pub(crate) fn unknown_parameter(params: &BTreeMap<String, String>) -> String {
+    match params.is_empty() {
+        true => "names no parameter: the file has no [params]".to_owned(),
+        false => format!("names no parameter: the parameters are {:?}", params.keys()),
     }
 }
 
@@ -198,7 +220,13 @@ fn shell_script(words: &[Word]) -> Option<&Word> {
 fn check_shell(words: &[Word]) -> Result<(), ApiError> {
     let scripts = (0..words.len()).filter_map(|at| shell_script(&words[at..]));
     let is_item_text = |piece: &Piece| matches!(piece, Piece::Value(..) | Piece::In | Piece::Out(_));
-    if scripts.flat_map(|script| &script.0).any(is_item_text) {
+    // Only a parameter divides literal text.
+    if scripts.clone().any(|it| it.0.windows(2).any(|pair| matches!(pair, [Piece::Text(_), Piece::Text(_)])))
+    {
+        return Err(ApiError::usage(
+            "a parameter in a shell script would run as code: use `script`, which gets it as a variable",
+        ));
+    } else if scripts.flat_map(|script| &script.0).any(is_item_text) {
         return Err(ApiError::usage(
             "a placeholder in a shell script would run the item's text as code: pass it as an argument, as in \
              sh -c 'echo \"$1\"' sh {}, or write {{}} for literal braces",
@@ -250,7 +278,9 @@ pub fn parse_command(
             ));
         }
         // `{in}` is the value itself, unless the item is a shipped file.
-        (false, false) if values.count == 1 && (values.has_files || values.is_open) => {
+        (false, false)
+            if values.takes_whole_items || values.count == 1 && (values.has_files || values.is_open) =>
+        {
             parsed.push(Word(vec![Piece::In]));
         }
         (false, false) => parsed.extend(each(Transform::Whole)),
@@ -275,6 +305,7 @@ pub fn show_word(word: &Word, columns: &[String]) -> String {
         Piece::Out(transform) => format!("{{out{}}}", suffix(transform)),
         Piece::OutDirectory => "{outdir}".to_owned(),
         Piece::Inputs => "{inputs}".to_owned(),
+        Piece::InDirectory => "{indir}".to_owned(),
     };
     word.0.iter().map(show).collect()
 }
@@ -360,13 +391,23 @@ mod tests {
 
     use super::*;
 
+    const QUEUE: Values<'_> = Values {
+        count: 1,
+        columns: &[],
+        has_files: false,
+        is_open: true,
+        takes_whole_items: false,
+        params: &BTreeMap::new(),
+    };
+
     fn arguments(command: &[&str], values: &[&'static str], is_pooled: bool) -> Result<String, String> {
         let columns = ["path", "No."].map(String::from);
         let columns = if values.len() == 2 { &columns[..] } else { &[] };
-        let shape = Values { count: values.len(), columns, has_files: false, is_open: false };
+        let shape = Values { count: values.len(), columns, is_open: false, ..QUEUE };
         let words = parse_command(command, shape, is_pooled).map_err(|error| error.message)?;
         let item = Item { values: values.iter().map(|value| Bytes::from(*value)).collect(), file: None };
-        let expand = |word: &Word| String::from_utf8(word.expand(6, &item, None, b"/d")).unwrap();
+        let expand =
+            |word: &Word| String::from_utf8(word.expand(6, &item, &Default::default(), b"/d")).unwrap();
         Ok(words.iter().map(expand).collect::<Vec<_>>().join("|"))
     }
 
@@ -415,7 +456,7 @@ mod tests {
             assert!(error.contains(r#"the columns are ["path", "No."]"#), "{error}");
         }
         assert_eq!(arguments(&["p", "{size}{{x}}"], &["a"], false).unwrap(), "p|{size}{{x}}|a");
-        let queue = Values { count: 1, columns: &[], has_files: false, is_open: true };
+        let queue = QUEUE;
         for word in ["{size}", "{2}"] {
             assert!(parse_word(word.as_bytes(), queue).unwrap_err().message.contains("--columns"));
         }

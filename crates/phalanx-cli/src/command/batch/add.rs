@@ -6,7 +6,7 @@ use clap::Args;
 use futures_util::TryStreamExt;
 use phalanx::{Entropy, SystemEntropy};
 use phalanx_batch::internal::{Change, Items, Request, Spec};
-use phalanx_operator::api::batches::find;
+use phalanx_operator::api::batches::{check_names, find};
 use serde_json::json;
 
 use super::connection::Connection;
@@ -112,7 +112,7 @@ impl Add {
         &self,
         submission: &mut Submission<'_>,
         spec: &Spec,
-        source: Source,
+        mut source: Source,
         progress: &Progress,
     ) -> Result<Option<u64>, Failure> {
         let hash = |key: &String| blake3::hash(key.as_bytes()).as_bytes().first_chunk().copied();
@@ -122,15 +122,31 @@ impl Add {
             .and_then(hash)
             .map_or_else(|| SystemEntropy::new().bits128(), u128::from_le_bytes);
         let (positions, chunks) = (positions(spec, &source.columns)?, submission.chunks(progress));
-        progress.expect_directory(source.root.as_deref());
-        let mut pages = send_pages(&chunks, source.root.as_deref(), source.pages.into_stream());
-        let (mut first, mut next) = (None, pages.try_next().await?);
-        while let Some(mut page) = next.take() {
+        progress.expect_directory(source.root.as_deref().filter(|_| source.bytes.is_none()));
+        let order = |mut page| {
             if let (Some(positions), Items::List(items)) = (&positions, &mut page) {
                 for item in items {
                     item.values = positions.iter().filter_map(|at| item.values.get(*at).cloned()).collect();
                 }
             }
+            page
+        };
+        let columns = self.source.file_columns(spec, source.root.as_deref().unwrap_or("".as_ref()));
+        if (columns.is_some() || spec.layout().out_name.is_some())
+            && (self.source.is_finite() || !self.values.is_empty())
+        {
+            let pages: Vec<_> = source.read_ahead().await?.into_iter().map(order).collect();
+            let label = |index| source.label(index);
+            columns
+                .as_ref()
+                .map_or(Ok(0), |it| it.check(&pages, label, self.warnings))
+                .map_err(Failure::usage)?;
+            check_names(spec, &pages, label).map_err(Failure::usage)?;
+        }
+        let ordered = source.pages.into_stream().map_ok(order);
+        let mut pages = send_pages(&chunks, (source.root.as_deref(), columns.as_ref()), ordered);
+        let (mut first, mut next) = (None, pages.try_next().await?);
+        while let Some(page) = next.take() {
             // A key covers the end of the input. A stream must not wait for its next page.
             if self.key.is_some() {
                 next = pages.try_next().await?;

@@ -9,8 +9,10 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use phalanx_batch::internal::{InputRoot, Items, Spec, StepPlan, plan_pipeline};
-use phalanx_jobs::items::{BatchId, ChunkStore, Item, Piece};
-use phalanx_operator::api::batches::{BATCH_FILE_BYTES_MAX, BatchFile, BatchForm, FormError, pages};
+use phalanx_jobs::items::{BatchId, ChunkStore, Command, Item, Piece};
+use phalanx_operator::api::batches::{
+    BATCH_FILE_BYTES_MAX, BatchFile, BatchForm, FormError, check_names, naming_step, pages,
+};
 use phalanx_operator::forms::batch::{Values, spelling_warning};
 
 use super::source::{LIST, Source, SourceArguments, check_separators, unreadable};
@@ -18,7 +20,7 @@ use super::submit::Part;
 use super::uploads::UploadPlan;
 use super::warnings::Warnings;
 use crate::exit::Failure;
-use crate::output::plural;
+use crate::output::{escape, plural};
 
 /// A batch, pipeline or schedule as its author wrote it.
 pub(crate) struct Definition {
@@ -42,6 +44,33 @@ fn names_column<'a>(texts: impl Iterator<Item = &'a [u8]>, columns: &[String]) -
     texts.any(|text| columns.iter().filter(is_name).any(|name| text.contains(&format!("{{{name}}}"))))
 }
 
+/// Warns of a command that is valid, but probably not what its author means.
+fn warn_of_mistakes(
+    form: &BatchForm,
+    (words, command): (&[&[u8]], &Command),
+    source: &Source,
+    values: Values<'_>,
+) -> Result<(), FormError> {
+    let warnings = Warnings { strict: form.strict };
+    let (key, input) = if form.script.is_some() { ("script", "$in") } else { ("command", "{in}") };
+    let ignores_file = source.root.is_some() && !command.pieces().any(|piece| *piece == Piece::In);
+    let texts = [
+        ignores_file.then(|| format!("the {key} does not use {input}, the file's path on the worker")),
+        words.iter().find_map(|word| spelling_warning(word, values)),
+        form.script_warning(&source.columns),
+    ];
+    texts.iter().flatten().try_for_each(|text| warnings.input(text)).map_err(|it| FormError::new(key, it))?;
+    let settings = form.env.values().chain(&form.stdout).chain(&form.out_name).map(String::as_bytes);
+    let mut names =
+        command.environment.keys().filter(|it| !form.env.contains_key(*it)).chain(&form.local.file_columns);
+    let uses_header = names_column(words.iter().copied().chain(settings), &source.columns)
+        || names.any(|name| source.columns.contains(name) && name.parse::<usize>().is_err());
+    if !form.columns.is_empty() || !uses_header {
+        source.check_header(warnings).map_err(|error| FormError::new("csv", error))?;
+    }
+    Ok(())
+}
+
 /// Returns whether standard input is a pipe or a file.
 fn is_input_redirected() -> bool {
     let metadata = io::stdin().as_fd().try_clone_to_owned().and_then(|input| File::from(input).metadata());
@@ -49,8 +78,13 @@ fn is_input_redirected() -> bool {
 }
 
 impl Definition {
-    /// Reads a batch file, or standard input if `path` is `-`.
-    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
+    /// Reads a batch file, or standard input if `path` is `-`. Each of `params` is `NAME=VALUE`.
+    pub(crate) fn read(path: &Path, params: &[String]) -> Result<Self, Failure> {
+        let split = |text: &String| match text.split_once('=') {
+            Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
+            None => Err(Failure::usage(format!("invalid parameter {text:?}: use --param NAME=VALUE"))),
+        };
+        let params: Vec<_> = params.iter().map(split).collect::<Result<_, _>>()?;
         // Read one byte past the limit, so that an oversized file is refused instead of truncated.
         let (limit, mut bytes) = (BATCH_FILE_BYTES_MAX as u64 + 1, Vec::new());
         let (name, read) = match path.as_os_str() == "-" {
@@ -61,7 +95,7 @@ impl Definition {
             ),
         };
         read.map_err(|error| Failure::usage(unreadable(path, &error)))?;
-        let (form, file) = BatchFile::parse(&name, &bytes)?;
+        let (form, file) = BatchFile::parse(&name, &bytes, &params)?;
         Ok(Self { form, directory: path.parent().unwrap_or(path).to_owned(), origin: Origin::File(file) })
     }
 
@@ -88,13 +122,14 @@ impl Definition {
         store: &dyn ChunkStore,
     ) -> Result<Vec<Part>, Failure> {
         let steps = self.form.plan().map_err(|error| self.locate(&error))?;
-        let mut parts = Vec::new();
+        let mut parts: Vec<Part> = Vec::new();
         for (step, form) in &steps {
-            let part = self.part(form, name, id, out, store).await;
+            let upstream = steps.iter().zip(&parts).find(|((name, _), _)| form.each.as_ref() == Some(name));
+            let part = self.part((form, upstream.map(|(_, part)| &part.spec)), name, id, out, store).await;
             parts.push(part.map_err(|error| self.locate(&error.in_step(step)))?);
         }
         if self.form.steps.is_empty() {
-            return Ok(parts);
+            return self.check_names(parts).await;
         }
         let plan = |((name, form), part): (&(String, BatchForm), &Part)| StepPlan {
             name: name.clone(),
@@ -109,12 +144,28 @@ impl Definition {
                 self.locate(&FormError::new(key, error.message).in_step(step))
             })?;
         let link = |(part, (id, spec)): (Part, (BatchId, Spec))| Part { id, spec, ..part };
-        Ok(parts.into_iter().zip(batches).map(link).collect())
+        self.check_names(parts.into_iter().zip(batches).map(link).collect()).await
+    }
+
+    /// Checks the output names that are known before any item runs.
+    async fn check_names(&self, mut parts: Vec<Part>) -> Result<Vec<Part>, Failure> {
+        for at in 0..parts.len() {
+            let specs: Vec<_> = parts.iter().map(|part| &part.spec).collect();
+            let Some(first) = naming_step(&specs, at) else { continue };
+            let (pages, source) = (parts[first].source.read_ahead().await?, &parts[first].source);
+            let label = |index| {
+                let mut items = pages.iter().flat_map(|page| (0..).map_while(|offset| page.get(offset)));
+                let file = items.nth(index as usize).filter(|item| item.file.is_some());
+                file.map_or_else(|| source.label(index), |item| escape::bytes(&item.values.concat()))
+            };
+            check_names(&parts[at].spec, &pages, label).map_err(|error| self.locate(&error))?;
+        }
+        Ok(parts)
     }
 
     async fn part(
         &self,
-        form: &BatchForm,
+        (form, upstream): (&BatchForm, Option<&Spec>),
         name: &str,
         id: BatchId,
         out: Option<&Path>,
@@ -132,34 +183,38 @@ impl Definition {
         (arguments.output, arguments.warnings) = (out.map(Path::to_owned), warnings);
         let (words, lists) =
             words.split_at(words.iter().position(|word| word == LIST).unwrap_or(words.len()));
-        let source = self.source(form, &arguments, lists)?;
-        let has_files = source.root.is_some() || form.each.is_some() && form.pool.is_none();
-        let values = Values { count: source.width, columns: &source.columns, has_files, is_open: form.open };
+        if form.script.is_some() && !words.is_empty() {
+            return Err(FormError::new("script", "use a script or a command, not both"));
+        }
+        let mut source = self.source(form, upstream, &arguments, lists)?;
+        let values = form.values(source.width, &source.columns, source.root.is_some());
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         let command = form.template(&words, values)?;
-        if source.root.is_some() && !command.pieces().any(|piece| *piece == Piece::In) {
-            let text = "the command does not use {in}, the file's path on the worker";
-            warnings.input(text).map_err(|error| FormError::new("command", error))?;
-        }
-        if let Some(text) = words.iter().find_map(|word| spelling_warning(word, values)) {
-            warnings.input(&text).map_err(|error| FormError::new("command", error))?;
-        }
-        let texts = words.iter().copied().chain(form.env.values().chain(&form.stdout).map(String::as_bytes));
-        if !form.columns.is_empty() || !names_column(texts, &source.columns) {
-            source.check_header(warnings).map_err(|error| FormError::new("csv", error))?;
-        }
+        warn_of_mistakes(form, (&words, &command), &source, values)?;
         let mut spec = form.spec(name.to_owned(), &command, values)?;
         if let Some(root) = arguments.input_root() {
             spec.fields.set(&InputRoot(root)).map_err(|error| FormError::new("each", error))?;
         }
+        if let Some(columns) = arguments.file_columns(&spec, &self.directory) {
+            let pages = source
+                .read_ahead()
+                .await
+                .map_err(|it| FormError::new(form.source_key().unwrap_or(""), it))?;
+            let bytes = columns.check(&pages, |index| source.label(index), warnings);
+            source.bytes = Some(bytes.map_err(|error| FormError::new("file-columns", error))?);
+            source.file_columns = Some(columns);
+        }
+        let is_local = arguments.is_local() || source.file_columns.is_some();
+        spec.cache_conflict().map_or(Ok(()), |problem| Err(FormError::new("cache", problem)))?;
         let uploads = UploadPlan::new(&self.directory, form, (&mut spec, &command), store).await?;
-        Ok(Part { id, spec, command, uploads, source, is_local: arguments.is_local() })
+        Ok(Part { id, spec, command, uploads, source, is_local })
     }
 
     /// Opens the source of a batch or step, and names its values with `columns`.
     fn source(
         &self,
         form: &BatchForm,
+        upstream: Option<&Spec>,
         arguments: &SourceArguments,
         lists: &[OsString],
     ) -> Result<Source, FormError> {
@@ -173,7 +228,8 @@ impl Definition {
             _ if is_given || key.is_none() && (form.open || reads_input) => arguments.open(lists, form.open),
             Some(_) => {
                 let (pages, width) = pages(None, form.items.as_deref().unwrap_or_default())?;
-                Source::of_pages(pages, width.unwrap_or(1))
+                let (width, columns) = form.fed_values(upstream).unwrap_or((width.unwrap_or(1), Vec::new()));
+                Source::of_pages(pages, width).map(|source| Source { columns, ..source })
             }
             None => {
                 if matches!(self.origin, Origin::Flags(..)) && is_input_redirected() {

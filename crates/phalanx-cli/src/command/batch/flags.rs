@@ -27,6 +27,15 @@ pub(super) struct ProgramArguments {
     /// Collect each item's standard output as a file of this name, such as '{}.gz'
     #[arg(long, value_name = "NAME", conflicts_with = "pool")]
     stdout: Option<String>,
+    /// Name each item's {out} after its values, such as '{sample}.bam' [default: its file's name, or its number]
+    #[arg(long, value_name = "NAME")]
+    out_name: Option<String>,
+    /// Send the files that these columns name, such as r1,r2; {r1} is then the file's path on the worker
+    #[arg(long, value_name = "COLUMNS", value_delimiter = ',', conflicts_with_all = ["each", "range", "pool"])]
+    file_columns: Vec<String>,
+    /// Run this text with `bash -euo pipefail` instead of a command; it has $in, $out, $item and $COLUMN
+    #[arg(long, value_name = "TEXT")]
+    script: Option<String>,
     /// Set an environment variable, whose value may have placeholders; can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     env: Vec<String>,
@@ -55,24 +64,15 @@ enum Framing {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Scheduling")]
 pub(super) struct SchedulingArguments {
-    /// Cores for each item, such as 0.5 [default: 1]
-    #[arg(long, value_name = "NUMBER", value_parser = amount_of("cores"))]
-    cores: Option<Resources>,
-    /// Memory for each item, such as 2GiB
-    #[arg(long, value_name = "BYTES", value_parser = parse_memory)]
-    memory: Option<Size>,
-    /// GPUs for each item, such as 0.5
-    #[arg(long, value_name = "NUMBER", value_parser = amount_of("gpu"))]
-    gpu: Option<Resources>,
-    /// Other resources for each item, such as licence=1; can be repeated
-    #[arg(long, value_name = "NAME=AMOUNT", value_parser = parse_needs)]
-    needs: Vec<Resources>,
     /// Label selector that workers must match, such as 'zone=a && !spot'
     #[arg(long = "where", value_name = "SELECTOR")]
     selector: Option<Selector>,
     /// How often to run a failed item again
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     retries: u32,
+    /// Minimum time between a failure and the next attempt, such as 1m
+    #[arg(long, value_name = "DURATION")]
+    retry_delay: Option<TimeSpan>,
     /// Time limit of each attempt, such as 10m [default: no limit]
     #[arg(long, value_name = "DURATION")]
     timeout: Option<TimeSpan>,
@@ -88,9 +88,44 @@ pub(super) struct SchedulingArguments {
     /// How long a worker may be unreachable before its items run elsewhere [default: 30s]
     #[arg(long, value_name = "DURATION")]
     lost_after: Option<TimeSpan>,
+    /// How long to keep the finished batch, and each result of an open queue [default: 7d, and no limit while open]
+    #[arg(long, value_name = "DURATION")]
+    retention: Option<TimeSpan>,
     /// Data set for the batch's files [default: the control nodes store them]
     #[arg(long, value_name = "SET")]
     data: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ResourceArguments {
+    /// Cores for each item, such as 0.5; a new batch defaults to 1
+    #[arg(long, value_name = "NUMBER", value_parser = amount_of("cores"))]
+    cores: Option<Resources>,
+    /// Memory for each item, such as 2GiB
+    #[arg(long, value_name = "BYTES", value_parser = parse_memory)]
+    memory: Option<Size>,
+    /// After an out-of-memory kill, run the item again with twice the memory, up to this much
+    #[arg(long, value_name = "BYTES", value_parser = parse_memory)]
+    pub(super) max_memory: Option<Size>,
+    /// GPUs for each item, such as 0.5
+    #[arg(long, value_name = "NUMBER", value_parser = amount_of("gpu"))]
+    gpu: Option<Resources>,
+    /// Other resources for each item, such as licence=1; can be repeated
+    #[arg(long, value_name = "NAME=AMOUNT", value_parser = parse_needs)]
+    needs: Vec<Resources>,
+}
+
+impl ResourceArguments {
+    pub(super) fn needs(&self) -> Result<Resources, Failure> {
+        let memory = self.memory.map(|size| Resources::new().memory(size.0));
+        let needs = self.needs.iter().chain(&self.cores).chain(&self.gpu).chain(&memory);
+        needs.flat_map(Resources::thousandths).try_fold(Resources::new(), |all, (name, amount)| {
+            match all.get(name) {
+                Some(_) => Err(Failure::usage(format!("the amount of {name} is given twice: remove one"))),
+                None => Ok(all.with_thousandths(name, amount)),
+            }
+        })
+    }
 }
 
 /// Returns the parser of an amount of one resource.
@@ -124,6 +159,8 @@ impl ProgramArguments {
             env: self.env.iter().map(variable).collect::<Result<_, _>>()?,
             secrets: self.secrets.iter().map(secret).collect::<Result<_, _>>()?,
             dir: self.cwd.clone(),
+            out_name: self.out_name.clone(),
+            script: self.script.clone(),
             stdout: self.stdout.clone(),
             pool: self.pool.map(|framing| match framing {
                 Framing::Lines => PoolFraming::Lines,
@@ -132,6 +169,7 @@ impl ProgramArguments {
             image: self.image.clone(),
             local: LocalFiles {
                 upload: self.upload.clone(),
+                file_columns: self.file_columns.clone(),
                 share: self.share.clone(),
                 ..LocalFiles::default()
             },
@@ -142,21 +180,18 @@ impl ProgramArguments {
 
 impl SchedulingArguments {
     /// Adds these settings to a form.
-    pub(super) fn fill(&self, mut form: BatchForm) -> Result<BatchForm, Failure> {
-        let memory = self.memory.map(|size| Resources::new().memory(size.0));
-        let needs = self.needs.iter().chain(&self.cores).chain(&self.gpu).chain(&memory);
-        for (name, amount) in needs.flat_map(Resources::iter) {
-            if form.needs.insert(name.to_owned(), amount).is_some() {
-                return Err(Failure::usage(format!("the amount of {name} is given twice: remove one")));
-            }
-        }
+    pub(super) fn fill(&self, resources: &ResourceArguments, form: BatchForm) -> Result<BatchForm, Failure> {
         Ok(BatchForm {
             selector: self.selector.as_ref().map(Selector::to_string),
+            needs: resources.needs()?.iter().map(|(name, amount)| (name.to_owned(), amount)).collect(),
+            max_memory: resources.max_memory.map(|size| size.0),
+            retry_delay: self.retry_delay.map(Text),
             retries: Some(self.retries),
             timeout: self.timeout.map(Text),
             max_running: self.max_running,
             max_failures: self.max_failures,
             priority: Some(self.priority),
+            retention: self.retention.map(Text),
             lost_after: self.lost_after.map(Text),
             data_set: self.data.clone(),
             ..form

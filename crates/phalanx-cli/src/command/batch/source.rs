@@ -1,30 +1,33 @@
 //! The sources of a batch's items, which are read page by page on a thread of their own.
 
 use std::ffi::OsString;
-use std::fs::{self, File, FileType};
+use std::fs::{self, File};
 use std::io::{self, BufReader, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
 use futures_util::stream::{self, Stream};
-use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX};
+use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec};
 use phalanx_jobs::items::{Content, INLINE_BYTES_MAX, Item};
 use phalanx_operator::api::batches::BatchForm;
 use phalanx_operator::forms::batch::{ITEM_TEXT_BYTES_MAX, parse_range, range_warning};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::directory::REPLACED;
+use super::file_columns::FileColumns;
 use super::lines::{Lines, too_large};
+use super::pattern::Patterns;
 use super::records::{self, Records, Rows};
 use super::table;
+use super::walk::{Selection, Walk};
 use super::warnings::Warnings;
 use crate::exit::Failure;
-use crate::output::{escape, plural};
+use crate::output::escape;
 
 /// The argument that starts a list of values.
 pub(super) const LIST: &str = ":::";
@@ -48,6 +51,15 @@ pub(super) struct SourceArguments {
     /// One item for each regular file below a directory; the file is sent to the worker as {in}
     #[arg(long, value_name = "DIR", group = "source")]
     each: Option<PathBuf>,
+    /// Take only the files of --each that match a pattern, such as '*.{jpg,png}'; can be repeated
+    #[arg(long, value_name = "PATTERN", requires = "each")]
+    include: Vec<String>,
+    /// Skip the files and directories of --each that match a pattern, such as '.*'; can be repeated
+    #[arg(long, value_name = "PATTERN", requires = "each")]
+    exclude: Vec<String>,
+    /// Follow the symbolic links below the directory of --each
+    #[arg(long, requires = "each")]
+    follow_links: bool,
     /// Pass absolute paths instead of sending the files, for workers that share this file system
     #[arg(long, requires = "each")]
     no_copy: bool,
@@ -86,7 +98,20 @@ pub(super) struct Source {
     pub(super) root: Option<PathBuf>,
     /// Whether the row that names the columns looks like data.
     pub(super) is_header_doubtful: bool,
+    /// The values that name files to send, if there are any.
+    pub(super) file_columns: Option<FileColumns>,
+    /// The size of the files to send, unless they are all files below `root`. It is 0 if unknown.
+    pub(super) bytes: Option<u64>,
+    pub(super) origins: Arc<Mutex<Origins>>,
     pub(super) pages: Pages,
+}
+
+/// The lines of a file from which the items so far were read.
+#[derive(Default)]
+pub(super) struct Origins {
+    name: String,
+    /// The index and the line of each item that is not on the line after the previous item.
+    jumps: Vec<(u64, u64)>,
 }
 
 /// Pages of items that each fit into one request. Unless it is streamed, the same input yields the same pages.
@@ -113,7 +138,35 @@ impl Source {
     }
 
     fn new(width: usize, pages: Pages) -> Self {
-        Self { columns: Vec::new(), width, root: None, is_header_doubtful: false, pages }
+        Self {
+            columns: Vec::new(),
+            width,
+            root: None,
+            is_header_doubtful: false,
+            file_columns: None,
+            bytes: None,
+            origins: Arc::default(),
+            pages,
+        }
+    }
+
+    /// Reads all items into memory and returns them. They can then be read again.
+    pub(super) async fn read_ahead(&mut self) -> Result<Vec<Items>, Failure> {
+        let mut pages = Vec::new();
+        while let Some(page) = self.pages.next().await? {
+            pages.push(page);
+        }
+        self.pages = Pages::spawn(pages.clone().into_iter().map(Ok))?;
+        Ok(pages)
+    }
+
+    /// Names an item that has been read, by its line if it has one.
+    pub(super) fn label(&self, index: u64) -> String {
+        let line = self.origins.lock().ok().and_then(|origins| {
+            let (first, line) = origins.jumps.iter().rfind(|(first, _)| *first <= index)?;
+            Some(format!("line {} of {}", line + index - first, origins.name))
+        });
+        line.unwrap_or_else(|| format!("item {}", index + 1))
     }
 
     /// Warns if the header of a CSV file seems to be its first item.
@@ -134,6 +187,9 @@ impl SourceArguments {
         Self {
             range: form.range.clone(),
             each: resolve(&form.local.each),
+            include: form.local.include.clone(),
+            exclude: form.local.exclude.clone(),
+            follow_links: form.local.follow_links,
             no_copy: form.local.no_copy,
             lines: resolve(&form.local.lines),
             null: form.local.null,
@@ -155,6 +211,25 @@ impl SourceArguments {
         Some(root.join("").into_os_string().into_vec().into())
     }
 
+    fn text_file(&self) -> Option<&PathBuf> {
+        self.lines
+            .as_ref()
+            .or(self.csv.as_ref())
+            .or(self.jsonl.as_ref())
+            .filter(|path| path.as_os_str() != "-")
+    }
+
+    /// Returns whether the items come from a directory or a regular file, and not from a pipe that may never end.
+    pub(super) fn is_finite(&self) -> bool {
+        self.each.is_some() || self.text_file().is_some_and(|path| path.is_file())
+    }
+
+    /// Returns the file columns of a batch whose paths are relative to `directory`.
+    pub(super) fn file_columns(&self, spec: &Spec, directory: &Path) -> Option<FileColumns> {
+        let beside_table = self.text_file().and_then(|path| path.parent()).unwrap_or(directory);
+        FileColumns::of(spec, [directory, beside_table].map(Path::to_owned))
+    }
+
     pub(super) fn has_header(&self) -> bool {
         self.csv.is_some() && !self.no_header
     }
@@ -169,6 +244,10 @@ impl SourceArguments {
     /// set, standard input is not the default, and no source means no items.
     pub(super) fn open(&self, lists: &[OsString], may_be_absent: bool) -> Result<Source, Failure> {
         let source = Source::new;
+        let selects = self.follow_links || !self.include.is_empty() || !self.exclude.is_empty();
+        if selects && self.each.is_none() {
+            return Err(Failure::usage("--include, --exclude and --follow-links need --each"));
+        }
         if !lists.is_empty() {
             if self.is_given() {
                 return Err(Failure::usage("::: cannot be combined with another source of items"));
@@ -187,7 +266,11 @@ impl SourceArguments {
             let root = std::path::absolute(directory)
                 .map_err(|error| Failure::usage(unreadable(directory, &error)))?;
             let pages = Pages::of(self.files(root.clone()).map_err(Failure::usage)?)?;
-            return Ok(Source { root: (!self.no_copy).then_some(root), ..source(1, pages) });
+            return Ok(Source {
+                root: (!self.no_copy).then_some(root),
+                bytes: selects.then_some(0),
+                ..source(1, pages)
+            });
         }
         if !self.is_given() && may_be_absent {
             return Ok(source(1, Pages::spawn(std::iter::empty())?));
@@ -201,15 +284,13 @@ impl SourceArguments {
     }
 
     fn files(&self, root: PathBuf) -> Result<ItemIterator, String> {
-        let (mut walk, no_copy) = (Walk::new(root.clone(), self.warnings)?, self.no_copy);
-        if let (Ok(root), Some(Ok(output))) =
-            (root.canonicalize(), self.output.as_ref().map(fs::canonicalize))
-        {
-            if root == output {
-                return Err("--out is the directory of --each, so results would replace their inputs".into());
-            }
-            walk.skipped = output.strip_prefix(root).ok().map(Path::to_owned);
-        }
+        let selection = Selection {
+            include: Patterns::new(&self.include)?,
+            exclude: Patterns::new(&self.exclude)?,
+            follows_links: self.follow_links,
+            output: self.output.as_ref().and_then(|path| fs::canonicalize(path).ok()),
+        };
+        let (walk, no_copy) = (Walk::new(root.clone(), selection, self.warnings)?, self.no_copy);
         Ok(Box::new(walk.map(move |path| {
             let (path, file) =
                 if no_copy { (root.join(path?), None) } else { (path?, Some(Content::default())) };
@@ -218,8 +299,7 @@ impl SourceArguments {
     }
 
     fn open_text(&self) -> Result<Source, Failure> {
-        let path = self.lines.as_ref().or(self.csv.as_ref()).or(self.jsonl.as_ref());
-        let path = path.filter(|path| path.as_os_str() != "-");
+        let path = self.text_file();
         let name = path.map_or("standard input".to_owned(), |path| path.display().to_string());
         let lines = match path {
             Some(path) => File::open(path).and_then(|file| Lines::new(BufReader::new(file), self.null)),
@@ -233,15 +313,22 @@ impl SourceArguments {
         };
         let Records { columns, width, is_header_doubtful, rows } =
             opened.map_err(|error| Failure::usage(format!("{name}: {error}")))?;
-        let items = items_of(name, rows);
+        let origins = Arc::new(Mutex::new(Origins { name: name.clone(), jumps: Vec::new() }));
+        let items = items_of(name, rows, (!self.is_streamed || self.is_finite()).then(|| origins.clone()));
         let pages = if self.is_streamed { Pages::streamed(items) } else { Pages::of(items) }?;
-        Ok(Source { width: width.max(1), columns, is_header_doubtful, root: None, pages })
+        Ok(Source { columns, is_header_doubtful, origins, ..Source::new(width.max(1), pages) })
     }
 }
 
-fn items_of(name: String, mut rows: Rows) -> ItemIterator {
-    Box::new(std::iter::from_fn(move || rows().transpose()).map(move |row| {
+fn items_of(name: String, mut rows: Rows, origins: Option<Arc<Mutex<Origins>>>) -> ItemIterator {
+    let mut expected = 0;
+    Box::new(std::iter::from_fn(move || rows().transpose()).zip(0..).map(move |(row, index)| {
         let (line, values) = row.map_err(|error| format!("{name}: {error}"))?;
+        if std::mem::replace(&mut expected, line + 1) != line
+            && let Some(Ok(mut origins)) = origins.as_ref().map(|it| it.lock())
+        {
+            origins.jumps.push((index, line));
+        }
         checked(Item { values, file: None }).map_err(|error| format!("{name}: line {line}: {error}"))
     }))
 }
@@ -339,62 +426,6 @@ impl Pages {
 
     pub(super) fn into_stream(self) -> impl Stream<Item = Result<Items, Failure>> {
         stream::try_unfold(self, async |mut pages| Ok(pages.next().await?.map(|page| (page, pages))))
-    }
-}
-
-/// The relative paths of the regular files below a directory, sorted by name. Links are not followed.
-pub(super) struct Walk {
-    root: PathBuf,
-    /// The entries to visit, with the next one at the end.
-    stack: Vec<(PathBuf, FileType)>,
-    /// A directory that is not entered.
-    skipped: Option<PathBuf>,
-    /// The first link or special file, and their number.
-    special: Option<(PathBuf, u64)>,
-    warnings: Warnings,
-}
-
-impl Walk {
-    pub(super) fn new(root: PathBuf, warnings: Warnings) -> Result<Self, String> {
-        let mut walk = Self { root, stack: Vec::new(), skipped: None, special: None, warnings };
-        walk.enter(Path::new(""))?;
-        Ok(walk)
-    }
-
-    fn enter(&mut self, directory: &Path) -> Result<(), String> {
-        let (path, start) = (self.root.join(directory), self.stack.len());
-        for entry in fs::read_dir(&path).map_err(|error| unreadable(&path, &error))? {
-            let entry = entry.and_then(|entry| Ok((directory.join(entry.file_name()), entry.file_type()?)));
-            self.stack.push(entry.map_err(|error| unreadable(&path, &error))?);
-        }
-        self.stack[start..].sort_unstable_by(|one, other| other.0.as_os_str().cmp(one.0.as_os_str()));
-        Ok(())
-    }
-}
-
-impl Iterator for Walk {
-    type Item = Result<PathBuf, String>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        while let Some((path, kind)) = self.stack.pop() {
-            if kind.is_file() {
-                return Some(Ok(path));
-            } else if !kind.is_dir() {
-                self.special.get_or_insert((path, 0)).1 += 1;
-            } else if self.skipped.as_ref() != Some(&path)
-                && !path.ends_with(REPLACED)
-                && let Err(error) = self.enter(&path)
-            {
-                return Some(Err(error));
-            }
-        }
-        let (path, count) = self.special.take()?;
-        let text = format!(
-            "skipping {}, such as {}: only regular files are read, so copy the targets of links",
-            plural(count, "symbolic link or special file"),
-            self.root.join(path).display()
-        );
-        self.warnings.input(&text).err().map(Err)
     }
 }
 
@@ -570,6 +601,11 @@ mod tests {
             |no_copy| SourceArguments { each: Some(root.path().to_owned()), no_copy, ..Default::default() };
         assert_eq!(read(each(false), &[]).await.unwrap(), ["", "a", "b/1", r"b/\xff", "c"]);
         assert_eq!(Path::new(&read(each(true), &[]).await.unwrap()[1]), root.path().join("a"));
+        std::os::unix::fs::symlink("b", root.path().join("d")).unwrap();
+        let following = SourceArguments { follow_links: true, include: vec!["[1a]".into()], ..each(false) };
+        assert!(read(following.clone(), &[]).await.unwrap_err().contains("form a loop"));
+        let excluding = SourceArguments { exclude: vec!["loop/".into(), "/a".into()], ..following };
+        assert_eq!(read(excluding, &[]).await.unwrap(), ["", "b/1", "d/1"]);
         let saving = |name| SourceArguments { output: Some(root.path().join(name)), ..each(false) };
         assert_eq!(read(saving("loop/b"), &[]).await.unwrap(), ["", "a", "c"]);
         assert!(read(saving("."), &[]).await.unwrap_err().contains("replace their inputs"));

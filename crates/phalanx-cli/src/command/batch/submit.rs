@@ -9,6 +9,7 @@ use phalanx_batch::internal::{
 use phalanx_jobs::items::{BatchId, Command};
 use tokio::time::timeout;
 
+use super::cache::warn_of_untracked_file;
 use super::connection::{Chunks, Connection, unexpected};
 use super::content::send_pages;
 use super::progress::Progress;
@@ -153,28 +154,33 @@ impl<'a> Submission<'a> {
         if first.is_none() {
             refuse_empty(&spec, start.is_some_and(|start| start.is_open))?;
         }
+        warn_of_untracked_file(&spec, first.as_ref())?;
         warn_of_lost_links(self.connection, &spec).await;
         let empty = Items::List(Vec::new());
-        if second.is_none() && source.root.is_none() && uploads.stored_bytes() == 0 {
+        let has_files = source.root.is_some() || source.file_columns.is_some();
+        if second.is_none() && !has_files && uploads.stored_bytes() == 0 {
             let start = start.take_if(|_| spec.step.is_none());
             return self.create(spec, first.unwrap_or(empty), start).await;
         }
         let root = source.root.as_deref();
-        if root.is_some() || uploads.stored_bytes() > 0 {
+        if has_files || uploads.stored_bytes() > 0 {
             self.connection.prepare_transfers();
         }
         self.create(spec, empty, None).await?;
         let chunks = &self.chunks(progress);
-        progress.meter.counts().total += uploads.stored_bytes();
-        progress.expect_directory(root);
+        progress.meter.counts().total += uploads.stored_bytes() + source.bytes.unwrap_or(0);
+        progress.expect_directory(root.filter(|_| source.bytes.is_none()));
         uploads.send(chunks).await?;
         let Some(first) = first else { return Ok(()) };
         let rest = second.map(|second| stream::iter([Ok(second)]).chain(source.pages.into_stream()));
-        let mut pages =
-            send_pages(chunks, root, stream::iter([Ok(first)]).chain(stream::iter(rest).flatten()));
+        let mut pages = send_pages(
+            chunks,
+            (root, source.file_columns.as_ref()),
+            stream::iter([Ok(first)]).chain(stream::iter(rest).flatten()),
+        );
         let Some(mut page) = pages.try_next().await? else { return Ok(()) };
         while let Some(next) = pages.try_next().await? {
-            if let Some(next) = if root.is_some() { merge(&mut page, next) } else { Some(next) } {
+            if let Some(next) = if has_files { merge(&mut page, next) } else { Some(next) } {
                 self.add(self.items.into(), std::mem::replace(&mut page, next), false, progress).await?;
             }
         }

@@ -1,9 +1,9 @@
 //! Applies a schedule: submits its batch or pipeline as a template, which each tick copies.
 
 use phalanx::{BatchErrorKind, Entropy, SystemEntropy, SystemWallClock, WallClock};
-use phalanx_batch::internal::Timetable;
+use phalanx_batch::internal::{TICK_VARIABLE, Timetable};
 use phalanx_jobs::items::BatchId;
-use phalanx_operator::api::batches::FormError;
+use phalanx_operator::api::batches::{BatchForm, FormError};
 use phalanx_operator::api::schedules::ScheduleView;
 use phalanx_operator::forms::{ApiError, time};
 use serde_json::json;
@@ -80,6 +80,20 @@ pub(crate) async fn apply_schedule(
         }
         _ => print(&format!("schedule {name} is {}; see `phalanx schedule describe {name}`\n", view.state)),
     })
+}
+
+/// Gives a single run of a schedule's file the current time as its tick, in the steps that mention the variable.
+pub(super) fn set_trial_tick(form: &mut BatchForm) {
+    let timetable = form.schedule().ok().flatten().and_then(|schedule| schedule.check().ok());
+    let Some(timetable) = timetable.filter(|_| !form.env.contains_key(TICK_VARIABLE)) else { return };
+    let now = timetable.format(SystemWallClock.unix_ms());
+    let set = |step: &mut BatchForm| {
+        if step.command.iter().chain(&step.script).any(|text| text.contains(TICK_VARIABLE)) {
+            step.env.entry(TICK_VARIABLE.to_owned()).or_insert_with(|| now.clone());
+        }
+    };
+    form.steps.values_mut().for_each(set);
+    set(form);
 }
 
 /// Warns if a schedule has no time zone, and would run at other times in that of this machine.

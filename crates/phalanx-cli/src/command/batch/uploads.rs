@@ -31,7 +31,7 @@ const SNAPSHOT_FILE_BYTES_MAX: u64 = 1 << 20;
 const SNAPSHOT_BYTES_MAX: u64 = 16 << 20;
 
 /// The age of the newest shared file, and the limits on the gap between two shared files and on all gaps.
-const SHARED_AGE_MIN: u32 = 50_000;
+pub(super) const SHARED_AGE_MIN: u32 = 50_000;
 const AGE_GAP_MAX: u32 = 10_000;
 const AGE_GAPS_MAX: u32 = 10_000_000;
 
@@ -39,7 +39,7 @@ const AGE_GAPS_MAX: u32 = 10_000_000;
 #[derive(Default)]
 pub(super) struct UploadPlan {
     /// The entries that each slot gets, and the shared ones.
-    trees: [Vec<TreeEntry>; 2],
+    pub(super) trees: [Vec<TreeEntry>; 2],
     /// The local files that must be sent as chunks, and their expected contents.
     files: Vec<(PathBuf, Content)>,
     /// The batch's reference to the trees. A single file needs none.
@@ -76,7 +76,7 @@ impl UploadPlan {
         plan.await.map_err(|error| FormError::new(key, error))
     }
 
-    async fn hash(found: Vec<Found<'_>>, store: &dyn ChunkStore) -> Result<Self, Failure> {
+    pub(super) async fn hash(found: Vec<Found<'_>>, store: &dyn ChunkStore) -> Result<Self, Failure> {
         let times = found.iter().filter_map(|it| match it.kind {
             Kind::File { modified } => Some((modified, it.root.is_shared)),
             _ => None,
@@ -116,7 +116,7 @@ impl UploadPlan {
         Ok(plan)
     }
 
-    async fn write_trees(&self, store: &dyn ChunkStore) -> Result<Uploads, ContentError> {
+    pub(super) async fn write_trees(&self, store: &dyn ChunkStore) -> Result<Uploads, ContentError> {
         let [own, shared] = &self.trees;
         let totals =
             |tree| files(tree).fold((0, 0), |(count, bytes), file| (count + 1, bytes + file.content.size()));
@@ -133,7 +133,8 @@ impl UploadPlan {
     fn attach(&self, spec: &mut Spec, mut command: Command) -> Result<(), String> {
         let [own, shared] = &self.trees;
         command.uploads = files(own).cloned().collect();
-        let program = command.words.first().map(|word| word.expand(0, &Item::default(), None, b""));
+        let program =
+            command.words.first().map(|word| word.expand(0, &Item::default(), &Default::default(), b""));
         let linked_program = program.as_ref().and_then(|it| it.strip_prefix(b"./")).filter(|program| {
             let mut links =
                 own.iter().filter(|it| matches!(it, TreeEntry::Link { .. } | TreeEntry::Shared(_)));
@@ -149,12 +150,14 @@ impl UploadPlan {
             return Ok(());
         }
         // Without the list, a worker would notice this only when it starts an item.
-        let is_taken = |name: &&&str| own.iter().any(|entry| as_path(entry.path()).starts_with(name));
-        if let Some(name) = reserved(&command).iter().find(is_taken) {
-            return Err(format!("{name} collides with the item's own directory {name}/: rename it"));
-        }
+        check_reserved(own, &command)?;
         *spec = spec.without_upload_list().ok_or("the batch has too many settings")?;
         Ok(())
+    }
+
+    /// Makes [`send`](Self::send) store only the trees.
+    pub(super) fn omit_files(&mut self) {
+        self.files.clear();
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -218,7 +221,7 @@ pub(super) async fn warn_of_lost_links(connection: &Connection, spec: &Spec) {
     }
 }
 
-fn warn_of_skipped(found: &[Found<'_>], warnings: Warnings) -> Result<(), String> {
+pub(super) fn warn_of_skipped(found: &[Found<'_>], warnings: Warnings) -> Result<(), String> {
     let mut skipped =
         found.iter().filter_map(|it| if let Kind::Skipped(why) = it.kind { Some((it, why)) } else { None });
     let Some((first, why)) = skipped.next() else { return Ok(()) };
@@ -230,8 +233,16 @@ fn warn_of_skipped(found: &[Found<'_>], warnings: Warnings) -> Result<(), String
 }
 
 /// Returns the names of the directories that a worker creates for each item.
-fn reserved(command: &Command) -> &'static [&'static str] {
+pub(super) fn reserved(command: &Command) -> &'static [&'static str] {
     if command.reads_inputs() { &["in", "out", "inputs"] } else { &["in", "out"] }
+}
+
+pub(super) fn check_reserved(tree: &[TreeEntry], command: &Command) -> Result<(), String> {
+    let is_taken = |name: &&&str| tree.iter().any(|entry| as_path(entry.path()).starts_with(name));
+    match reserved(command).iter().find(is_taken) {
+        Some(name) => Err(format!("{name} collides with the item's own directory {name}/: rename it")),
+        None => Ok(()),
+    }
 }
 
 fn files(tree: &[TreeEntry]) -> impl Iterator<Item = &NamedFile> {
@@ -250,7 +261,7 @@ fn bytes(path: &Path) -> Bytes {
     Bytes::copy_from_slice(path.as_os_str().as_bytes())
 }
 
-fn as_path(bytes: &[u8]) -> &Path {
+pub(super) fn as_path(bytes: &[u8]) -> &Path {
     OsStr::from_bytes(bytes).as_ref()
 }
 

@@ -43,6 +43,9 @@ Example: phalanx schedule apply nightly.toml")]
 pub(crate) struct Apply {
     /// Batch file, or - to read from standard input
     file: PathBuf,
+    /// Set one of the file's parameters; can be repeated
+    #[arg(long = "param", value_name = "NAME=VALUE")]
+    params: Vec<String>,
     /// Name of the schedule [default: the name in the file]
     #[arg(long)]
     name: Option<String>,
@@ -75,7 +78,7 @@ pub(crate) struct Named {
 
 impl Apply {
     async fn run(self) -> Result<(), Failure> {
-        let mut definition = Definition::read(&self.file)?;
+        let mut definition = Definition::read(&self.file, &self.params)?;
         definition.form.name = self.name.or(definition.form.name);
         definition.form.strict |= self.warnings.strict;
         self.schedule.fill(&mut definition.form);

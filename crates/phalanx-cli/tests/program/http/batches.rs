@@ -132,3 +132,20 @@ fn pipeline_is_submitted_blocked_by_a_failure_and_retried() {
         assert!(audit.lines().any(|line| line.contains(action) && line.contains(&id)), "{action}: {audit}");
     }
 }
+
+#[test]
+fn script_gets_parameters_and_the_columns_of_an_earlier_step() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start_with_bash(&env);
+    let ui = Ui::start(&env);
+    for (items, status) in [(json!(["x", "x"]), 400), (json!(["x"]), 200)] {
+        let steps = json!({
+            "a": {"items": items, "columns": ["id"], "out_name": "{id}.{params.kind}", "script": "echo $kind"},
+            "b": {"each_item": "a", "script": "echo $id ${in##*/} $(< $in)"},
+        });
+        let body = json!({"name": "p", "params": {"kind": "txt"}, "steps": steps});
+        ui.site.request("POST", "v1/batch", &[], &body.to_string()).json_with(status);
+    }
+    ui.site.get("v1/batch/wait?name=p").json_with(200);
+    assert_eq!(ui.site.get("v1/batch/output?name=p:b&item=1").body, "x x.txt txt\n");
+}

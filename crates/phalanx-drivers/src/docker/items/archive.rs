@@ -90,7 +90,7 @@ impl Archive {
         let uploads = template.uploads(run).await?;
         let parts = [
             (stream::iter(uploads.iter().cloned().map(Ok)).boxed(), Scope::Uploads),
-            (stream::iter(invocation.entries(run)).map(Ok).boxed(), Scope::Item),
+            (stream::iter(invocation.entries()).map(Ok).boxed(), Scope::Item),
             (read_inputs(run, &list, ITEM_BYTES_MAX), Scope::Inputs),
         ];
         let write = async move {

@@ -33,8 +33,11 @@ pub(super) async fn leftover(
     let source = api.download_from_container(container, Some(options));
     let mut reader = tar::Reader::new(source.map_err(|error| disk_failure(to_docker_error(error))).boxed());
     let uploads = template.known_uploads();
-    let staged: BTreeSet<&[u8]> =
-        uploads.iter().map(|entry| &**entry.path()).chain(invocation.input.as_deref()).collect();
+    let staged: BTreeSet<&[u8]> = uploads
+        .iter()
+        .map(|entry| &**entry.path())
+        .chain(invocation.inputs.iter().map(|(file, _)| &*file.path))
+        .collect();
     let (shared, mut shared_bytes) = (SharedPaths::of(&uploads), 0);
     while shared_bytes <= SHARED_BYTES_MAX
         && let Some(entry) = reader.next().await?

@@ -92,7 +92,7 @@ pub(super) async fn stage_input(
     invocation: &Invocation,
     run: &ItemRun,
 ) -> Result<(), ItemFailure> {
-    let entries = invocation.entries(run);
+    let entries = invocation.entries();
     if entries.is_empty() {
         return Ok(());
     }
@@ -208,7 +208,9 @@ pub(super) async fn collect(
             Opened::Kept(content) => content,
             Opened::Bytes(spool) => spool.store(0..spool.len(), &*run.store).await?,
         };
-        source.adopt(&content, out, as_path(&path)).await;
+        if run.caches_outputs {
+            source.adopt(&content, out, as_path(&path)).await;
+        }
         Ok(content)
     };
     outputs?.store(&*run.store, move |output| save(output).boxed()).await

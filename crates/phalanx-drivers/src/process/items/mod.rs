@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
+use phalanx_base::Resources;
 use phalanx_jobs::items::{
     BatchId, Cause, ChunkHash, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, Piece, Pool, WarningKind,
 };
@@ -72,7 +73,7 @@ struct Batch {
     /// Whether a pooled process that cannot be seen to wait for input has been tested by ending its input.
     is_tested: AtomicBool,
     /// The unreported warning about a pooled process that has ended. It is locked while such processes are checked.
-    doubt: tokio::sync::Mutex<Option<ItemWarning>>,
+    doubt: Arc<tokio::sync::Mutex<Option<ItemWarning>>>,
 }
 
 struct IdleSlot {
@@ -80,6 +81,8 @@ struct IdleSlot {
     since: Instant,
     /// The devices of the last item, to which a pooled process is bound.
     devices: Vec<(String, String)>,
+    /// The needs from which the slot has its limits.
+    needs: Arc<Resources>,
 }
 
 impl Batch {
@@ -87,7 +90,9 @@ impl Batch {
         let mut idle = lock(&self.idle);
         let fits = |slot: &IdleSlot| self.template.command.pool.is_none() || slot.devices == run.devices;
         idle.iter()
-            .rposition(|idle| fits(idle) && idle.slot.site.secrets.0 == run.secrets)
+            .rposition(|idle| {
+                fits(idle) && idle.needs == run.needs && idle.slot.site.secrets.0 == run.secrets
+            })
             .map(|position| idle.remove(position).slot)
             .filter(|slot| slot.site.share.as_ref().is_none_or(|share| share.is_usable()))
     }
@@ -107,7 +112,8 @@ impl Batch {
 
     fn put(&self, slot: Box<Slot>, run: &ItemRun) {
         if !slot.is_spent {
-            lock(&self.idle).push(IdleSlot { slot, since: Instant::now(), devices: run.devices.clone() });
+            let (devices, needs) = (run.devices.clone(), run.needs.clone());
+            lock(&self.idle).push(IdleSlot { slot, since: Instant::now(), devices, needs });
         }
     }
 
@@ -180,15 +186,18 @@ impl ProcessLauncher {
 
     fn batch(&self, run: &ItemRun) -> Result<Arc<Batch>, String> {
         let mut batches = lock(&self.batches);
-        if let Some(batch) = batches.get(&run.batch) {
+        if let Some(batch) = batches.get(&run.batch).filter(|it| it.template.files.trees == run.uploads) {
             return Ok(batch.clone());
         }
         let mut template = self.decode(&run.template)?;
         template.files.trees.clone_from(&run.uploads);
-        let batch =
-            Arc::new(Batch { template, idle: Mutex::default(), is_tested: false.into(), doubt: None.into() });
+        let doubt = batches.get(&run.batch).map(|outdated| outdated.doubt.clone()).unwrap_or_default();
+        let batch = Arc::new(Batch { template, idle: Mutex::default(), is_tested: false.into(), doubt });
         tokio::spawn(Batch::end_idle_slots(Arc::downgrade(&batch)));
-        batches.insert(run.batch, batch.clone());
+        // The slots with earlier uploads get no further item.
+        if let Some(outdated) = batches.insert(run.batch, batch.clone()) {
+            tokio::spawn(async move { outdated.end_slots(Duration::ZERO).await });
+        }
         Ok(batch)
     }
 
@@ -226,7 +235,7 @@ impl ProcessLauncher {
             .environment
             .extend(files.variables(secrets).into_iter().map(|(name, text)| (name, text.into())));
         let permit = self.permit(template, &invocation, &site.path).map_err(not_started)?;
-        let Invocation { words, mut environment, input, .. } = invocation;
+        let Invocation { words, mut environment, inputs, .. } = invocation;
         add_default_variables(&mut environment, &self.policy, site);
         let limits = thread_limits(run, |name| environment.contains_key(name));
         environment.extend(limits.into_iter().map(|(name, count)| (name, count.into())));
@@ -238,7 +247,11 @@ impl ProcessLauncher {
             words,
             environment,
             directory,
-            input,
+            inputs: inputs
+                .into_iter()
+                .take(supervision::INPUTS_MAX)
+                .map(|(file, _)| file.path.into())
+                .collect(),
             has_private_frames: false,
         }))
     }

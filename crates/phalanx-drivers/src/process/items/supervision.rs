@@ -41,6 +41,9 @@ pub(super) const THREADS: u64 = 2;
 const BUSY_ATTEMPTS: u32 = 100;
 const BUSY_DELAY: Duration = Duration::from_millis(10);
 
+/// The number of input files from which `in/` is not searched for changes. Their paths must fit into a request.
+pub(super) const INPUTS_MAX: usize = 64;
+
 /// The worker's first message. The supervisor responds with [`Report::Ready`] or [`Report::Failed`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Setup {
@@ -79,8 +82,8 @@ pub(super) struct Spawn {
     pub(super) words: Vec<Vec<u8>>,
     pub(super) environment: BTreeMap<String, Vec<u8>>,
     pub(super) directory: PathBuf,
-    /// The path of the input file in the slot's directory.
-    pub(super) input: Option<Vec<u8>>,
+    /// The paths of the input files in the slot's directory.
+    pub(super) inputs: Vec<Vec<u8>>,
     /// Whether the slot's input and output are the descriptors in `PHALANX_FRAMES` instead of the standard
     /// streams. The program's standard output then goes to its standard error.
     pub(super) has_private_frames: bool,
@@ -109,8 +112,8 @@ pub(super) struct Remains {
     pub(super) reaped: Option<Reaped>,
 }
 
-/// A running program, and the path and fingerprint of its input file at the start.
-type Program = (Arc<Tree>, Option<(PathBuf, Fingerprint)>);
+/// A running program, and the fingerprints of its input files at the start.
+type Program = (Arc<Tree>, BTreeMap<PathBuf, Fingerprint>);
 
 /// The slot's directory, and the entries with which each item starts.
 struct Workspace {
@@ -182,13 +185,16 @@ impl Workspace {
             && self.directory.0.metadata().is_ok_and(|it| it.mode() == self.mode)
     }
 
-    fn input(&self, spawn: &Spawn) -> Option<(PathBuf, Fingerprint)> {
-        let path = as_path(spawn.input.as_ref()?);
-        Some((path.to_owned(), fingerprint(&self.directory.entry(path).symlink_metadata().ok()?)))
+    fn inputs(&self, spawn: &Spawn) -> BTreeMap<PathBuf, Fingerprint> {
+        let entry = |path: &Vec<u8>| {
+            let path = as_path(path);
+            Some((path.to_owned(), fingerprint(&self.directory.entry(path).symlink_metadata().ok()?)))
+        };
+        spawn.inputs.iter().filter_map(entry).collect()
     }
 
     /// Looks for the files that a program has written. Also returns whether the directory needs no reset.
-    fn survey(&self, input: Option<&(PathBuf, Fingerprint)>) -> (Remains, bool) {
+    fn survey(&self, inputs: &BTreeMap<PathBuf, Fingerprint>) -> (Remains, bool) {
         // A new mode or a hard link leaves the inode, the size and the modification time as they were.
         let content =
             |(inode, _, times): &Fingerprint| (*inode, times.map(|[size, at, nanos, ..]| [size, at, nanos]));
@@ -196,8 +202,10 @@ impl Workspace {
         let walked = self.walk(&mut |_, path, metadata| {
             let (now, staged) = (fingerprint(metadata), self.staged(path));
             (intact, entries) = (intact + usize::from(staged == Some(now)), entries + 1);
-            let before = staged.as_ref().or(input.filter(|input| input.0 == path).map(|input| &input.1));
-            let is_ignored = path.starts_with("inputs") || is_incidental(path.as_os_str().as_bytes());
+            let before = staged.as_ref().or(inputs.get(path));
+            let is_ignored = path.starts_with("inputs")
+                || (inputs.len() == INPUTS_MAX && path.starts_with("in"))
+                || is_incidental(path.as_os_str().as_bytes());
             if path.starts_with("out") {
                 remains.has_files |= !metadata.is_dir();
             } else if metadata.is_file() && !is_ignored && before.map(content) != Some(content(&now)) {
@@ -242,7 +250,7 @@ pub(in crate::process) fn run() -> i32 {
         while let Ok(Some(request)) = read(&mut requests) {
             match request {
                 Request::Start(spawn) => {
-                    match (workspace.input(&spawn), start(spawn, &stdin, setup.resources)) {
+                    match (workspace.inputs(&spawn), start(spawn, &stdin, setup.resources)) {
                         (input, Ok(tree)) => {
                             _ = jobs.send(Some((current.insert(Arc::new(tree)).clone(), input)))
                         }
@@ -311,7 +319,7 @@ fn finish_items(
                 if has_children() && !sweep() {
                     return Err(io::Error::other("cannot kill all of the item's processes"));
                 }
-                let (mut remains, is_unchanged) = workspace.survey(input.as_ref());
+                let (mut remains, is_unchanged) = workspace.survey(&input);
                 remains.has_files &= !workspace.is_pool;
                 is_fresh = is_unchanged;
                 let exit = status.signal().map_or(Exit::Code(status.code().unwrap_or(-1)), Exit::Signal);

@@ -25,11 +25,16 @@ pub struct BatchFile {
 }
 
 impl BatchFile {
-    /// Parses a batch file in any encoding that editors save. `source` names the file in errors.
+    /// Parses a batch file in any encoding that editors save. `source` names the file in errors, and `params` overrides
+    /// its parameters.
     ///
     /// # Errors
     /// Returns a usage error with one line for each invalid key or value. [`BatchForm::plan`] checks the rest.
-    pub fn parse(source: &str, bytes: &[u8]) -> Result<(BatchForm, Self), ApiError> {
+    pub fn parse(
+        source: &str,
+        bytes: &[u8],
+        params: &[(String, String)],
+    ) -> Result<(BatchForm, Self), ApiError> {
         if bytes.len() > BATCH_FILE_BYTES_MAX {
             let limit = Size(BATCH_FILE_BYTES_MAX as u64);
             return Err(ApiError::usage(format!(
@@ -37,9 +42,12 @@ impl BatchFile {
             )));
         }
         let text = saved_text(bytes).map_err(|error| ApiError::usage(format!("{source}: {error}")))?;
-        let table = file_table(&text)
+        let mut table = file_table(&text)
             .map_err(|(line, message)| ApiError::usage(format!("{source}:{line}: {message}")))?;
+        let params = super::params::apply(&mut table, &text, params)
+            .map_err(|error| ApiError::usage(locate_errors(source, &text, &[error])))?;
         let (form, errors) = read(table, false);
+        let form = BatchForm { params, ..form };
         match errors.is_empty() {
             true => Ok((form, Self { source: source.to_owned(), text: String::from(&*text) })),
             false => Err(ApiError::usage(locate_errors(source, &text, &errors))),
@@ -63,6 +71,9 @@ fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
     let form = BatchForm {
         name: section.one("name"),
         command: command(&mut section),
+        script: section.one("script"),
+        params: section.named("params").into_iter().collect(),
+        out_name: section.one("out-name"),
         range: section.one("range"),
         items: items(&mut section),
         columns: section.all("columns"),
@@ -76,37 +87,52 @@ fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
         needs: needs(&mut section),
         selector: section.one::<Selector>("where").map(|selector| selector.to_string()),
         retries: section.one("retries"),
+        retry_delay: section.one("retry-delay").map(Text),
+        max_memory: section.one("max-memory").map(|Size(bytes)| bytes),
         timeout: section.one("timeout").map(Text),
         max_running: section.one("max-running").map(std::num::NonZeroU32::get),
         max_failures: section.one("max-failures").map(std::num::NonZeroU64::get),
         priority: section.one("priority"),
+        retention: section.one("retention").map(Text),
         lost_after: section.one("lost-after").map(Text),
         data_set: section.one("data"),
+        cache: section.one("cache"),
         strict: section.one("strict").unwrap_or(false),
         steps,
         after: section.all("after"),
         each: each.clone().filter(|each| !is_directory(each)),
+        each_item: section.one("each-item"),
+        each_line: section.one("each-line"),
+        temporary: section.one("temporary").unwrap_or(false),
         every: section.one("every"),
         tz: section.one("tz"),
         missed: section.one("missed"),
         overlap: section.one("overlap"),
         keep: section.one("keep"),
         dry_run: false,
-        local: LocalFiles {
-            each: each.filter(is_directory).map(PathBuf::from),
-            no_copy: section.one("no-copy").unwrap_or(false),
-            lines: section.one("lines"),
-            null: section.one("null").unwrap_or(false),
-            csv: section.one("csv"),
-            no_header: section.one("no-header").unwrap_or(false),
-            jsonl: section.one("jsonl"),
-            upload: section.all("upload"),
-            share: section.all("share"),
-            out: section.one("out"),
-        },
+        local: local_files(&mut section, each.filter(is_directory)),
     };
     errors.extend(section.finish());
     (form, errors)
+}
+
+fn local_files(section: &mut Section, each: Option<String>) -> LocalFiles {
+    LocalFiles {
+        each: each.map(PathBuf::from),
+        include: section.all("include"),
+        exclude: section.all("exclude"),
+        follow_links: section.one("follow-links").unwrap_or(false),
+        file_columns: section.all("file-columns"),
+        no_copy: section.one("no-copy").unwrap_or(false),
+        lines: section.one("lines"),
+        null: section.one("null").unwrap_or(false),
+        csv: section.one("csv"),
+        no_header: section.one("no-header").unwrap_or(false),
+        jsonl: section.one("jsonl"),
+        upload: section.all("upload"),
+        share: section.all("share"),
+        out: section.one("out"),
+    }
 }
 
 fn steps(section: &mut Section) -> (BTreeMap<String, BatchForm>, Vec<String>) {
@@ -136,8 +162,7 @@ fn command(section: &mut Section) -> Vec<String> {
         Some(Value::Array(words)) => words.iter().filter_map(|word| section.read("command", word)).collect(),
         Some(Value::String(program)) if !program.contains(char::is_whitespace) => vec![program],
         Some(_) => {
-            let hint =
-                r#"no shell splits the command: write a list of arguments, such as ["gzip", "-k", "{in}"]"#;
+            let hint = r#"no shell splits the command: write a list of arguments, such as ["gzip", "-k", "{in}"], or use `script`"#;
             section.add_error("command", hint);
             Vec::new()
         }

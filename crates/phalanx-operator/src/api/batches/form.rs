@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::path::PathBuf;
 
-use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec, Strict, ThreadLimit};
+use phalanx_batch::internal::{
+    ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Retention, RetryPolicy, Spec, Strict, ThreadLimit,
+};
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::{Command, Item, Piece, Pool};
 use phalanx_jobs::wire::ClassId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::cache::CacheSetting;
 use crate::api::Text;
 use crate::forms::batch::{ITEM_TEXT_BYTES_MAX, Values, parse_command, parse_range, parse_word};
 use crate::forms::{ApiError, Size, TimeSpan, check_memory_need};
@@ -41,6 +44,10 @@ pub enum PoolFraming {
 pub struct BatchForm {
     /// The program and its arguments, with the placeholders of `phalanx batch run`.
     pub command: Vec<String>,
+    /// Instead of a command: a script for `bash -euo pipefail`, which gets the values in environment variables.
+    pub script: Option<String>,
+    /// Named values. A script has them as variables, and command, env, stdout and `out_name` as {params.NAME}.
+    pub params: BTreeMap<String, String>,
     /// A name that no other batch has, which makes the request safe to repeat. Defaults to a random one.
     pub name: Option<String>,
     /// The items as an inclusive range, such as 1..100.
@@ -63,6 +70,8 @@ pub struct BatchForm {
     pub dir: Option<String>,
     /// Collect each item's standard output as a file of this name, such as {}.gz.
     pub stdout: Option<String>,
+    /// The name of {out}, made of the item's values, such as {sample}.bam.
+    pub out_name: Option<String>,
     /// The resources of each item, such as cores, gpu, and memory in bytes. Defaults to one core.
     pub needs: BTreeMap<String, f64>,
     /// Only workers that match this selector.
@@ -70,6 +79,10 @@ pub struct BatchForm {
     pub selector: Option<String>,
     /// How often a failed item runs again. Defaults to 0.
     pub retries: Option<u32>,
+    /// The minimum time between a failure and the next attempt, such as 1m.
+    pub retry_delay: Option<Text<TimeSpan>>,
+    /// After an out-of-memory kill, run the item again with twice the memory, up to this many bytes.
+    pub max_memory: Option<u64>,
     /// The time limit of each attempt, such as 10m.
     pub timeout: Option<Text<TimeSpan>>,
     /// The limit on running items in the whole cluster.
@@ -80,10 +93,14 @@ pub struct BatchForm {
     pub priority: Option<i32>,
     /// How long a worker may be unreachable before its items run elsewhere. Defaults to 30s.
     pub lost_after: Option<Text<TimeSpan>>,
+    /// How long to keep the finished batch, and each result of an open queue. Defaults to 7d, and no limit while open.
+    pub retention: Option<Text<TimeSpan>>,
     /// The data set that stores the outputs. By default, the control nodes store them.
     pub data_set: Option<String>,
     /// Turn warnings into failures, such as that for an item that writes no file.
     pub strict: bool,
+    /// Reuse the results of unchanged items: true, or a salt that separates them from earlier ones.
+    pub cache: Option<CacheSetting>,
     /// The steps of a pipeline, by name. Each has the keys of a batch, and inherits the pipeline's settings.
     #[schemars(with = "BTreeMap<String, BTreeMap<String, serde_json::Value>>")]
     pub steps: BTreeMap<String, BatchForm>,
@@ -91,6 +108,12 @@ pub struct BatchForm {
     pub after: Vec<String>,
     /// In a step: the step whose results are the items of this one.
     pub each: Option<String>,
+    /// In a step: the step whose items are the items of this one, each with its values and all its files.
+    pub each_item: Option<String>,
+    /// In a step: the step whose lines of output are the items of this one.
+    pub each_line: Option<String>,
+    /// In a step: delete its files once the steps that depend on it have succeeded.
+    pub temporary: bool,
     /// In a schedule: a cron expression, or an interval such as 15m.
     pub every: Option<String>,
     /// In a schedule: the time zone of the cron expression, such as Europe/Berlin. Defaults to UTC.
@@ -112,6 +135,10 @@ pub struct BatchForm {
 #[derive(Debug, Clone, Default)]
 pub struct LocalFiles {
     pub each: Option<PathBuf>,
+    pub include: Vec<String>,
+    pub exclude: Vec<String>,
+    pub follow_links: bool,
+    pub file_columns: Vec<String>,
     pub no_copy: bool,
     pub lines: Option<PathBuf>,
     pub null: bool,
@@ -214,8 +241,8 @@ impl BatchForm {
         let word =
             |key, text: &str| parse_word(text.as_bytes(), values).map_err(|it| FormError::new(key, it));
         let variable = |(name, value): (&String, &String)| Ok((name.clone(), word("env", value)?));
-        let command = Command {
-            words: match words.is_empty() && self.image.is_some() {
+        let mut command = Command {
+            words: match words.is_empty() && (self.image.is_some() || self.script.is_some()) {
                 true => Vec::new(),
                 false => parse_command(words, values, self.pool.is_some())
                     .map_err(|error| FormError::new("command", error))?,
@@ -230,8 +257,8 @@ impl BatchForm {
             image: self.image.clone(),
             ..Command::default()
         };
-        let is_path =
-            |piece: &Piece| matches!(piece, Piece::Out(_) | Piece::OutDirectory | Piece::In | Piece::Inputs);
+        self.add_script(&mut command, values).map_err(|error| FormError::new("script", error))?;
+        let is_path = |piece: &Piece| !matches!(piece, Piece::Text(_) | Piece::Value(..) | Piece::Number);
         // Without values, there is only one item.
         let is_shared =
             |name: &[Piece]| values.count > 0 && name.iter().all(|it| matches!(it, Piece::Text(_)));
@@ -278,6 +305,16 @@ impl BatchForm {
         }
         let secrets = self.secrets.iter().map(|(variable, source)| SecretRef::new(variable, source));
         spec.secrets = secrets.collect::<Result<_, _>>().map_err(|error| FormError::new("secrets", error))?;
+        self.set_layout(&mut spec, command, values)?;
+        if let Some(Text(span)) = self.retention {
+            spec.fields.set(&Retention(span.0)).map_err(|error| FormError::new("retention", error))?;
+        }
+        let delay = self.retry_delay.map(|Text(span)| span.0).unwrap_or_default();
+        spec.set_retry_policy(RetryPolicy { delay, max_memory: self.max_memory.unwrap_or(0) })
+            .map_err(|error| FormError::new("retry-delay", error))?;
+        if let Some(salt) = self.cache_salt() {
+            spec.fields.set(&salt).map_err(|error| FormError::new("cache", error))?;
+        }
         if self.strict {
             spec.fields.set(&Strict).map_err(|error| FormError::new("strict", error))?;
         }

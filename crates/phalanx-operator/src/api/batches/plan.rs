@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use phalanx_batch::internal::Timetable;
 use phalanx_batch::{BatchError, Schedule};
 
+use super::cache::CacheSetting;
 use super::form::{BatchForm, FormError};
 use crate::forms::likely_meant;
 
@@ -21,16 +22,14 @@ fn refuse(keys: impl IntoIterator<Item = (&'static str, bool)>, problem: &str) -
 
 impl BatchForm {
     /// Returns the batch under an empty name, or the steps of the pipeline with the settings that they inherit.
-    /// Each step follows those that it depends on.
+    /// Each step follows those that it depends on, and its `each` also stands for `each_item` and `each_line`.
     ///
     /// # Errors
     /// Fails for an unknown step, and for keys that conflict or are in the wrong place. `plan_pipeline` refuses
     /// cycles.
     pub fn plan(&self) -> Result<Vec<(String, Self)>, FormError> {
-        refuse(
-            [("after", !self.after.is_empty()), ("each", self.each.is_some())],
-            "only a step can name steps",
-        )?;
+        refuse(self.upstream().map(|(key, _)| (key, true)), "only a step can name steps")?;
+        refuse([("temporary", self.temporary)], "only a step of a pipeline has this setting")?;
         if self.every.is_none() {
             refuse(self.schedule_keys(), "only a schedule has this setting: give `every` too")?;
         }
@@ -44,11 +43,16 @@ impl BatchForm {
             ("columns", !self.columns.is_empty()),
             ("stdout", self.stdout.is_some()),
             ("pool", self.pool.is_some()),
-            ("no-copy", self.local.no_copy),
+            ("script", self.script.is_some()),
+            ("out-name", self.out_name.is_some()),
+            ("file-columns", !self.local.file_columns.is_empty()),
             ("no-header", self.local.no_header),
             ("null", self.local.null),
         ];
-        refuse(own.into_iter().chain(self.sources()), "a pipeline has this setting only in its steps")?;
+        refuse(
+            own.into_iter().chain(self.directory_keys()).chain(self.sources()),
+            "a pipeline has this setting only in its steps",
+        )?;
         refuse([("open", self.open)], "a pipeline cannot be a queue")?;
         let mut steps = BTreeMap::new();
         for (name, step) in &self.steps {
@@ -57,7 +61,8 @@ impl BatchForm {
                 true => FormError::new("steps", error),
                 false => error.in_step(name),
             })?;
-            steps.insert(name.clone(), step);
+            let each = step.upstream().find(|(key, _)| *key != "after").map(|(_, name)| name.clone());
+            steps.insert(name.clone(), Self { each, ..step });
         }
         Ok(in_order(steps))
     }
@@ -100,11 +105,24 @@ impl BatchForm {
 
     /// Returns the steps that this one depends on, each with the key that names it.
     fn upstream(&self) -> impl Iterator<Item = (&'static str, &String)> {
-        self.each.iter().map(|name| ("each", name)).chain(self.after.iter().map(|name| ("after", name)))
+        let sources = [("each", &self.each), ("each-item", &self.each_item), ("each-line", &self.each_line)];
+        let sources = sources.into_iter().filter_map(|(key, name)| Some((key, name.as_ref()?)));
+        sources.chain(self.after.iter().map(|name| ("after", name)))
     }
 
-    fn sources(&self) -> Keys<6> {
+    fn directory_keys(&self) -> Keys<4> {
         [
+            ("no-copy", self.local.no_copy),
+            ("include", !self.local.include.is_empty()),
+            ("exclude", !self.local.exclude.is_empty()),
+            ("follow-links", self.local.follow_links),
+        ]
+    }
+
+    fn sources(&self) -> Keys<8> {
+        [
+            ("each-item", self.each_item.is_some()),
+            ("each-line", self.each_line.is_some()),
             ("each", self.each.is_some() || self.local.each.is_some()),
             ("range", self.range.is_some()),
             ("items", self.items.as_ref().is_some_and(|items| !items.is_empty())),
@@ -132,14 +150,32 @@ impl BatchForm {
         // Without any source the command runs once, which an empty list must not cause.
         refuse([("items", self.items.is_some() && !self.has_source() && !self.open)], "the list is empty")?;
         let local = &self.local;
-        refuse([("no-copy", local.no_copy && local.each.is_none())], "needs a directory in `each`")?;
+        refuse(
+            self.directory_keys().into_iter().filter(|_| local.each.is_none()),
+            "needs a directory in `each`",
+        )?;
+        refuse(
+            [("script", self.script.is_some() && !self.command.is_empty())],
+            "use `script` or `command`, not both",
+        )?;
+        let has_file_columns = !local.file_columns.is_empty();
+        let lacks_rows = matches!(self.source_key(), Some("each" | "each-item" | "each-line" | "range"));
+        refuse(
+            [("file-columns", has_file_columns && lacks_rows)],
+            "needs `csv`, `jsonl`, `lines` or `items`",
+        )?;
         refuse([("null", local.null && local.lines.is_none())], "needs a file in `lines`")?;
         refuse([("no-header", local.no_header && local.csv.is_none())], "needs a file in `csv`")?;
         let uploads = self.dir.is_some() && !local.upload.is_empty();
         refuse([("cwd", uploads)], "uploads need a fresh directory: remove `cwd` or `upload`")?;
         let shares = self.dir.is_some() && !local.share.is_empty();
         refuse([("cwd", shares)], "shared files need a fresh directory: remove `cwd` or `share`")?;
-        let unpooled = [("image", self.image.is_some()), ("stdout", self.stdout.is_some())];
+        let unpooled = [
+            ("image", self.image.is_some()),
+            ("stdout", self.stdout.is_some()),
+            ("file-columns", has_file_columns),
+            ("each-item", self.each_item.is_some()),
+        ];
         refuse(unpooled.into_iter().filter(|_| self.pool.is_some()), "cannot be combined with `pool`")
     }
 
@@ -151,6 +187,7 @@ impl BatchForm {
         let shared = [
             ("name", step.name.is_some()),
             ("steps", !step.steps.is_empty()),
+            ("params", !self.steps[name].params.is_empty()),
             ("open", step.open),
             ("out", step.local.out.is_some()),
             ("dry_run", step.dry_run),
@@ -174,6 +211,7 @@ impl BatchForm {
     /// Returns a step with the settings of this pipeline that it does not override.
     fn inherit(&self, step: &Self) -> Self {
         let mut step = step.clone();
+        step.params.clone_from(&self.params);
         step.env = self.env.clone().into_iter().chain(step.env).collect();
         step.secrets = self.secrets.clone().into_iter().chain(step.secrets).collect();
         step.needs = self.needs.clone().into_iter().chain(step.needs).collect();
@@ -184,12 +222,16 @@ impl BatchForm {
             dir: step.dir.or_else(|| self.dir.clone()),
             selector: step.selector.or_else(|| self.selector.clone()),
             retries: step.retries.or(self.retries),
+            retry_delay: step.retry_delay.or(self.retry_delay),
+            max_memory: step.max_memory.or(self.max_memory.filter(|_| step.needs.contains_key("memory"))),
             timeout: step.timeout.or(self.timeout),
             max_running: step.max_running.or(self.max_running),
             max_failures: step.max_failures.or(self.max_failures),
             priority: step.priority.or(self.priority),
+            retention: step.retention.or(self.retention),
             lost_after: step.lost_after.or(self.lost_after),
             data_set: step.data_set.or_else(|| self.data_set.clone()),
+            cache: CacheSetting::inherit(self.cache.as_ref(), step.cache),
             strict: step.strict || self.strict,
             ..step
         }

@@ -10,10 +10,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::form::{BatchForm, FormError, ItemValues, pages};
-use super::{find, unexpected};
+use super::{check_names, find, naming_step, unexpected};
 use crate::api::{ApiOperation, Context, Spec};
 use crate::forms::ApiError;
-use crate::forms::batch::{Values, range_warning};
+use crate::forms::batch::range_warning;
 
 /// Appends pages of items under keys that follow `key`. Returns the index of the first item, and the number of
 /// items that were already added.
@@ -30,12 +30,17 @@ async fn add(batches: &Batches, id: BatchId, key: u128, pages: Vec<Items>) -> Re
 }
 
 /// Returns the spec and the pages of items of a batch or step. Without a source, there is one item without values.
-fn prepare(form: &BatchForm, name: String) -> Result<(batch::Spec, Vec<Items>), FormError> {
+fn prepare(
+    form: &BatchForm,
+    name: String,
+    earlier: &[StepPlan],
+) -> Result<(batch::Spec, Vec<Items>), FormError> {
     let (mut pages, width) = pages(form.range.as_deref(), form.items.as_deref().unwrap_or_default())?;
-    let count = match width {
+    let upstream = earlier.iter().find(|step| form.each.as_ref() == Some(&step.name));
+    let (fed_width, fed_columns) = form.fed_values(upstream.map(|step| &step.spec)).unzip();
+    let count = match width.or(fed_width) {
         Some(width) => width,
         None if form.open => form.columns.len().max(1),
-        None if form.each.is_some() => 1,
         None => {
             pages.push(Items::List(vec![Item::default()]));
             0
@@ -44,8 +49,8 @@ fn prepare(form: &BatchForm, name: String) -> Result<(batch::Spec, Vec<Items>), 
     if !form.columns.is_empty() && form.columns.len() != count {
         return Err(FormError::new("columns", format!("give one name for each of the {count} values")));
     }
-    let has_files = form.each.is_some() && form.pool.is_none();
-    let values = Values { count, columns: &form.columns, has_files, is_open: form.open };
+    let columns = fed_columns.as_ref().filter(|_| form.columns.is_empty()).unwrap_or(&form.columns);
+    let values = form.values(count, columns, false);
     let words: Vec<&[u8]> = form.command.iter().map(String::as_bytes).collect();
     Ok((form.spec(name, &form.template(&words, values)?, values)?, pages))
 }
@@ -63,20 +68,28 @@ impl Submission {
     pub(in crate::api) fn new(form: &BatchForm, id: BatchId, name: &str) -> Result<Self, ApiError> {
         let (mut steps, mut pages, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
         for (step, form) in form.plan()? {
-            let (spec, items) = prepare(&form, name.to_owned()).map_err(|error| error.in_step(&step))?;
-            match form.range.as_deref().and_then(range_warning) {
-                Some(warning) if form.strict => {
-                    return Err(FormError::new("range", warning).in_step(&step).into());
+            let (spec, items) =
+                prepare(&form, name.to_owned(), &steps).map_err(|error| error.in_step(&step))?;
+            let range = form.range.as_deref().and_then(range_warning);
+            for (key, warning) in [("range", range), ("script", form.script_warning(&spec.columns))] {
+                match warning {
+                    Some(warning) if form.strict => {
+                        return Err(FormError::new(key, warning).in_step(&step).into());
+                    }
+                    warning => warnings.extend(warning),
                 }
-                warning => warnings.extend(warning),
             }
             steps.push(StepPlan { name: step, after: form.after, each: form.each, spec });
             pages.push(items);
         }
-        let specs = match form.steps.is_empty() {
+        let specs: Vec<_> = match form.steps.is_empty() {
             true => steps.into_iter().map(|step| (id, step.spec)).collect(),
             false => plan_pipeline(name, id, steps).map_err(ApiError::usage)?,
         };
+        let linked: Vec<_> = specs.iter().map(|(_, spec)| spec).collect();
+        for (at, source) in (0..linked.len()).filter_map(|at| Some((at, naming_step(&linked, at)?))) {
+            check_names(linked[at], &pages[source], |index| format!("item {}", index + 1))?;
+        }
         Ok(Self { id, parts: specs.into_iter().zip(pages).collect(), warnings })
     }
 

@@ -72,7 +72,7 @@ async fn read_one_file(batches: &Batches, template: BatchId) -> Result<(), Batch
         if let Response::Items(items) =
             batches.call(Request::Items(id, (0..batch.items.min(ITEMS_MAX)).collect())).await?
         {
-            files.extend(items.into_iter().filter_map(|item| item.file));
+            files.extend(items.iter().flat_map(|item| batch.spec.layout().contents(item)));
         }
         let stored = files.into_iter().filter(|file| matches!(file, Content::Stored { .. }));
         if let Some(Content::Stored { hash, .. }) = stored.min_by_key(Content::size) {

@@ -69,7 +69,11 @@ pub(super) const JOB_SYNONYMS: Synonyms = &[
 ];
 
 pub(crate) const BATCH_SYNONYMS: Synonyms = &[
-    ("command", "args arguments argv cmd program entrypoint run script"),
+    ("command", "args arguments argv cmd program entrypoint run"),
+    ("script", "shell bash"),
+    ("params", "parameters config vars variables"),
+    ("out-name", "output outputs"),
+    ("temporary", "temp intermediate"),
     ("env", "environment"),
     ("cwd", "dir directory folder workdir workingdir"),
     ("range", "count replicas completions array"),

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
-use phalanx_jobs::items::Content;
+use phalanx_jobs::items::{Content, Item};
 use tokio::time::Instant;
 
 use super::{Batch, Post};
@@ -59,7 +59,8 @@ impl Batch {
     }
 
     fn large_input(&self, index: u64) -> Option<u32> {
-        match self.pages.file(index)? {
+        let item = Item { values: Vec::new(), file: self.pages.file(index).cloned() };
+        match self.header.spec.layout().contents(&item).iter().max_by_key(|file| file.size())? {
             Content::Stored { len, hash } if *len > SMALL_BYTES => Some(Cached::key(hash)),
             _ => None,
         }

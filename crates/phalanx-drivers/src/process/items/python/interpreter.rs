@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_jobs::items::{BatchId, Cause, ItemFailure, ItemRun, Pool};
+use phalanx_jobs::items::{BatchId, Cause, ItemFailure, ItemRun, NamedFile, Pool};
 use tokio::time::sleep;
 
 use super::deliveries::{Deliveries, held_len};
@@ -83,7 +83,11 @@ impl Interpreter {
         if let Some(len) = held_len(run) {
             Box::pin(deliveries.stage(site, (ITEM, len), run, owner)).await.map_err(before_start)?;
         } else if is_in_file {
-            let input = Invocation { input: Some(ITEM.to_vec()), ..Invocation::default() };
+            let file = |content| (NamedFile { path: ITEM.into(), is_executable: false, content }, 0);
+            let input = Invocation {
+                inputs: Vec::from_iter(run.item.file.clone().map(file)),
+                ..Invocation::default()
+            };
             files::stage_input(site, function, &input, run).await.map_err(before_start)?;
         }
         let item = run.item.values.first().filter(|_| !is_in_file).cloned().unwrap_or_default();

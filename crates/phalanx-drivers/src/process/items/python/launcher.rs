@@ -125,8 +125,9 @@ impl PythonLauncher {
         if !runtime.command.uploads.iter().any(|upload| upload.path == RUNTIME) {
             return Err("a batch of the class `python` must be submitted by the Python package".to_owned());
         }
-        let text =
-            |word: &Word| String::from_utf8_lossy(&word.expand(0, &Item::default(), None, b"")).into_owned();
+        let text = |word: &Word| {
+            String::from_utf8_lossy(&word.expand(0, &Item::default(), &Default::default(), b"")).into_owned()
+        };
         let (own, wanted) = (&self.version, runtime.command.words.first().map(text).unwrap_or_default());
         if wanted != *own {
             return Err(format!("the worker runs Python {own}, but the client runs Python {wanted:.16}"));
@@ -204,7 +205,7 @@ impl PythonLauncher {
             program,
             environment,
             directory: directory.clone(),
-            input: None,
+            inputs: Vec::new(),
             has_private_frames: true,
         });
         Interpreter::start(slot, &request, policy.user).await
