@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::artifact_model::ArtifactRequest;
 use crate::error::BatchError;
 use crate::model::{ItemResult, Items, LiveAttempt, RunId, RunningItems, Spec, Status};
+use crate::revision::Amendment;
 use crate::schedule_model::{ScheduleRequest, ScheduleRun, ScheduleStatus};
 use crate::storage_model::{StorageRequest, StorageResponse};
 
@@ -101,7 +102,7 @@ pub enum Request {
     ///
     /// A step is started and removed only with its pipeline. A retry of a step includes the steps that depend on it.
     Change(BatchId, Change),
-    /// Stores a chunk of a batch that is `Submitting` or open. Returns `Done`.
+    /// Stores a chunk of a batch that has not succeeded. Returns `Done`.
     PutChunk(BatchId, Bytes),
     /// Returns a `Chunk`.
     GetChunk(BatchId, ChunkHash),
@@ -194,6 +195,8 @@ pub enum Request {
     /// Returns a `Route` for reading a batch's chunks, or with `true` for adding some, or `Done` if it does not use
     /// storage workers. Without a batch, the route is empty, and only shows that the cluster has storage workers.
     Route(Option<(BatchId, bool)>),
+    /// Changes the settings of a batch, or of steps of a pipeline. Returns `Warnings`.
+    Amend(BatchId, Box<Amendment>),
 }
 
 /// The end of a batch's submission.

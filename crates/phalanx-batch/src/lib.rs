@@ -3,16 +3,21 @@
 mod artifact;
 mod artifact_model;
 mod backend;
+mod backup_model;
 mod catalog;
 mod client;
 mod compat;
 mod engine;
 mod error;
 mod files;
+mod flow;
 mod model;
 mod options;
 mod pipe;
 mod pipeline;
+mod retention;
+mod reuse;
+mod revision;
 mod schedule;
 mod schedule_model;
 mod server;
@@ -21,7 +26,7 @@ mod storage_model;
 mod timetable;
 
 pub use client::{Batch, BatchBuilder, BatchProgress, BatchResults, Batches, ItemError, Schedules};
-pub use client::{Pipeline, PipelineBuilder, PipelineStep};
+pub use client::{BatchSettings, Pipeline, PipelineBuilder, PipelineStep};
 pub use error::{BatchError, BatchErrorKind};
 pub use model::BatchState;
 pub use schedule_model::{
@@ -35,13 +40,20 @@ pub mod internal {
     pub use crate::artifact::{JobTables, retain_artifacts};
     pub use crate::artifact_model::{ArtifactRequest, HASHES_MAX};
     pub use crate::backend::*;
+    pub use crate::backup_model::{Audit, AuditCursor, BackupRequest, FileHolder, Hold};
     pub use crate::catalog::ItemLoss;
     pub use crate::files::is_storage_worker;
     pub use crate::files::with_direct_transfers;
+    pub use crate::flow::{ReadsTick, TICK_VARIABLE, Temporary};
     pub use crate::model::*;
     pub use crate::options::{InputRoot, Strict, ThreadLimit, WarningGroup};
     pub use crate::pipe::{Pipe, PipeError};
     pub use crate::pipeline::{STEPS_MAX, StepError, StepPlan, plan_pipeline};
+    pub use crate::retention::{Expired, Retention};
+    pub use crate::reuse::{
+        CacheSalt, DryRun, ResultKey, ResultScope, ResultStore, StoredResult, stored_contents,
+    };
+    pub use crate::revision::{Amendment, AttemptSettings, Patch, RetryPolicy};
     pub use crate::schedule_model::ScheduleRequest;
     pub use crate::server::{BatchService, start_on_control, start_on_worker};
     pub use crate::storage_model::*;

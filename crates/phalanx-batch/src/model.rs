@@ -25,7 +25,7 @@ pub(crate) fn is_name_character(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
 }
 
-/// A batch's immutable settings: its class, placement and failure handling.
+/// A batch's settings: its class, placement and failure handling.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     /// The name, which is unique in the cluster.

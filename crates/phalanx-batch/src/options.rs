@@ -6,7 +6,10 @@ use phalanx_base::fields::{Extensible, FieldError};
 use phalanx_jobs::items::{ItemWarning, Uploads};
 use serde::{Deserialize, Serialize};
 
+use crate::flow::{Layout, ReadsTick, Temporary};
 use crate::model::{Activity, EXAMPLES_MAX, Spec, Totals};
+use crate::reuse::{CacheSalt, CachedCount, DryRun};
+use crate::revision::{RetryPolicy, Revision};
 
 /// Makes an attempt fail if it has a warning.
 #[derive(Debug, Serialize, Deserialize)]
@@ -22,7 +25,7 @@ pub struct InputRoot(pub Bytes);
 
 /// The trees of a batch's uploads. The field is optional while the command also lists all files, for nodes of 0.1.13.
 #[derive(Serialize, Deserialize)]
-struct Trees(Uploads);
+pub(crate) struct Trees(Uploads);
 
 /// Marks a batch whose command does not list its uploads.
 #[derive(Serialize, Deserialize)]
@@ -55,7 +58,21 @@ impl Extension for InputRoot {
 
 impl Extensible for Spec {
     const KIND: u8 = 2;
-    const TAGS: &'static [u16] = &[Strict::TAG, ThreadLimit::TAG, InputRoot::TAG, Trees::TAG, TreesOnly::TAG];
+    const TAGS: &'static [u16] = &[
+        crate::retention::Retention::TAG,
+        Strict::TAG,
+        ThreadLimit::TAG,
+        InputRoot::TAG,
+        Trees::TAG,
+        TreesOnly::TAG,
+        CacheSalt::TAG,
+        DryRun::TAG,
+        RetryPolicy::TAG,
+        Revision::TAG,
+        Layout::TAG,
+        ReadsTick::TAG,
+        Temporary::TAG,
+    ];
 }
 
 impl Spec {
@@ -84,7 +101,7 @@ impl Spec {
     #[must_use]
     pub fn without_upload_list(&self) -> Option<Self> {
         let mut command = self.uploads().and_then(|_| self.command())?;
-        let program = command.words.first()?.expand(0, &Default::default(), None, b"");
+        let program = command.words.first()?.expand(0, &Default::default(), &Default::default(), b"");
         let reads_inputs = command.reads_inputs();
         command.uploads.retain(|file| {
             let top = file.path.split(|byte| *byte == b'/').next().unwrap_or_default();
@@ -111,12 +128,27 @@ impl Extension for SecondsLeft {
     const IS_CRITICAL: bool = false;
 }
 
+/// Marks a batch whose results wait for disk space.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Held;
+
+impl Extension for Held {
+    const TAG: u16 = 2;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Activity {
     const KIND: u8 = 8;
-    const TAGS: &'static [u16] = &[SecondsLeft::TAG];
+    const TAGS: &'static [u16] = &[SecondsLeft::TAG, Held::TAG];
 }
 
 impl Activity {
+    /// Returns whether the batch is held back, because its results wait for disk space.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        matches!(self.fields.get(), Ok(Some(Held)))
+    }
+
     /// Estimates the time until the batch's `remaining` items have results.
     #[must_use]
     pub fn seconds_left(&self, remaining: u64) -> Option<u64> {
@@ -164,7 +196,13 @@ impl Extension for FinalCheck {
 
 impl Extensible for Totals {
     const KIND: u8 = 5;
-    const TAGS: &'static [u16] = &[WarningGroups::TAG, FinalCheck::TAG, crate::statistics::Statistics::TAG];
+    const TAGS: &'static [u16] = &[
+        crate::retention::Expired::TAG,
+        WarningGroups::TAG,
+        CachedCount::TAG,
+        FinalCheck::TAG,
+        crate::statistics::Statistics::TAG,
+    ];
 }
 
 impl Totals {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use phalanx::{BatchError, BatchErrorKind, OperatorRole, Schedule};
 use phalanx_batch::internal::{
-    ArtifactRequest, Backend, Change, Identity, Pipe, Principal, Request, Response, ScheduleRequest,
-    StorageRequest,
+    ArtifactRequest, Backend, BackupRequest, Change, Identity, Pipe, Principal, Request, Response,
+    ScheduleRequest, StorageRequest,
 };
 use tokio::time::timeout;
 
@@ -75,21 +75,33 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
         Request::Change(id, Change::Cancel) => ("cancel_batch", id),
         Request::Change(id, Change::Retry(_)) => ("retry_batch", id),
         Request::Change(id, Change::Remove) => ("remove_batch", id),
+        Request::Amend(id, it) => (if it.retry.is_some() { "set_and_retry_batch" } else { "set_batch" }, id),
         Request::RetryItems { id, .. } => ("retry_batch_items", id),
         Request::CancelItems { id, .. } => ("cancel_batch_items", id),
         Request::Artifact { hash, request: ArtifactRequest::Begin, .. } => {
             return Some(("upload_artifact", phalanx_base::hex::encode(hash)));
         }
+        Request::Storage(StorageRequest::Cache { is_for_all, clears }) => {
+            return clears.then(|| ("clear_batch_cache", if *is_for_all { "all" } else { "own" }.to_owned()));
+        }
         Request::Storage(StorageRequest::Abandon(id)) => ("remove_batch", id),
         Request::Storage(StorageRequest::Change(node, _)) => {
             return Some(("store_on_node", node.to_string()));
+        }
+        Request::Storage(StorageRequest::Backup(BackupRequest::Begin(hold))) => {
+            return Some((if hold.is_restore { "restore_backup" } else { "save_backup" }, String::new()));
         }
         Request::Schedule(request) => return schedule_audit_action(request),
         // Every request is named, because one without an action needs only the role `read`.
         Request::Check(_)
         | Request::Artifact { .. }
         | Request::Link(..)
-        | Request::Storage(StorageRequest::Describe(_) | StorageRequest::Workers)
+        | Request::Storage(
+            StorageRequest::Audit(..)
+            | StorageRequest::Backup(_)
+            | StorageRequest::Describe(_)
+            | StorageRequest::Workers,
+        )
         | Request::PutChunk(..)
         | Request::GetChunk(..)
         | Request::Route(_)
@@ -138,12 +150,20 @@ impl Service {
         if peer.has_pipe {
             let respond = |bytes: bytes::Bytes| {
                 let request = decode_request(&bytes);
-                (!matches!(request, Ok(Request::PutChunk(..))), async move {
-                    let result = async { self.call(request?).await }.await;
-                    let failed =
-                        |error| peer.encode_response(&Err(BatchError::new(BatchErrorKind::Invalid, error)));
-                    peer.encode_response(&result).or_else(failed).unwrap_or_default()
-                })
+                (
+                    !matches!(
+                        request,
+                        Ok(Request::PutChunk(..)
+                            | Request::Storage(StorageRequest::Backup(BackupRequest::Put(..))))
+                    ),
+                    async move {
+                        let result = async { self.call(request?).await }.await;
+                        let failed = |error| {
+                            peer.encode_response(&Err(BatchError::new(BatchErrorKind::Invalid, error)))
+                        };
+                        peer.encode_response(&result).or_else(failed).unwrap_or_default()
+                    },
+                )
             };
             Box::pin(Pipe::serve(channel.into_frames(), respond)).await;
             return Ok(());

@@ -48,10 +48,10 @@ pub use phalanx_base::{
 };
 #[doc(inline)]
 pub use phalanx_batch::{
-    Batch, BatchBuilder, BatchError, BatchErrorKind, BatchProgress, BatchResults, BatchState, Batches,
-    ItemError, MissedPolicy, OverlapPolicy, Pipeline, PipelineBuilder, PipelineStep, RunOutcome, Schedule,
-    ScheduleProblem, ScheduleProblemKind, ScheduleRun, ScheduleState, ScheduleStatus, ScheduleTotals,
-    Schedules,
+    Batch, BatchBuilder, BatchError, BatchErrorKind, BatchProgress, BatchResults, BatchSettings, BatchState,
+    Batches, ItemError, MissedPolicy, OverlapPolicy, Pipeline, PipelineBuilder, PipelineStep, RunOutcome,
+    Schedule, ScheduleProblem, ScheduleProblemKind, ScheduleRun, ScheduleState, ScheduleStatus,
+    ScheduleTotals, Schedules,
 };
 #[doc(inline)]
 pub use phalanx_broker::{

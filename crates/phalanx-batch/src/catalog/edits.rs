@@ -10,6 +10,7 @@ use super::layout::{
     ADDED, ITEMS, ItemPage, KEY_BYTES, PROGRESS, Recorded, Root, SETTINGS, Settings, Stored, child_key,
     claim_key, encode, name_key, numbered_key, root_key,
 };
+use super::overrides::Amended;
 use super::{Catalog, Entry, Group, Phase};
 use crate::backend::{Change, Start};
 use crate::error::{BatchError, BatchErrorKind};
@@ -197,7 +198,7 @@ impl Catalog {
     fn check_space(&self, bytes: u64) -> Result<(), BatchError> {
         if bytes > self.free_bytes() {
             return Err(full(
-                "batches may use half of the cluster state's quota, and no space is left for them",
+                "batches may use half of the cluster state's quota, which full disks lower, and no space is left for them",
             ));
         }
         Ok(())
@@ -269,10 +270,11 @@ impl Catalog {
     }
 
     pub(crate) async fn change(&self, id: BatchId, change: Change) -> Result<(), BatchError> {
-        self.edit(id, || self.prepare_change(id, change)).await
+        let unchanged = Amended::new();
+        self.edit(id, || self.prepare_change(id, change, &unchanged)).await
     }
 
-    async fn prepare_change(&self, id: BatchId, change: Change) -> Edit<()> {
+    pub(super) async fn prepare_change(&self, id: BatchId, change: Change, amended: &Amended) -> Edit<()> {
         let group = match self.group(id) {
             Err(error) if change == Change::Remove && error.kind() == BatchErrorKind::NotFound => {
                 return Ok((None, ()));
@@ -314,21 +316,26 @@ impl Catalog {
                 }
                 let mut pipeline = self.group(step.pipeline_id)?;
                 pipeline.keep_downstream(id);
-                let transaction = self.change_all(&pipeline, change)?;
+                let transaction = self.change_all(&pipeline, change, amended)?;
                 Ok((
                     transaction.map(|it| it.if_revision(child_key(id, SETTINGS), stored.settings_revision)),
                     (),
                 ))
             }
             (Change::Start(_), _) => {
-                group.check_complete().and_then(|()| Ok((self.change_all(&group, change)?, ())))
+                group.check_complete().and_then(|()| Ok((self.change_all(&group, change, amended)?, ())))
             }
-            _ => Ok((self.change_all(&group, change)?, ())),
+            _ => Ok((self.change_all(&group, change, amended)?, ())),
         }
     }
 
     /// Returns the transaction that changes each batch of a group to which the change applies, if there is any.
-    fn change_all(&self, group: &Group, change: Change) -> Result<Option<Transaction>, BatchError> {
+    fn change_all(
+        &self,
+        group: &Group,
+        change: Change,
+        amended: &Amended,
+    ) -> Result<Option<Transaction>, BatchError> {
         let (mut transaction, mut is_changed) = (Transaction::new(), false);
         for (id, stored) in &group.members {
             let (entry, old) = (&stored.entry, stored.settings);
@@ -340,9 +347,12 @@ impl Catalog {
             };
             is_changed |= new != old;
             // A step that is halted meanwhile must not miss a retry.
-            transaction = match new == old {
-                true => transaction.if_revision(child_key(*id, SETTINGS), stored.settings_revision),
-                false => self.write_settings(transaction, *id, stored, new),
+            transaction = match amended.get(id) {
+                Some(fields) => self.write_with_fields(transaction, *id, stored, new, fields),
+                None if new == old => {
+                    transaction.if_revision(child_key(*id, SETTINGS), stored.settings_revision)
+                }
+                None => self.write_settings(transaction, *id, stored, new),
             };
         }
         Ok(is_changed.then_some(transaction))
@@ -392,7 +402,15 @@ impl Catalog {
 }
 
 impl Entry {
-    /// Checks that items and their files may be added.
+    /// Checks that chunks may be added, for new items or for the uploads of a retry.
+    pub(crate) fn check_accepts_chunks(&self) -> Result<(), BatchError> {
+        match self.state() {
+            BatchState::Submitting | BatchState::Succeeded => self.check_accepts_items(),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that items may be added.
     pub(crate) fn check_accepts_items(&self) -> Result<(), BatchError> {
         let name = &self.header.spec.name;
         match self.state() {
@@ -471,6 +489,13 @@ fn changed(entry: &Entry, old: Settings, change: Change) -> Result<Settings, Bat
         (Change::Resume, _) => Settings { phase: Phase::Active, ..old },
         (Change::Cancel, _) if state.is_finished() => old,
         (Change::Cancel, _) => Settings { phase: Phase::Cancelled, ..old },
+        (Change::Retry(_), _)
+            if (1..=entry.header.expired.failed).contains(&entry.failed())
+                && entry.header.spec.step.is_none()
+                && !is_stopped =>
+        {
+            return refuse("has only failures that have expired; submit their items again");
+        }
         (Change::Retry(round), _) if round != old.round || (entry.failed() == 0 && !is_stopped) => old,
         (Change::Retry(_), phase) => {
             let phase = if state.is_finished() { Phase::Active } else { phase };
@@ -504,6 +529,7 @@ mod tests {
             items,
             round,
             retried: None,
+            expired: Default::default(),
         };
         let progress =
             Progress { totals: Totals { succeeded, failed, ..Totals::default() }, ..Progress::default() };

@@ -7,6 +7,7 @@
 
 mod abandoned;
 mod archive;
+mod audit;
 mod cache;
 mod compactor;
 mod edits;

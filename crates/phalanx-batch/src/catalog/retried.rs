@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::edits::Edit;
 use super::layout::{Settings, Stored};
+use super::overrides::Amended;
 use super::{Catalog, Header, Phase, Progress};
 use crate::backend::Filter;
 use crate::error::BatchError;
@@ -56,8 +57,8 @@ impl Progress {
         let totals = &mut self.totals;
         match Retried::since(header.retried.as_ref(), self.round) {
             _ if self.round >= header.round => return self,
-            None => (totals.failed, totals.failures) = (0, Vec::new()),
-            Some(items) => items.for_each(|(index, cause)| {
+            None => (totals.failed, totals.failures) = (header.expired.failed, Vec::new()),
+            Some(items) => items.filter(|it| it.0 >= header.expired.items).for_each(|(index, cause)| {
                 totals.failed = totals.failed.saturating_sub(1);
                 for group in totals.failures.iter_mut().filter(|group| group.cause == cause) {
                     if group.examples.first() == Some(&index) {
@@ -81,10 +82,17 @@ impl Catalog {
         round: u32,
         indexes: &[u64],
     ) -> Result<(), BatchError> {
-        self.edit(id, || self.prepare_retry(id, round, indexes)).await
+        let unchanged = Amended::new();
+        self.edit(id, || self.prepare_retry(id, round, indexes, &unchanged)).await
     }
 
-    async fn prepare_retry(&self, id: BatchId, round: u32, indexes: &[u64]) -> Edit<()> {
+    pub(super) async fn prepare_retry(
+        &self,
+        id: BatchId,
+        round: u32,
+        indexes: &[u64],
+        amended: &Amended,
+    ) -> Edit<()> {
         let stored = self.get(id)?;
         let (entry, old, name) = (&stored.entry, stored.settings, &stored.root.spec.name);
         let mut wanted: BTreeSet<u64> = indexes.iter().copied().collect();
@@ -101,7 +109,7 @@ impl Catalog {
         if is_finished && (entry.unfinished() > 0 || (old.is_open && old.phase == Phase::Cancelled)) {
             return Err(refuse("was cancelled or aborted, so no single item can run"));
         }
-        let mut fields = stored.settings_fields.clone();
+        let mut fields = amended.get(&id).unwrap_or(&stored.settings_fields).clone();
         let retried = self.with_failures(id, &stored, wanted).await?;
         fields.set(&retried).map_err(|_| refuse("has had too many retries of single items"))?;
         let phase = if is_finished { Phase::Active } else { old.phase };
@@ -122,11 +130,12 @@ impl Catalog {
         stored: &Stored,
         mut wanted: BTreeSet<u64>,
     ) -> Result<Retried, BatchError> {
-        let (header, mut cursor) = (&stored.entry.header, 0);
+        let (header, mut cursor) = (&stored.entry.header, stored.archive.expired.pages);
         let mut retried =
             header.retried.clone().unwrap_or(Retried { base: header.round, items: BTreeMap::new() });
         while let Some((&first, last)) = wanted.first().zip(wanted.last()) {
             if cursor >= stored.entry.progress.pages {
+                self.first_page(id, stored, 0, Filter::Item(first)).await?;
                 return Err(BatchError::conflict(format!(
                     "item {} of batch {} has not failed; only a failed or cancelled item can be retried",
                     first.saturating_add(1),

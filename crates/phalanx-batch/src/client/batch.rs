@@ -9,14 +9,15 @@ use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
 
 use super::builder::{Pages, Source};
-use super::{BatchResults, Batches, OUTAGE_TIMEOUT, RETRY_TIMEOUT, unexpected};
+use super::{BatchResults, BatchSettings, Batches, OUTAGE_TIMEOUT, RETRY_TIMEOUT, unexpected};
 use crate::backend::{Change, Request, Response, WAIT_MAX};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Status};
+use crate::revision::Amendment;
 
 /// A handle to a batch whose items are tasks of class `C`. Cheap to clone. Dropping it does not affect the batch.
 ///
-/// Only the submitter or an admin may change a batch. The cluster deletes it seven days after it has finished.
+/// Only the submitter or an admin may change a batch. By default, it is deleted seven days after it has finished.
 ///
 /// # Errors
 ///
@@ -92,7 +93,14 @@ impl<C: JobClass> Batch<C> {
     /// Returns all results from the first one on, in the order in which they are recorded. The stream ends when the
     /// batch is finished. It yields a failed item again only if the batch is [retried](Self::retry) meanwhile.
     pub fn results(&self) -> BatchResults<C> {
-        BatchResults::new(self.batches.clone(), self.id)
+        BatchResults::new(self.batches.clone(), self.id, 0)
+    }
+
+    /// Like [`results`](Self::results), but starts after those that have [expired](BatchError::is_expired), instead of
+    /// failing. Also returns their number.
+    pub async fn retained_results(&self) -> Result<(u64, BatchResults<C>), BatchError> {
+        let expired = self.batches.status(self.id, Duration::ZERO, RETRY_TIMEOUT).await?.totals.expired();
+        Ok((expired.results, BatchResults::new(self.batches.clone(), self.id, expired.pages)))
     }
 
     /// Waits until the batch is finished, and returns all outputs in the order of the items.
@@ -182,6 +190,22 @@ impl<C: JobClass> Batch<C> {
     /// Runs the failed items again, and continues a batch that was cancelled or reached its limit on failures.
     pub async fn retry(&self) -> Result<(), BatchError> {
         self.batches.retry(self.id).await
+    }
+
+    /// Like [`retry`](Self::retry), with new settings. Fails without any effect if no worker could run the items.
+    pub async fn retry_with(&self, settings: BatchSettings) -> Result<(), BatchError> {
+        self.amend(settings, Some(Vec::new())).await
+    }
+
+    /// Changes settings such as the priority or the limit on running items. Running items are not affected.
+    pub async fn set(&self, settings: BatchSettings) -> Result<(), BatchError> {
+        self.amend(settings, None).await
+    }
+
+    async fn amend(&self, settings: BatchSettings, retry: Option<Vec<u64>>) -> Result<(), BatchError> {
+        let status = self.batches.status(self.id, Duration::ZERO, RETRY_TIMEOUT).await?;
+        let amendment = Amendment::new(&status, settings.0, retry)?;
+        self.batches.call(Request::Amend(self.id, Box::new(amendment))).await.map(drop)
     }
 
     /// Deletes a finished batch with its results, and frees its name.

@@ -15,6 +15,7 @@ use super::{Batch, Batches};
 use crate::backend::{Change, Request, Start};
 use crate::error::BatchError;
 use crate::model::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec, encoded_len, is_name_character};
+use crate::revision::RetryPolicy;
 
 /// The number of items in a full page. Tiny items take far more memory when decoded than when encoded.
 const PAGE_ITEMS_MAX: usize = 8_192;
@@ -140,6 +141,21 @@ impl<'a, C: JobClass> BatchBuilder<'a, C> {
         self
     }
 
+    /// Sets the minimum time between a failure and the next attempt. By default, a backoff grows from 250 ms to 30 s.
+    pub fn retry_delay(mut self, delay: Duration) -> Self {
+        // The builder's other fields are bounded, and leave space for this one.
+        let _ = self.spec.set_retry_policy(RetryPolicy { delay, max_memory: 0 });
+        self
+    }
+
+    /// Gives an item the result that an equal task had in an earlier batch with the same `salt`, instead of running it.
+    /// The cache knows the class's version, but not its code, so change the version or the salt with the handler.
+    pub fn cache(mut self, salt: &str) -> Self {
+        // The builder's few fields are far below the size limit.
+        let _ = self.spec.fields.set(&crate::reuse::CacheSalt::new(salt));
+        self
+    }
+
     /// Sets the time limit of each attempt. By default there is none.
     pub fn timeout(mut self, time: Duration) -> Self {
         self.spec.timeout = Some(time);
@@ -173,6 +189,14 @@ impl<'a, C: JobClass> BatchBuilder<'a, C> {
     /// Sets how long a worker may be unreachable before its items run elsewhere. The default is 30 seconds.
     pub fn lost_after(mut self, time: Duration) -> Self {
         self.spec.lost_after = time;
+        self
+    }
+
+    /// Sets how long the batch is kept after it has finished, which is seven days by default. An open
+    /// [queue](Self::queue) also deletes each result after this time, with its item and its idempotency key.
+    pub fn retention(mut self, period: Duration) -> Self {
+        // The fields that a builder can set are far below their size limit.
+        let _ = self.spec.fields.set(&crate::retention::Retention(period));
         self
     }
 

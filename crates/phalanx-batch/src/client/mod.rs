@@ -6,6 +6,7 @@ mod link;
 mod pipeline;
 mod results;
 mod schedules;
+mod settings;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -26,6 +27,7 @@ pub use builder::BatchBuilder;
 pub use pipeline::{Pipeline, PipelineBuilder, PipelineStep};
 pub use results::{BatchResults, ItemError};
 pub use schedules::Schedules;
+pub use settings::BatchSettings;
 
 /// How long a request is repeated. It outlasts a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);

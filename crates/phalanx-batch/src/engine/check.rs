@@ -14,6 +14,7 @@ use super::scheduler::selector;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
 use crate::options::TreesOnly;
+use crate::revision::RetryPolicy;
 
 /// The time in which the workers must respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,6 +24,17 @@ const CONCURRENCY: usize = 16;
 
 /// The features for which a batch needs trees.
 const TREES: &str = "--share, linked programs and uploads of thousands of files";
+
+/// Names a feature of a batch that nodes of 0.1.13 lack.
+fn new_feature(spec: &Spec) -> Option<&'static str> {
+    let features = [
+        (spec.revision() > 0, "changed settings"),
+        (spec.has::<RetryPolicy>(), "--retry-delay and --max-memory"),
+        (spec.is_cached(), "--cache"),
+        (spec.has::<TreesOnly>(), TREES),
+    ];
+    features.into_iter().find_map(|(is_used, name)| is_used.then_some(name))
+}
 
 pub(super) async fn check(
     service: &ControlService,
@@ -56,7 +68,7 @@ pub(super) async fn check(
     } else if fitting.is_empty()
         && matching.iter().any(|node| !can_decode(&node.classes, spec) && total(node).fits(&spec.needs) > 0)
     {
-        let feature = if spec.has::<TreesOnly>() { TREES } else { "an option of this batch" };
+        let feature = new_feature(spec).unwrap_or("an option of this batch");
         format!("the matching workers are too old for {feature}; upgrade them")
     } else if let (Some(node), true) = (current.first(), fitting.is_empty()) {
         format!(
@@ -84,13 +96,13 @@ pub(super) async fn check(
     }
 }
 
-/// Refuses uploads that only trees can hold if a control node is too old, because it might have to schedule the batch.
+/// Refuses a new feature if a control node is too old, because it might have to schedule the batch.
 fn check_controls(spec: &Spec, nodes: &[NodeSummary], view: &ClusterView) -> Result<(), BatchError> {
     let is_old = |node: &&NodeSummary| view.member(&node.node).is_some() && !reads_fields(&node.classes);
-    let Some(old) = spec.has::<TreesOnly>().then(|| nodes.iter().find(is_old)).flatten() else {
+    let Some((feature, old)) = new_feature(spec).zip(nodes.iter().find(is_old)) else {
         return Ok(());
     };
-    let message = format!("the control node {} is too old for {TREES}; upgrade it", old.node);
+    let message = format!("the control node {} is too old for {feature}; upgrade it", old.node);
     Err(BatchError::new(BatchErrorKind::Unsupported, message))
 }
 
@@ -121,16 +133,20 @@ fn missing_class(spec: &Spec, nodes: &[NodeSummary]) -> String {
 /// Returns a warning if some of the `workers` would run a command without checking its result.
 fn caveats(spec: &Spec, workers: &[&NodeSummary]) -> Vec<String> {
     let is_command = matches!(&*spec.class.name, "process" | "docker");
-    let mut old = workers
-        .iter()
-        .filter(|worker| is_command && has_runner(&worker.classes) && !reads_fields(&worker.classes));
+    let mut old = workers.iter().filter(|worker| {
+        (is_command || spec.fields.has_critical())
+            && has_runner(&worker.classes)
+            && !reads_fields(&worker.classes)
+    });
     let Some(first) = old.next() else { return Vec::new() };
     if spec.fields.has_critical() {
-        let text = format!(
-            "workers that are too old for {TREES} get no items, such as {}; upgrade them",
-            first.node
-        );
-        return Vec::from_iter(spec.has::<TreesOnly>().then_some(text));
+        let text = |feature| {
+            format!(
+                "workers that are too old for {feature} get no items, such as {}; upgrade them",
+                first.node
+            )
+        };
+        return Vec::from_iter(new_feature(spec).map(text));
     }
     let has_links = spec.uploads().is_some_and(|uploads| uploads.links > 0);
     let links = if has_links { ", or to create the symbolic links of uploads" } else { "" };

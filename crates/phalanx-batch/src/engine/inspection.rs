@@ -67,7 +67,7 @@ impl Schedulers {
     }
 
     /// Fails unless every live control node answers a call that 0.1.13 lacks.
-    pub(crate) async fn check_upgraded(&self) -> Result<(), BatchError> {
+    pub(crate) async fn check_upgraded(&self, action: &str) -> Result<(), BatchError> {
         let view = self.view.borrow().clone();
         for member in &view.members {
             let node = &member.boot.node;
@@ -77,10 +77,8 @@ impl Schedulers {
                     .await
                     .is_none()
             {
-                let message = format!(
-                    "control node {node} is too old to retry single items, or does not respond; upgrade it, or retry all \
-                     failed items"
-                );
+                let message =
+                    format!("control node {node} is too old to {action}, or does not respond; upgrade it");
                 return Err(BatchError::new(BatchErrorKind::Unsupported, message));
             }
         }

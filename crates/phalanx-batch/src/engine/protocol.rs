@@ -143,9 +143,18 @@ impl Extension for Standing {
     const IS_CRITICAL: bool = false;
 }
 
+/// The index and the bytes of each item in an order's grants that gets more memory than the spec says.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct RaisedMemory(pub(super) Vec<(u64, u64)>);
+
+impl Extension for RaisedMemory {
+    const TAG: u16 = 2;
+    const IS_CRITICAL: bool = true;
+}
+
 impl Extensible for Order {
     const KIND: u8 = 6;
-    const TAGS: &'static [u16] = &[Standing::TAG];
+    const TAGS: &'static [u16] = &[Standing::TAG, RaisedMemory::TAG];
 }
 
 pub(super) fn fail_on_warning(end: ItemEnd) -> ItemEnd {
@@ -301,9 +310,28 @@ impl Extension for PoolCheck {
     const IS_CRITICAL: bool = false;
 }
 
+/// The most memory that an item can get once other items have ended. A report has it if the batch may raise memory.
+#[derive(Serialize, Deserialize)]
+pub(super) struct MemoryCapacity(pub(super) u64);
+
+impl Extension for MemoryCapacity {
+    const TAG: u16 = 5;
+    const IS_CRITICAL: bool = false;
+}
+
+/// The items whose stopped attempts have not exited yet. Their tickets are among the report's holdings.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Stopping(pub(super) Vec<Range<u64>>);
+
+impl Extension for Stopping {
+    const TAG: u16 = 6;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Report {
     const KIND: u8 = 7;
-    const TAGS: &'static [u16] = &[Condition::TAG, Cached::TAG, EarlierWork::TAG, PoolCheck::TAG];
+    const TAGS: &'static [u16] =
+        &[Condition::TAG, Cached::TAG, EarlierWork::TAG, PoolCheck::TAG, MemoryCapacity::TAG, Stopping::TAG];
 }
 
 impl Report {

@@ -9,10 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
-use phalanx_base::{Boot, NodeId, NodeStatus, Spawn, fields};
+use phalanx_base::{Boot, NodeId, NodeStatus, Resources, Spawn, fields};
 use phalanx_jobs::internal::Ledger;
 use phalanx_jobs::items::{
-    BatchId, Cause, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, Probe, STOP_GRACE, StopSignal,
+    BatchId, Cause, ChunkStore, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, Probe, STOP_GRACE,
+    StopSignal,
 };
 use phalanx_jobs::wire::{ClassId, PAYLOAD_BYTES_MAX};
 use phalanx_jobs::{JobHandler, JobHandlers, Nothing, RequestContext, WorkerView};
@@ -43,6 +44,7 @@ enum Input {
     Attach(watch::Receiver<WorkerView>),
     Call(Boot, Call, oneshot::Sender<Bytes>),
     End(BatchId, u64, ItemEnd, Option<Salvage>),
+    Held(BatchId, u64),
     PoolChecked(BatchId, Option<ItemWarning>),
     /// The first sender is dropped once no item runs, and the second once the worker may leave.
     Leave(oneshot::Sender<()>, oneshot::Sender<()>),
@@ -231,6 +233,7 @@ impl Driver {
                 let stopped = self.attempts.collect(now, &collected, |batch| self.courier.is_waiting(batch));
                 _ = reply.send(encode(&stopped));
             }
+            Input::Held(batch, run) => self.core.handle_held(batch, run),
             Input::PoolChecked(batch, warning) => self.core.handle_pool_check(batch, warning),
             Input::End(batch, run, end, salvage) => {
                 self.attempts.end(now, run, salvage.filter(|_| !self.core.is_stopped()));
@@ -289,16 +292,19 @@ impl Driver {
         }
     }
 
+    fn store(&self, batch: BatchId, run: u64) -> Arc<dyn ChunkStore> {
+        let sender = self.sender.clone();
+        let on_hold = move || sender.try_send(Input::Held(batch, run)).is_ok();
+        self.peers.store(batch, self.courier.item_store(batch, Arc::new(on_hold)))
+    }
+
     fn start(&mut self, started_at: Instant, start: Start) {
         let Start { batch, owner, run, spec, needs, devices, secrets, index, ticket, item, .. } = start;
         let (stop, probe, attempt) = (StopSignal::default(), Probe::default(), ticket.attempt);
         let entry = Attempt { batch, index, ticket, started_at, stop: stop.clone(), probe: probe.clone() };
         self.attempts.running.insert(run, entry);
-        let (launcher, store, sender) = (
-            self.launchers.get(&spec.class),
-            self.peers.store(batch, self.courier.store(batch)),
-            self.sender.clone(),
-        );
+        let (launcher, store, sender) =
+            (self.launchers.get(&spec.class), self.store(batch, run), self.sender.clone());
         let (template, timeout) = (spec.template.clone(), spec.timeout);
         let inputs = spec.step.as_ref().and_then(|step| step.inputs.clone());
         let input = ItemRun {
@@ -310,12 +316,13 @@ impl Driver {
             inputs,
             attempt,
             timeout,
-            needs,
+            needs: needs.clone(),
             devices,
             secrets,
             store,
             uploads: spec.uploads(),
-            input_root: spec.input_root(),
+            layout: spec.layout(),
+            caches_outputs: spec.step.is_some() || spec.retention().is_none(),
             limits_threads: spec.has::<ThreadLimit>(),
             is_followed: start.is_followed,
             reactor: tokio::runtime::Handle::current(),
@@ -332,7 +339,7 @@ impl Driver {
         self.launchers.spawn.spawn_user(Box::pin(supervise(
             Box::pin(work),
             (batch, run),
-            spec,
+            (spec, needs),
             (stop, probe),
             sender,
         )));
@@ -343,7 +350,7 @@ impl Driver {
 async fn supervise(
     work: BoxFuture<'static, Option<ItemEnd>>,
     (batch, run): (BatchId, u64),
-    spec: Arc<Spec>,
+    (spec, needs): (Arc<Spec>, Arc<Resources>),
     (stop, probe): (StopSignal, Probe),
     sender: mpsc::Sender<Input>,
 ) {
@@ -352,6 +359,7 @@ async fn supervise(
         let end = end.unwrap_or_else(|| failure(Cause::Aborted, "the class's launcher panicked"));
         let mut end = if spec.has::<Strict>() { fail_on_warning(end) } else { end };
         end.set_usage(probe.lock().usage);
+        spec.record_settings(&needs, &mut end);
         end
     }));
     tokio::select! {
@@ -383,6 +391,7 @@ async fn supervise(
 
 /// Makes the result of an earlier step the item's value, for a pooled process or a Rust class, which get no files.
 async fn load_value(mut run: ItemRun, takes_value: bool) -> Result<ItemRun, ItemFailure> {
+    crate::flow::load_file_list(&mut run).await?;
     if takes_value && let Some(value) = run.item.file.take() {
         if value.size() > PAYLOAD_BYTES_MAX as u64 {
             let message = format!("the result of the earlier step exceeds {PAYLOAD_BYTES_MAX} bytes");

@@ -24,11 +24,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::protocol::{Call, EXCHANGE_TIMEOUT, Reply, call, encode, has_runner};
 use super::ranges::Ranges;
-use super::scheduler::{Action, Candidate, Checkpoint, Now, Placement, Scheduler};
+use super::scheduler::{Action, Candidate, Checkpoint, Lookup, Now, Placement, Scheduler};
 use crate::catalog::{Catalog, Claim, Commit, CommitError, Entry};
-use crate::error::BatchError;
+use crate::error::{BatchError, BatchErrorKind};
 use crate::files::Files;
 use crate::model::{Activity, Items};
+use crate::options::Held;
+use crate::reuse::Found;
 
 /// The delay before a failed claim, commit or read is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -68,6 +70,7 @@ enum Done {
     Exchanged(NodeId, u64, Option<Option<Reply>>),
     Recorded(BatchId, u64, Box<Commit>, Result<u64, CommitError>),
     Loaded(BatchId, Result<(u64, Items), BatchError>),
+    LookedUp(BatchId, Box<Lookup>, Result<Vec<Found>, BatchError>),
     Transferred(NodeId, BatchId),
     Refreshed(WorkerFeed, Vec<(NodeId, Option<Candidate>)>),
     Fed(BatchId),
@@ -93,6 +96,8 @@ pub(super) struct Driver {
     transfers: BTreeMap<(BatchId, NodeId), bool>,
     /// The steps of pipelines that are being advanced.
     feeding: BTreeSet<BatchId>,
+    /// The batches whose last commit the storage has refused.
+    refused: BTreeSet<BatchId>,
     cancellations: Vec<Cancellation>,
     /// The list of workers and the time of its next refresh, or `None` during a refresh.
     workers: Option<(WorkerFeed, Instant)>,
@@ -116,6 +121,7 @@ impl Driver {
             reclaim_at: BTreeMap::new(),
             transfers: BTreeMap::new(),
             feeding: BTreeSet::new(),
+            refused: BTreeSet::new(),
             cancellations: Vec::new(),
             workers: Some((WorkerFeed::default(), Instant::now())),
             work: FuturesUnordered::new(),
@@ -179,7 +185,15 @@ impl Driver {
         let ids = self.scopes.keys().filter(|id| only.is_none_or(|only| only == **id));
         let describe = |&id: &BatchId| {
             let mut activity = self.core.activity(Instant::now(), id, &self.me)?;
-            activity.waiting.splice(..0, self.files.wait_reason(self.core.header(id)?.spec.group_id(id)));
+            let holder = self.core.header(id)?.spec.group_id(id);
+            if (self.refused.contains(&id) || self.files.awaits_space(holder))
+                && activity.fields.set(&Held).is_ok()
+            {
+                // The workers ask for no items, although they have resources.
+                activity.waiting.retain(|reason| reason.is_stalled);
+                activity.unplaced = 0;
+            }
+            activity.waiting.splice(..0, self.files.wait_reason(holder));
             Some((id, activity))
         };
         ids.filter_map(describe).collect()
@@ -217,7 +231,9 @@ impl Driver {
             if let Some((epoch, header)) = self.core.epoch(id).zip(self.core.header(id)) {
                 // The entry has had this node's claim, so a lower one means that a restore or recovery ended it.
                 let claim = entry.claim.as_ref().map_or(0, |(epoch, _)| *epoch);
-                if claim == epoch && is_open && header.round == entry.header.round {
+                let is_same = header.round == entry.header.round
+                    && header.spec.revision() == entry.header.spec.revision();
+                if claim == epoch && is_open && is_same {
                     self.core.handle_header(now, id, &entry.header);
                     continue;
                 } else if claim > epoch {
@@ -239,6 +255,7 @@ impl Driver {
 
     fn drop_batch(&mut self, id: BatchId) {
         self.core.remove(id);
+        self.refused.remove(&id);
         self.scopes.remove(&id);
         self.transfers.retain(|(batch, _), _| *batch != id);
     }
@@ -291,6 +308,7 @@ impl Driver {
                 }));
             }
             Action::Record(id, epoch, commit) => self.record(id, epoch, Box::new(commit), None),
+            Action::LookUp(id, lookup) => self.look_up(id, lookup),
             Action::Load(id, index) => {
                 let catalog = self.catalog.clone();
                 self.spawn(id, async move {
@@ -315,12 +333,42 @@ impl Driver {
         }
     }
 
+    /// Searches the result cache for those items of a lookup that are on its first page.
+    fn look_up(&self, id: BatchId, mut lookup: Box<Lookup>) {
+        let (catalog, files, secrets) =
+            (self.catalog.clone(), self.files.clone(), self.vault.fingerprint(&lookup.secrets));
+        self.spawn(id, async move {
+            let Lookup { header, indexes, recipe, .. } = &mut *lookup;
+            let search = async {
+                let (first, page) = catalog.items(id, indexes[0]).await?;
+                let items =
+                    indexes.iter().map_while(|index| Some((*index, page.get(index - first)?))).collect();
+                let cache = files.result_cache(id, &catalog.get(id)?.entry);
+                if recipe.is_none() {
+                    *recipe = cache.recipe(&header.spec, secrets).await;
+                }
+                Ok(cache.look_up(&header.spec, recipe.as_ref(), items).await)
+            };
+            let found = search.await;
+            if found.is_err() {
+                sleep(RETRY_DELAY).await;
+            }
+            Done::LookedUp(id, lookup, found)
+        });
+    }
+
     /// Commits results. A commit that has begun is not cancelled: a batch's last commit makes this node drop the
     /// batch, and its results must still be counted.
-    fn record(&self, id: BatchId, epoch: u64, commit: Box<Commit>, delay: Option<Duration>) {
+    fn record(&mut self, id: BatchId, epoch: u64, commit: Box<Commit>, delay: Option<Duration>) {
         let Some(scope) = self.scopes.get(&id).map(watch::Sender::subscribe) else { return };
         let catalog = self.catalog.clone();
+        let unsaved = self.core.take_unsaved(id);
+        let stored = (!unsaved.is_empty()).then(|| catalog.get(id).ok()).flatten();
+        let cache = stored.map(|stored| self.files.result_cache(id, &stored.entry));
         self.work.push(Box::pin(async move {
+            if let Some(cache) = cache {
+                Box::pin(cache.save(unsaved)).await;
+            }
             if let Some(delay) = delay {
                 sleep(delay).await;
             }
@@ -348,9 +396,11 @@ impl Driver {
             }
             Done::Exchanged(worker, sequence, None) => self.core.handle_failure(now.at, &worker, sequence),
             Done::Recorded(id, epoch, _, Ok(pages)) => {
+                self.refused.remove(&id);
                 self.core.handle_recorded(now.at, id, epoch, Ok(pages))
             }
             Done::Recorded(id, epoch, commit, Err(CommitError::Retry(error))) => {
+                self.refused.extend((error.kind() == BatchErrorKind::Storage).then_some(id));
                 self.core.handle_recorded(now.at, id, epoch, Err(error.to_string()));
                 self.record(id, epoch, commit, Some(RETRY_DELAY));
             }
@@ -360,6 +410,9 @@ impl Driver {
                 return true;
             }
             Done::Loaded(id, page) => self.core.handle_items(id, page.map_err(|error| error.to_string())),
+            Done::LookedUp(id, lookup, found) => {
+                self.core.handle_lookup(now, id, &self.me, *lookup, found.map_err(|error| error.to_string()))
+            }
             Done::Transferred(worker, id) => {
                 if self.transfers.remove(&(id, worker.clone())) == Some(true) {
                     self.perform(Action::Transfer(worker, id));
@@ -408,28 +461,17 @@ async fn acquire(catalog: Catalog, id: BatchId, not_before: Option<Instant>) -> 
         }
         sleep(RETRY_DELAY)
     };
-    let mut claim = loop {
+    let claim = loop {
         match catalog.claim(id).await {
             Ok(claim) => break claim,
             Err(error) => pause(error).await,
         }
     };
-    // The pages alone yield the same tally, so an unreadable checkpoint costs only time and repeated
-    // attempts.
-    let decoded = claim
-        .checkpoint
-        .take()
-        .and_then(|(bytes, page)| Some((phalanx_base::fields::decode(&bytes).ok()?, page)));
-    let (mut checkpoint, mut page): (Checkpoint, u64) = decoded.unwrap_or_default();
-    checkpoint.tally.retried.clone_from(&claim.entry.header.retried);
-    while page < claim.entry.progress.pages {
-        match catalog.results(id, page).await {
-            Ok(results) => {
-                results.iter().for_each(|result| checkpoint.tally.apply(result));
-                page += 1;
-            }
+    let checkpoint = loop {
+        match catalog.restore(id, &claim.entry, claim.checkpoint.as_ref()).await {
+            Ok(checkpoint) => break checkpoint,
             Err(error) => pause(error).await,
         }
-    }
+    };
     Done::Claimed(id, Box::new((claim, checkpoint)))
 }

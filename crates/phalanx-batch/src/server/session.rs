@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::try_join;
 use phalanx_data::Copies;
 use phalanx_jobs::JobClass;
-use phalanx_jobs::items::BatchId;
+use phalanx_jobs::items::{BatchId, ChunkHash};
 
 use super::validation::{check_items, check_spec, fit};
 use crate::artifact::Artifacts;
@@ -60,13 +60,8 @@ impl Session {
             Request::PutChunk(id, chunk) => self.put_chunk(id, chunk).await,
             Request::Link(id, hashes) => self.link(id, &*self.writable(id).await?, hashes).await,
             Request::Route(scope) => Ok(self.route(scope).await?.map_or(Response::Done, Response::Route)),
-            Request::GetChunk(id, hash) => {
-                let stored = self.batch(id, |_| true).await?;
-                let spec = &stored.entry.header.spec;
-                self.may_read_output(spec)?;
-                let chunk = self.parts.files.get(spec.group_id(id), spec.data_set.as_deref(), hash).await;
-                chunk.map(Response::Chunk)
-            }
+            Request::GetChunk(id, hash) => self.get_chunk(id, hash).await.map(Response::Chunk),
+            Request::Amend(id, amendment) => Box::pin(self.amend(id, &amendment)).await,
             Request::Schedule(request) => Box::pin(self.schedule(request)).await,
             Request::Artifact { class, hash, request } => {
                 self.principal.may_run(&class).map_err(denied)?;
@@ -128,7 +123,7 @@ impl Session {
             .map_err(denied)
     }
 
-    fn may_submit(&self, spec: &Spec) -> Result<(), BatchError> {
+    pub(super) fn may_submit(&self, spec: &Spec) -> Result<(), BatchError> {
         self.may_run(spec)?;
         self.may_use_secrets(spec)?;
         spec.data_set.as_ref().map_or(Ok(()), |_| self.principal.may_run(Copies::NAME).map_err(denied))
@@ -187,6 +182,9 @@ impl Session {
     /// Validates and authorizes a spec, and catches up.
     async fn admit(&self, spec: &Spec) -> Result<(), BatchError> {
         check_spec(spec)?;
+        if spec.revision() > 0 {
+            return Err(BatchError::invalid("a new batch cannot have a revision"));
+        }
         self.may_submit(spec)?;
         self.parts.catalog.check_supported().await
     }
@@ -195,6 +193,10 @@ impl Session {
     async fn check(&self, spec: &Spec) -> Result<Vec<String>, BatchError> {
         let pipeline = spec.step.as_ref().map(|step| step.pipeline_id);
         self.parts.catalog.check_name(pipeline, spec.group_name(), self.principal.name())?;
+        if spec.retention().is_some() && !self.parts.files.is_upgraded() {
+            let message = "a retention needs version 0.1.14 on every control node; finish the upgrade first";
+            return Err(BatchError::new(BatchErrorKind::Unsupported, message));
+        }
         let mut warnings = self.parts.files.check(spec.data_set.as_deref()).await?;
         let checked = self.parts.schedulers.check(spec).await;
         let Some(Step { name, position, .. }) = &spec.step else { return Ok([warnings, checked?].concat()) };
@@ -253,10 +255,10 @@ impl Session {
 
     /// Returns a batch to which the principal may add chunks.
     pub(super) async fn writable(&self, id: BatchId) -> Result<Arc<Stored>, BatchError> {
-        let stored = self.batch(id, |stored| stored.entry.check_accepts_items().is_ok()).await?;
+        let stored = self.batch(id, |stored| stored.entry.check_accepts_chunks().is_ok()).await?;
         self.may_change(&stored)?;
         self.may_submit(&stored.entry.header.spec)?;
-        stored.entry.check_accepts_items()?;
+        stored.entry.check_accepts_chunks()?;
         Ok(stored)
     }
 
@@ -268,6 +270,21 @@ impl Session {
             self.may_read_output(spec)?;
         }
         Ok(self.parts.files.client_route(self.principal.name(), id, spec, writes).await)
+    }
+
+    async fn get_chunk(&self, id: BatchId, hash: ChunkHash) -> Result<Bytes, BatchError> {
+        let stored = self.batch(id, |_| true).await?;
+        let spec = &stored.entry.header.spec;
+        self.may_read_output(spec)?;
+        let get = |holder| self.parts.files.get(holder, spec.data_set.as_deref(), hash);
+        let explain = |error| self.parts.catalog.explain_loss(id, &stored, error);
+        match (get(spec.group_id(id)).await.map_err(explain), stored.entry.template) {
+            // A retry reads the list of uploads, which for a schedule's run belongs to the template.
+            (Err(error), Some(template)) if self.may_change(&stored).is_ok() => {
+                get(template).await.or(Err(error))
+            }
+            (chunk, _) => chunk,
+        }
     }
 
     async fn put_chunk(&self, id: BatchId, chunk: Bytes) -> Result<Response, BatchError> {

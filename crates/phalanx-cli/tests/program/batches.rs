@@ -145,6 +145,35 @@ fn failures_are_named_and_can_be_retried() {
 }
 
 #[test]
+fn retry_replaces_uploads_and_settings_in_used_slots_and_pools() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start(&env);
+    let run = |options: &str| batch(&env, options, &[]);
+    let write = |path, text| fs::write(env.path(path), text).unwrap();
+    ["lib", "ref"].iter().for_each(|name| fs::create_dir(env.path(name)).unwrap());
+    let print = "echo $(cat lib/* ref/* kept)";
+    for (pool, script) in
+        [("", print.to_owned()), (" --pool lines", format!("while read x; do {print}; done"))]
+    {
+        ["lib/a", "lib/b", "ref/a", "ref/b", "kept"].into_iter().for_each(|path| write(path, "o"));
+        let options =
+            format!("run --name q --open --detach --range 1..1 --upload lib --upload kept --share ref{pool}");
+        batch(&env, &options, &["sh", "-c", &script]).exits_with(0);
+        eventually("the first item ends", || run("describe q -o json").json()["succeeded"] == 1);
+        fs::remove_file(env.path("lib/b")).unwrap();
+        ["lib/a", "ref/a", "ref/b", "kept"].into_iter().for_each(|path| write(path, "N"));
+        run("retry q --upload ref/b").exits_with(2);
+        run("retry q --cores 999").exits_with(1);
+        run("retry q --upload lib --share ref/b --timeout 1h").exits_with(0);
+        assert_eq!(run("set q -j 3 --priority -2 -o json").json()["revision"], 2);
+        run("add q --range 2..2 --close").exits_with(0);
+        assert_eq!(run("logs q -k --follow").exits_with(0).out, "ooooo\nNoNo\n");
+        assert!(run("items q").out.contains("timeout 1h, uploads of revision 1"));
+        run("rm q").exits_with(0);
+    }
+}
+
+#[test]
 fn bad_input_leaves_no_batch() {
     let env = TestEnv::new();
     let _cluster = Cluster::start(&env);

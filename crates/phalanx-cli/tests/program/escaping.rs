@@ -111,6 +111,7 @@ impl Command {
             "top" | "topic sub" => &["-n", "1"],
             "ui" => &["--no-open", "--idle", "1s"],
             "batch run" => &["--range", "1..1"],
+            "batch set" => &["--priority", "1"],
             "topic pub" => &["--retain"],
             "data move" => &["--allow", "worker-1"],
             "node drain" | "node stop" => &["--deadline", "1s"],

@@ -20,7 +20,7 @@ const ACCESS: &[(&str, &str)] = &[
         "get_status get_discovery list_findings get_state check_state list_nodes describe_node
          get_node_progress wait_for_node list_jobs describe_job get_job_update show_job get_job_history
          diff_job list_services get_service list_prometheus_targets list_tasks describe_task
-         explain_placement list_batches describe_batch wait_batch get_batch_timeline list_schedules
+         explain_placement list_batch_cache list_batches describe_batch wait_batch get_batch_timeline list_schedules
          describe_schedule list_data get_data_set_health list_orphaned_sets list_topics list_topic_rules
          list_mqtt_clients describe_mqtt_client list_mqtt_accounts list_mqtt_revocations get_identity
          list_secrets refresh_records get_state_metrics list_state_losses check_job_secrets
@@ -34,7 +34,7 @@ const ACCESS: &[(&str, &str)] = &[
          signal_task write_task_input submit_batch add_batch_items close_batch retry_batch pause_batch
          resume_batch cancel_batch apply_schedule run_schedule pause_schedule resume_schedule list_containers
          get_container_stats run_container exec_in_container list_images pull_image write_job remove_job
-         remove_batch remove_schedule remove_container cancel_batch_items retry_batch_items",
+         clear_batch_cache remove_batch remove_schedule remove_container cancel_batch_items retry_batch_items set_batch",
     ),
     (
         "----++",
@@ -119,6 +119,7 @@ impl Fixture {
             "submit_batch" => json!({"name": "web", "command": ["true"], "items": [["1"]]}),
             "apply_schedule" => json!({"name": "web", "command": ["true"], "every": "24h"}),
             "cancel_batch_items" | "retry_batch_items" => json!({"item": [1]}),
+            "set_batch" => json!({"priority": 1}),
             "add_batch_items" => json!({"items": [["2"]]}),
             "list_object_versions" => json!({"name": "web/a"}),
             "create_data_set" => json!({"replicas": 1}),

@@ -63,6 +63,9 @@ async fn only_the_submitter_or_an_admin_changes_a_batch() {
     }
     assert_denied(other.attach::<Repeat>("queue").await.unwrap().add(items([1])).await);
     assert_denied(other.call(Request::PutChunk(id, Bytes::from_static(b"x"))).await);
+    let settings = phalanx::BatchSettings::new().priority(1);
+    assert_denied(other.attach::<Repeat>("queue").await.unwrap().set(settings.clone()).await);
+    owner.attach::<Repeat>("queue").await.unwrap().retry_with(settings).await.unwrap();
     assert_denied(other.call(Request::Renew(id)).await);
     assert_denied(other.call(Request::InputRequests(id)).await);
     assert_denied(other.call(Request::CancelItems { id, indexes: vec![0], kills: true, cursor: 0 }).await);

@@ -53,7 +53,7 @@ function propertiesOf(batch) {
   const linkToStep = (step) => html`<a href=${linkTo("batch", { name: `${batch.pipeline}:${step}` })}>${step}</a>`;
   return [
     ["Progress", html`<${Progress} batch=${batch} />`],
-    ["Results", `${number(batch.succeeded)} succeeded, ${number(batch.failed)} failed${batch.retried ? `, ${count(batch.retried, "attempt")} retried` : ""}`],
+    ["Results", `${number(batch.succeeded)} succeeded${batch.cached ? ` (${number(batch.cached)} cached)` : ""}, ${number(batch.failed)} failed${batch.retried ? `, ${count(batch.retried, "attempt")} retried` : ""}`],
     ["Running", !batch.finished && (batch.running === null ? "unknown" : `${count(batch.running, "item")} on ${count(Object.keys(batch.workers).length, "worker")}`)],
     ["Time left", batch.eta_seconds !== null && duration(batch.eta_seconds * 1000)],
     ["Command", batch.command && html`<code>${escapeText(commandLine(batch.command))}</code>`],
@@ -63,6 +63,7 @@ function propertiesOf(batch) {
     ["After", batch.after.length > 0 && html`<span class="labels">${batch.after.map(linkToStep)}</span>`],
     ["Job class", !batch.steps.length && escapeText(batch.class)],
     ["Needs", escapeText(needs.join(", "))],
+    ["Submitted with", batch.submitted_settings && escapeText(batch.submitted_settings.summary)],
     ["Peak memory", batch.peak_memory && `${bytes(batch.peak_memory)} in item ${batch.peak_memory_item}`],
     ["Stragglers", batch.stragglers?.length > 0 && html`<span class="labels">${batch.stragglers.map(({ item, seconds }) =>
       html`<a href=${linkTo("batch", { name: batch.name, item })}>item ${item} (${runTime(seconds)})</a>`)}</span>`],

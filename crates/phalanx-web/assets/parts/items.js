@@ -31,7 +31,7 @@ export function Items({ batch: { id, running }, query }) {
     { name: "Item", cell: ({ item }) => html`<a href=${linkTo("batch", { ...query, item })} aria-label="Item ${item}">${item}</a>` },
     { name: "Values", cell: ({ values }) => html`<code class="cut">${escapeText(commandLine(values))}</code>` },
     { name: "State", cell: (row) => html`<${State} state=${row.state} />` },
-    { name: "Worker", wide: true, cell: ({ worker }) => nodeLink(worker) },
+    { name: "Worker", wide: true, cell: ({ worker, cached }) => (cached ? "cached" : nodeLink(worker)) },
     measured("Attempt", "attempt", number),
     measured("Run time", "seconds", runTime, false),
     measured("CPU time", "cpu_seconds", runTime),
@@ -56,8 +56,8 @@ function Tail({ label, text }) {
   return text && html`<div ref=${box}><small>${label}</small><${Output} text=${text} /></div>`;
 }
 
-function Attempt({ attempt: { attempt, worker, outcome, cause, seconds }, output, log }) {
-  return html`<p>Attempt ${attempt} on ${nodeLink(worker)} <${State} state=${outcome} /> ${[cause, seconds > 0 && runTime(seconds)].filter(Boolean).join(", ")}</p>
+function Attempt({ attempt: { attempt, worker, outcome, cached, cause, seconds, settings }, output, log }) {
+  return html`<p>${cached ? "From the cache" : html`Attempt ${attempt} on ${nodeLink(worker)}`} <${State} state=${outcome} /> ${[cause, seconds > 0 && runTime(seconds), settings && escapeText(settings.summary)].filter(Boolean).join(", ")}</p>
     <${Tail} label="Standard output" text=${output} /><${Tail} label="Standard error" text=${log} />`;
 }
 

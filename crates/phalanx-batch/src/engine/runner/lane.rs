@@ -1,18 +1,20 @@
 //! A runner's state of one batch: its unstarted items, its running items and its unrecorded results.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::fields::Fields;
 use phalanx_base::{Boot, Resources};
 use phalanx_jobs::internal::{Reservation, SecretValues};
 use phalanx_jobs::items::{BatchId, Item, ItemEnd, ItemWarning};
 use tokio::time::Instant;
 
+use super::needs::{RaiseState, weight};
 use crate::engine::protocol::{
-    Condition, Finished, Holding, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX, Report, Ticket, optional_field, size,
-    worker_fault,
+    Condition, Finished, Holding, MemoryCapacity, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX, Report, Stopping,
+    Ticket, optional_field, size, worker_fault,
 };
 use crate::model::{Items, Spec};
 
@@ -30,6 +32,8 @@ pub(super) struct Grant {
     number: u64,
     pub(super) ticket: Ticket,
     pub(super) received_at: Instant,
+    /// The memory of an item that needs more than the spec says.
+    pub(super) memory: Option<u64>,
 }
 
 pub(super) struct Queued {
@@ -42,6 +46,8 @@ pub(super) struct Running {
     pub(super) grant: Arc<Grant>,
     pub(super) index: u64,
     pub(super) started_at: Instant,
+    pub(super) needs: Arc<Resources>,
+    pub(super) weight: u64,
     /// Whether the attempt is being killed. Its resources stay reserved until it has ended.
     pub(super) is_stopped: bool,
     /// Whether a stop of the worker ends the attempt. The item is returned only after its grace period, so that the
@@ -79,15 +85,19 @@ impl PoolState {
 
 pub(super) struct Lane {
     pub(super) spec: Arc<Spec>,
+    /// The needs of the next item, and of each slot.
     pub(super) needs: Arc<Resources>,
+    /// Whether all running attempts are known to have those needs too, so that sums need not visit them.
+    pub(super) is_uniform: bool,
+    pub(super) raise: RaiseState,
     /// The values that came with the last grant.
     pub(super) secrets: Arc<SecretValues>,
     pub(super) owner: Arc<str>,
     pub(super) created_ms: u64,
     /// The limit on running items of the class, or why the worker refuses the batch.
     pub(super) admission: Result<Option<usize>, String>,
-    /// The largest share of any resource that one item takes, in millionths.
-    weight: u64,
+    /// The largest share of any resource that the next item takes, in millionths.
+    pub(super) weight: u64,
     pub(super) scheduler: Boot,
     pub(super) epoch: u64,
     pub(super) applied: u64,
@@ -110,6 +120,8 @@ pub(super) struct Lane {
     pub(super) slots: Vec<Option<Reservation>>,
     pub(super) asked_at: Instant,
     pub(super) running: BTreeMap<u64, Running>,
+    /// Those of `running` whose results wait for space. They have no resources.
+    pub(super) held: BTreeSet<u64>,
     /// The least and the greatest index of the attempts that a stop of the worker has killed.
     interrupted: Option<(u64, u64)>,
     results: VecDeque<Unrecorded>,
@@ -130,10 +142,10 @@ impl Lane {
         admission: Result<Option<usize>, String>,
         total: &Resources,
     ) -> Self {
-        let shares =
-            spec.needs.iter().filter_map(|(name, need)| Some((need / total.get(name)? * 1e6) as u64));
         Self {
-            weight: shares.max().unwrap_or(0).clamp(1, 1_000_000),
+            weight: weight(&spec.needs, total),
+            is_uniform: true,
+            raise: RaiseState::default(),
             needs: Arc::new(spec.needs.clone()),
             secrets: Arc::default(),
             pool: spec.command().and_then(|command| command.pool).map(|_| PoolState::default()),
@@ -157,6 +169,7 @@ impl Lane {
             slots: Vec::new(),
             asked_at: now,
             running: BTreeMap::new(),
+            held: BTreeSet::new(),
             interrupted: None,
             results: VecDeque::new(),
             result_bytes: 0,
@@ -170,22 +183,25 @@ impl Lane {
 
     /// Returns the number of items for which resources are reserved.
     pub(super) fn occupied(&self) -> usize {
-        self.running.len() + self.slots.len()
+        self.running.len() - self.held.len() + self.slots.len()
     }
 
     /// Returns the share of the worker that the batch holds, in millionths.
     pub(super) fn share(&self) -> u64 {
-        self.weight * self.occupied() as u64
+        if self.is_uniform {
+            return self.weight * self.occupied() as u64;
+        }
+        self.weight * self.slots.len() as u64 + self.running.values().map(|run| run.weight).sum::<u64>()
     }
 
     pub(super) fn unrecorded(&self) -> usize {
         self.results.len()
     }
 
-    pub(super) fn enqueue(&mut self, now: Instant, ticket: Ticket, items: &Items) {
+    pub(super) fn enqueue(&mut self, now: Instant, ticket: Ticket, items: &Items, memory: Option<u64>) {
         self.grants += 1;
         self.item_bytes = size(items) / (items.count() as usize).max(1) + 1;
-        let grant = Arc::new(Grant { number: self.grants, ticket, received_at: now });
+        let grant = Arc::new(Grant { number: self.grants, ticket, received_at: now, memory });
         let inputs = grant.ticket.indexes.clone().zip((0..).map_while(|offset| items.get(offset)));
         self.queue.extend(inputs.map(|(index, item)| Queued { grant: grant.clone(), index, item }));
     }
@@ -237,6 +253,26 @@ impl Lane {
         limit.saturating_sub(self.queue.len())
     }
 
+    fn report_fields(&self, holdings: &mut Holdings) -> Fields<Report> {
+        let mut fields = optional_field(self.running.is_empty().then_some(self.condition));
+        if let Some(check) = self.pool.as_ref().and_then(PoolState::report) {
+            fields.set(&check).expect("a small field fits");
+        }
+        if let Some(bytes) = self.raise.capacity {
+            fields.set(&MemoryCapacity(bytes)).expect("a small field fits");
+        }
+        let mut stopping = Stopping::default();
+        for run in self.running.values().filter(|run| run.is_stopped && !run.is_interrupted) {
+            holdings.of(&run.grant);
+            push(&mut stopping.0, run.index);
+        }
+        if !stopping.0.is_empty() {
+            // If the list is too long, a retry may overlap these attempts.
+            let _ = fields.set(&stopping);
+        }
+        fields
+    }
+
     /// Builds a report that asks for at most `prefetch_max` items in advance.
     pub(super) fn report(
         &self,
@@ -270,10 +306,7 @@ impl Lane {
                 end: result.end.clone(),
             });
         }
-        let mut fields = optional_field(self.running.is_empty().then_some(self.condition));
-        if let Some(check) = self.pool.as_ref().and_then(PoolState::report) {
-            fields.set(&check).expect("a small field fits");
-        }
+        let fields = self.report_fields(&mut holdings);
         Report {
             batch,
             epoch: self.epoch,

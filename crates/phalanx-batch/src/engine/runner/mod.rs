@@ -5,6 +5,7 @@
 //! Only short items are requested in advance.
 
 mod lane;
+mod needs;
 mod sharing;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,8 +19,8 @@ use tokio::time::Instant;
 
 use self::lane::{Lane, Queued, Running};
 use super::protocol::{
-    Condition, EXCHANGE_TIMEOUT, Exchange, FAILURES_IN_A_ROW, HOLD, MESSAGE_BYTES, Order, QUEUED_MAX, Reply,
-    Report, Standing, Ticket, bounded, size,
+    Condition, EXCHANGE_TIMEOUT, Exchange, FAILURES_IN_A_ROW, HOLD, MESSAGE_BYTES, Order, QUEUED_MAX,
+    RaisedMemory, Reply, Report, Standing, Ticket, bounded, size,
 };
 use super::ranges::Ranges;
 use crate::model::Spec;
@@ -206,8 +207,9 @@ impl<R> Runner<R> {
             return self.actions.push_back(Action::Reply(handle, None));
         }
         let mut fenced = Vec::new();
-        for order in orders {
+        for mut order in orders {
             if self.admit(now, from, &order, &mut admit) {
+                self.update_spec(&mut order, &mut admit);
                 self.apply(now, from, sequence, order);
             } else {
                 fenced.push(Report::fenced(&order, sequence));
@@ -242,6 +244,17 @@ impl<R> Runner<R> {
         true
     }
 
+    /// Applies a changed spec to the attempts that start from now on. A restore can also change a step's inputs.
+    fn update_spec(&mut self, order: &mut Order, admit: impl FnOnce(&Spec) -> Result<Option<usize>, String>) {
+        if let Some((lane, (spec, _))) = self.lanes.get_mut(&order.batch).zip(order.introduction.take())
+            && *lane.spec != spec
+        {
+            (lane.admission, lane.spec) = (admit(&spec), Arc::new(spec));
+            lane.return_queue();
+            lane.update_needs(&self.ledger.total());
+        }
+    }
+
     fn apply(&mut self, now: Instant, from: &Boot, sequence: u64, order: Order) {
         let Some(lane) = self.lanes.get_mut(&order.batch) else { return };
         let is_accepting = self.mode == Mode::Ready && lane.admission.is_ok() && !order.revokes;
@@ -257,15 +270,15 @@ impl<R> Runner<R> {
             (order.received, order.has_demand && is_accepting, now);
         lane.version = next(&mut self.version);
         lane.drop_recorded(order.recorded);
-        // After a restore, the earlier steps of a pipeline may have produced other inputs.
-        if let Some((spec, _)) = order.introduction {
-            lane.spec = Arc::new(spec);
-        }
         if is_accepting {
             if !order.secrets.0.is_empty() {
                 lane.secrets = Arc::new(order.secrets);
             }
-            order.grants.into_iter().for_each(|(ticket, items)| lane.enqueue(now, ticket, &items));
+            let RaisedMemory(raised) = order.fields.get().ok().flatten().unwrap_or_default();
+            for (ticket, items) in order.grants {
+                let memory = raised.iter().find(|(index, _)| *index == ticket.indexes.start).map(|it| it.1);
+                lane.enqueue(now, ticket, &items, memory);
+            }
         } else {
             lane.return_queue();
         }
@@ -305,11 +318,24 @@ impl<R> Runner<R> {
     pub(super) fn handle_end(&mut self, now: Instant, batch: BatchId, run: u64, end: ItemEnd) {
         self.charge(now);
         let Some(lane) = self.lanes.get_mut(&batch) else { return };
+        lane.held.remove(&run);
         let Some(run) = lane.running.remove(&run) else { return };
         lane.version = next(&mut self.version);
         if !run.is_stopped {
             self.failures = if end.failure.is_some() { self.failures + 1 } else { 0 };
             lane.finish(now, lane.version, run, bounded(end));
+        }
+    }
+
+    /// Frees the resources of an attempt whose results wait for space. Its batch starts no item here until it has ended.
+    pub(super) fn handle_held(&mut self, batch: BatchId, run: u64) {
+        let Some(lane) = self.lanes.get_mut(&batch) else { return };
+        let Some(running) = lane.running.get_mut(&run) else { return };
+        if lane.held.insert(run) {
+            running._reservation = None;
+            lane.slots.clear();
+            lane.return_queue();
+            lane.version = next(&mut self.version);
         }
     }
 
@@ -332,6 +358,7 @@ impl<R> Runner<R> {
             self.actions.extend(is_gone.then(|| Action::Release(*batch, lane.spec.clone())));
             !is_gone
         });
+        self.update_capacities();
         self.fill(now);
         self.check_pools();
         self.update_conditions();
@@ -359,8 +386,7 @@ impl<R> Runner<R> {
     /// respond.
     fn expire(&mut self, now: Instant) {
         for lane in self.lanes.values_mut() {
-            if lane.queue.front().is_some_and(|queued| now - queued.grant.received_at >= WAIT_MAX) {
-                lane.return_queue();
+            if lane.expire_queue(now) {
                 lane.version = next(&mut self.version);
             }
             let is_gone = self
@@ -397,7 +423,7 @@ impl<R> Runner<R> {
         if self.lanes.values().all(|lane| !lane.running.is_empty()) {
             return;
         }
-        let capacity = self.freed(&self.ledger.free(), Lane::occupied);
+        let capacity = self.freed(&self.ledger.free(), None);
         for lane in self.lanes.values_mut().filter(|lane| lane.running.is_empty()) {
             let is_full_of_tasks = capacity.fits(&lane.needs) == 0;
             let condition = Condition { is_full_of_tasks, is_failing: self.failures >= FAILURES_IN_A_ROW };
@@ -421,6 +447,9 @@ impl<R> Runner<R> {
         loop {
             let is_held_up = self.lanes.get(&batch).is_some_and(|lane| self.is_held_up(lane));
             let Some(lane) = self.lanes.get_mut(&batch) else { return };
+            if lane.has_outdated_needs() {
+                lane.update_needs(&self.ledger.total());
+            }
             if is_held_up || (lane.queue.is_empty() && !lane.has_demand) {
                 lane.slots.clear();
             }
@@ -428,6 +457,7 @@ impl<R> Runner<R> {
                 return;
             }
             let Some(Queued { grant, index, item }) = lane.queue.pop_front() else { return };
+            lane.raise.returns = if grant.memory.is_some() { 0 } else { lane.raise.returns };
             lane.pool.iter_mut().for_each(|pool| pool.is_unchecked = true);
             let (reservation, run) = (lane.slots.pop().flatten(), next(&mut self.version));
             let devices = reservation.as_ref().map(Reservation::environment).unwrap_or_default();
@@ -451,6 +481,8 @@ impl<R> Runner<R> {
                     grant,
                     index,
                     started_at: now,
+                    needs: lane.needs.clone(),
+                    weight: lane.weight,
                     is_stopped: false,
                     is_interrupted: false,
                     _reservation: reservation,

@@ -15,7 +15,7 @@ use super::lane::Lane;
 use super::{Runner, next};
 use crate::engine::protocol::RUNNING_MAX;
 
-/// The size of the unrecorded results at which no further item starts.
+/// The size of a batch's unrecorded results at which it starts no further item. At four times as much, no batch does.
 const RESULT_BYTES_MAX: usize = 16 << 20;
 
 /// The time in which past usage loses half of its weight, in seconds.
@@ -54,7 +54,8 @@ impl<R> Runner<R> {
 
     /// Gives free resources to the batches, and starts the items that have them.
     pub(super) fn fill(&mut self, now: Instant) {
-        let granted = self.lanes.iter().filter(|(_, lane)| !lane.slots.is_empty());
+        let granted =
+            self.lanes.iter().filter(|(_, lane)| !lane.slots.is_empty() || lane.has_outdated_needs());
         for batch in granted.map(|(batch, _)| *batch).collect::<Vec<_>>() {
             self.start_queued(now, batch);
         }
@@ -83,11 +84,13 @@ impl<R> Runner<R> {
         let busy: Vec<&Lane> = self.lanes.values().filter(|lane| lane.occupied() > 0).collect();
         let result_bytes: usize = self.lanes.values().map(|lane| lane.result_bytes).sum();
         if busy.iter().map(|it| it.occupied()).sum::<usize>() >= RUNNING_MAX
-            || result_bytes >= RESULT_BYTES_MAX
+            || result_bytes >= 4 * RESULT_BYTES_MAX
         {
             return Vec::new();
         }
-        let waiting = self.lanes.iter().filter(|(_, lane)| {
+        let unblocked =
+            self.lanes.iter().filter(|(_, it)| it.held.is_empty() && it.result_bytes < RESULT_BYTES_MAX);
+        let waiting = unblocked.filter(|(_, lane)| {
             let class_max = lane.admission.as_ref().map_or(0, |max| max.unwrap_or(usize::MAX));
             let of_class = busy.iter().filter(|other| other.spec.class.name == lane.spec.class.name);
             let is_limited = lane.spec.max_running.is_some_and(|max| lane.occupied() >= max as usize);
@@ -158,19 +161,25 @@ impl<R> Runner<R> {
     /// short items count, because those workers may be waiting for long ones.
     fn is_worth_reserving(&self, now: Instant, free: &Resources, lane: &Lane) -> bool {
         let age_max = (now - lane.waiting_since) / WAIT_FACTOR;
-        let count = |other: &Lane| match lane.is_reserved_elsewhere {
-            true => other.running.values().filter(|run| now - run.started_at < age_max).count(),
-            false => other.occupied(),
-        };
-        self.freed(free, count).fits(&lane.needs) > 0
+        self.freed(free, lane.is_reserved_elsewhere.then(|| now - age_max)).fits(&lane.needs) > 0
     }
 
-    /// Returns the resources that are free once `count` items of each batch have ended. A task may never end.
-    pub(super) fn freed(&self, free: &Resources, count: impl Fn(&Lane) -> usize) -> Resources {
-        let busy = self.lanes.values().filter(|lane| lane.occupied() > 0);
-        let ending: Vec<_> = busy.map(|lane| (&lane.needs, count(lane) as u64)).collect();
+    /// Returns the resources that are free once all items have ended, or only those that started after `since`. A task
+    /// may never end.
+    pub(super) fn freed(&self, free: &Resources, since: Option<Instant>) -> Resources {
+        let mut ending = Vec::new();
+        for lane in self.lanes.values().filter(|lane| lane.occupied() > 0) {
+            let runs = lane.running.values().filter(|run| Some(run.started_at) > since);
+            if lane.is_uniform {
+                ending.push((&lane.needs, since.map_or(lane.occupied(), |_| runs.count())));
+            } else {
+                ending.push((&lane.needs, since.map_or(lane.slots.len(), |_| 0)));
+                ending.extend(runs.map(|run| (&run.needs, 1)));
+            }
+        }
         free.thousandths().fold(Resources::new(), |all, (name, free)| {
-            let held: u64 = ending.iter().map(|(needs, count)| thousandths(needs, name) * count).sum();
+            let held: u64 =
+                ending.iter().map(|(needs, count)| thousandths(needs, name) * *count as u64).sum();
             all.with_thousandths(name, free + held)
         })
     }

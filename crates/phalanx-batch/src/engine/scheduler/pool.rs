@@ -32,6 +32,8 @@ pub(super) struct Pool {
     /// The other items, by the end of their backoff.
     pub(super) retries: BTreeSet<(Instant, u64)>,
     due_at: BTreeMap<u64, Instant>,
+    /// The end of the retry delay of each item that is about to return after a failure.
+    pub(super) delays: BTreeMap<u64, Instant>,
 }
 
 impl Pool {
@@ -45,6 +47,7 @@ impl Pool {
             self.fresh.insert(range.clone());
             for (index, retry) in tally.retries.range(range) {
                 let due = now + backoff(retry.attempts.saturating_sub(retry.losses));
+                let due = self.delays.remove(index).map_or(due, |end| end.max(due));
                 self.fresh.remove(single(*index));
                 self.retries.insert((due, *index));
                 self.due_at.insert(*index, due);

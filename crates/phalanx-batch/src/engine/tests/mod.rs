@@ -2,6 +2,7 @@
 
 mod locality;
 mod queues;
+mod retries;
 mod uneven;
 mod world;
 
@@ -398,8 +399,8 @@ fn messages_match_the_released_vectors() {
 
 #[test]
 fn old_runners_get_batches_with_optional_fields_but_not_with_critical_ones() {
-    // These workers do not advertise that they decode fields.
     let mut world = World::new(0, 2, 1.0, |_, _| succeed(1));
+    world.has_old_workers = true;
     let critical = world.submit("ann", 5, |spec| spec.fields.set(&UnknownField::<true>).unwrap());
     let optional = world.submit("ann", 5, |spec| spec.fields.set(&UnknownField::<false>).unwrap());
     world.run_for(ms(3_000));

@@ -103,6 +103,9 @@ pub(super) struct World {
     /// The probability that a message is lost, that it is late, and that it is duplicated.
     pub(super) fault_rate: f64,
     pub(super) has_quorum: bool,
+    pub(super) has_old_workers: bool,
+    /// How long a stopped attempt takes to exit.
+    pub(super) stop_time: Duration,
     /// Whether workers stay in the list while the scheduler cannot reach them.
     pub(super) lists_cut_workers: bool,
     pub(super) workers: Vec<Worker>,
@@ -125,7 +128,7 @@ fn boot(name: &str, generation: u64) -> Boot {
 
 fn new_worker(number: usize, generation: u64, cores: f64) -> Worker {
     let boot = boot(&format!("w{number}"), generation);
-    let ledger = Ledger::new(Resources::new().cores(cores));
+    let ledger = Ledger::new(Resources::new().cores(cores).memory(4 + 2 * number as u64));
     let core = Runner::new(boot.generation, ledger.clone());
     Worker { boot, core, cores, ledger, is_cut: false, running: BTreeMap::new(), wake_at: None }
 }
@@ -143,6 +146,8 @@ impl World {
             random: fastrand::Rng::with_seed(seed),
             fault_rate: 0.0,
             has_quorum: true,
+            has_old_workers: false,
+            stop_time: Duration::ZERO,
             lists_cut_workers: false,
             workers: (0..workers).map(|number| new_worker(number, 1, cores)).collect(),
             batches: BTreeMap::new(),
@@ -172,6 +177,7 @@ impl World {
             items,
             round: 0,
             retried: None,
+            expired: Default::default(),
         });
         let (progress, results) = Default::default();
         self.batches.insert(id, Stored { header, progress, results, offset: 0, epoch: 0, checkpoint: None });
@@ -184,7 +190,8 @@ impl World {
         let mut header = (*stored.header).clone();
         change(&mut header);
         let header = Arc::new(header);
-        if std::mem::replace(&mut stored.header, header.clone()).round != header.round {
+        let old = std::mem::replace(&mut stored.header, header.clone());
+        if (old.round, old.spec.revision()) != (header.round, header.spec.revision()) {
             return self.claim(id);
         }
         self.with_scheduler(self.schedulers.len() - 1, |core, now| core.handle_header(now.at, id, &header));
@@ -193,11 +200,10 @@ impl World {
     fn claim(&mut self, id: BatchId) {
         let stored = self.batches.get_mut(&id).unwrap();
         stored.epoch += 1;
-        let decoded = stored
-            .checkpoint
-            .as_ref()
-            .map(|(bytes, covered)| (postcard::from_bytes(bytes).unwrap(), *covered));
+        let decoded =
+            stored.checkpoint.as_ref().map(|(bytes, covered)| (Checkpoint::decode(bytes).unwrap(), *covered));
         let (mut checkpoint, covered): (Checkpoint, usize) = decoded.unwrap_or_default();
+        checkpoint.is_compact = stored.epoch.is_multiple_of(2);
         stored.results[covered..].iter().for_each(|result| checkpoint.tally.apply(result));
         let (epoch, header, state) =
             (stored.epoch, stored.header.clone(), (checkpoint, stored.progress.clone()));
@@ -325,7 +331,9 @@ impl World {
             }
             Event::WakeWorker(worker) => self.with_worker(worker, |_, _| {}),
             Event::List => {
-                let candidate = || Candidate { labels: Labels::default(), classes: vec![CLASS] };
+                let runner = ClassId { name: "phalanx.batch-runner-fields".into(), version: 1 };
+                let classes = if self.has_old_workers { vec![CLASS] } else { vec![CLASS, runner] };
+                let candidate = || Candidate { labels: Labels::default(), classes: classes.clone() };
                 let list: Vec<_> = self
                     .workers
                     .iter()
@@ -381,6 +389,7 @@ impl World {
                     self.after(ms(3), Event::Commit(number, id, epoch, commit))
                 }
                 Action::Load(id, index) => self.after(Duration::ZERO, Event::Load(number, id, index)),
+                Action::LookUp(..) => unreachable!("no batch is cached"),
                 Action::Transfer(..) => unreachable!("no item has files"),
             }
         }
@@ -399,7 +408,7 @@ impl World {
                 runner::Action::Kill(run) => {
                     let (batch, _) = self.workers[number].running[&run];
                     self.after(
-                        Duration::ZERO,
+                        self.stop_time,
                         Event::End(number, generation, batch, run, failure(Cause::Aborted, "")),
                     );
                 }
@@ -425,7 +434,8 @@ impl World {
         let generation = worker.boot.generation;
         self.starts.push(Started { at: self.now, batch: start.batch, index: start.index, worker: number });
         match (self.behaviour)(number, start) {
-            Outcome::End(delay, end) => {
+            Outcome::End(delay, mut end) => {
+                start.spec.record_settings(&start.needs, &mut end);
                 self.after(delay, Event::End(number, generation, start.batch, start.run, end))
             }
             Outcome::Crash(delay) => self.after(delay, Event::Crash(number, generation)),

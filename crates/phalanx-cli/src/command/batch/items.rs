@@ -60,10 +60,12 @@ impl Items {
         let (mut rows, mut is_first) = (lister.next_page().await?, true);
         let (names, width) = (lister.batch.spec.columns.clone(), lister.batch.spec.values);
         let width = width.or(rows.first().map(|row| row.values.len())).unwrap_or(0).max(names.len());
+        let spec = &lister.batch.spec;
+        let has_settings = spec.revision() > 0 || spec.retry_policy().max_memory > 0;
         while is_first || !rows.is_empty() {
             match output {
                 Format::Table => {
-                    let text = table(&rows, &names).render_in(terminal_width(), false);
+                    let text = table(&rows, &names, has_settings).render_in(terminal_width(), false);
                     print_while_read(
                         text.split_once('\n').filter(|_| !is_first).map_or(&text, |(_, rows)| rows),
                     )?;
@@ -91,11 +93,13 @@ impl Items {
     }
 }
 
-fn table(rows: &[ItemRow], names: &[String]) -> Table {
+fn table(rows: &[ItemRow], names: &[String], has_settings: bool) -> Table {
     let header = ["ITEM", "STATE", "WORKER", "ATTEMPT", "TIME", "CPU", "MEMORY", "VALUES", "RESULT"];
-    let mut table = Table::new(&header).key_columns(&["ITEM", "STATE"]);
+    let columns: Vec<_> = header.into_iter().chain(has_settings.then_some("SETTINGS")).collect();
+    let mut table = Table::new(&columns).key_columns(&["ITEM", "STATE"]);
     for row in rows {
         let mut cells = vec![row.item.to_string(), row.state.clone()];
+        cells.extend(row.cached.then(|| "(cached)".to_owned()));
         if let Some(worker) = &row.worker {
             cells.extend([worker.clone(), row.attempt.map_or("?".to_owned(), |number| number.to_string())]);
             cells.extend(usage_cells(row.seconds, row.cpu_seconds, row.peak_memory));
@@ -108,6 +112,9 @@ fn table(rows: &[ItemRow], names: &[String]) -> Table {
         let unread = if row.state == "succeeded" { "…" } else { "" };
         let result = row.cause.as_deref().or(row.output.as_deref()).unwrap_or(unread);
         cells.push(escape::truncate(&escape::line(result.trim_end()), RESULT_WIDTH).into_owned());
+        let unrecorded = if row.state == "succeeded" { "as submitted" } else { "" };
+        let settings = row.settings.as_ref().map_or(unrecorded, |it| &it.summary);
+        cells.extend(has_settings.then(|| settings.to_owned()));
         table.row(cells);
     }
     table

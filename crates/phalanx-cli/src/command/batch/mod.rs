@@ -2,13 +2,16 @@
 
 mod add;
 mod bridge;
+mod cache;
 mod connection;
 mod content;
 mod definition;
 mod directory;
 mod dry_run;
+mod file_columns;
 mod flags;
 mod follow;
+mod forecast;
 mod held_items;
 mod items;
 pub(super) mod lines;
@@ -16,25 +19,29 @@ mod live;
 mod local;
 mod meter;
 mod order;
+mod pattern;
 mod printer;
 mod progress;
 mod records;
 mod results;
+mod retry;
 mod run;
 mod source;
 mod submit;
 mod table;
 mod template;
+mod upload_overlay;
 mod upload_paths;
 mod uploads;
 mod views;
+mod walk;
 mod warnings;
 
 use clap::{Args, Subcommand};
 use phalanx_operator::api::ApiOperation;
 use phalanx_operator::api::batches::{
     BatchView, CancelBatch, CancelBatchItems, DescribeBatch, ListBatches, PauseBatch, RemoveBatch,
-    ResumeBatch, RetryBatch, RetryBatchItems,
+    ResumeBatch,
 };
 
 pub(crate) use self::definition::Definition;
@@ -63,7 +70,9 @@ pub(crate) enum Command {
     /// Download the files that a batch's items have written
     Get(results::Get),
     /// Run the failed items and the steps that depend on them again, or continue a cancelled batch
-    Retry(Selection),
+    Retry(Box<retry::Retry>),
+    /// Change a batch's priority, concurrency or other settings; running items are not affected
+    Set(Box<retry::Set>),
     /// Start no further items; running items finish
     Pause(Named),
     /// Continue a paused batch
@@ -74,6 +83,9 @@ pub(crate) enum Command {
     Add(add::Add),
     /// Remove a finished batch, with its results and files
     Rm(Named),
+    /// Show or clear the results that `batch run --cache` reuses
+    #[command(subcommand)]
+    Cache(cache::Command),
     /// Serve the Python package, which starts this command
     #[command(hide = true)]
     Bridge(bridge::Arguments),
@@ -123,6 +135,7 @@ impl Command {
             Self::Logs(logs) => Box::pin(logs.run()).await,
             Self::Get(get) => Box::pin(get.run()).await,
             Self::Add(add) => Box::pin(add.run()).await,
+            Self::Cache(cache) => Box::pin(cache.run()).await,
             Self::Bridge(bridge) => Box::pin(bridge.run()).await,
             Self::Ls(Common { target, format }) => {
                 let batches = target.invoke(ListBatches::default()).await?;
@@ -138,10 +151,8 @@ impl Command {
                     }
                 })
             }
-            Self::Retry(Selection { item, named }) if !item.is_empty() => {
-                named.change(|name| RetryBatchItems { name, item }).await
-            }
-            Self::Retry(Selection { named, .. }) => named.change(|name| RetryBatch { name }).await,
+            Self::Retry(retry) => Box::pin(retry.run()).await,
+            Self::Set(set) => Box::pin(set.run(None)).await,
             Self::Pause(named) => named.change(|name| PauseBatch { name }).await,
             Self::Resume(named) => named.change(|name| ResumeBatch { name }).await,
             Self::Cancel(Selection { item, named }) if !item.is_empty() => {

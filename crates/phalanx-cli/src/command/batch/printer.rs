@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, IsTerminal};
 use futures_util::StreamExt;
 use phalanx_batch::internal::ItemResult;
 use phalanx_jobs::items::{CHUNK_BYTES, Cause, ChunkStore, ContentError, Item, ItemFailure};
+use phalanx_operator::api::batches::SettingsView;
 
 use super::progress::Progress;
 use crate::exit::{Exit, Failure};
@@ -120,8 +121,11 @@ impl Printer {
             // After an exit, the message only repeats the end of the log.
             let is_new = !message.is_empty() && !matches!(cause, Cause::Exit(_));
             let details = if is_new { format!(": {message}") } else { String::new() };
+            let settings = result.settings().filter(|it| it.revision > 0 || *cause == Cause::OutOfMemory);
+            let settings =
+                settings.map(|it| format!(" ({})", SettingsView::from(it).summary)).unwrap_or_default();
             self.note(
-                &format!("{name} failed in attempt {attempt} on {worker}: {cause}{details}"),
+                &format!("{name} failed in attempt {attempt} on {worker}{settings}: {cause}{details}"),
                 progress,
             )?;
         }

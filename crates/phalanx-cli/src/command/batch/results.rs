@@ -78,7 +78,8 @@ pub(super) async fn summarize(
         if format == Format::Table {
             let count =
                 if steps.is_empty() { plural(status.items, "item") } else { plural(steps.len(), "step") };
-            errln!("{noun} {name}: {count} succeeded{took}");
+            let cached = if steps.is_empty() { super::views::cached(&batch) } else { String::new() };
+            errln!("{noun} {name}: {count} succeeded{cached}{took}");
             steps.iter().for_each(|line| errln!("{line}"));
         }
         return Ok(());
@@ -108,6 +109,7 @@ pub(super) async fn summarize(
             (true, 0) => format!("continue with {retry}"),
             (true, count) => format!("{} did not finish; continue with {retry}", plural(count, "item")),
         });
+        lines.extend(status.steps.iter().chain([status]).filter_map(super::retry::hint));
     }
     Err(Failure::failed(lines.join("\n")))
 }
@@ -318,8 +320,8 @@ impl Get {
         drop(progress);
         let Totals { files, bytes, unchanged, replaced } = directory.totals.get();
         let is_done = status.state == BatchState::Succeeded || self.item.is_some() && !directory.is_unused();
-        let complete = is_done && errors == 0 && !self.failed;
         let batch = BatchView::from(&status);
+        let complete = is_done && errors == 0 && !self.failed && (batch.expired == 0 || self.item.is_some());
         let view = json!({
             "name": name, "files": files, "bytes": bytes, "unchanged": unchanged, "complete": complete,
             "replaced": replaced, "warnings": batch.warnings,

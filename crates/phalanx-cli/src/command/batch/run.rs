@@ -9,7 +9,7 @@ use clap::Args;
 use phalanx::{Entropy, SystemEntropy};
 use phalanx_batch::internal::{Change, Filter, Request, Start, Status};
 use phalanx_jobs::items::BatchId;
-use phalanx_operator::api::batches::{BatchForm, BatchView};
+use phalanx_operator::api::batches::{BatchForm, BatchView, CacheSetting};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::timeout;
@@ -18,7 +18,7 @@ use super::connection::Connection;
 use super::definition::Definition;
 use super::directory::{Directory, refuse_url};
 use super::dry_run;
-use super::flags::{ProgramArguments, ScheduleArguments, SchedulingArguments};
+use super::flags::{ProgramArguments, ResourceArguments, ScheduleArguments, SchedulingArguments};
 use super::follow::{Reader, is_final};
 use super::live::LiveReader;
 use super::local::{Local, Options, PlanningStore, stalled};
@@ -27,7 +27,7 @@ use super::progress::Progress;
 use super::results::{check_downloads, replacement_warning, report_files, summarize};
 use super::source::SourceArguments;
 use super::submit::{CLEANUP_TIMEOUT, Part, signalled, submit};
-use super::template::apply_schedule;
+use super::template::{apply_schedule, set_trial_tick};
 use super::views::quote;
 use super::warnings::{self, Warnings};
 use crate::command::interrupts::Interrupts;
@@ -42,7 +42,10 @@ for its result, {outdir} a directory for several. {.} {/} {//} {/.} are the item
 file name, its directory, and its file name without the extension. Without any placeholder, the item is \
 appended. No shell is involved.
 A batch file is TOML whose keys are these flags, and `command`. Its [steps.NAME] tables form a pipeline: \
-after = [\"STEP\"] waits for a step, whose files are then in {inputs}, and each = \"STEP\" takes its results as items.
+after = [\"STEP\"] waits for a step, whose files are then in {inputs}, and each = \"STEP\" takes its files as items. \
+each-item takes all files of an item together with its values, and each-line takes lines.
+--cache does not notice changes of installed programs, of files that items read by absolute path, or of the \
+network: use a new SALT then. With --local, cached items start in a fresh directory, so upload their scripts.
 With --every, local files are captured once, and every run uses those copies.
 Ctrl-C cancels the batch. If the terminal or the connection is lost, the batch continues.
 Examples: phalanx batch run --each photos --out thumbs -- convert {in} -resize 200 {out}
@@ -52,13 +55,17 @@ Examples: phalanx batch run --each photos --out thumbs -- convert {in} -resize 2
           phalanx batch run --name backup --every '30 2 * * *' --tz Europe/Berlin -- backup.sh")]
 pub(crate) struct Run {
     /// Program and arguments, optionally followed by lists of values that each start with :::
-    #[arg(trailing_var_arg = true, required_unless_present_any = ["image", "file"])]
+    #[arg(trailing_var_arg = true, required_unless_present_any = ["image", "file", "script"])]
     command: Vec<OsString>,
     /// Batch file that defines the batch or pipeline, or - to read it from standard input
     #[arg(short, long, conflicts_with_all = [
         "command", "open", "columns", "SourceArguments", "ProgramArguments", "SchedulingArguments",
+        "ResourceArguments",
     ])]
     file: Option<PathBuf>,
+    /// Set one of the batch file's parameters; can be repeated
+    #[arg(long = "param", value_name = "NAME=VALUE", requires = "file", conflicts_with_all = ["command", "ProgramArguments"])]
+    params: Vec<String>,
     /// Name of the batch [default: a random name]
     #[arg(long)]
     name: Option<String>,
@@ -68,6 +75,9 @@ pub(crate) struct Run {
     /// Run the batch on this machine without a cluster, in the current directory and environment
     #[arg(long)]
     local: bool,
+    /// Reuse the results of items whose command, values and input files are unchanged; false turns that off
+    #[arg(long, value_name = "SALT", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    cache: Option<CacheSetting>,
     /// Keep the batch open as a queue for `phalanx batch add`; reads standard input only with --lines -
     #[arg(long)]
     open: bool,
@@ -101,6 +111,8 @@ pub(crate) struct Run {
     source: SourceArguments,
     #[command(flatten)]
     program: ProgramArguments,
+    #[command(flatten, next_help_heading = "Scheduling")]
+    resources: ResourceArguments,
     #[command(flatten)]
     scheduling: SchedulingArguments,
     #[command(flatten)]
@@ -123,6 +135,7 @@ impl Run {
             ],
             parallelism: form.max_running.filter(|_| !form.needs.contains_key("cores")),
             has_files: true,
+            has_cache: form.uses_cache(),
             has_image: form.steps.values().chain([form]).any(|step| step.image.is_some()),
         };
         let local = Local::prepare(&mut self.target, &options)?;
@@ -132,14 +145,14 @@ impl Run {
     /// Reads the batch file, or else collects the flags.
     fn definition(&mut self) -> Result<Definition, Failure> {
         let mut definition = match &self.file {
-            Some(path) => Definition::read(path)?,
+            Some(path) => Definition::read(path, &self.params)?,
             None => {
                 if !self.columns.is_empty() && self.source.has_header() {
                     return Err(Failure::usage(
                         "the header of --csv names the columns: remove --columns, or add --no-header",
                     ));
                 }
-                let form = self.scheduling.fill(self.program.form()?)?;
+                let form = self.scheduling.fill(&self.resources, self.program.form()?)?;
                 let form = BatchForm { open: self.open, columns: take(&mut self.columns), ..form };
                 Definition::of_flags(form, take(&mut self.command), take(&mut self.source))
             }
@@ -149,10 +162,14 @@ impl Run {
         form.strict |= self.warnings.strict;
         self.warnings.strict = form.strict;
         self.schedule.fill(form);
+        self.cache.take().into_iter().for_each(|flag| form.override_cache(flag));
         if self.out.is_none() && !self.detach {
             self.out = form.local.out.as_ref().map(|out| definition.directory.join(out));
         }
         self.out.as_deref().map_or(Ok(()), refuse_url)?;
+        if self.schedule.every.is_none() {
+            set_trial_tick(&mut definition.form);
+        }
         Ok(definition)
     }
 

@@ -31,9 +31,15 @@ pub(crate) fn usage_cells(
     .map(|cell| cell.unwrap_or("?".to_owned()))
 }
 
+/// Formats the remark on a number of successes, if some come from the cache.
+pub(super) fn cached(batch: &BatchView) -> String {
+    if batch.cached > 0 { format!(" ({} cached)", batch.cached) } else { String::new() }
+}
+
 /// Formats the progress, such as `40 of 100 items succeeded, 2 failed, 8 running, 4.0/s, ETA 15s`.
 pub(super) fn counts(batch: &BatchView) -> String {
-    let mut parts = vec![format!("{} of {} succeeded", batch.succeeded, plural(batch.items, "item"))];
+    let mut parts =
+        vec![format!("{} of {} succeeded{}", batch.succeeded, plural(batch.items, "item"), cached(batch))];
     parts.extend((batch.failed > 0).then(|| format!("{} failed", batch.failed)));
     parts.extend(warned(batch).map(|count| format!("{count} with warnings")));
     parts.extend(batch.running.filter(|count| *count > 0).map(|count| format!("{count} running")));
@@ -59,7 +65,7 @@ fn rate(batch: &BatchView) -> Option<String> {
 /// Formats the parts of a progress bar's text, the most important first.
 pub(super) fn brief_counts(batch: &BatchView) -> Vec<String> {
     let parts = [
-        Some(format!("{}/{} succeeded", batch.succeeded, batch.items)),
+        Some(format!("{}/{} succeeded{}", batch.succeeded, batch.items, cached(batch))),
         (batch.failed > 0).then(|| format!("{} failed", batch.failed)),
         eta(batch),
         batch.running.filter(|count| *count > 0).map(|count| format!("{count} running")),
@@ -178,13 +184,24 @@ fn settings(batch: &BatchView) -> Vec<(&'static str, Option<String>)> {
         ("uploads", batch.uploads.map(file_totals)),
         ("shared", batch.shared.map(file_totals)),
         ("needs", Some(batch.needs.iter().map(need).collect::<Vec<_>>().join(", "))),
+        ("max memory", batch.max_memory.map(|bytes| Size(bytes).to_string())),
         ("where", batch.selector.clone()),
         ("retries", Some(batch.retries.to_string())),
+        ("retry delay", batch.retry_delay.clone()),
         ("timeout", batch.timeout.clone()),
         ("max running", batch.max_running.map(|count| count.to_string())),
+        ("retention", batch.retention.clone()),
+        ("expired", (batch.expired > 0).then(|| plural(batch.expired, "result"))),
         ("max failures", batch.max_failures.map(|count| count.to_string())),
         ("priority", (batch.priority != 0).then(|| batch.priority.to_string())),
         ("strict", batch.strict.then(|| "yes".to_owned())),
+        (
+            "revision",
+            batch
+                .submitted_settings
+                .as_ref()
+                .map(|it| format!("{}; submitted with {}", batch.revision, it.summary)),
+        ),
         ("data set", batch.data_set.clone()),
     ]
 }
@@ -203,7 +220,10 @@ fn diagnosis(batch: &BatchView) -> Vec<(&'static str, String)> {
     let mut lines = vec![("peak memory", peak.unwrap_or("not measured".to_owned()))];
     lines.extend(batch.stragglers.is_none().then(|| ("stragglers", "unknown".to_owned())));
     for it in batch.stragglers.iter().flatten() {
-        let (age, usual) = (rounded(it.seconds), rounded(batch.busy_seconds / batch.succeeded as f64));
+        let (age, usual) = (
+            rounded(it.seconds),
+            rounded(batch.busy_seconds / batch.succeeded.saturating_sub(batch.cached) as f64),
+        );
         lines.push((
             "straggler",
             format!("item {} has run for {age} on {}; the mean is {usual}", it.item, it.worker),

@@ -65,6 +65,8 @@ POST /task/run {TASK}
 POST /task/kill?task={{task}}
 GET /tasks?all=true
 GET /batches
+GET /batch/cache
+DELETE /batch/cache?all=true
 GET /batch?name=done
 GET /batch/results?name=done
 GET /batch/timeline?name=done
@@ -75,6 +77,7 @@ GET /batch/logs?name=done&item=1
 GET /batch/output?name=done&item=1
 POST /batch/retry?name=done
 POST /batch/add {{"name": "queue", "items": ["a"]}}
+POST /batch/set?name=queue&priority=-1&max_running=2&needs=cores%3D0.5&timeout=1h
 POST /batch/pause?name=queue
 POST /batch/resume?name=queue
 POST /batch/close?name=queue

@@ -93,12 +93,14 @@ impl ContainerLauncher {
 
     fn batch(&self, run: &ItemRun) -> Result<Arc<Batch>, String> {
         let mut batches = self.batches();
-        if let Some(batch) = batches.get(&run.batch) {
+        if let Some(batch) = batches.get(&run.batch).filter(|it| it.template.files.trees == run.uploads) {
             return Ok(batch.clone());
         }
         let mut batch = Batch { template: decode(&run.template, &self.cache)?, image: OnceCell::new() };
         batch.template.files.trees.clone_from(&run.uploads);
-        Ok(batches.entry(run.batch).or_insert(Arc::new(batch)).clone())
+        let batch = Arc::new(batch);
+        batches.insert(run.batch, batch.clone());
+        Ok(batch)
     }
 
     async fn read_image(&self, api: &Api, run: &Run, permit: &Permit) -> Result<Image, DockerError> {

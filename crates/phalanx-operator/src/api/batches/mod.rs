@@ -2,12 +2,17 @@
 //!
 //! All of them run in the caller, on top of [`Context::batches`]. The node authorizes and audits each request.
 
+mod cache;
 mod file;
 mod form;
+mod layout;
 mod listing;
+mod params;
 mod plan;
 mod results;
 mod running;
+mod script;
+mod settings;
 mod storage;
 mod submit;
 mod views;
@@ -21,16 +26,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+pub use self::cache::{CacheSetting, CacheView, ClearBatchCache, ListBatchCache};
 pub use self::file::{BATCH_FILE_BYTES_MAX, BatchFile};
 pub use self::form::{BatchForm, FormError, ItemValues, LocalFiles, PoolFraming, pages};
+pub use self::layout::{check_names, naming_step};
 pub use self::listing::{ITEM_STATES, ItemLister, ItemRow, ListBatchItems};
 pub use self::results::{
-    GetBatchLogs, GetBatchTimeline, ListBatchResults, OutputReader, attempts, item_index, items,
+    GetBatchLogs, GetBatchTimeline, ListBatchResults, OutputReader, attempts, expiry_warning, item_index,
+    items,
 };
 pub(super) use self::running::worker_items;
-pub use self::running::{
-    ALL_ITEMS, CancelBatchItems, RetryBatchItems, WorkerItemView, running_items, stopped_attempts,
-};
+pub use self::running::{ALL_ITEMS, CancelBatchItems, WorkerItemView, running_items, stopped_attempts};
+pub use self::settings::{SettingsForm, SettingsView, amend};
 pub use self::storage::StorageView;
 pub(super) use self::storage::describe as describe_files;
 pub use self::submit::{AddBatchItems, AddedItems, SubmitBatch, SubmittedBatch};
@@ -55,13 +62,16 @@ pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<SubmitBatch>(),
     Entry::of::<AddBatchItems>(),
     Entry::of::<CloseBatch>(),
-    Entry::of::<RetryBatch>(),
+    Entry::of::<settings::RetryBatch>(),
+    Entry::of::<settings::SetBatch>(),
     Entry::of::<PauseBatch>(),
     Entry::of::<ResumeBatch>(),
     Entry::of::<CancelBatch>(),
     Entry::of::<CancelBatchItems>(),
-    Entry::of::<RetryBatchItems>(),
+    Entry::of::<settings::RetryBatchItems>(),
     Entry::of::<RemoveBatch>(),
+    Entry::of::<ListBatchCache>(),
+    Entry::of::<ClearBatchCache>(),
 ];
 
 /// The longest wait of one request.
@@ -199,9 +209,9 @@ impl ApiOperation for WaitBatch {
 }
 
 /// Changes a batch, and returns its state afterwards.
-async fn apply(cx: &Context, name: &str, change: fn(&Status) -> Change) -> Result<BatchView, ApiError> {
+async fn apply(cx: &Context, name: &str, change: Change) -> Result<BatchView, ApiError> {
     let batch = find(cx, name).await?;
-    match Request::Change(batch.id, change(&batch)) {
+    match Request::Change(batch.id, change) {
         request @ Request::Change(_, Change::Cancel) => running::cancel(cx, &batch, request).await?,
         request => cx.batches().call(request).await?,
     };
@@ -236,28 +246,22 @@ macro_rules! change {
 
 change! {
     /// Close an open batch to further items, so that it can finish.
-    CloseBatch, "close_batch", "batch/close", |_| Change::Close
-}
-
-change! {
-    /// Run a batch's failed items and the steps that depend on them again, and continue it if it was cancelled
-    /// or aborted.
-    RetryBatch, "retry_batch", "batch/retry", |batch| Change::Retry(batch.round)
+    CloseBatch, "close_batch", "batch/close", Change::Close
 }
 
 change! {
     /// Start no further items of a batch. Running items finish.
-    PauseBatch, "pause_batch", "batch/pause", |_| Change::Pause
+    PauseBatch, "pause_batch", "batch/pause", Change::Pause
 }
 
 change! {
     /// Resume a paused batch.
-    ResumeBatch, "resume_batch", "batch/resume", |_| Change::Resume
+    ResumeBatch, "resume_batch", "batch/resume", Change::Resume
 }
 
 change! {
     /// Stop a batch's running items, and start no further ones. Its results are kept.
-    CancelBatch, "cancel_batch", "batch/cancel", |_| Change::Cancel
+    CancelBatch, "cancel_batch", "batch/cancel", Change::Cancel
 }
 
 /// Remove a finished batch, with its results and files.

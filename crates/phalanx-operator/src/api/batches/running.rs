@@ -1,4 +1,4 @@
-//! Operations on the running items of a batch: reading their output, cancelling them, and retrying single ones.
+//! Operations on the running items of a batch: reading their output, and cancelling them.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -92,7 +92,7 @@ pub(super) async fn cancel(cx: &Context, batch: &Status, request: Request) -> Re
             ));
         }
         // A short item may finish before the cancellation reaches it.
-        let mean_us = part.totals.busy_us.checked_div(part.totals.succeeded).unwrap_or(0).min(1_000_000);
+        let mean_us = part.totals.busy_us.checked_div(part.totals.computed()).unwrap_or(0).min(1_000_000);
         running.retain(|item| item.live.is_some_and(|it| it.sizes.is_some() && it.age_us > mean_us));
         awaited.extend(running.into_iter().map(|item| (part.id, item)));
     }
@@ -120,7 +120,7 @@ pub(super) async fn cancel(cx: &Context, batch: &Status, request: Request) -> Re
     Ok(response)
 }
 
-fn item_indexes(batch: &Status, numbers: &[u64]) -> Result<Vec<u64>, ApiError> {
+pub(super) fn item_indexes(batch: &Status, numbers: &[u64]) -> Result<Vec<u64>, ApiError> {
     BTreeSet::from_iter(numbers).into_iter().map(|number| item_index(batch, *number)).collect()
 }
 
@@ -153,28 +153,6 @@ impl ApiOperation for CancelBatchItems {
                 batch.spec.name
             ))),
         }
-    }
-}
-
-/// Run single failed or cancelled items of a batch again. Its other failures stay.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RetryBatchItems {
-    /// The name or ID of the batch. A step of a pipeline is named PIPELINE:STEP.
-    pub name: String,
-    /// The numbers of the items, counted from 1.
-    pub item: Vec<u64>,
-}
-
-impl ApiOperation for RetryBatchItems {
-    const SPEC: Spec = Spec::post("retry_batch_items", "batch/items/retry", Run).in_caller();
-    type Response = BatchView;
-
-    async fn run(self, cx: &Context) -> Result<BatchView, ApiError> {
-        let batch = find(cx, &self.name).await?;
-        let indexes = item_indexes(&batch, &self.item)?;
-        cx.batches().call(Request::RetryItems { id: batch.id, round: batch.round, indexes }).await?;
-        current(cx, &batch).await
     }
 }
 

@@ -11,6 +11,7 @@ use phalanx_jobs::items::{ChunkStore, Command, Content, ContentError, Item, Name
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::SettingsView;
 use crate::forms::batch::show_word;
 use crate::forms::{TimeSpan, class, hex, time};
 
@@ -34,7 +35,7 @@ pub struct BatchView {
     /// One of submitting, running, paused, succeeded, failed and cancelled. A step can also be waiting for earlier
     /// steps, or upstream-failed if one of them failed or was cancelled.
     pub state: String,
-    /// Like `state`, but waiting for a running batch of which no item has started yet.
+    /// Like `state`, but waiting for a running batch of which no item has started yet, and held if `held` is set.
     #[serde(default)]
     pub display_state: String,
     /// Whether items can still be added, by a client or by the step in `each`.
@@ -50,6 +51,9 @@ pub struct BatchView {
     pub running: Option<u64>,
     /// The attempts that failed or were lost, and were followed by another.
     pub retried: u64,
+    /// The succeeded items whose results come from the cache.
+    #[serde(default)]
+    pub cached: u64,
     /// The recent rate of results, if known.
     pub items_per_second: Option<f64>,
     /// The estimated time until every item has a result, if items are finishing.
@@ -66,6 +70,9 @@ pub struct BatchView {
     pub waiting: Vec<String>,
     /// Whether one of the reasons is a fault, rather than a part of normal scheduling.
     pub stalled: bool,
+    /// Whether the batch is held back until there is disk space for its results.
+    #[serde(default)]
+    pub held: bool,
     /// The items that could start if a worker had the resources, or null if the scheduler did not respond.
     pub unplaced: Option<u64>,
     /// The five longest of the attempts that run far longer than usual, or null if they are unknown, as in a list.
@@ -100,11 +107,24 @@ pub struct BatchView {
     /// The selector of the workers.
     pub selector: Option<String>,
     pub retries: u32,
+    pub retry_delay: Option<String>,
+    /// The bytes up to which an item's memory doubles after an out-of-memory kill.
+    pub max_memory: Option<u64>,
+    /// The number of times that the settings were changed.
+    #[serde(default)]
+    pub revision: u32,
+    /// The settings with which the batch was submitted, if they have changed.
+    pub submitted_settings: Option<SettingsView>,
     pub timeout: Option<String>,
     pub max_running: Option<u32>,
     pub max_failures: Option<u64>,
     pub priority: i32,
     pub lost_after: String,
+    /// How long results are kept, or null for the default.
+    pub retention: Option<String>,
+    /// The number of items whose results have outlived the retention. The other counts include them.
+    #[serde(default)]
+    pub expired: u64,
     /// The data set that stores the batch's files, or null for the control nodes' own storage.
     pub data_set: Option<String>,
     /// The name of the pipeline, if this is one of its steps. The step is then the batch `PIPELINE:STEP`.
@@ -204,6 +224,7 @@ impl From<&Status> for BatchView {
     fn from(status: &Status) -> Self {
         let [uploads, shared] = FileTotals::of(&status.spec);
         let view = Self { uploads, shared, ..Self::without_steps(status) }.with_diagnosis(status);
+        let view = view.with_retries(&status.spec);
         if status.steps.is_empty() {
             view
         } else {
@@ -213,6 +234,17 @@ impl From<&Status> for BatchView {
 }
 
 impl BatchView {
+    fn with_retries(self, spec: &Spec) -> Self {
+        let policy = spec.retry_policy();
+        Self {
+            retry_delay: (!policy.delay.is_zero()).then(|| TimeSpan(policy.delay).to_string()),
+            max_memory: Some(policy.max_memory).filter(|bytes| *bytes > 0),
+            revision: spec.revision(),
+            submitted_settings: spec.submitted_settings().map(SettingsView::from),
+            ..self
+        }
+    }
+
     fn with_diagnosis(self, Status { totals, state, round, .. }: &Status) -> Self {
         let is_unstarted =
             self.running == Some(0) && self.succeeded + self.failed + self.retried == 0 && *round == 0;
@@ -226,7 +258,11 @@ impl BatchView {
             totals.peak_memory().map(|(bytes, index)| (bytes, index + 1)).unzip();
         let stragglers = (self.running == Some(0)).then(Vec::new);
         Self {
-            display_state: state_name(shown),
+            display_state: if self.held && self.state == "running" {
+                "held".to_owned()
+            } else {
+                state_name(shown)
+            },
             stragglers,
             suspect_workers: suspects.collect(),
             peak_memory,
@@ -243,8 +279,9 @@ impl BatchView {
         (self.peak_memory, self.peak_memory_item) =
             peaks.fold(self.peak_memory.zip(self.peak_memory_item), Ord::max).unzip();
         let is_known = running.is_known && attempts.len() == running.items.len();
-        let limit = STRAGGLER_SECONDS.max(STRAGGLER_FACTOR * self.busy_seconds / self.succeeded as f64);
-        attempts.retain(|it| self.succeeded > 0 && it.seconds > limit);
+        let computed = self.succeeded.saturating_sub(self.cached);
+        let limit = STRAGGLER_SECONDS.max(STRAGGLER_FACTOR * self.busy_seconds / computed as f64);
+        attempts.retain(|it| computed > 0 && it.seconds > limit);
         attempts.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
         attempts.truncate(STRAGGLERS_MAX);
         self.stragglers = (is_known || !attempts.is_empty()).then_some(attempts);
@@ -289,14 +326,18 @@ impl BatchView {
             remaining,
             running: is_known.then(|| workers.values().copied().map(u64::from).sum()),
             retried: totals.retried,
+            cached: totals.cached(),
             items_per_second: rate,
-            eta_seconds: activity.filter(|_| is_advancing).and_then(|it| it.seconds_left(remaining)),
+            eta_seconds: activity
+                .filter(|it| is_advancing && !it.is_held())
+                .and_then(|it| it.seconds_left(remaining)),
             busy_seconds: totals.busy_us as f64 / 1e6,
             created: time(status.created_ms),
             finished: status.finished_ms.map(time),
             scheduler: activity.map(|activity| activity.scheduler.to_string()),
             workers,
             waiting,
+            held: activity.is_some_and(|activity| activity.is_held()),
             stalled: !is_known || reasons.iter().any(|reason| reason.is_stalled),
             unplaced: activity.map(|activity| activity.unplaced).or(is_known.then_some(0)),
             failures: totals.failures.iter().map(FailureView::from).collect(),
@@ -311,6 +352,8 @@ impl BatchView {
             max_running: spec.max_running,
             max_failures: spec.max_failures,
             priority: spec.priority,
+            retention: spec.retention().map(|period| TimeSpan(period).to_string()),
+            expired: super::parts(status).iter().map(|part| part.totals.expired().results).sum(),
             lost_after: TimeSpan(spec.lost_after).to_string(),
             data_set: spec.data_set.clone(),
             pipeline: step.map(|step| step.pipeline.clone()),
@@ -332,7 +375,10 @@ pub(in crate::api) fn stalled_batches(batches: &[BatchView]) -> BTreeMap<String,
     let plain = batches.iter().filter(|batch| batch.steps.is_empty());
     let stalled = plain.chain(batches.iter().flat_map(|batch| &batch.steps)).filter(|batch| {
         let is_idle = !is_busy(batch) && batch.eta_seconds.is_none();
-        batch.state == "running" && batch.remaining > 0 && is_idle && (batch.stalled || is_starved(batch))
+        batch.state == "running"
+            && batch.remaining > 0
+            && (is_idle || batch.held)
+            && (batch.stalled || is_starved(batch))
     });
     stalled.map(|batch| (batch.name.clone(), batch.waiting.join(" "))).collect()
 }
@@ -359,6 +405,9 @@ pub struct AttemptView {
     pub attempt: u32,
     /// One of succeeded, failed, running, and retried for a failure that another attempt follows.
     pub outcome: String,
+    /// Whether the result comes from the cache. The worker is then the batch's scheduler.
+    #[serde(default)]
+    pub cached: bool,
     /// The category of the failure, such as `exit code 1`.
     pub cause: Option<String>,
     pub worker: String,
@@ -368,6 +417,8 @@ pub struct AttemptView {
     pub cpu_seconds: Option<f64>,
     /// The highest memory in bytes, or null if it was not measured.
     pub peak_memory: Option<u64>,
+    /// Null if the attempt still runs, was lost, ran on 0.1.13, or succeeded with the submitted settings.
+    pub settings: Option<SettingsView>,
 }
 
 impl AttemptView {
@@ -378,12 +429,14 @@ impl AttemptView {
             step: None,
             attempt: live.attempt,
             outcome: "running".to_owned(),
+            cached: false,
             cause: None,
             worker: item.worker.to_string(),
             started: time(now_ms.saturating_sub(live.age_us / 1_000)),
             seconds: seconds(live.age_us),
             cpu_seconds: live.usage.cpu_us.map(seconds),
             peak_memory: live.usage.peak_memory,
+            settings: None,
         })
     }
 }
@@ -400,12 +453,14 @@ impl From<&ItemResult> for AttemptView {
             step: None,
             attempt: result.attempt,
             outcome: outcome.to_owned(),
+            cached: result.is_cached(),
             cause: result.end.failure.as_ref().map(|failure| failure.cause.to_string()),
             worker: result.worker.to_string(),
             started: time(result.started_ms),
             seconds: seconds(result.duration_us),
             cpu_seconds: result.end.usage().cpu_us.map(seconds),
             peak_memory: result.end.usage().peak_memory,
+            settings: result.settings().map(SettingsView::from),
         }
     }
 }

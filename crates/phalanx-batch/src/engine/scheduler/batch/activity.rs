@@ -136,6 +136,13 @@ impl Batch {
                 "Failed items wait for the end of their retry backoff: {backing_off}."
             )));
         }
+        let is_waiting = |index: &&u64| !self.posts.values().any(|post| post.running.contains(**index));
+        if let Some(index) = self.raises.keys().find(is_waiting) {
+            reasons.push(normal(format!(
+                "Items wait to run again with more memory, such as item {}.",
+                index + 1
+            )));
+        }
         let is_connected = |post: &Post| post.is_eligible && !post.is_silent;
         if unplaced > 0 && self.are_workers_full() {
             reasons.push(normal(format!("{}; each item needs {}.", self.shortage(now), spec.needs)));

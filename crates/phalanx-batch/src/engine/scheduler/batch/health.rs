@@ -13,7 +13,7 @@ use crate::engine::protocol::FAILURES_IN_A_ROW;
 use crate::engine::scheduler::pool::backoff;
 
 /// How long a retry waits for a worker that is only slightly better, or that may never take it.
-const OTHER_WORKER_WAIT: Duration = Duration::from_secs(5);
+pub(super) const OTHER_WORKER_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a last retry waits for a worker on which the batch has succeeded, while an untried one is free.
 const PROVEN_WORKER_WAIT: Duration = Duration::from_secs(60);
@@ -116,6 +116,9 @@ impl Batch {
     /// Returns whether a retry that has been due for `waited` should go to another worker.
     pub(super) fn is_better_elsewhere(&self, index: u64, waited: Duration, here: (&NodeId, &Post)) -> bool {
         let Some(retry) = self.journal.live.retries.get(&index) else { return false };
+        if let Some(is_better) = self.fits_better_elsewhere(index, waited, here) {
+            return is_better;
+        }
         let failed_on = self.failed_on.get(&index).map_or(&[][..], Vec::as_slice);
         let was_last = |worker: &NodeId| retry.worker == *worker && retry.losses == 0;
         let is_last = retry.attempts.saturating_sub(retry.losses) >= self.header.spec.retries.max(1);

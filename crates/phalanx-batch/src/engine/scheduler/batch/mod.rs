@@ -9,6 +9,8 @@ mod conclusion;
 mod estimate;
 mod health;
 mod locality;
+mod retries;
+mod reuse;
 mod tickets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,23 +20,26 @@ use std::time::Duration;
 
 use phalanx_base::{Boot, Generation, NodeId, planted};
 use phalanx_jobs::internal::SecretValues;
-use phalanx_jobs::items::{BatchId, Cause, WarningKind};
+use phalanx_jobs::items::{BatchId, Cause};
 use tokio::time::Instant;
 
 pub(in crate::engine) use self::activity::{Placement, WorkerPlacement};
 use self::estimate::RunTimes;
 use self::health::Outcomes;
+pub(in crate::engine) use self::reuse::Lookup;
+use self::reuse::Reuse;
 use self::tickets::Verdict;
 pub(in crate::engine) use self::tickets::is_genuine;
 use super::journal::{Checkpoint, Journal};
 use super::pool::{Pages, Pool, backoff};
 use crate::catalog::{Commit, Header, Phase, Progress};
 use crate::engine::protocol::{
-    Cached, Condition, EarlierWork, Finished, Order, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX, RUNNING_MAX,
-    Report, Standing, Ticket, bounded, failure, optional_field, shortened, size, worker_fault,
+    Cached, Condition, EarlierWork, Finished, MemoryCapacity, Order, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX,
+    RUNNING_MAX, RaisedMemory, Report, Standing, Stopping, Ticket, bounded, failure, optional_field,
+    shortened, size, worker_fault,
 };
 use crate::engine::ranges::{Ranges, clip, single};
-use crate::model::{ItemResult, Items};
+use crate::model::{ItemResult, Items, Spec};
 
 /// The number of lost workers at which an item fails.
 const LOSSES_MAX: u32 = 3;
@@ -69,6 +74,12 @@ pub(in crate::engine) struct Now {
 struct Post {
     /// Whether the worker matches the selector.
     is_eligible: bool,
+    /// Whether the worker is known only from a checkpoint, which may predate the batch's current settings.
+    is_unmatched: bool,
+    /// Whether the worker's eligibility has changed since it confirmed an order.
+    needs_spec: bool,
+    /// The worker's [`MemoryCapacity`].
+    memory: Option<u64>,
     /// Whether a recorded checkpoint lists the worker.
     is_enlisted: bool,
     is_silent: bool,
@@ -103,6 +114,7 @@ struct Post {
     /// The grants for the next order, and their size.
     grants: Vec<(Ticket, Items)>,
     grant_bytes: usize,
+    raised: RaisedMemory,
     /// The grants that no report covers yet, each with the sequence number of its exchange.
     unconfirmed: VecDeque<(u64, Ticket)>,
     /// The first exchange that carried the current order, or `None` if it has not been sent.
@@ -118,6 +130,34 @@ struct Post {
 impl Post {
     fn is_usable(&self) -> bool {
         self.is_eligible && !self.is_silent && !self.has_left && self.refusal.is_none()
+    }
+
+    /// Returns the post of a worker that a checkpoint lists.
+    fn enlisted(was_eligible: bool, spec: &Spec) -> Self {
+        let is_unmatched = spec.revision() > 0;
+        Self {
+            is_eligible: was_eligible && !is_unmatched,
+            is_unmatched,
+            is_enlisted: true,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the spec and the owner, if the worker may lack them. A worker that gets no items gets no added fields:
+    /// it may run 0.1.13, and must still report the attempts that began before the settings changed.
+    fn introduction(&self, Header { spec, owner, .. }: &Header) -> Option<(Spec, String)> {
+        (self.generation.is_none() || self.needs_spec).then(|| {
+            let fields = if self.is_eligible { spec.fields.clone() } else { Default::default() };
+            (Spec { fields, ..spec.clone() }, owner.clone())
+        })
+    }
+
+    fn read_fields(&mut self, Report { fields, .. }: &Report) {
+        self.pool_check = fields.get().ok().flatten();
+        self.condition = fields.get().ok().flatten();
+        self.cached = fields.get().ok().flatten().unwrap_or(std::mem::take(&mut self.cached));
+        self.has_earlier_work = matches!(fields.get(), Ok(Some(EarlierWork)));
+        self.memory = fields.get().ok().flatten().map(|MemoryCapacity(bytes)| bytes);
     }
 
     fn in_flight(&self) -> impl Iterator<Item = &Ticket> {
@@ -144,6 +184,7 @@ pub(super) struct Batch {
     secrets: Result<SecretValues, String>,
     pub(super) pages: Pages,
     pool: Pool,
+    reuse: Option<Reuse>,
     run_times: RunTimes,
     posts: BTreeMap<NodeId, Post>,
     /// The number of items that workers hold.
@@ -176,6 +217,7 @@ pub(super) struct Batch {
     healthy: BTreeSet<NodeId>,
     /// The workers on which each item that awaits a retry has failed. The checkpoint has only the last one.
     failed_on: BTreeMap<u64, Vec<NodeId>>,
+    raises: BTreeMap<u64, retries::Raise>,
     /// The workers that run items which they do not hold.
     rivals: BTreeSet<NodeId>,
     /// Until when each worker leaves items to others that may have their inputs.
@@ -194,13 +236,16 @@ impl Batch {
         let (workers, is_reopened) = (checkpoint.workers.clone(), progress.round < header.round);
         let run_times = RunTimes::new(&progress.totals, header.round);
         let journal = Journal::new(now, checkpoint, progress, &header);
-        let (mut pool, fence) = (Pool::default(), journal.granted);
+        let ((mut pool, raises), fence) =
+            (retries::resume(now, &header.spec, &journal.live), journal.granted);
         let first = if planted!("grant-lost-at-takeover") { fence } else { 0 };
         pool.put(now, &std::iter::once(first..header.items).collect(), &journal.live);
-        let post = |is_eligible| Post { is_eligible, is_enlisted: true, ..Post::default() };
+        let posts =
+            workers.iter().map(|(it, was)| (it.clone(), Post::enlisted(*was, &header.spec))).collect();
         Self {
             id,
             epoch,
+            reuse: Reuse::new(id, epoch, &header),
             verifying: BTreeSet::new(),
             is_pooled: header.spec.command().is_some_and(|command| command.pool.is_some()),
             was_ending: false,
@@ -218,7 +263,8 @@ impl Batch {
             pool,
             run_times,
             awaited: workers.keys().cloned().collect(),
-            posts: workers.into_iter().map(|(worker, is_eligible)| (worker, post(is_eligible))).collect(),
+            posts,
+            raises,
             held: 0,
             fence,
             is_reopened,
@@ -245,6 +291,7 @@ impl Batch {
         if header.items < self.header.items {
             return;
         }
+        self.journal.expire(header.expired.items);
         self.pool.put(now, &std::iter::once(self.header.items..header.items).collect(), &self.journal.live);
         if std::mem::replace(&mut self.header, header).phase != self.header.phase {
             self.touch_where(|_| true);
@@ -252,6 +299,7 @@ impl Batch {
     }
 
     pub(super) fn set_secrets(&mut self, secrets: Result<SecretValues, String>) {
+        self.reuse.iter_mut().filter(|_| self.secrets != secrets).for_each(Reuse::restart);
         if std::mem::replace(&mut self.secrets, secrets).is_ok() != self.secrets.is_ok() {
             self.touch_where(|_| true);
         }
@@ -259,9 +307,11 @@ impl Batch {
 
     /// Notes whether a connected worker matches the batch's class and selector.
     pub(super) fn set_eligible(&mut self, worker: &NodeId, is_eligible: bool) {
+        self.posts.get_mut(worker).into_iter().for_each(|post| post.is_unmatched = false);
         if self.posts.get(worker).is_some_and(|post| post.is_eligible) != is_eligible {
             let new = || Post { has_demand: true, ..Post::default() };
-            self.posts.entry(worker.clone()).or_insert_with(new).is_eligible = is_eligible;
+            let post = self.posts.entry(worker.clone()).or_insert_with(new);
+            (post.is_eligible, post.needs_spec) = (is_eligible, true);
             self.journal.needs_checkpoint = true;
             self.touch(worker);
         }
@@ -312,13 +362,14 @@ impl Batch {
         let is_reserved_elsewhere = self.surplus.contains(worker);
         let standing = Standing { created_ms: self.header.created_ms, is_reserved_elsewhere, is_ending };
         let has_standing = is_reserved_elsewhere || is_ending || post.generation.is_none();
+        let mut fields = optional_field(has_standing.then_some(standing));
+        if !post.raised.0.is_empty() {
+            fields.set(&std::mem::take(&mut post.raised)).expect("two numbers for each grant fit");
+        }
         Some(Order {
             batch: self.id,
             epoch: self.epoch,
-            introduction: post
-                .generation
-                .is_none()
-                .then(|| (self.header.spec.clone(), self.header.owner.clone())),
+            introduction: post.introduction(&self.header),
             has_demand: post.has_demand && is_active,
             revokes: !is_active || !post.is_eligible,
             received: post.received,
@@ -333,7 +384,7 @@ impl Batch {
             withdraw: self.withdrawn.intersection(&post.held).iter().collect(),
             secrets: self.secrets.as_ref().ok().filter(|_| runs_items).cloned().unwrap_or_default(),
             grants: std::mem::take(&mut post.grants),
-            fields: optional_field(has_standing.then_some(standing)),
+            fields,
         })
     }
 
@@ -364,10 +415,8 @@ impl Batch {
             (post.has_left, post.is_enlisted, self.journal.needs_checkpoint) =
                 (report.is_leaving, false, true);
         }
-        post.pool_check = report.fields.get().ok().flatten();
-        post.condition = report.fields.get().ok().flatten();
-        post.cached = report.fields.get().ok().flatten().unwrap_or(post.cached);
-        post.has_earlier_work = matches!(report.fields.get(), Ok(Some(EarlierWork)));
+        post.read_fields(&report);
+        post.needs_spec &= !is_confirmed;
         let is_surplus = self.note_reservation(worker, report.is_reserving);
         self.awaited.remove(worker);
         let (received, had_rivals) = (post.received, !self.rivals.is_empty());
@@ -437,6 +486,9 @@ impl Batch {
         let (mut kept, mut tickets, mut has_foreign_results) = (Ranges::default(), Vec::new(), false);
         (post.active, post.running, post.discarded) = Default::default();
         post.has_unsent = report.holdings.iter().any(|holding| !holding.unsent.is_empty());
+        let Stopping(stopping) = report.fields.get().ok().flatten().unwrap_or_default();
+        // The worker holds a reopened item until its cancelled attempt has exited.
+        let stopping = Ranges::from_iter(stopping).difference(&self.journal.live.done);
         for holding in report.holdings {
             if !post.is_valid(&holding.ticket) {
                 post.discarded.extend(holding.queued.into_iter().chain(holding.running));
@@ -448,6 +500,7 @@ impl Batch {
             post.active
                 .extend(holding.queued.iter().chain(&holding.running).map(|range| clip(range, &bounds)));
             kept.extend(holding.unsent.iter().map(|range| clip(range, &bounds)));
+            kept.extend(stopping.within(bounds));
             tickets.push(Some(holding.ticket));
         }
         post.wanted = if post.discarded.is_empty() { post.wanted } else { 0 };
@@ -486,9 +539,8 @@ impl Batch {
     }
 
     fn accept(&mut self, now: Now, worker: &NodeId, post: &mut Post, ticket: &Ticket, finished: Finished) {
-        let (index, end, live) = (finished.index, bounded(finished.end), &self.journal.live);
-        let (attempts, losses) =
-            live.retries.get(&index).map_or((0, 0), |retry| (retry.attempts, retry.losses));
+        let (index, mut end, live) = (finished.index, bounded(finished.end), &self.journal.live);
+        let attempts = live.retries.get(&index).map_or(0, |retry| retry.attempts);
         let rounds = self.header.first_round(index)..=live.round;
         let is_counted = !rounds.contains(&ticket.round) || ticket.attempt <= attempts;
         if live.done.contains(index) || (end.failure.is_some() && is_counted) {
@@ -510,19 +562,17 @@ impl Batch {
         }
         post.short_since = None;
         let retries = self.header.spec.retries.saturating_add(can_move.into());
-        let is_final = match end.failure.as_ref().map(|failure| failure.cause) {
-            None => true,
-            Some(Cause::WorkerLost) => losses + 1 >= LOSSES_MAX,
-            // A new process could succeed with the extra line as its result.
-            Some(_) if end.warning().is_some_and(|warning| warning.kind == WarningKind::ExtraLine) => true,
-            Some(_) => ticket.attempt.saturating_sub(losses) > retries,
-        };
-        post.outcomes.add(now.at, &end, Duration::from_micros(finished.duration_us));
+        let is_raised = self.raise_memory(post, index, &mut end);
+        let is_final = !is_raised && self.settle(now.at, (index, ticket.attempt), &end, retries);
+        if !is_raised {
+            post.outcomes.add(now.at, &end, Duration::from_micros(finished.duration_us));
+        }
         // The instant failures of a broken worker say nothing about the remaining items.
         if post.outcomes.successes > 0 {
             self.run_times.add(finished.duration_us, is_final);
         }
         if is_final {
+            self.reuse.iter_mut().for_each(|reuse| reuse.note_result(index, ticket, &end));
             self.failed_on.remove(&index);
         } else {
             let workers = self.failed_on.entry(index).or_default();
@@ -531,7 +581,7 @@ impl Batch {
         self.journal.push(ItemResult {
             index,
             attempt: ticket.attempt,
-            round: live.round,
+            round: self.journal.live.round,
             is_final,
             worker: worker.clone(),
             started_ms: now.unix_ms.saturating_sub(finished.age_ms),
@@ -551,6 +601,7 @@ impl Batch {
     /// Takes back the items of a worker that is lost or has restarted.
     pub(super) fn lose(&mut self, now: Now, worker: &NodeId, has_restarted: bool) {
         let Some(post) = self.posts.remove(worker) else { return };
+        self.reuse.iter_mut().for_each(|reuse| reuse.note_loss(&post));
         let open = post.held.difference(&self.journal.live.done);
         let mut started = open.intersection(&self.unsure);
         started.extend(open.intersection(&post.running).iter());
@@ -580,6 +631,7 @@ impl Batch {
         }
         self.held -= post.held.len();
         self.pool.put(now.at, &open, &self.journal.live);
+        self.raises.retain(|index, _| !self.journal.live.done.contains(*index));
         let Self { awaited, wanting, reserving, idle, surplus, healthy, rivals, .. } = self;
         for set in [awaited, wanting, reserving, idle, surplus, healthy, rivals] {
             set.remove(worker);
@@ -596,7 +648,7 @@ impl Batch {
 
     fn is_active(&self) -> bool {
         let is_aborted =
-            self.header.spec.max_failures.is_some_and(|max| self.journal.live.failed.len() >= max.max(1));
+            self.header.spec.max_failures.is_some_and(|max| self.journal.live.failures() >= max.max(1));
         self.header.phase == Phase::Active && !is_aborted && self.secrets.is_ok()
     }
 
@@ -684,6 +736,7 @@ impl Batch {
         let wanted = if is_trial { u64::from(post.held.is_empty()) } else { post.wanted };
         let Range { start, end } = self.localize(now, worker, offer)?;
         let end = end.min(start.saturating_add(wanted.min(self.allowance()))).min(self.journal.limit);
+        let end = self.reuse.as_ref().map_or(end, |reuse| end.min(reuse.frontier));
         if end <= start {
             return None;
         }
@@ -709,8 +762,10 @@ impl Batch {
             post.outcomes.start_trial(now);
         }
         post.grant_bytes += size(&items);
+        self.reuse.iter_mut().for_each(|reuse| reuse.note_grant(&ticket));
         post.tickets.insert(ticket.mac, (ticket.clone(), Verdict::Valid));
         post.grants.push((ticket, items));
+        self.grant_memory(worker, start);
         Some(())
     }
 

@@ -1,0 +1,39 @@
+//! Authorizes and validates changes to the settings of a submitted batch.
+
+use phalanx_jobs::items::BatchId;
+
+use super::session::Session;
+use super::validation::check_spec;
+use crate::backend::Response;
+use crate::error::BatchError;
+use crate::revision::Amendment;
+
+impl Session {
+    pub(super) async fn amend(&self, id: BatchId, amendment: &Amendment) -> Result<Response, BatchError> {
+        let (catalog, schedulers) = (&self.parts.catalog, &self.parts.schedulers);
+        catalog.catch_up().await?;
+        let group = catalog.group(id)?;
+        // New uploads are new code, and the results of one step become the input of the others.
+        for (_, stored) in &catalog.group(group.first().header.spec.group_id(id))?.members {
+            self.may_change(stored)?;
+            self.may_submit(&stored.entry.header.spec)?;
+        }
+        schedulers.check_upgraded("change a batch's settings").await?;
+        let mut warnings = Vec::new();
+        for (_, stored) in group.members.iter().filter(|(member, _)| amendment.targets.contains(member)) {
+            let Some(spec) = stored.patched_spec(&amendment.patch)? else { continue };
+            let takes_uploads = matches!(&*spec.class.name, "process" | "docker")
+                && spec.command().is_some_and(|command| command.directory.is_none());
+            if amendment.patch.uploads.is_some() && !takes_uploads {
+                return Err(BatchError::invalid("only a command without --cwd can get new uploads"));
+            }
+            let named = |it: BatchError| {
+                BatchError::new(it.kind(), format!("cannot change batch {}: {it}", spec.name))
+            };
+            check_spec(&spec).map_err(named)?;
+            warnings.extend(schedulers.check(&spec).await.map_err(named)?);
+        }
+        warnings.dedup();
+        catalog.amend(id, amendment).await.map(|()| Response::Warnings(warnings))
+    }
+}

@@ -1,0 +1,161 @@
+//! `phalanx batch retry` and `phalanx batch set`, and the hints that suggest them.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use phalanx::{Resources, Selector};
+use phalanx_batch::internal::{Amendment, Status};
+use phalanx_jobs::items::Cause;
+use phalanx_operator::api::Text;
+use phalanx_operator::api::batches::{FileTotals, SettingsForm, amend, find};
+use phalanx_operator::forms::TimeSpan;
+
+use super::connection::Connection;
+use super::flags::ResourceArguments;
+use super::progress::Progress;
+use super::uploads::UploadPlan;
+use super::{Named, views};
+use crate::exit::Failure;
+use crate::output::print;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+New settings apply to every attempt that starts later. In a pipeline, they apply to the steps with failed items.
+Examples: phalanx batch retry sweep --memory 8GiB --timeout 2h
+          phalanx batch retry genome:call --upload call.py")]
+pub(crate) struct Retry {
+    /// Only the items with these numbers, such as 3,17
+    #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
+    item: Vec<u64>,
+    #[command(flatten)]
+    set: Set,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Set {
+    #[command(flatten)]
+    named: Named,
+    #[command(flatten, next_help_heading = "New settings")]
+    resources: ResourceArguments,
+    /// Label selector that workers must match, or '' for all
+    #[arg(long = "where", value_name = "SELECTOR")]
+    selector: Option<Selector>,
+    /// How often to run a failed item again
+    #[arg(long, value_name = "NUMBER")]
+    retries: Option<u32>,
+    /// Minimum time between a failure and the next attempt, such as 1m
+    #[arg(long, value_name = "DURATION")]
+    retry_delay: Option<TimeSpan>,
+    /// Time limit of each attempt, such as 10m, or 0s for none
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<TimeSpan>,
+    /// Maximum number of running items in the whole cluster, or 0 for no limit
+    #[arg(short = 'j', long, value_name = "NUMBER")]
+    max_running: Option<u32>,
+    /// Abort the batch when this many items have failed, or never with 0
+    #[arg(long, value_name = "NUMBER")]
+    max_failures: Option<u64>,
+    /// Batches with a higher priority get free resources first
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    priority: Option<i32>,
+    /// How long a worker may be unreachable before its items run elsewhere
+    #[arg(long, value_name = "DURATION")]
+    lost_after: Option<TimeSpan>,
+    /// How long to keep the finished batch, and each result of an open queue
+    #[arg(long, value_name = "DURATION")]
+    retention: Option<TimeSpan>,
+    /// Replace or add an uploaded file or directory, and keep the others; can be repeated
+    #[arg(long, value_name = "PATH")]
+    upload: Vec<PathBuf>,
+    /// Like --upload, for data that items only read
+    #[arg(long, value_name = "PATH")]
+    share: Vec<PathBuf>,
+}
+
+impl Retry {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        self.set.run(Some(&self.item)).await
+    }
+}
+
+impl Set {
+    pub(super) async fn run(self, retry: Option<&[u64]>) -> Result<(), Failure> {
+        let form = SettingsForm {
+            needs: Some(Text(self.resources.needs()?)),
+            selector: self.selector.as_ref().map(Selector::to_string),
+            retries: self.retries,
+            retry_delay: self.retry_delay.map(Text),
+            max_memory: self.resources.max_memory.map(|size| size.0),
+            timeout: self.timeout.map(Text),
+            max_running: self.max_running,
+            max_failures: self.max_failures,
+            priority: self.priority,
+            retention: self.retention.map(Text),
+            lost_after: self.lost_after.map(Text),
+        };
+        let Named { batch, common } = &self.named;
+        let connection = Connection::open(&common.target).await?;
+        let status = find(&connection.cx, batch).await?;
+        let mut amendment = form.amendment(&status, retry)?;
+        if !self.upload.is_empty() || !self.share.is_empty() {
+            self.send_uploads(&connection, &status, &mut amendment).await?;
+        }
+        let batch = amend(&connection.cx, &status, amendment).await?;
+        common.format.print(&batch, |batch| print(&format!("{}\n", views::headline(batch))))
+    }
+
+    async fn send_uploads(
+        &self,
+        connection: &Connection,
+        status: &Status,
+        amendment: &mut Amendment,
+    ) -> Result<(), Failure> {
+        let name = &status.spec.name;
+        if status.state == phalanx::BatchState::Succeeded {
+            return Err(Failure::failed(format!(
+                "batch {name} has succeeded, so no item would run with the new files"
+            )));
+        }
+        let [id] = amendment.targets[..] else {
+            return Err(Failure::usage(format!(
+                "each step has its own uploads: name one, as in {name}:STEP"
+            )));
+        };
+        let spec = find(&connection.cx, &id.to_string()).await?.spec;
+        let (plan, uploads) =
+            UploadPlan::overlay(&spec, [&self.upload, &self.share], &connection.chunks(id)).await?;
+        (amendment.base, amendment.patch.uploads) = (spec.revision(), Some(uploads));
+        let progress = Progress::new(self.named.common.format.output);
+        progress.meter.counts().total += plan.stored_bytes();
+        let chunks = connection.chunks(id).linked().counted(&progress.meter);
+        progress.transfer("uploaded", Box::pin(plan.send(&chunks))).await
+    }
+}
+
+/// Suggests a retry with new settings, if the causes of a batch's or step's failures call for them.
+pub(super) fn hint(Status { spec, totals, .. }: &Status) -> Option<String> {
+    let has = |is_cause: fn(Cause) -> bool| totals.failures.iter().any(|group| is_cause(group.cause));
+    let memory = match spec.retry_policy().max_memory {
+        0 => spec.needs.get("memory").filter(|bytes| *bytes > 0.0).map(|bytes| ("memory", bytes as u64)),
+        bytes => Some(("max-memory", bytes)),
+    };
+    let memory = memory.filter(|_| has(|cause| cause == Cause::OutOfMemory)).map(|(flag, bytes)| {
+        let doubled = Resources::new().memory(bytes.div_ceil(1 << 20).saturating_mul(2 << 20));
+        ("memory", format!("--{flag} {}", doubled.amount_text("memory")))
+    });
+    let condition = if memory.is_some() { ", if a worker has that much" } else { "" };
+    let timeout = spec.timeout.filter(|_| has(|cause| cause == Cause::Timeout));
+    let timeout = timeout.map(|time| ("time", format!("--timeout {}", TimeSpan(time * 2))));
+    let (nouns, flags): (Vec<_>, Vec<_>) = memory.into_iter().chain(timeout).unzip();
+    let command = format!("phalanx batch retry {}", spec.name);
+    if !flags.is_empty() {
+        return Some(format!(
+            "give them more {} with `{command} {}`{condition}",
+            nouns.join(" and "),
+            flags.join(" ")
+        ));
+    }
+    let has_uploads = spec.uploads().is_some() || FileTotals::of(spec)[0].is_some();
+    (has_uploads && has(|cause| matches!(cause, Cause::Exit(_) | Cause::Signal(_))))
+        .then(|| format!("if you correct an uploaded file, send it with `{command} --upload PATH`"))
+}
