@@ -113,9 +113,10 @@ spec:
           resources:
             requests:
               cpu: 100m
-              memory: 64Mi
+              memory: 256Mi
             limits:
-              memory: 512Mi
+              # A control node also holds the stored MQTT messages in memory: up to 512 MiB, and 256 MiB of retained ones.
+              memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -145,7 +146,7 @@ spec:
           emptyDir:
             medium: Memory
             sizeLimit: 1Mi
-  # Persists the node's generation, roster and peers, so that it can rejoin the cluster after a restart.
+  # Holds the cluster state and the files of batches. The state's quota is an eighth of the volume, up to 2 GiB.
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -153,7 +154,7 @@ spec:
         accessModes: ["ReadWriteOnce"]
         resources:
           requests:
-            storage: 256Mi
+            storage: 20Gi
 ---
 # Evict one control node at a time, so that two of the three remain as a majority.
 apiVersion: policy/v1

@@ -104,8 +104,9 @@ spec:
             secretName: phalanx-worker
             defaultMode: 256
         - name: data
+          # The agent cannot see this limit, and Kubernetes evicts a Pod that exceeds it. Raise it for large batch files.
           emptyDir:
-            sizeLimit: 64Mi
+            sizeLimit: 10Gi
         - name: run
           emptyDir:
             medium: Memory

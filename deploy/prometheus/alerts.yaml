@@ -119,13 +119,13 @@ groups:
           remedy: "Review them with `phalanx state conflicts`, then delete them with `phalanx state conflicts --clear`."
 
       - alert: PhalanxStateNearlyFull
-        expr: max by (job) (phalanx_state_bytes / phalanx_state_quota_bytes) > 0.9
+        expr: max by (job) (phalanx_state_bytes / (phalanx_state_quota_bytes > 0)) > 0.9
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "Cluster {{ $labels.job }}: the cluster state uses {{ $value | humanizePercentage }} of its quota."
-          remedy: "Have the applications delete keys that they no longer need, or raise `state_quota` in the builder of every control node."
+          remedy: "Have the applications delete keys that they no longer need, or raise `state-quota` on every control node."
 
       - alert: PhalanxWorkersMissing
         expr: >
@@ -249,13 +249,40 @@ groups:
           remedy: "Run `phalanx state` to check that the cluster state has a leader and capacity."
 
       - alert: PhalanxMqttLogNearlyFull
-        expr: max by (job) (phalanx_mqtt_log_bytes / (phalanx_mqtt_log_capacity_bytes > 0)) > 0.9
+        expr: max by (job) (phalanx_mqtt_log_bytes / (phalanx_mqtt_log_capacity_bytes > 0)) > 0.75
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "Cluster {{ $labels.job }}: stored MQTT messages use {{ $value | humanizePercentage }} of their capacity."
           remedy: "Run `phalanx mqtt ls` to find persistent sessions that are offline or slow."
+
+      - alert: PhalanxBatchFilesNearlyFull
+        expr: sum without (user) (phalanx_batch_files_bytes) / phalanx_batch_files_capacity_bytes > 0.75
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The files of batches take {{ $value | humanizePercentage }} of their disk space on {{ $labels.instance }}."
+          remedy: "Run `phalanx doctor` to see the largest users. Remove old batches, or free disk space."
+
+      - alert: PhalanxBatchStateNearlyFull
+        expr: max by (job) (phalanx_batch_state_bytes / phalanx_batch_state_capacity_bytes) > 0.75
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.job }}: batches take {{ $value | humanizePercentage }} of their share of the cluster state."
+          remedy: "Remove old batches, or raise `state-quota` on every control node."
+
+      - alert: PhalanxDiskReserveInUse
+        expr: phalanx_disk_reserve_in_use > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full, except for the reserve for elections and deletions."
+          remedy: "Free space on the disk of its data directory, or remove old batches."
 
       - alert: PhalanxDiskFull
         expr: phalanx_usage_ratio{resource="disk"} >= 0.95

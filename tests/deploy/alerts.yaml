@@ -251,7 +251,12 @@ tests:
       - { series: 'phalanx_jobs{job="p",instance="c1",status="failed"}', values: 0x10 1x20 }
       - { series: 'phalanx_audit_log_failing{job="p",instance="c1"}', values: 0x10 1x20 }
       - { series: 'phalanx_mqtt_cannot_persist{job="p",instance="c1"}', values: 0x10 1x20 }
-      - { series: 'phalanx_mqtt_log_bytes{job="p",instance="c1"}', values: 90x10 91x20 }
+      - { series: 'phalanx_disk_reserve_in_use{job="p",instance="c1"}', values: 0x10 1x20 }
+      - { series: 'phalanx_batch_files_bytes{job="p",instance="c1",user="ben"}', values: 75x10 76x20 }
+      - { series: 'phalanx_batch_files_capacity_bytes{job="p",instance="c1"}', values: 100x30 }
+      - { series: 'phalanx_batch_state_bytes{job="p",instance="c1"}', values: 75x10 76x20 }
+      - { series: 'phalanx_batch_state_capacity_bytes{job="p",instance="c1"}', values: 100x30 }
+      - { series: 'phalanx_mqtt_log_bytes{job="p",instance="c1"}', values: 75x10 76x20 }
       - { series: 'phalanx_mqtt_log_capacity_bytes{job="p",instance="c1"}', values: 100x30 }
       - { series: 'phalanx_batch_files_short{job="p",instance="c1"}', values: 0x10 1x20 }
       - { series: 'phalanx_ready{job="p",instance="c1"}', values: 1x30 }
@@ -265,7 +270,10 @@ tests:
         eval_time: 21m
         exp_samples:
           - { labels: '{alertname="PhalanxAuditLogFailing"}', value: 1 }
+          - { labels: '{alertname="PhalanxBatchFilesNearlyFull"}', value: 1 }
           - { labels: '{alertname="PhalanxBatchFilesShort"}', value: 1 }
+          - { labels: '{alertname="PhalanxBatchStateNearlyFull"}', value: 1 }
+          - { labels: '{alertname="PhalanxDiskReserveInUse"}', value: 1 }
           - { labels: '{alertname="PhalanxJobNeedsOperator"}', value: 1 }
           - { labels: '{alertname="PhalanxMqttCannotPersist"}', value: 1 }
           - { labels: '{alertname="PhalanxMqttLogNearlyFull"}', value: 1 }

@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod budget;
 mod data;
 mod disk;
 mod programs;
@@ -102,7 +103,7 @@ fn full_disk_refuses_changes_and_loses_no_acknowledged_one() {
             return false;
         }
         let state: Value = serde_json::from_str(&fixture.cli(&["state", "-o", "json"])).unwrap();
-        state["storage_error"].is_string()
+        state["quota_bytes"] == 0
     });
     assert_eq!(fixture.status()["ready"], true, "the node should stay ready");
     fixture.disk.free_space();

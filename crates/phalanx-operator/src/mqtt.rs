@@ -35,6 +35,8 @@ pub(crate) enum MqttRequest {
     UserPassword(String),
     /// The same as `Clients`, but the reply also shows which sessions are durable. Needs wire version 8.
     Sessions { only: Option<String>, after: Option<String> },
+    /// The same as `Sessions`, but lists only the held sessions of that page. Version 0.1.13 refuses it.
+    Held { only: Option<String>, after: Option<String> },
 }
 
 /// A reply to an [`MqttRequest`]. The variant order is the wire format.

@@ -99,6 +99,8 @@ pub(super) struct Piece {
 pub(super) struct Poll {
     pub(super) served: Vec<Range<u64>>,
     pub(super) bytes_max: usize,
+    /// Whether the storage has no space. The worker then offers one put at a time, and its items free their resources.
+    pub(super) is_full: bool,
 }
 
 /// The reply to an [`Exchange`].
@@ -132,7 +134,11 @@ pub(super) enum NoExchange {
     OldWorker,
 }
 
+/// Reports that an item waits for space. Returns false if it must be called again.
+type OnHold = Arc<dyn Fn() -> bool + Send + Sync>;
+
 struct Pending {
+    on_hold: Option<OnHold>,
     transfer: Transfer,
     /// The pieces of the result so far.
     received: Vec<u8>,
@@ -195,17 +201,32 @@ impl Courier {
 
     /// Returns the store for the items of a batch.
     pub(crate) fn store(&self, batch: BatchId) -> Arc<dyn ChunkStore> {
-        let courier = self.clone();
-        Arc::new(TransferStore(move |transfer| courier.clone().submit(batch, transfer).boxed()))
+        self.item_store(batch, Arc::new(|| true))
     }
 
-    async fn submit(self, batch: BatchId, transfer: Transfer) -> Result<Bytes, ContentError> {
+    /// Returns the store for one item, which calls `on_hold` when a put must wait for space.
+    pub(crate) fn item_store(&self, batch: BatchId, on_hold: OnHold) -> Arc<dyn ChunkStore> {
+        let courier = self.clone();
+        Arc::new(TransferStore(move |transfer| {
+            courier.clone().submit(batch, transfer, on_hold.clone()).boxed()
+        }))
+    }
+
+    async fn submit(
+        self,
+        batch: BatchId,
+        transfer: Transfer,
+        on_hold: OnHold,
+    ) -> Result<Bytes, ContentError> {
         let (done, answer) = oneshot::channel();
         let (key, is_first) = {
             let mut queue = self.queue();
             queue.last_id += 1;
             let (key, is_first) = ((batch, queue.last_id), queue.pending.range(keys(batch)).next().is_none());
-            queue.pending.insert(key, Pending { transfer, received: Vec::new(), tries: 0, done });
+            queue.pending.insert(
+                key,
+                Pending { on_hold: Some(on_hold), transfer, received: Vec::new(), tries: 0, done },
+            );
             (key, is_first)
         };
         self.0.changed.notify_waiters();
@@ -246,13 +267,21 @@ impl Courier {
         requests.collect()
     }
 
-    fn offer(&self, batch: BatchId, Poll { served, bytes_max }: &Poll) -> Vec<(u64, Offer)> {
+    fn offer(&self, batch: BatchId, Poll { served, bytes_max, is_full }: &Poll) -> Vec<(u64, Offer)> {
         let is_served =
             |id: u64| served.get(served.partition_point(|it| it.end <= id)).is_some_and(|it| it.start <= id);
         let (mut queue, mut offers, mut bytes) = (self.queue(), Vec::new(), 0);
         let mut waiting: Vec<_> =
             queue.pending.range_mut(keys(batch)).filter(|(key, _)| !is_served(key.1)).collect();
         waiting.sort_by_key(|(_, pending)| pending.tries);
+        if *is_full {
+            let mut may_probe = served.is_empty();
+            waiting.retain_mut(|(_, pending)| {
+                let is_put = matches!(pending.transfer, Transfer::Put(_));
+                pending.on_hold.take_if(|report| is_put && report());
+                !is_put || std::mem::take(&mut may_probe)
+            });
+        }
         for ((_, id), pending) in waiting.into_iter().take(OFFERS_MAX) {
             let offer = match &pending.transfer {
                 Transfer::Put(chunk) if chunk.len() > SMALL_BYTES.min(*bytes_max) => {

@@ -22,7 +22,9 @@ use tokio::time::sleep;
 
 use super::holder::{Holder, Record, Usage};
 use super::links::Links;
+use super::release::Watch;
 use super::salvage::{PAGE_BYTES, chunks_at};
+use super::shares::{AMPLE_BYTES, Entries, Shares};
 use crate::compat::{self, DAMAGED, FULL};
 
 /// The size from which the chunks of a commit go to the pack. Rows cost more per byte, but need one sync instead of two.
@@ -40,9 +42,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The capacity of the queue of operations, and so the most puts in one commit.
 const QUEUE_MAX: usize = 2_048;
-
-/// The space that chunks leave free for the cluster state, unless a tenth of the disk is less.
-const RESERVE_BYTES: u64 = 1 << 30;
 
 /// The amount of a damaged database that is salvaged in one commit.
 const SALVAGE_BYTES: usize = 16 << 20;
@@ -93,8 +92,10 @@ pub(super) struct Disk {
     bytes_max: Option<u64>,
     /// The size of the last commit that was refused, since space was last freed.
     refused_bytes: u64,
+    shares: Shares,
     may_upgrade: MayUpgrade,
     pub(super) links: Links,
+    pub(super) watches: BTreeMap<BatchId, Watch>,
     pub(super) signals: Signals,
     last_error: String,
 }
@@ -102,6 +103,9 @@ pub(super) struct Disk {
 /// The notifications for the maintenance tasks, and the state that the metrics report.
 #[derive(Clone, Default)]
 pub(super) struct Signals {
+    pub(super) entries: Entries,
+    /// Changes when a put finds little or no space.
+    pub(super) shortages: watch::Sender<()>,
     /// The batches of which some node lacks a chunk. Every node is asked to repair them.
     pub(super) missed: watch::Sender<BTreeSet<BatchId>>,
     /// The batches that this node has been asked to repair.
@@ -155,6 +159,7 @@ impl Disk {
             files: files("chunks"),
             packs: Arc::new(files("packs")),
             replacements: files("salvaged"),
+            shares: Shares::new(&store, signals.entries.clone()),
             store,
             batches: None,
             open: VecDeque::new(),
@@ -166,6 +171,7 @@ impl Disk {
             refused_bytes: 0,
             may_upgrade,
             links: Links::default(),
+            watches: BTreeMap::new(),
             signals,
             last_error: String::new(),
         }
@@ -206,6 +212,7 @@ impl Disk {
         }
         // The record is written last, so an interrupted salvage starts again.
         if is_damaged {
+            self.watches.remove(&batch);
             self.salvage(batch, &holder)?;
             self.usages.remove(&batch);
             self.signals.created.send_replace(());
@@ -260,6 +267,7 @@ impl Disk {
         let _ = catch_unwind(AssertUnwindSafe(|| self.open.retain(|(id, _)| *id != batch)));
         self.usages.remove(&batch);
         self.sizes.remove(&batch);
+        self.watches.remove(&batch);
     }
 
     fn begin_use(&mut self, batch: BatchId) {
@@ -395,20 +403,34 @@ impl Disk {
                 return Err(self.failed(format!("{FULL}: `store-files` allows {} MiB", bytes_max >> 20)));
             }
         }
-        self.check_reserve(bytes)
+        self.check_reserve(bytes).map(drop)
     }
 
-    /// Checks that `bytes` more leave the reserve free.
-    fn check_reserve(&mut self, bytes: u64) -> Result<(), String> {
-        let Some((mut available, total)) = self.files.space() else { return Ok(()) };
+    /// Checks that `bytes` more are within the share of a holder's owner.
+    fn check_share(&mut self, batch: BatchId, bytes: u64) -> Result<(), String> {
+        let free = self.check_reserve(bytes)?;
+        if bytes == 0 || free >= AMPLE_BYTES || self.store.is_scratch() {
+            return Ok(());
+        }
+        let holders = self.batches.iter().flat_map(BTreeMap::keys);
+        if free >= holders.map(|id| self.shares.size(*id)).sum::<u64>() / 3 {
+            return Ok(());
+        }
+        self.signals.shortages.send_replace(());
+        self.shares.check(batch, free)
+    }
+
+    /// Checks that `bytes` more leave the reserve free. Returns the space that remains for files.
+    fn check_reserve(&mut self, bytes: u64) -> Result<u64, String> {
+        let Some((mut available, total)) = self.files.space() else { return Ok(u64::MAX) };
         // Without a file system, each kind of file is measured apart.
         if self.store.state_path().is_none() {
             available = available.saturating_sub(self.packs.space().map_or(0, |(free, all)| all - free));
         }
-        let reserve = RESERVE_BYTES.min(total / 10);
+        let reserve = self.files.headroom(total);
         // A chunk occupies a page of up to twice its size.
         if available >= reserve + 2 * bytes {
-            return Ok(());
+            return Ok(available - reserve - bytes);
         }
         Err(self.failed(format!("{FULL}, except for a reserve of {} MiB", reserve >> 20)))
     }
@@ -416,7 +438,15 @@ impl Disk {
     /// Must be called before chunks are added to a holder.
     pub(super) fn changed<'a>(&mut self, batch: BatchId, added: impl IntoIterator<Item = &'a ChunkHash>) {
         self.usages.remove(&batch);
+        self.shares.sizes.remove(&batch);
         self.links.changed(batch, added);
+    }
+
+    /// Must be called before chunks are deleted from a holder.
+    pub(super) fn shrunk(&mut self, batch: BatchId) {
+        self.changed(batch, []);
+        self.links.filters.remove(&batch);
+        self.refused_bytes = 0;
     }
 
     fn put(&mut self, batch: BatchId, puts: &[Put]) -> Result<(), String> {
@@ -426,6 +456,7 @@ impl Disk {
         chunks.retain(|(hash, _)| known.insert(*hash));
         let bytes: usize = chunks.iter().map(|it| it.1.len()).sum();
         self.check_space(bytes as u64).inspect_err(|_| self.refused_bytes = bytes as u64)?;
+        self.check_share(batch, bytes as u64)?;
         let initial = Record { group: puts.iter().find_map(|put| put.group), ..Record::default() };
         let needs_sync = puts.iter().any(|put| put.needs_sync);
         let add = if bytes >= PACKED_BYTES_MIN && self.may_upgrade() {
@@ -438,12 +469,13 @@ impl Disk {
         self.confirm()
     }
 
-    /// Returns those of `hashes` that the holder has, after verifying them.
+    /// Returns those of `hashes` that the holder has, after verifying them. Every put and link starts here.
     pub(super) fn intact(
         &mut self,
         batch: BatchId,
         hashes: &[ChunkHash],
     ) -> Result<BTreeSet<ChunkHash>, String> {
+        self.watches.entry(batch).and_modify(|watch| watch.written.extend(hashes));
         let mut found = BTreeSet::from_iter(hashes.iter().copied());
         for hash in self.missing(batch, hashes.to_vec())? {
             found.remove(&hash);
@@ -545,6 +577,7 @@ impl Disk {
         self.evict(batch);
         self.used.remove(&batch);
         self.refused_bytes = 0;
+        self.shares.sizes.clear();
         let removed =
             [&*self.packs, &self.files, &self.replacements].iter().try_for_each(|it| it.remove(batch.0));
         removed.map_err(|it| self.failed(format!("cannot delete chunks: {it}")))?;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -17,6 +18,7 @@ use super::courier::{
 };
 use super::pacer::{Pacer, Reservation};
 use super::transfer::Transfer;
+use crate::compat;
 use crate::error::BatchErrorKind;
 
 /// How long a poll waits for the answers to the previous one, so that one call carries both.
@@ -34,8 +36,13 @@ const CALLS_MAX: usize = 8;
 impl Relay {
     /// Serves requests until the worker has had none for a moment, or is unreachable.
     pub(super) async fn run(self) {
-        let session =
-            Session { relay: &self, up: Pacer::new(), down: Pacer::new(), own_permit: Semaphore::new(1) };
+        let session = Session {
+            relay: &self,
+            up: Pacer::new(),
+            down: Pacer::new(),
+            own_permit: Semaphore::new(1),
+            is_full: false.into(),
+        };
         if session.run().await {
             self.run_for_old_worker().await;
         }
@@ -49,6 +56,8 @@ struct Session<'a> {
     down: Pacer,
     /// Keeps this worker going while others hold all of the node's permits.
     own_permit: Semaphore,
+    /// Whether the last put has found no space.
+    is_full: AtomicBool,
 }
 
 /// An answer, or a piece of one, that waits for a call.
@@ -141,7 +150,11 @@ impl Session<'_> {
             let start = ranges.pop_if(|last| last.end == *id).map_or(*id, |last| last.start);
             ranges.push(start..id.saturating_add(1));
         }
-        Poll { served: ranges, bytes_max: self.up.window().min(2 * MESSAGE_BYTES) }
+        Poll {
+            served: ranges,
+            bytes_max: self.up.window().min(2 * MESSAGE_BYTES),
+            is_full: self.is_full.load(Ordering::Relaxed),
+        }
     }
 
     /// Makes one call, and adapts the windows to its latency.
@@ -190,8 +203,14 @@ impl Session<'_> {
                 (Some(self.reserve_memory(&self.up).await), Transfer::Put(self.fetch(id, len).await?))
             }
         };
-        let result = match (self.relay.storage)(transfer).await {
-            Err(error) if error.kind() == BatchErrorKind::Unavailable => return None,
+        let is_put = matches!(transfer, Transfer::Put(_));
+        let result = (self.relay.storage)(transfer).await;
+        let is_full = is_put && result.as_ref().is_err_and(|error| compat::is_full(&error.to_string()));
+        if is_put {
+            self.is_full.store(is_full, Ordering::Relaxed);
+        }
+        let result = match result {
+            Err(error) if is_full || error.kind() == BatchErrorKind::Unavailable => return None,
             result => result.map_err(|error| ContentError(error.to_string())),
         };
         let (len, mut offset) = (result.as_ref().map_or(0, Bytes::len), 0);

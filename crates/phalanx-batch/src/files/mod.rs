@@ -9,7 +9,8 @@
 //! |---|---|
 //! | a replica is down, or its disk is full or failing | the next control node stores the chunk; repair restores three copies |
 //! | too few control nodes are reachable | items wait, and clients retry |
-//! | too few disks work, or have space beyond the reserve of 1 GiB or a tenth | a client's put fails; items wait, and fail after ten minutes |
+//! | too few disks work | a client's put fails; items wait, and fail after ten minutes |
+//! | too few disks have space within the user's share | a client's put fails; items free their resources, and wait |
 //! | all replicas crash before they have synced the input of an item under a lease | the chunk is lost, and the item fails |
 //! | a chunk is corrupt | the read uses another replica, the node verifies the whole holder, and repair replaces the copies |
 //! | a database is damaged or deleted | it is kept until the batch is removed; its intact chunks move to a new one, which repair completes |
@@ -26,6 +27,10 @@
 //! | a batch is missing after a change of the Raft group | its chunks are kept for seven days |
 
 mod artifacts;
+mod backup;
+mod cache_holders;
+mod cache_store;
+mod cache_table;
 mod census;
 mod courier;
 mod direct;
@@ -33,6 +38,7 @@ mod director;
 mod disk;
 mod exchange;
 mod holder;
+mod holds;
 mod input_requests;
 mod lane;
 mod links;
@@ -41,9 +47,12 @@ mod objects;
 mod pacer;
 mod pack;
 mod placement;
+mod release;
 mod replicas;
 mod salvage;
 mod server;
+mod sweep;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -62,13 +71,14 @@ use phalanx_consensus::internal::Consensus;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
 use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing, Reason};
 use phalanx_membership::ClusterView;
-use phalanx_node::WallClock;
 use phalanx_node::internal::{
     ControlContext, Definition, Families, Records, Service, StopPhase, metric_definitions,
 };
+use phalanx_node::{Store, WallClock};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
+use self::cache_holders::{CacheHolders, storage_ids};
 pub(crate) use self::courier::Courier;
 use self::courier::{CourierClass, Relay};
 use self::direct::Issuer;
@@ -81,13 +91,15 @@ pub(crate) use self::input_requests::InputRequests;
 use self::input_requests::not_an_item;
 use self::replicas::Replicas;
 use self::server::{ChunksClass, Member, Network, NoReply, Server};
+use self::shares::{Shares, Summary};
 use self::transfer::{Transfer, TransferStore, check_size};
 pub use self::workers::is_storage_worker;
 pub(crate) use self::workers::{FileServer, start_store};
-use crate::artifact_model::storage_ids;
 use crate::catalog::{Catalog, Entry};
+use crate::compat;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::WaitReason;
+use crate::reuse::ResultStore;
 use crate::storage_model::{StorageState, StoredFiles};
 
 /// The number of chunks that a node transfers at once for workers.
@@ -112,7 +124,14 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of a user's newest batches in which a chunk is searched.
 const SOURCES_MAX: usize = 1_024;
 
+/// How long the metrics wait for the disk, before they report its previous measurement.
+const MEASURE_TIMEOUT: Duration = Duration::from_millis(500);
+
 metric_definitions! {
+    BYTES "phalanx_batch_files_bytes" Gauge Control ["user"]
+        "The disk space of each user's files on this control node. All but the ten largest users count as `(other)`."
+    CAPACITY "phalanx_batch_files_capacity_bytes" Gauge Control []
+        "The disk space that the files of batches take or may still take on this control node."
     SHORT "phalanx_batch_files_short" Gauge Control []
         "Batches whose files had too few copies when this control node last wrote or repaired them."
     DAMAGED "phalanx_batch_files_damaged" Gauge Control []
@@ -132,9 +151,15 @@ pub(crate) struct Files {
     data: Arc<dyn phalanx_data::Cluster>,
     worker_permits: Arc<Semaphore>,
     object_permits: Arc<Semaphore>,
+    cache_holders: CacheHolders,
+    /// The store that replaces the cluster's own result cache.
+    result_store: Arc<std::sync::OnceLock<Arc<dyn ResultStore>>>,
     director: Director,
     issuer: Arc<Issuer>,
     state: Consensus,
+    node_store: Arc<dyn Store>,
+    summary: watch::Sender<Summary>,
+    measuring: Arc<Semaphore>,
     /// The unreachable chunk that each batch's items have last requested, and when.
     awaited: watch::Sender<BTreeMap<BatchId, (ChunkHash, Instant)>>,
     warned: watch::Sender<Option<Instant>>,
@@ -144,6 +169,7 @@ impl Files {
     /// Starts the node's share of the storage.
     pub(crate) fn start(cx: &mut ControlContext, data: Arc<dyn phalanx_data::Cluster>) -> Self {
         cx.record_table(placement::TABLE);
+        cx.record_table(holds::TABLE);
         let (service, records) = (cx.control.service.clone(), cx.control.records.clone());
         let state = cx.control.state.clone();
         let server = Server::start(&mut cx.node, None, Box::new(move || is_upgraded(&state)));
@@ -154,6 +180,8 @@ impl Files {
             Arc::new(Replicas::new(cx.node.boot.node.clone(), server, network, cx.node.spawn.clone()));
         let (survey, short) = Default::default();
         let files = Self {
+            cache_holders: CacheHolders::start(cx, replicas.shortages.subscribe()),
+            result_store: Arc::default(),
             input_requests: InputRequests::default(),
             director: Director { replicas: replicas.clone(), records, survey, short },
             state: cx.control.state.clone(),
@@ -163,6 +191,9 @@ impl Files {
             worker_permits: Arc::new(Semaphore::new(WORKER_TRANSFERS_MAX)),
             object_permits: Arc::new(Semaphore::new(OBJECT_TRANSFERS_MAX)),
             issuer: Arc::default(),
+            node_store: cx.node.environment.store.clone(),
+            summary: watch::Sender::default(),
+            measuring: Arc::new(Semaphore::new(1)),
             awaited: watch::Sender::default(),
             warned: watch::Sender::new(None),
         };
@@ -175,6 +206,7 @@ impl Files {
         let (mut view, entries) = (cx.control.membership.view(), catalog.entries());
         view.mark_changed();
         let all = entries.clone();
+        self.replicas.local.signals.entries.get_or_init(|| entries.clone());
         self.replicas.siblings.get_or_init(|| Box::new(move |holder| siblings(&all.borrow(), holder)));
         let views = stream::unfold((view, None), |(mut view, last)| async move {
             loop {
@@ -193,6 +225,7 @@ impl Files {
         let changes = stream::select(changes, artifact_changes(records.clone()));
         let (data, clock) = (self.data.clone(), cx.node.environment.wall_clock.clone());
         let context = Arc::new(NodeState { catalog, records, data, clock });
+        cx.spawn(holds::expire(cx.control.records.clone()));
         cx.spawn(maintenance::repair(self.replicas.clone(), context.clone(), views.boxed()));
         cx.spawn(self.director.clone().run(context.clone()));
         cx.spawn(maintenance::collect(self.replicas.clone(), context, changes.boxed()));
@@ -203,7 +236,7 @@ impl Files {
         is_upgraded(&self.state)
     }
 
-    /// Returns a watch that changes when a put fails for lack of space.
+    /// Returns a watch that changes when a put finds little or no space.
     pub(crate) fn shortages(&self) -> watch::Receiver<()> {
         self.replicas.shortages.subscribe()
     }
@@ -284,9 +317,36 @@ impl Files {
             let text = "Items wait for files that are on no reachable node; see `phalanx doctor`.";
             return Some(WaitReason { text: text.to_owned(), is_stalled: true });
         }
-        let text = "Results cannot be stored, because the control nodes' disks are full or failing; free space, or \
-                    remove old batches. Items wait for up to ten minutes.";
-        self.replicas.refuses_items(batch).then(|| WaitReason { text: text.to_owned(), is_stalled: true })
+        let why = self.replicas.refusal(batch)?;
+        let wait = if compat::is_full(&why) {
+            "The batch is held until there is space"
+        } else {
+            "Items wait for up to ten minutes"
+        };
+        Some(WaitReason { text: format!("{wait}: {why}."), is_stalled: true })
+    }
+
+    /// Returns whether the items of a batch that this node schedules wait for space for their results.
+    pub(crate) fn awaits_space(&self, batch: BatchId) -> bool {
+        self.replicas.refusal(batch).is_some_and(|why| compat::is_full(&why))
+    }
+
+    /// Measures the users' files, on any executor. A hung disk blocks at most one thread.
+    async fn measure(&self) -> Summary {
+        if self.node_store.state_path().is_some()
+            && let Ok(permit) = self.measuring.clone().try_acquire_owned()
+        {
+            let shares = Shares::new(&self.node_store, self.replicas.local.signals.entries.clone());
+            let (summary, mut changes) = (self.summary.clone(), self.summary.subscribe());
+            self.replicas.spawn.spawn_brief(Box::new(move || {
+                let measured = shares.summary().unwrap_or_else(|| summary.borrow().clone());
+                drop(permit);
+                summary.send_replace(measured);
+            }));
+            let measured = async move { changes.changed().await.map_err(BatchError::unavailable) };
+            drop(self.detach(|spawn, task| spawn.spawn(task), MEASURE_TIMEOUT, measured.boxed()).await);
+        }
+        self.summary.borrow().clone()
     }
 
     /// Returns why a new batch could not store chunks, or else warnings about their durability.
@@ -462,7 +522,11 @@ impl Service for Files {
         }
         families.count(LOST, &[], signals.lost.borrow().len() as u64);
         families.count(DAMAGED, &[], signals.damaged.borrow().len() as u64);
-        Box::pin(async {})
+        Box::pin(async {
+            let Summary { users, capacity } = self.measure().await;
+            users.iter().for_each(|(user, bytes)| families.count(BYTES, &[user], *bytes));
+            families.count(CAPACITY, &[], capacity);
+        })
     }
 
     fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
@@ -535,7 +599,7 @@ fn absent(view: &ClusterView) -> Vec<NodeId> {
     nodes.filter(|node| *node != view.local.node && view.member(node).is_some()).collect()
 }
 
-/// Yields when an artifact is created or deleted.
+/// Yields when an artifact or a holder of the result cache is created or deleted.
 fn artifact_changes(records: Records) -> impl stream::Stream<Item = ()> {
     stream::unfold((records.changes(), records, Vec::new()), |(mut changes, records, last)| async move {
         loop {
@@ -614,6 +678,10 @@ impl maintenance::Context for NodeState {
                 && self.records.catch_up().await.is_ok()
                 && storage_ids(&self.records).iter().all(Option::is_some)
         })
+    }
+
+    fn without_hold(&self, holders: BTreeSet<BatchId>) -> BoxFuture<'_, BTreeSet<BatchId>> {
+        holds::without_hold(&self.records, holders).boxed()
     }
 
     fn remove_objects<'a>(&'a self, set: &'a str, batch: BatchId) -> BoxFuture<'a, bool> {

@@ -25,7 +25,8 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a read waits for one node before it also tries the next, and how long a check waits for all.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
-/// How long the puts of a batch's items wait for full or failing disks. An item's timeout does not cover transfers.
+/// How long the puts of a batch's items wait for failing disks, or on an old worker for full ones. An item's timeout
+/// does not cover transfers.
 pub(super) const DISK_PATIENCE: Duration = Duration::from_secs(600);
 
 /// The size of the acknowledged puts that may still wait for their last replica. Repair completes any others.
@@ -50,10 +51,10 @@ pub(super) struct Replicas {
     pub(super) written: watch::Sender<BTreeSet<BatchId>>,
     /// The nodes that have reported that they keep chunks in memory.
     volatile: watch::Sender<BTreeSet<NodeId>>,
-    /// When the disks first and last refused a put of each batch's items, since they last accepted one.
-    refused: watch::Sender<BTreeMap<BatchId, (Instant, Instant)>>,
+    /// When the disks first and last refused a put of each batch's items, since they last accepted one, and why.
+    refused: watch::Sender<BTreeMap<BatchId, (Instant, Instant, String)>>,
     stragglers: Arc<Semaphore>,
-    /// Changes when a put fails for lack of space.
+    /// Changes when a put finds little or no space.
     pub(super) shortages: watch::Sender<()>,
     /// When each node last made a query wait until its deadline.
     pub(super) late: watch::Sender<BTreeMap<NodeId, Instant>>,
@@ -90,7 +91,8 @@ type Call = BoxFuture<'static, (NodeId, Result<Reply, Failure>)>;
 
 impl Replicas {
     pub(super) fn new(me: NodeId, local: Server, network: Arc<dyn Network>, spawn: Arc<dyn Spawn>) -> Self {
-        let (written, volatile, refused, shortages, late, siblings, seen, lanes) = Default::default();
+        let (written, volatile, refused, late, siblings, seen, lanes) = Default::default();
+        let shortages = local.signals.shortages.clone();
         let stragglers = Arc::new(Semaphore::new(STRAGGLER_BYTES_MAX));
         Self {
             me,
@@ -187,9 +189,10 @@ impl Replicas {
         alive < REPLICAS && alive < members.len() + self.network.absent().len()
     }
 
-    /// Returns whether the disks have just refused a put of a batch's items, which repeat it twice a second.
-    pub(super) fn refuses_items(&self, batch: BatchId) -> bool {
-        self.refused.borrow().get(&batch).is_some_and(|(_, last)| last.elapsed() < REQUEST_TIMEOUT)
+    /// Returns why the disks have just refused a put of a batch's items, which keep repeating it.
+    pub(super) fn refusal(&self, batch: BatchId) -> Option<String> {
+        let (_, last, why) = self.refused.borrow().get(&batch)?.clone();
+        (last.elapsed() < REQUEST_TIMEOUT).then_some(why)
     }
 
     /// Like [`put_file`](Self::put_file), but the error of the disks is temporary until it has lasted for [`DISK_PATIENCE`].
@@ -204,15 +207,14 @@ impl Replicas {
         };
         let (now, mut waited) = (Instant::now(), Duration::ZERO);
         self.refused.send_modify(|refused| {
-            refused.retain(|_, (_, last)| now - *last < DISK_PATIENCE);
-            let (first, last) = refused.entry(batch).or_insert((now, now));
-            (*last, waited) = (now, now - *first);
+            refused.retain(|_, (_, last, _)| now - *last < DISK_PATIENCE);
+            let (first, last, why) = refused.entry(batch).or_insert((now, now, String::new()));
+            (*last, *why, waited) = (now, error.to_string(), now - *first);
         });
         if waited >= DISK_PATIENCE {
             return Err(error);
         }
-        let minutes = DISK_PATIENCE.as_secs() / 60;
-        Err(BatchError::unavailable(format_args!("{error}; items wait for up to {minutes} minutes")))
+        Err(BatchError::unavailable(error))
     }
 
     /// Syncs a chunk on two storage workers. If there are none, or too few accept it, the control nodes store it.
@@ -222,8 +224,12 @@ impl Replicas {
             let nodes = rank(blake3::hash(&chunk).as_bytes(), &workers);
             let request = Request::Put(batch, self.network.group(), chunk.clone());
             // The director finds the missed writes of workers by itself.
-            if self.write(nodes, &request, |stored| stored.len() >= 2, || ()).await.is_ok() {
-                return Ok(());
+            match self.write(nodes, &request, |stored| stored.len() >= 2, || ()).await {
+                Ok(()) => return Ok(()),
+                Err(failures) if failures.0.iter().any(|it| it.1.is_full()) => {
+                    self.shortages.send_replace(())
+                }
+                Err(_) => {}
             }
         }
         self.put(batch, chunk).await

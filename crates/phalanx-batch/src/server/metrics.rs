@@ -29,6 +29,8 @@ metric_definitions! {
     RUNNING "phalanx_batch_items_running" Gauge Control [] "Running items of the batches that this control node schedules."
     STALLED "phalanx_batches_stalled" Gauge Control []
         "Batches that this control node schedules, and that run no items because of a fault or for lack of workers."
+    STATE_BYTES "phalanx_batch_state_bytes" Gauge Control [] "The size of all batches in the cluster state."
+    STATE_CAPACITY "phalanx_batch_state_capacity_bytes" Gauge Control [] "That size at which new batches are refused."
     RESULTS "phalanx_batch_results_total" Counter Control ["result"]
         "Results of batch items that this control node has recorded: `succeeded` or `failed`."
 }
@@ -49,6 +51,9 @@ impl Service for BatchService {
                 entries().filter(|entry| entry.state() == state).count() as u64,
             );
         }
+        let (used, capacity) = self.0.parts.catalog.state_usage();
+        families.count(STATE_BYTES, &[], used);
+        families.count(STATE_CAPACITY, &[], capacity);
         let mut items = BTreeMap::<[&str; 2], u64>::new();
         for (number, entry) in entries().filter(|entry| !entry.state().is_finished()).enumerate() {
             let name = if number < NAMES_MAX { entry.header.spec.name.as_str() } else { "other" };
@@ -67,7 +72,7 @@ impl Service for BatchService {
             let is_running =
                 |id| self.0.parts.catalog.get(id).is_ok_and(|it| it.entry.state() == BatchState::Running);
             let stalled = activities.iter().filter(|(id, activity)| {
-                activity.running.is_empty()
+                (activity.running.is_empty() || activity.is_held())
                     && activity.waiting.iter().any(|it| it.is_stalled)
                     && is_running(*id)
             });

@@ -109,7 +109,7 @@ async fn run(
     updates: mpsc::Sender<Update>,
 ) {
     let state = replica.state.clone();
-    let capacity = usize::try_from(state.local_status().quota / QUOTA_DIVISOR).unwrap_or(usize::MAX);
+    let mut state_status = state.status_changes();
     let (mut marker, mut commit) = (Some(marker), pending().boxed());
     let mut catch_ups = FuturesUnordered::<BoxFuture<'static, Reply>>::new();
     let (mut update, mut reported) = (Update::default(), None::<StorageMode>);
@@ -118,7 +118,9 @@ async fn run(
         let records = *status.borrow_and_update();
         let entries = replica.read().await;
         let is_read = entries.is_some();
-        let last = reported.unwrap_or(StorageMode { capacity, ..StorageMode::default() });
+        let capacity =
+            usize::try_from(state_status.borrow_and_update().quota / QUOTA_DIVISOR).unwrap_or(usize::MAX);
+        let last = StorageMode { capacity, ..reported.unwrap_or_default() };
         let mode = replica.mode(last, records, is_read, has_failed);
         update.entries = entries.unwrap_or_default();
         let has_news = !update.entries.is_empty() || update.result.is_some() || !update.replies.is_empty();
@@ -151,6 +153,7 @@ async fn run(
                 catch_ups.push(async move { reach(&state, revision).await }.map(|_| reply).boxed());
             }
             Ok(()) = status.changed() => {}
+            Ok(()) = state_status.changed() => {}
             () = sleep(RETRY_DELAY), if !is_read => {}
             () = replica.changes.changed(), if is_read => {}
         }

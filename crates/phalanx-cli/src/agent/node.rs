@@ -96,6 +96,9 @@ impl Node {
                 if !settings.advertise.is_empty() {
                     builder = builder.advertise(settings.advertise.clone());
                 }
+                if let Some(bytes) = settings.state_quota {
+                    builder = builder.state_quota(bytes);
+                }
                 if settings.strict_state {
                     builder = builder.strict_state();
                 }
@@ -241,7 +244,7 @@ async fn environment(settings: &Settings) -> Result<Environment, Failure> {
     let path = directory.join(STORE);
     let opened = retry_while_in_use(|| open_store(&path, settings.role), is_in_use).await;
     let environment = environment.with_meter(SystemMeter::for_directory(directory));
-    Ok(environment.with_store(opened.map_err(Failure::failed)?))
+    Ok(environment.with_store(opened.map_err(Failure::failed)?.scratch(settings.is_scratch)))
 }
 
 /// Opens the node's store.

@@ -100,6 +100,12 @@ pub(crate) const KEYS: &[Key] = &[
         "Make a control node without cluster state wait for it, and make a new cluster strict",
     ),
     one(
+        "state-quota",
+        "BYTES",
+        None,
+        "Size limit of the cluster state; by default an eighth of the disk, up to 2GiB",
+    ),
+    one(
         "expected-controls",
         "NUMBER",
         Some("1"),

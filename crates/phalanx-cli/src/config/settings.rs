@@ -49,7 +49,10 @@ pub(crate) struct Settings {
     /// Whether only workers with their own certificate are admitted.
     pub(crate) refuses_shared_key: bool,
     pub(crate) data_dir: Option<PathBuf>,
+    /// Whether the data directory lasts only for one command. No key sets this.
+    pub(crate) is_scratch: bool,
     pub(crate) strict_state: bool,
+    pub(crate) state_quota: Option<u64>,
     pub(crate) store_files: Option<u64>,
     pub(crate) peer_transfers: bool,
     pub(crate) expected_controls: usize,
@@ -194,7 +197,9 @@ impl Settings {
             worker_credential_file: reader.one("worker-credential-file"),
             invitation_file: reader.one("invitation-file"),
             refuses_shared_key: reader.one_or("worker-key", SharedKey { is_refused: false }).is_refused,
+            is_scratch: false,
             strict_state: reader.one_or("strict-state", false),
+            state_quota: read_state_quota(&mut reader),
             store_files: read_store_files(&mut reader, role),
             peer_transfers: reader.one_or("peer-transfers", false),
             expected_controls: reader.one_or("expected-controls", 1),
@@ -226,6 +231,15 @@ fn report_missing_data_dir(reader: &mut Reader<'_>, is_audit_required: bool) {
             "an invitation can be used only once: set data-dir, where the worker stores its certificate";
         reader.add_error("invitation-file", message.to_owned());
     }
+}
+
+fn read_state_quota(reader: &mut Reader<'_>) -> Option<u64> {
+    let Size(bytes) = reader.one("state-quota")?;
+    if bytes < 1 << 20 {
+        let message = "state-quota: the minimum is 1MiB; give a size with a unit, such as 4GiB";
+        reader.add_error("state-quota", message.to_owned());
+    }
+    Some(bytes)
 }
 
 fn read_store_files(reader: &mut Reader<'_>, role: Role) -> Option<u64> {
@@ -430,9 +444,11 @@ mod tests {
     }
 
     #[test]
-    fn tiny_file_store_is_refused() {
-        let errors = read(&[("cluster", "m"), ("store-files", "500")]).unwrap_err();
-        assert!(errors.iter().any(|error| error.message.contains("the minimum is 1MiB")));
+    fn tiny_sizes_are_refused() {
+        for key in ["store-files", "state-quota"] {
+            let errors = read(&[("cluster", "m"), (key, "500")]).unwrap_err();
+            assert!(errors.iter().any(|error| error.message.contains("the minimum is 1MiB")));
+        }
     }
 
     #[test]

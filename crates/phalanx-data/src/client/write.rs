@@ -20,7 +20,7 @@ use crate::replica_set::Orders;
 use crate::shard::PartOf;
 use crate::store::Written;
 use crate::timestamp::Stamp;
-use crate::wire::EntrySent;
+use crate::wire::{CopyError, EntrySent};
 
 /// The maximum number of times that one write is sent to the replicas. A write is sent again if it needs a
 /// higher timestamp, or if the shard has a new replica set.
@@ -187,7 +187,7 @@ impl PendingWrite {
                 Ok(Written::Dead) => return Round::Expired,
                 Ok(Written::NotArrived) => missing_upload.push(worker),
                 Ok(Written::Full) => {
-                    drop(self.refused.insert(worker, "the worker's replica store is full".to_owned()))
+                    drop(self.refused.insert(worker, CopyError::Full { bytes: 0 }.to_string()))
                 }
                 Err(error) => drop(self.refused.insert(worker, error.to_string())),
             }

@@ -32,6 +32,8 @@ pub struct ClientInfo {
     pub dropped: u64,
     /// Whether the session is stored in the cluster state, and so survives the loss of its control node.
     pub is_durable: bool,
+    /// Whether messages for this durable session are refused, because its queue has outgrown its share of the log.
+    pub is_held: bool,
 }
 
 /// Statistics for the MQTT clients of a node. The counters start at zero when the node starts.
@@ -116,5 +118,6 @@ fn info(client: &Client) -> ClientInfo {
         in_flight: client.window.len(),
         dropped: client.mailbox.dropped(),
         is_durable: false,
+        is_held: false,
     }
 }

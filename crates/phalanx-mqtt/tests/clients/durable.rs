@@ -559,3 +559,20 @@ fn takeover_waits_until_the_previous_will_is_logged() {
     world.settle();
     assert!(world.node(1).take_connack(new));
 }
+
+#[test]
+fn session_that_fills_the_log_is_held_back_alone() {
+    let mut world = World::new(1);
+    world.offline_subscriber("viewer", "#");
+    world.offline_subscriber("siren", "alarm");
+    let (publisher, _) = world.join(0, transient("p"));
+    let accepts = |world: &mut World, topic, bytes| {
+        world.exchange(0, publisher, once(topic, "x".repeat(bytes), 1)) != [ServerPacket::PubAck(1, 0x97)]
+    };
+    assert_eq!((0..60).filter(|_| accepts(&mut world, "camera", 20_000)).count(), 46);
+    assert!(accepts(&mut world, "alarm", 4));
+    assert_eq!(["viewer", "siren"].map(|id| world.node(0).clients.find(id).unwrap().is_held), [true, false]);
+    world.join(0, transient("viewer"));
+    world.advance_secs(1);
+    assert!(accepts(&mut world, "camera", 20_000) && world.log_bytes() < 1_000);
+}

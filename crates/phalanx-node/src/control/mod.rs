@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use phalanx_base::{AddressList, NodeId, Spawn};
-use phalanx_consensus::internal::DEFAULT_QUOTA;
 use phalanx_jobs::wire::Opening;
 use phalanx_jobs::{ControlConfig, ControlService, EventHandlers, JobClass, JobHandler, Stream};
 use phalanx_membership::driver::{MembershipHandle, drive};
@@ -63,8 +62,8 @@ pub struct ControlOptions {
     pub form_deadline: Duration,
     /// Whether every worker needs its own certificate.
     pub refuses_shared_key: bool,
-    /// The limit on the size of the cluster state, in bytes.
-    pub state_quota: u64,
+    /// The limit on the size of the cluster state, in bytes. The default depends on the disk.
+    pub state_quota: Option<u64>,
     /// Whether the node waits for a cluster state while it has none, and creates only a strict one.
     pub strict_state: bool,
 }
@@ -79,7 +78,7 @@ impl Default for ControlOptions {
             expected_controls: 1,
             form_deadline: FORM_DEADLINE,
             refuses_shared_key: false,
-            state_quota: DEFAULT_QUOTA,
+            state_quota: None,
             strict_state: false,
         }
     }

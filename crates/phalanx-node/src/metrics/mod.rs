@@ -69,6 +69,7 @@ impl NodeMetrics {
         if let Some(control) = &node.control {
             control_node::collect_calls(&mut families, &control.service.counts().await);
             control_node::collect_cluster(&mut families, control, &node.boot.node).await;
+            families.count(names::DISK_RESERVE, &[], control.state.allowance().cap.is_some().into());
             control_node::collect_state(&mut families, &control.state.local_status(), &node.boot.node);
         }
         for service in &node.services {

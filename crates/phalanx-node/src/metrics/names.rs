@@ -95,6 +95,8 @@ crate::metric_definitions! {
         "The size of this node's replica of the cluster state, as counted toward the quota."
     STATE_QUOTA "phalanx_state_quota_bytes" Gauge Control []
         "The quota of the cluster state that applies while this node is the leader."
+    DISK_RESERVE "phalanx_disk_reserve_in_use" Gauge Control []
+        "1 while the disk of the data directory is full, except for the reserve for elections and deletions."
     STATE_CONFLICTS "phalanx_state_conflicts" Gauge Control []
         "Values that lost a merge of the cluster state, and are kept for review."
     STATE_STORAGE_FAILING "phalanx_state_storage_failing" Gauge Control []

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::{Boot, Lane, NodeId, Role, Spawn};
 use phalanx_consensus::internal::{
-    Consensus, ControlNodes, Mirror, Network, Obstacle, RequestError, Settings,
+    Consensus, ControlNodes, DEFAULT_QUOTA, Mirror, Network, Obstacle, RequestError, Settings,
 };
 use phalanx_consensus::{StateMode, StateStatus};
 use phalanx_jobs::Stream;
@@ -26,7 +26,7 @@ use super::sync_state::SyncState;
 use crate::link::carrier::{STATE_FRAME, stream};
 use crate::link::gossip::Gossip;
 use crate::peering::node::ControlSide;
-use crate::runtime::store::{StateDisk, Store, StoreError};
+use crate::runtime::store::{StateDisk, Store, StoreError, follow_disk};
 use crate::runtime::stored;
 use crate::setup::NodeContext;
 
@@ -52,7 +52,7 @@ pub(crate) struct StateOptions {
     pub(crate) is_strict: bool,
     pub(crate) expected_nodes: usize,
     pub(crate) zone: String,
-    pub(crate) quota: u64,
+    pub(crate) quota: Option<u64>,
 }
 
 /// The watches from which a node learns which control nodes are alive, and whether it has found them all.
@@ -87,7 +87,7 @@ pub(crate) fn start(
         is_strict: options.is_strict,
         expected_nodes: options.expected_nodes,
         zone: options.zone,
-        quota: options.quota,
+        quota: options.quota.unwrap_or(DEFAULT_QUOTA),
         time_scale: if node.config.membership.probe_rtt > NEARBY_ROUND_TRIP { 2 } else { 1 },
         disk: Arc::new(StateDisk(node.environment.store.clone())),
         mirror: Some(mirror),
@@ -100,6 +100,9 @@ pub(crate) fn start(
     let unmarked = (!found.had_state).then(|| node.store_writer.clone());
     node.spawn.spawn(Box::pin(found.follow(nodes)));
     let consensus = Consensus::start(settings);
+    if let Some(path) = node.environment.store.state_path().filter(|_| !node.environment.store.is_scratch()) {
+        node.spawn.spawn(Box::pin(follow_disk(path, options.quota, consensus.clone(), node.spawn.clone())));
+    }
     let status = consensus.status_changes();
     node.spawn.spawn(Box::pin(async move {
         // The mark follows the first synced write, so a crash during the file's creation leaves a new node.

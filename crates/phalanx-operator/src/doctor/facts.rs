@@ -33,6 +33,8 @@ pub struct Facts {
     pub(crate) lost_files: Vec<String>,
     pub(crate) unavailable_files: Vec<String>,
     pub(crate) short_files: Vec<String>,
+    /// The size of each durable MQTT session's queue, if their log is nearly full.
+    pub(crate) mqtt_queues: BTreeMap<String, u64>,
     /// The secrets in the vault that the queried node cannot decrypt.
     pub(crate) unreadable_secrets: Vec<String>,
     /// The problems of schedules: the schedule's name, and the problem's kind, description and remedy.

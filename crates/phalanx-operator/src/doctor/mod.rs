@@ -5,6 +5,7 @@ mod cluster;
 mod data;
 mod facts;
 mod nodes;
+mod space;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -57,6 +58,7 @@ const RULES: &[Rule] = &[
     nodes::notices,
     nodes::disconnected,
     nodes::unresponsive,
+    space::reserve,
     nodes::full_disks,
     nodes::store_errors,
     nodes::audit_errors,
@@ -72,6 +74,9 @@ const RULES: &[Rule] = &[
     state::losses,
     state::conflicts,
     state::quota,
+    space::batch_files,
+    space::batch_state,
+    space::mqtt_log,
     work::missing_workers,
     work::unreadable_secrets,
     work::unhealthy_jobs,

@@ -336,3 +336,21 @@ fn records_on_the_gossip_backend_are_reported() {
     assert_eq!(findings.iter().map(|finding| finding.code.as_str()).collect::<Vec<_>>(), ["state-on-gossip"]);
     assert!(findings[0].words.contains("older version, or this node has not finished its switch"));
 }
+
+#[test]
+fn shares_are_reported_before_they_are_full() {
+    let findings = |bytes: f64| {
+        let mut facts = healthy();
+        facts.mqtt_queues = [("siren".into(), 0), ("viewer".into(), 9)].into();
+        let metrics = facts.metrics.get_mut(&id("c1")).unwrap();
+        for share in ["batch_files", "batch_state", "mqtt_log"] {
+            metrics.push(gauge(&format!("phalanx_{share}_bytes"), &[("user", "ben")], bytes));
+            metrics.push(gauge(&format!("phalanx_{share}_capacity_bytes"), &[], 100.0));
+        }
+        examine(&facts)
+    };
+    assert_eq!(findings(75.0), []);
+    let [files, state, mqtt] = findings(76.0).try_into().unwrap();
+    assert!(files.words.contains("ben") && state.code == "batch-state-nearly-full");
+    assert_eq!(mqtt.about, ["viewer"]);
+}

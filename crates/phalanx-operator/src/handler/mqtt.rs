@@ -37,14 +37,14 @@ impl Service {
     }
 
     pub(crate) async fn request_mqtt(&self, request: MqttRequest) -> Result<MqttReply, ApiError> {
-        let sessions = |only: Option<String>, after: Option<String>| async move {
+        let sessions = |only: Option<String>, after: Option<String>, only_held: bool| async move {
             let topics = self.read("mqtt").await?.control()?.topics();
             let clients = match only {
                 Some(id) if after.is_none() => topics.mqtt_client(&id).await.into_iter().collect(),
                 Some(_) => Vec::new(),
                 None => topics.mqtt_clients(after.as_deref()).await,
             };
-            let rows = clients.into_iter().map(|client| {
+            let rows = clients.into_iter().filter(|it| it.is_held || !only_held).map(|client| {
                 let is_durable = client.is_durable;
                 (MqttClient::from(client), is_durable)
             });
@@ -53,9 +53,10 @@ impl Service {
         let parse = |rule: WireRule| rule.to_rule().map_err(ApiError::failed);
         Ok(match request {
             MqttRequest::Clients { only, after } => {
-                MqttReply::Clients(sessions(only, after).await?.into_iter().map(|it| it.0).collect())
+                MqttReply::Clients(sessions(only, after, false).await?.into_iter().map(|it| it.0).collect())
             }
-            MqttRequest::Sessions { only, after } => MqttReply::Sessions(sessions(only, after).await?),
+            MqttRequest::Sessions { only, after } => MqttReply::Sessions(sessions(only, after, false).await?),
+            MqttRequest::Held { only, after } => MqttReply::Sessions(sessions(only, after, true).await?),
             MqttRequest::Kick(id) => {
                 let work = async { Ok(self.control()?.topics().kick_mqtt_client(&id).await) };
                 MqttReply::Removed(self.change("kick_client", &id, &ADMIN, RecordAccess::None, work).await?)

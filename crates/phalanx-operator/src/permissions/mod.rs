@@ -73,7 +73,9 @@ pub(crate) fn forwarding_requirement(request: &RequestV2) -> Option<Requirement>
         | RequestV2::Events(_)
         | RequestV2::Missing { .. }
         | RequestV2::Topics(TopicRequest::Status { .. })
-        | RequestV2::Mqtt(MqttRequest::Clients { .. } | MqttRequest::Sessions { .. }) => Some(READ),
+        | RequestV2::Mqtt(
+            MqttRequest::Clients { .. } | MqttRequest::Sessions { .. } | MqttRequest::Held { .. },
+        ) => Some(READ),
         RequestV2::Topics(TopicRequest::Retained { .. }) => Some(class::<TopicQuestions>()),
         RequestV2::Mqtt(MqttRequest::Kick(_)) | RequestV2::Audit(_) => Some(ADMIN),
         _ => None,

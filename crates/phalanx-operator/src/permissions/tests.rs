@@ -49,7 +49,10 @@ fn v2_requirement(request: &RequestV2) -> Requirement {
             }
         },
         RequestV2::Mqtt(request) => match request {
-            MqttRequest::Clients { .. } | MqttRequest::Sessions { .. } | MqttRequest::Rules { .. } => READ,
+            MqttRequest::Clients { .. }
+            | MqttRequest::Sessions { .. }
+            | MqttRequest::Held { .. }
+            | MqttRequest::Rules { .. } => READ,
             MqttRequest::Kick(_)
             | MqttRequest::Password(_)
             | MqttRequest::UserPassword(_)
@@ -132,7 +135,8 @@ fn after_mqtt(last: Option<&MqttRequest>) -> Option<MqttRequest> {
         Some(MqttRequest::Allow(_)) => MqttRequest::Revoke(rule()),
         Some(MqttRequest::Revoke(_)) => MqttRequest::UserPassword("u".into()),
         Some(MqttRequest::UserPassword(_)) => MqttRequest::Sessions { only: None, after: None },
-        Some(MqttRequest::Sessions { .. }) => return None,
+        Some(MqttRequest::Sessions { .. }) => MqttRequest::Held { only: None, after: None },
+        Some(MqttRequest::Held { .. }) => return None,
     })
 }
 

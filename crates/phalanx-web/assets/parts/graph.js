@@ -72,7 +72,7 @@ function Card({ step, isWide, isTemplate }) {
     running > 0 && `${number(running)} running on ${count(Object.keys(workers).length, "worker")}`,
     eta > 0 && !step.open && `${duration(eta * 1000)} left`,
   ].filter(Boolean);
-  const shown = state === "running" && stalled && !running ? "stalled" : state;
+  const shown = state === "running" && stalled && (!running || step.held) ? "stalled" : state;
   const cell = isWide ? { gridColumn: `${step.position + 1}`, gridRow: `${step.lane + 1}` } : {};
   const input = html`<p><small>${sources.join(", ") || count(step.items, "item")}</small></p>`;
   if (isTemplate) return html`<li class="step" data-step=${step.step} style=${cell}><p class="name">${step.step}</p>${input}</li>`;

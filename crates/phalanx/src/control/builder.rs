@@ -81,9 +81,9 @@ impl ControlBuilder {
     }
 
     /// Sets the size in bytes above which transactions may not grow the [cluster state](Control::state). Defaults to
-    /// 2 GiB. The leader's setting applies, so give all control nodes the same.
+    /// 2 GiB, or an eighth of the disk if that is less. The leader's setting applies, so give all control nodes the same.
     pub fn state_quota(mut self, bytes: u64) -> Self {
-        self.options.state_quota = bytes;
+        self.options.state_quota = Some(bytes);
         self
     }
 

@@ -25,11 +25,16 @@ pub(super) fn table(clients: &[MqttClientView]) -> Table {
         let (address, version, since) = connection.unwrap_or_default();
         let [subscriptions, queued, lost] =
             [session.subscriptions, session.queued, session.lost].map(|count| count.to_string());
+        let queued = queued + hold(session.held);
         let durable = durability(session.durable).to_owned();
         let row = [client, session.node, address, version, since, subscriptions, queued, lost, durable];
         table.row(row.into_iter().take(count));
     }
     table
+}
+
+fn hold(held: Option<bool>) -> &'static str {
+    if held == Some(true) { " (held)" } else { "" }
 }
 
 fn durability(durable: Option<bool>) -> &'static str {
@@ -51,7 +56,11 @@ pub(super) fn description(client: &str, session: &MqttSessionView) -> String {
         ("expiry", format!("{} s after disconnecting", session.session_expiry_seconds)),
         ("durable", durability(session.durable).to_owned()),
         ("subscriptions", session.subscriptions.to_string()),
-        ("queued", format!("{}, {}", plural(session.queued, "message"), Size(session.queued_bytes))),
+        (
+            "queued",
+            format!("{}, {}", plural(session.queued, "message"), Size(session.queued_bytes))
+                + hold(session.held),
+        ),
         ("in flight", plural(session.in_flight, "message")),
         ("lost", plural(session.lost, "message")),
     ];

@@ -157,6 +157,14 @@ impl Ledger {
         !self.sessions.is_empty() && self.index.has_match(topic)
     }
 
+    /// Returns whether one of the `selected` sessions subscribes to `topic`.
+    pub(super) fn has_subscriber(&self, topic: &TopicName, selected: impl Fn(&Session) -> bool) -> bool {
+        let mut is_found = false;
+        self.index
+            .for_each_match(topic, |slot, _| is_found |= self.sessions.get(&slot).is_some_and(&selected));
+        is_found
+    }
+
     /// Makes `filter` match before its subscription is committed, because clients publish without waiting
     /// for the SUBACK. Those messages are committed together with the subscription, or after it.
     pub(super) fn expect_filter(&mut self, filter: &Filter) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_topics::{Message, Now};
+use phalanx_topics::{Message, Now, TopicName};
 
 use super::record::{Position, StoredChunk, StoredMessage, decode, encode};
 
@@ -53,11 +53,17 @@ pub(super) struct Log {
     pub(super) candidates: BTreeSet<u64>,
     /// The stored size of all chunks.
     pub(super) bytes: usize,
+    /// The size of the messages on each topic.
+    topics: BTreeMap<TopicName, usize>,
 }
 
 impl Log {
     pub(super) fn get(&self, position: Position) -> Option<&Logged> {
         self.messages.get(&position)
+    }
+
+    pub(super) fn topic_bytes(&self, topic: &TopicName) -> usize {
+        self.topics.get(topic).copied().unwrap_or(0)
     }
 
     pub(super) fn positions(&self) -> Vec<Position> {
@@ -79,6 +85,13 @@ impl Log {
             self.bytes -= old.bytes;
             known.extend(old.positions.iter().filter_map(|position| self.messages.remove_entry(position)));
         }
+        for Logged { message, .. } in known.values() {
+            let Entry::Occupied(mut bytes) = self.topics.entry(message.topic.clone()) else { continue };
+            *bytes.get_mut() -= message.bytes();
+            if *bytes.get() == 0 {
+                bytes.remove();
+            }
+        }
         self.candidates.remove(&number);
         let Some((revision, value)) = stored else { return };
         let Some(StoredChunk { origin, messages }) = decode(&value) else { return };
@@ -96,6 +109,7 @@ impl Log {
                 })
             });
             if let Some(logged) = logged {
+                *self.topics.entry(logged.message.topic.clone()).or_default() += logged.message.bytes();
                 self.messages.insert(position, logged);
                 positions.push(position);
             }

@@ -11,6 +11,7 @@ mod log;
 mod record;
 mod round;
 mod schedule;
+mod share;
 mod steps;
 mod takeover;
 
@@ -388,7 +389,7 @@ impl Clients {
     /// Adds the durable sessions to a page of at most `max` clients from the registry.
     pub(super) fn list_durable(&self, after: Option<&str>, max: usize, page: &mut Vec<ClientInfo>) {
         page.iter_mut().for_each(|info| self.complete_info(info));
-        page.extend(self.offline_sessions(after).take(max).map(offline_info));
+        page.extend(self.offline_sessions(after).take(max).map(|it| self.offline_info(it)));
         page.sort_by(|one, other| one.id.cmp(&other.id));
         page.truncate(max);
     }
@@ -397,7 +398,12 @@ impl Clients {
     pub(super) fn find_durable(&self, id: &str, mut info: Option<ClientInfo>) -> Option<ClientInfo> {
         info.iter_mut().for_each(|info| self.complete_info(info));
         info.or_else(|| {
-            self.durable.as_ref()?.ledger.get(id).filter(|it| self.is_listed(it)).map(offline_info)
+            self.durable
+                .as_ref()?
+                .ledger
+                .get(id)
+                .filter(|it| self.is_listed(it))
+                .map(|it| self.offline_info(it))
         })
     }
 
@@ -409,6 +415,7 @@ impl Clients {
             info.queued_bytes += state.queue.iter().map(|(_, it)| it.message.bytes()).sum::<usize>();
             info.dropped += session.dropped;
             info.is_durable = true;
+            info.is_held = self.durable.as_ref().is_some_and(|durable| durable.is_held(session));
         }
     }
 
@@ -426,20 +433,21 @@ impl Clients {
         let connect = durable.connect_deadlines.front().map(|(at, ..)| *at);
         connect.into_iter().chain(durable.next_write()).min()
     }
-}
 
-fn offline_info(session: &Session) -> ClientInfo {
-    ClientInfo {
-        id: session.id.to_string(),
-        user: session.record.user.clone(),
-        connection: None,
-        connected_unix_ms: None,
-        session_expiry: session.record.expiry,
-        subscriptions: session.record.subscriptions.len(),
-        queued: session.queue.len(),
-        queued_bytes: session.queue_bytes,
-        in_flight: session.record.in_flight.len(),
-        dropped: session.dropped,
-        is_durable: true,
+    fn offline_info(&self, session: &Session) -> ClientInfo {
+        ClientInfo {
+            id: session.id.to_string(),
+            user: session.record.user.clone(),
+            connection: None,
+            connected_unix_ms: None,
+            session_expiry: session.record.expiry,
+            subscriptions: session.record.subscriptions.len(),
+            queued: session.queue.len(),
+            queued_bytes: session.queue_bytes,
+            in_flight: session.record.in_flight.len(),
+            dropped: session.dropped,
+            is_durable: true,
+            is_held: self.durable.as_ref().is_some_and(|durable| durable.is_held(session)),
+        }
     }
 }

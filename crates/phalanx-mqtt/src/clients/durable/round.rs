@@ -272,7 +272,7 @@ impl Clients {
             self.counters.overflowed += u64::from(is_will);
             return exchange.publish(now, subscriber, message, deliveries);
         }
-        let is_full = durable.mode.is_current && durable.is_log_full();
+        let is_full = durable.mode.is_current && durable.refuses(&message.topic);
         let is_failing = durable.is_stalled(now) || durable.may_miss_subscriptions();
         if !is_will && (is_full || is_backlogged || is_failing) {
             return Err(if is_full { PublishError::LogFull } else { PublishError::NotDurable });

@@ -98,6 +98,7 @@ pub struct FileStore {
     path: PathBuf,
     /// Absolute, because the file may be created after the process has changed its directory.
     state_path: PathBuf,
+    is_scratch: bool,
     open_file: Box<OpenFile>,
     opened: RwLock<OpenState>,
 }
@@ -163,10 +164,18 @@ impl FileStore {
         Ok((Self::open(path)?, Some(moved)))
     }
 
+    /// Sets [`Store::is_scratch`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scratch(self, is_scratch: bool) -> Self {
+        Self { is_scratch, ..self }
+    }
+
     pub(super) fn with_opener(path: &Path, open_file: Box<OpenFile>) -> Result<Self, FileStoreError> {
         let state_path =
             std::path::absolute(path).unwrap_or_else(|_| path.into()).with_added_extension("state");
-        let store = Self { path: path.into(), state_path, open_file, opened: RwLock::default() };
+        let store =
+            Self { path: path.into(), state_path, is_scratch: false, open_file, opened: RwLock::default() };
         store.reopen(0)?;
         Ok(store)
     }
@@ -223,7 +232,8 @@ impl FileStore {
                 Err(_) => {}
             }
         }
-        let file = HeldFile::new((self.open_file)(&self.path).map_err(|error| self.refused(error))?);
+        let file = HeldFile::new((self.open_file)(&self.path).map_err(|error| self.refused(error))?)
+            .with_reserve(self.state_path());
         let database = self.database(&file)?;
         (opened.database, opened.file) = (Some(database), Some(file));
         Ok(())
@@ -310,6 +320,10 @@ impl Store for FileStore {
     fn raise_format(&self, keeps_backup: bool) -> Result<(), StoreError> {
         let backup = keeps_backup.then(|| self.state_path.with_extension("format-1"));
         self.run(|database| Ok(format::raise(database, backup.as_deref())?))
+    }
+
+    fn is_scratch(&self) -> bool {
+        self.is_scratch
     }
 
     fn state_path(&self) -> Option<PathBuf> {

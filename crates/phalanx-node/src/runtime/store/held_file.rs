@@ -3,9 +3,12 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::Bound;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use redb::{BackendError, StorageBackend};
+
+use super::reserve::Reserve;
 
 /// The size of a database page. The first page holds the header.
 const PAGE_BYTES: usize = 4_096;
@@ -18,7 +21,7 @@ type Range = (Bound<u64>, Bound<u64>);
 /// A database file that stays open while the database is closed and reopened. The file is closed when the
 /// last clone is dropped.
 #[derive(Debug, Clone)]
-pub(super) struct HeldFile(Arc<Inner>);
+pub(super) struct HeldFile(Arc<Inner>, Option<Reserve>);
 
 #[derive(Debug)]
 struct Inner {
@@ -30,7 +33,25 @@ struct Inner {
 
 impl HeldFile {
     pub(super) fn new(file: Box<dyn StorageBackend>) -> Self {
-        Self(Arc::new(Inner { file, locked: Mutex::default() }))
+        Self(Arc::new(Inner { file, locked: Mutex::default() }), None)
+    }
+
+    /// Lets writes use the reserve next to this [state file](super::Store::state_path).
+    pub(super) fn with_reserve(self, state_path: Option<PathBuf>) -> Self {
+        Self(self.0, state_path.map(|path| Reserve::new(&path)))
+    }
+
+    fn frees_space_for(&self, error: &io::Error) -> bool {
+        self.1.as_ref().is_some_and(|reserve| reserve.release_for(error))
+    }
+
+    fn retry_if_full(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        loop {
+            match write() {
+                Err(error) if self.frees_space_for(&error) => {}
+                result => return result,
+            }
+        }
     }
 
     /// Returns whether the file has never held a value, as when a full disk or a crash interrupted its
@@ -74,15 +95,16 @@ impl StorageBackend for HeldFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.file.set_len(len)
+        self.retry_if_full(|| self.0.file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.file.sync_data()
+        // A second sync could succeed although the data is lost, so the space serves the reopened database.
+        self.0.file.sync_data().inspect_err(|error| _ = self.frees_space_for(error))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.file.write(offset, data)
+        self.retry_if_full(|| self.0.file.write(offset, data))
     }
 
     fn close(&self) -> io::Result<()> {

@@ -1,9 +1,11 @@
 //! A node's persistent state: a few named values, each written atomically.
 
+mod budget;
 mod file;
 mod format;
 mod held_file;
 mod permissions;
+mod reserve;
 mod service_files;
 mod state_disk;
 #[cfg(test)]
@@ -13,6 +15,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
+pub(crate) use budget::follow_disk;
 pub use file::{FileStore, FileStoreError};
 pub use service_files::ServiceFiles;
 pub(crate) use state_disk::StateDisk;
@@ -50,6 +53,12 @@ pub trait Store: Send + Sync + 'static {
     #[doc(hidden)]
     fn state_path(&self) -> Option<PathBuf> {
         None
+    }
+
+    /// Returns whether the node serves one user's command, and so needs no disk budget.
+    #[doc(hidden)]
+    fn is_scratch(&self) -> bool {
+        false
     }
 
     /// Makes versions before 0.1.13 refuse this store, because they would ignore the cluster state. If

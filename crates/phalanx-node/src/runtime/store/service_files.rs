@@ -9,7 +9,7 @@ use redb::backends::FileBackend;
 
 use super::held_file::HeldFile;
 use super::state_disk::{Blocks, at};
-use super::{Store, permissions};
+use super::{Store, budget, permissions};
 
 /// The capacity that is assumed for a store without a path, which may be in memory.
 const VALUES_BYTES_MAX: u64 = 128 << 20;
@@ -56,7 +56,8 @@ impl ServiceFiles {
                 Box::new(FileBackend::new(file).map_err(io::Error::other)?)
             }
             None => Box::new(self.blocks(self.take_slot(number)?)?),
-        });
+        })
+        .with_reserve(self.store.state_path());
         if file.is_unused()? {
             file.clear()?;
         }
@@ -70,6 +71,17 @@ impl ServiceFiles {
             Ok(metadata) => Some(metadata.len()),
             Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some(0),
         }
+    }
+
+    /// Returns the disk space that a file occupies, or `None` if the store has no directory.
+    pub fn allocated(&self, number: u64) -> Option<u64> {
+        Some(allocated(&self.directory.as_ref()?.join(format!("{number:016x}"))).unwrap_or(0))
+    }
+
+    /// Returns the space that the node's disk budget keeps free of these files, on a disk of `total` bytes.
+    pub fn headroom(&self, total: u64) -> u64 {
+        let state = self.store.state_path().filter(|_| !self.store.is_scratch());
+        budget::headroom(total, state.as_deref().and_then(allocated))
     }
 
     /// Deletes a closed file, if it exists.
@@ -129,14 +141,23 @@ impl ServiceFiles {
     }
 }
 
+/// Returns the disk space of a file. A database is sparse, so its length overstates that.
+pub(super) fn allocated(path: &std::path::Path) -> Option<u64> {
+    #[cfg(unix)]
+    let bytes = |file: fs::Metadata| std::os::unix::fs::MetadataExt::blocks(&file) * 512;
+    #[cfg(not(unix))]
+    let bytes = |file: fs::Metadata| file.len();
+    path.metadata().ok().map(bytes)
+}
+
 #[cfg(unix)]
-fn file_system(path: &std::path::Path) -> Option<(u64, u64)> {
+pub(super) fn file_system(path: &std::path::Path) -> Option<(u64, u64)> {
     let stats = rustix::fs::statvfs(path).ok().filter(|stats| stats.f_blocks > 0)?;
     Some((stats.f_bavail.saturating_mul(stats.f_frsize), stats.f_blocks.saturating_mul(stats.f_frsize)))
 }
 
 #[cfg(not(unix))]
-fn file_system(path: &std::path::Path) -> Option<(u64, u64)> {
+pub(super) fn file_system(path: &std::path::Path) -> Option<(u64, u64)> {
     let (path, mut disks) = (std::path::absolute(path).ok()?, sysinfo::Disks::new().ok()?);
     disks.refresh(true);
     let mounts = (&disks).into_iter().filter(|disk| path.starts_with(disk.mount_point()));

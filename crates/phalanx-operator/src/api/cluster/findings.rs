@@ -14,6 +14,7 @@ use super::GetStatus;
 use super::orphans::orphaned_tasks;
 use crate::api::batches::{BatchView, ListBatches, describe_files, stalled_batches};
 use crate::api::jobs::{JobSummary, ListJobs};
+use crate::api::mqtt::ListMqttClients;
 use crate::api::schedules::{ListSchedules, ListSchedulesWithLostFiles};
 use crate::api::state::{CheckState, ClusterStateView, GetStateMetrics, ListStateLosses};
 use crate::api::topics::live_controls;
@@ -111,6 +112,12 @@ pub async fn gather(cx: &Context) -> Result<Facts, ApiError> {
         // With gossiped records or a rival group, another control node may have jobs that this one lacks.
         if !view.gossip_backend && view.cluster_state.is_some_and(has_all_jobs) {
             facts.orphaned_tasks = orphaned_tasks(&cx, &facts, &nodes).await?;
+        }
+        if facts.mqtt_log_usage().is_some()
+            && let Some(list) = query(&cx, ListMqttClients::default()).await
+        {
+            let durable = list.clients.into_iter().filter(|it| it.session.durable == Some(true));
+            facts.mqtt_queues = durable.map(|it| (it.client, it.session.queued_bytes)).collect();
         }
         facts.missing = cx.missing().await?;
     }

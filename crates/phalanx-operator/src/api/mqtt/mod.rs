@@ -46,6 +46,8 @@ pub struct MqttSessionView {
     pub session_expiry_seconds: u32,
     /// Whether the session survives a crash or restart of the control nodes. Null before version 0.1.13.
     pub durable: Option<bool>,
+    /// Whether messages for the session are refused, because its queue has outgrown its share. Null if unknown.
+    pub held: Option<bool>,
     pub subscriptions: u64,
     pub queued: u64,
     pub queued_bytes: u64,
@@ -84,6 +86,7 @@ impl MqttClientView {
             }),
             session_expiry_seconds: client.session_expiry_seconds,
             durable: None,
+            held: None,
             subscriptions: client.subscriptions,
             queued: client.queued,
             queued_bytes: client.queued_bytes,
@@ -152,15 +155,22 @@ async fn fetch_page(
     only: Option<String>,
     after: Option<String>,
 ) -> Result<Vec<MqttClientView>, Failure> {
+    let fetch = async |request| match calls.request_mqtt(node, request).await? {
+        MqttReply::Sessions(page) => Ok(page),
+        _ => Err(unexpected()),
+    };
+    let page = fetch(MqttRequest::Sessions { only: only.clone(), after: after.clone() }).await?;
+    let held = match page.iter().any(|(client, durable)| *durable && client.queued > 0) {
+        true => fetch(MqttRequest::Held { only, after }).await.ok(),
+        false => Some(Vec::new()),
+    };
     let view = |(client, durable)| {
         let mut view = MqttClientView::new(node, client);
         view.session.durable = Some(durable);
+        view.session.held = held.as_ref().map(|held| held.iter().any(|it| it.0.id == view.client));
         view
     };
-    match calls.request_mqtt(node, MqttRequest::Sessions { only, after }).await? {
-        MqttReply::Sessions(page) => Ok(page.into_iter().map(view).collect()),
-        _ => Err(unexpected()),
-    }
+    Ok(page.into_iter().map(view).collect())
 }
 
 fn not_found(client: &str) -> ApiError {

@@ -1,0 +1,96 @@
+//! Checks the control nodes' disk budgets, and names whatever is about to outgrow its share.
+
+use std::collections::BTreeMap;
+
+use super::facts::number;
+use super::{Facts, Finding, name_list};
+
+/// The usage from which a share is reported. Nothing is refused below seven eighths.
+const WARNING_RATIO: f64 = 0.75;
+
+const FILES: &str = "phalanx_batch_files_bytes";
+
+impl Facts {
+    /// Returns the nodes on which the metric `used` is close to `capacity`, and the highest percentage, if there are any.
+    fn nearly_full(&self, used: &str, capacity: &str) -> Option<(Vec<String>, f64)> {
+        let (capacities, sizes) = (self.sums(capacity, &[]), self.sums(used, &[]).into_iter());
+        let ratios =
+            sizes.filter_map(|(node, bytes)| Some((node.to_string(), bytes / capacities.get(node)?)));
+        let (nodes, ratios): (Vec<_>, Vec<_>) = ratios.filter(|(_, ratio)| *ratio > WARNING_RATIO).unzip();
+        Some((nodes, ratios.into_iter().reduce(f64::max)?.min(1.0) * 100.0))
+    }
+
+    /// Returns the percentage of the MQTT log that is in use, if it is nearly full.
+    pub(crate) fn mqtt_log_usage(&self) -> Option<f64> {
+        Some(self.nearly_full("phalanx_mqtt_log_bytes", "phalanx_mqtt_log_capacity_bytes")?.1)
+    }
+}
+
+/// Returns the names of the five largest consumers, and a sentence with their sizes.
+fn largest(sizes: &BTreeMap<String, u64>, subject: &str) -> (Vec<String>, String) {
+    let mut sizes = Vec::from_iter(sizes.iter().filter(|(_, bytes)| **bytes > 0));
+    sizes.sort_by_key(|(_, bytes)| std::cmp::Reverse(**bytes));
+    let describe =
+        |(name, bytes): (&String, &u64)| (name.clone(), format!("{name} ({} MiB)", bytes.div_ceil(1 << 20)));
+    let (names, list): (Vec<_>, Vec<_>) = sizes.into_iter().take(5).map(describe).unzip();
+    (
+        names,
+        if list.is_empty() { String::new() } else { format!(" The largest {subject}: {}.", list.join(", ")) },
+    )
+}
+
+pub(super) fn reserve(facts: &Facts) -> Vec<Finding> {
+    let nodes = facts.nodes_where("phalanx_disk_reserve_in_use", &[], |value| value > 0.0);
+    let description = format!(
+        "The data directory's disk is full on {}, except for the reserve for elections, cancelling and deleting.",
+        name_list(&nodes)
+    );
+    let remedy = "Free space on that disk, enlarge it, or remove batches with `phalanx batch rm`. No restart is needed.";
+    Vec::from_iter(
+        (!nodes.is_empty()).then(|| Finding::new("disk-reserve-in-use", nodes, description, remedy)),
+    )
+}
+
+pub(super) fn batch_files(facts: &Facts) -> Vec<Finding> {
+    let Some((nodes, percent)) = facts.nearly_full(FILES, "phalanx_batch_files_capacity_bytes") else {
+        return Vec::new();
+    };
+    let (families, mut sizes) = (facts.metrics.values().flatten(), BTreeMap::<String, u64>::new());
+    for series in families.filter(|family| family.name == FILES).flat_map(|family| &family.series) {
+        let bytes = sizes.entry(series.labels.concat()).or_default();
+        *bytes = (number(&series.value) as u64).max(*bytes);
+    }
+    let (_, users) = largest(&sizes, "users");
+    let description = format!(
+        "The files of batches take {percent:.0}% of their disk space on {}.{users}",
+        name_list(&nodes)
+    );
+    let remedy = "Remove old batches with `phalanx batch rm`, free disk space, or add storage workers. The largest \
+         user's batches are held back first.";
+    vec![Finding::new("batch-files-nearly-full", nodes, description, remedy)]
+}
+
+pub(super) fn batch_state(facts: &Facts) -> Vec<Finding> {
+    let finding = |(_, percent)| {
+        let description = format!(
+            "Batches take {percent:.0}% of their share of the cluster state. At 100%, new batches are refused."
+        );
+        let remedy =
+            "Remove old batches with `phalanx batch rm`, or raise `state-quota` on every control node.";
+        Finding::new("batch-state-nearly-full", Vec::new(), description, remedy)
+    };
+    Vec::from_iter(
+        facts.nearly_full("phalanx_batch_state_bytes", "phalanx_batch_state_capacity_bytes").map(finding),
+    )
+}
+
+pub(super) fn mqtt_log(facts: &Facts) -> Vec<Finding> {
+    let Some(percent) = facts.mqtt_log_usage() else { return Vec::new() };
+    let (clients, queues) = largest(&facts.mqtt_queues, "queues");
+    let description = format!(
+        "Messages for persistent MQTT sessions take {percent:.0}% of their space. From 88%, messages for the sessions \
+         with long queues are refused.{queues}"
+    );
+    let remedy = "Reconnect those clients, delete abandoned sessions with `phalanx mqtt kick`, or raise `state-quota`.";
+    vec![Finding::new("mqtt-log-nearly-full", clients, description, remedy)]
+}
