@@ -4,6 +4,8 @@ use phalanx_base::NodeId;
 use phalanx_jobs::items::BatchId;
 use serde::{Deserialize, Serialize};
 
+use crate::backup_model::{Audit, AuditCursor, BackupRequest};
+
 /// A request about the storage of files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageRequest {
@@ -15,6 +17,17 @@ pub enum StorageRequest {
     Workers,
     /// Changes the list of storage workers. Returns `Done`.
     Change(NodeId, WorkerChange),
+    /// A step of a backup or restore, whose response is not a [`StorageResponse`].
+    Backup(BackupRequest),
+    /// Returns the next part of the `Audit` of a batch or pipeline, for a backup.
+    Audit(BatchId, AuditCursor),
+    /// Returns the size of the caller's result `Cache`.
+    Cache {
+        /// Whether to select the caches of all users, which only an admin may do.
+        is_for_all: bool,
+        /// Whether to remove the results afterwards.
+        clears: bool,
+    },
 }
 
 /// A change of the list of storage workers.
@@ -37,6 +50,23 @@ pub enum StorageResponse {
     Files(StoredFiles),
     /// The storage workers, and whether new files go to them.
     Workers(Vec<StorageWorker>, bool),
+    /// The outcome of one part of an audit.
+    Audit(Audit),
+    /// The selected users that have cached results.
+    Cache(Vec<CacheUsage>),
+}
+
+/// The size of one user's result cache.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheUsage {
+    /// The user.
+    pub owner: String,
+    /// The number of entries.
+    pub entries: u64,
+    /// The size of all replicas, including what batches share.
+    pub bytes: u64,
+    /// Whether a node has not answered.
+    pub is_partial: bool,
 }
 
 /// The files of a batch or pipeline.

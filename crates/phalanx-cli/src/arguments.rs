@@ -16,9 +16,9 @@ use crate::command::exec;
 #[cfg(feature = "kv")]
 use crate::command::kv;
 use crate::command::{
-    audit, batch, certificate, change, completion, config, data, debug, dev, discover, doctor, events, init,
-    invite, job, man, mqtt, node, schedule, secret, service, snapshot, state, status, task, token, top,
-    topic, ui, vault, version,
+    audit, backup, batch, certificate, change, completion, config, data, debug, dev, discover, doctor,
+    events, init, invite, job, man, mqtt, node, schedule, secret, service, snapshot, state, status, task,
+    token, top, topic, ui, vault, version,
 };
 use crate::config::ConfigArguments;
 
@@ -108,7 +108,9 @@ pub(crate) enum Command {
     State(Box<state::Arguments>),
     /// Restore the cluster state's quorum after most voters are lost for good
     Recover(state::Recover),
-    /// Save or restore the cluster state
+    /// Save, verify or restore the cluster state with its files
+    Backup(backup::Arguments),
+    /// Save or restore the cluster state without its files
     Snapshot(snapshot::Arguments),
     /// Create an invitation for an operator or a worker, or a join token for several workers
     #[command(subcommand)]

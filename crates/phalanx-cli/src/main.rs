@@ -105,6 +105,7 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Remove(arguments) => arguments.run().await,
         Command::State(arguments) => arguments.run().await,
         Command::Recover(arguments) => arguments.run().await,
+        Command::Backup(arguments) => arguments.run().await,
         Command::Snapshot(arguments) => arguments.run().await,
         Command::Secret(arguments) => arguments.run().await,
         Command::Invite(arguments) => arguments.run().await,

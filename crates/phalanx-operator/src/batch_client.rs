@@ -11,7 +11,8 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, Shared, select_ok, try_join};
 use phalanx::{Address, BatchError, BatchErrorKind, Batches, SystemEntropy};
 use phalanx_batch::internal::{
-    ArtifactRequest, Backend, Pipe, PipeError, Request, Response, with_direct_transfers,
+    ArtifactRequest, Backend, BackupRequest, Pipe, PipeError, Request, Response, StorageRequest,
+    with_direct_transfers,
 };
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
@@ -379,6 +380,7 @@ impl Backend for Dispatcher {
             Request::PutChunk(..)
             | Request::GetChunk(..)
             | Request::Route(_)
+            | Request::Storage(StorageRequest::Backup(BackupRequest::Get(..) | BackupRequest::Put(..)))
             | Request::Artifact { request: ArtifactRequest::Put(_), .. } => Box::pin(self.transfer(request)),
             // After an upload, the bulk connection is idle and has the larger congestion window.
             Request::Add { is_last: true, .. } if self.has_bulk_pipe() => Box::pin(self.transfer(request)),

@@ -18,8 +18,8 @@ use crate::{JobDetails, Operated, Visitor};
 const SECRET: &str = "secret";
 
 /// The changes that a login may make in another history: those that choose a history, and saving a snapshot.
-const HISTORY_ACTIONS: [&str; 5] =
-    ["recover_state", "restore_snapshot", "keep_state", "merge_state", "save_snapshot"];
+const HISTORY_ACTIONS: [&str; 6] =
+    ["recover_state", "restore_snapshot", "restore_backup", "keep_state", "merge_state", "save_snapshot"];
 
 /// The authenticated operator behind a request.
 #[derive(Debug, Clone)]

@@ -30,6 +30,26 @@ impl<'a> References<'a> {
 
     /// Adds everything that has neither expired nor been released.
     pub(super) async fn add_live(&mut self, group: &Group) -> Result<(), BatchError> {
+        self.add_unpaged().await?;
+        for (series, positions, with_files) in self.live_pages(group) {
+            self.add_pages(series, positions, with_files).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the arguments of [`add_pages`](Self::add_pages) for the live items and results.
+    pub(super) fn live_pages(&self, group: &Group) -> [(Series, Range<u64>, bool); 2] {
+        let Stored { entry, archive, root, fed, .. } = self.stored;
+        // A schedule's template holds the other items of a run, like its uploads.
+        let items = if root.template.is_some() { fed.items } else { entry.header.items };
+        [
+            (Series::Items, archive.floors[1]..items, !group.has_released_input(self.stored)),
+            (Series::Results, archive.floors[0]..entry.progress.pages, !group.is_released(self.id)),
+        ]
+    }
+
+    /// Adds the uploads, the checkpoints, the list of inputs and the stopped attempts.
+    pub(super) async fn add_unpaged(&mut self) -> Result<(), BatchError> {
         let (catalog, id, Stored { entry, archive, root, .. }) = (self.catalog, self.id, self.stored);
         for spec in [&root.spec, &entry.header.spec] {
             if root.template.is_some() && spec.uploads() == root.spec.uploads() {
@@ -57,11 +77,7 @@ impl<'a> References<'a> {
             self.add(&content).await?;
             self.add_attempt(decode::<ItemResult>(&catalog.fetch(id, content).await?)?.end, true).await?;
         }
-        // A schedule's template holds the other items of a run, like its uploads.
-        let items = if root.template.is_some() { self.stored.fed.items } else { entry.header.items };
-        self.add_pages(Series::Items, archive.floors[1]..items, !group.has_released_input(self.stored))
-            .await?;
-        self.add_pages(Series::Results, archive.floors[0]..entry.progress.pages, !group.is_released(id)).await
+        Ok(())
     }
 
     /// Adds pages and their contents. The files that steps pass to each other are added only `with_files`.

@@ -75,6 +75,15 @@ impl Replicas {
         hashes
     }
 
+    /// Returns those of `hashes` that no responding control node or storage worker has.
+    pub(super) async fn unlisted(&self, holder: BatchId, mut hashes: Vec<ChunkHash>) -> Vec<ChunkHash> {
+        let mut nodes = alive(&self.network.members());
+        nodes.extend(self.network.workers().into_iter().map(|worker| worker.node));
+        let lacking = self.lacking(&nodes, &Request::Compare(holder, hashes.clone()), REQUEST_TIMEOUT).await;
+        hashes.retain(|hash| lacking.copies(&nodes, hash) == 0);
+        hashes
+    }
+
     /// Links chunks of `sources` to `holder`. Returns those that are not as durable there as after a put.
     pub(super) async fn link(
         &self,

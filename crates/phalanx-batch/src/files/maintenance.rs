@@ -38,6 +38,8 @@ pub(super) trait Context: Send + Sync {
     fn batches(&self) -> BTreeMap<BatchId, Option<String>>;
     /// Returns whether [`batches`](Self::batches) now reflects everything that was committed before this call.
     fn catch_up(&self) -> BoxFuture<'_, bool>;
+    /// Returns those of `holders` that no running backup or restore needs.
+    fn without_hold(&self, holders: BTreeSet<BatchId>) -> BoxFuture<'_, BTreeSet<BatchId>>;
     /// Deletes a batch's objects from a data set, and returns whether all are gone.
     fn remove_objects<'a>(&'a self, set: &'a str, batch: BatchId) -> BoxFuture<'a, bool>;
     fn now_ms(&self) -> u64;
@@ -210,7 +212,15 @@ pub(super) async fn confirmed_plan(
         return Some(Vec::new());
     }
     // A chunk can arrive before the local replica shows its batch, and the replica may change its group meanwhile.
-    (group.is_some() && cx.catch_up().await).then(steps).filter(|_| replicas.network.group() == group)
+    let mut confirmed = (group.is_some() && cx.catch_up().await).then(steps)?;
+    let removed = doomed(&confirmed);
+    if !removed.is_empty() {
+        let free = cx.without_hold(removed).await;
+        // A restore may have just ended its hold, and added the holders.
+        confirmed = cx.catch_up().await.then(steps)?;
+        confirmed.retain(|(batch, step)| !matches!(step, Step::Delete) || free.contains(batch));
+    }
+    (replicas.network.group() == group).then_some(confirmed)
 }
 
 pub(super) fn doomed(steps: &[(BatchId, Step)]) -> BTreeSet<BatchId> {

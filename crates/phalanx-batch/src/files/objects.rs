@@ -5,10 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream::{self, TryStreamExt};
 use phalanx_data::{Cluster, DataError, DataSet, Refusal, SetName};
-use phalanx_jobs::items::BatchId;
+use phalanx_jobs::items::{BatchId, ChunkHash};
 
 use super::input_requests::not_an_item;
 use super::transfer::{Transfer, check_size};
+use crate::artifact_model::HASHES_MAX;
 use crate::error::{BatchError, BatchErrorKind};
 
 /// The number of objects that are deleted concurrently.
@@ -94,4 +95,39 @@ pub(super) async fn remove(cluster: Arc<dyn Cluster>, set: &str, batch: BatchId)
     });
     let remove = |name: phalanx_data::ObjectName| async move { set.remove(name.as_str()).await.map(drop) };
     Box::pin(objects.try_for_each_concurrent(REMOVALS_IN_FLIGHT, remove)).await
+}
+
+/// Returns the next page of a batch's chunks whose hexadecimal hashes start with `start`.
+pub(super) async fn list(
+    cluster: Arc<dyn Cluster>,
+    set: &str,
+    batch: BatchId,
+    start: &str,
+    after: Option<ChunkHash>,
+) -> Result<Vec<ChunkHash>, BatchError> {
+    let (set, prefix) = (open(cluster, set).map_err(classify)?, format!("batches/{batch}/"));
+    let after =
+        after.map(|hash| phalanx_data::ObjectName::new(&format!("{prefix}{}", blake3::Hash::from(hash))));
+    let after = after.transpose().map_err(BatchError::invalid)?;
+    let listing = Box::pin(set.list_after(&format!("{prefix}{start}"), after.as_ref())).await;
+    let (mut listing, mut hashes) = (listing.map_err(classify)?.expecting(HASHES_MAX), Vec::new());
+    while hashes.len() < HASHES_MAX
+        && let Some(object) = Box::pin(listing.try_next()).await.map_err(classify)?
+    {
+        let name = object.name.as_str().strip_prefix(&prefix).unwrap_or_default();
+        hashes.extend(blake3::Hash::from_hex(name).map(ChunkHash::from));
+    }
+    Ok(hashes)
+}
+
+/// Checks that a chunk exists, without reading all of it.
+pub(super) async fn probe(
+    cluster: Arc<dyn Cluster>,
+    set: &str,
+    batch: BatchId,
+    hash: ChunkHash,
+) -> Result<(), BatchError> {
+    let (set, name) =
+        (open(cluster, set).map_err(classify)?, format!("batches/{batch}/{}", blake3::Hash::from(hash)));
+    Box::pin(set.open(&name)).await.map(drop).map_err(classify)
 }

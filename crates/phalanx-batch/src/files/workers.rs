@@ -114,10 +114,11 @@ impl Files {
         Ok(())
     }
 
-    async fn check_candidate(&self, node: &NodeId) -> Result<(), BatchError> {
+    /// Fails unless all control nodes are later than 0.1.13, which `features` need.
+    pub(super) async fn require_upgrade(&self, features: &str) -> Result<(), BatchError> {
         // A new cluster has no state before its first write, and learns its nodes' versions only after that.
         if self.state.group().is_none() {
-            let nothing = Write::new().if_revision(TABLE, node.as_str(), None).delete(TABLE, node.as_str());
+            let nothing = Write::new().if_revision(TABLE, features, None).delete(TABLE, features);
             self.director.records.commit(nothing).await.map_err(BatchError::unavailable)?;
         }
         let deadline = Instant::now() + UPGRADE_TIMEOUT;
@@ -125,9 +126,14 @@ impl Files {
             sleep(UPGRADE_TIMEOUT / 50).await;
         }
         if !self.is_upgraded() {
-            let message = "storage workers need control nodes later than 0.1.13; upgrade all of them";
+            let message = format!("{features} need control nodes later than 0.1.13; upgrade all of them");
             return Err(BatchError::new(BatchErrorKind::Unsupported, message));
         }
+        Ok(())
+    }
+
+    async fn check_candidate(&self, node: &NodeId) -> Result<(), BatchError> {
+        self.require_upgrade("storage workers").await?;
         let problem = match self.director.inventory(node).await {
             None => "it is not connected, or its configuration lacks `store-files`",
             Some(inventory) if inventory.bytes_max.is_none() => "it is a control node",

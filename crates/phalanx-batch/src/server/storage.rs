@@ -70,9 +70,22 @@ impl Session {
                 catalog.group(id)?.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;
                 catalog.abandon(id).await.map(|()| StorageResponse::Done)?
             }
+            StorageRequest::Cache { is_for_all, clears } => self.cache(is_for_all, clears).await?,
             StorageRequest::Workers => {
                 catalog.refresh().await?;
                 StorageResponse::Workers(files.describe_workers().await, !files.storage_workers().is_empty())
+            }
+            StorageRequest::Backup(request) if self.principal.is_admin() => {
+                return files.serve_backup(request).await;
+            }
+            StorageRequest::Audit(id, cursor) if self.principal.is_admin() => {
+                StorageResponse::Audit(catalog.audit(id, cursor).await?)
+            }
+            StorageRequest::Backup(_) | StorageRequest::Audit(..) => {
+                return Err(BatchError::new(
+                    BatchErrorKind::Denied,
+                    "only an admin may save or restore a backup",
+                ));
             }
             StorageRequest::Change(..) if !self.principal.is_admin() => {
                 return Err(BatchError::new(
@@ -84,6 +97,22 @@ impl Session {
                 files.change_worker(&node, change).await.map(|()| StorageResponse::Done)?
             }
         }))
+    }
+
+    async fn cache(&self, is_for_all: bool, clears: bool) -> Result<StorageResponse, BatchError> {
+        if is_for_all && !self.principal.is_admin() {
+            return Err(BatchError::new(
+                BatchErrorKind::Denied,
+                "only an admin may select the caches of all users",
+            ));
+        }
+        self.parts.catalog.catch_up().await?;
+        let owner = (!is_for_all).then(|| self.principal.name());
+        let usage = self.parts.files.cache_usage(owner).await;
+        if clears {
+            self.parts.files.clear_cache(owner).await?;
+        }
+        Ok(StorageResponse::Cache(usage))
     }
 
     async fn describe_files(&self, id: BatchId) -> Result<StoredFiles, BatchError> {
@@ -112,8 +141,14 @@ impl Session {
         entry: &Entry,
         sample: &mut BTreeSet<ChunkHash>,
     ) -> Result<(), BatchError> {
-        let spread =
-            |count: u64| count.checked_sub(1).map_or_else(BTreeSet::new, |last| [0, last / 2, last].into());
+        let spread = |first: u64, end: u64| {
+            BTreeSet::from_iter(
+                (first < end).then(|| [first, first.midpoint(end), end - 1]).into_iter().flatten(),
+            )
+        };
+        let (catalog, expired) = (&self.parts.catalog, entry.header.expired);
+        let group = catalog.group(entry.header.spec.group_id(id))?;
+        let has_inputs = entry.template.is_none() && !group.has_released_input(&*catalog.get(id)?);
         let (spec, mut large) = (&entry.header.spec, Vec::new());
         let mut add = |content: &Content| {
             if let Content::Stored { len, hash } = *content
@@ -130,12 +165,12 @@ impl Session {
             uploads.shared.iter().chain([&uploads.tree]).for_each(&mut add);
         }
         // The inputs of a schedule's run belong to its template.
-        for index in spread(if entry.template.is_none() { entry.header.items } else { 0 }) {
+        for index in spread(expired.items, if has_inputs { entry.header.items } else { 0 }) {
             if let (_, Items::List(items)) = self.parts.catalog.items(id, index).await? {
-                items.iter().filter_map(|item| item.file.as_ref()).for_each(&mut add);
+                items.iter().flat_map(|item| spec.layout().contents(item)).for_each(|file| add(&file));
             }
         }
-        for page in spread(entry.progress.pages) {
+        for page in spread(expired.pages, if group.is_released(id) { 0 } else { entry.progress.pages }) {
             for result in self.parts.catalog.results(id, page).await? {
                 add(&result.end.output);
                 result.end.files.iter().for_each(|file| add(&file.content));

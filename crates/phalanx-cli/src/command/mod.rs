@@ -1,6 +1,7 @@
 //! The CLI's commands, with one module per noun.
 
 pub(crate) mod audit;
+pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod call;
 pub(crate) mod certificate;

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use phalanx_operator::api::Context;
 use phalanx_operator::api::state::snapshots::{self, SnapshotFileView};
 
+use super::backup::manifest::{References, list_names};
 use crate::exit::Failure;
 use crate::output::{FormatArguments, plural, print};
 use crate::target::Target;
@@ -24,7 +25,8 @@ enum Command {
     /// Save a consistent copy of the cluster state to a file
     #[command(after_help = "\
 The file is not encrypted, and includes job specs and application data. Only its owner can read it. An existing \
-file is replaced once the new one is complete.
+file is replaced once the new one is complete. A snapshot lacks the files of batches, schedules and artifacts; \
+`phalanx backup save` includes them.
 Example: phalanx snapshot save backup.snap")]
     Save {
         /// The file to write
@@ -64,12 +66,14 @@ impl Arguments {
             )),
             Command::Save { file, stale, target, format } => {
                 let saved = save(&target.context().await?, stale, &file).await?;
+                warn_of_omitted_files(&file);
                 format.print(&saved, |saved| print(&format!("saved {}\n", describe(saved))))
             }
             Command::Restore { file, force, target, format } => {
                 let opened = File::open(&file)
                     .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
                 let restored = snapshots::restore(&target.context().await?, force, opened).await?;
+                warn_of_omitted_files(&file);
                 format.print(&restored, |it| print(&format!("restored {}\n", describe(&it.snapshot))))
             }
         }
@@ -95,6 +99,18 @@ async fn save(cx: &Context, stale: bool, path: &Path) -> Result<SnapshotFileView
     saved.and_then(|saved| publish().map(|()| saved).map_err(failed)).inspect_err(|_| {
         let _ = fs::remove_file(&partial);
     })
+}
+
+fn warn_of_omitted_files(path: &Path) {
+    let names = match References::read(path) {
+        Ok(references) if references.holders.is_empty() => return,
+        Ok(references) => format!(" ({})", list_names(references.holders.iter().map(|holder| &holder.name))),
+        Err(_) => String::new(),
+    };
+    errln!(
+        "warning: a snapshot lacks the files of batches, schedules and artifacts{names}, and the older results of \
+         large batches; `phalanx backup` saves and restores them too"
+    );
 }
 
 fn describe(snapshot: &SnapshotFileView) -> String {

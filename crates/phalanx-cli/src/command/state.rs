@@ -48,7 +48,7 @@ Example: phalanx state strict")]
     /// Create an empty cluster state on a control node that waits for one
     #[command(after_help = "\
 Refused if a reachable node has state. If an unreachable one has, this starts a second history. To start from a \
-backup, run `phalanx snapshot restore` instead.
+backup, run `phalanx backup restore` or `phalanx snapshot restore` instead.
 Example: phalanx state create")]
     Create {
         #[command(flatten)]

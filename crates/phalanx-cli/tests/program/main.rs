@@ -10,6 +10,8 @@
 mod agents;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod artifacts;
+#[cfg(feature = "process")]
+mod backups;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod batches;
 #[cfg(all(feature = "kv", feature = "files", feature = "process", feature = "wasm"))]
@@ -50,6 +52,8 @@ mod jobs;
 mod json_logs;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod kv;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod result_cache;
 #[cfg(feature = "process")]
 mod local_files;
 mod logs;
@@ -92,6 +96,8 @@ mod standalone;
 mod state;
 mod state_procedures;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod step_inputs;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod stored;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod tables;
@@ -100,6 +106,8 @@ mod terminals;
 mod topics;
 #[cfg(all(feature = "kv", feature = "files", feature = "process", feature = "otlp"))]
 mod traces;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod variant_calling;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod verdicts;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

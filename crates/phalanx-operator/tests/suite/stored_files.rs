@@ -54,7 +54,11 @@ async fn hash_neither_reveals_nor_grants_another_users_file() {
             BatchErrorKind::Storage
         );
         assert_denied(other.call(Request::Link(BatchId(1), vec![hash])).await);
+        let link = phalanx_batch::internal::BackupRequest::Link(id, vec![BatchId(1)], vec![hash]);
+        assert_denied(ann.call(Request::Storage(StorageRequest::Backup(link))).await);
         assert_denied(other.call(Request::Storage(StorageRequest::Abandon(BatchId(1)))).await);
+        let clear_all = StorageRequest::Cache { is_for_all: true, clears: true };
+        assert_denied(other.call(Request::Storage(clear_all)).await);
     }
     assert_denied(
         ann.call(Request::Storage(StorageRequest::Change("w".parse().unwrap(), WorkerChange::Add))).await,

@@ -162,3 +162,42 @@ fn storage_workers_are_repaired_and_retired() {
         model.assert_readable().await;
     });
 }
+
+#[test]
+fn hold_keeps_removed_and_restored_files_until_it_expires() {
+    use phalanx_batch::internal::{BackupRequest, FileHolder, Hold};
+    for (role, storage_workers) in [("control", 0), ("worker", 3)] {
+        Model::run(storage_workers, async |mut model| {
+            let request = |request| Request::Storage(StorageRequest::Backup(request));
+            let holder =
+                |id| FileHolder { id, name: String::new(), owner: Some(String::new()), data_set: None };
+            model.submit([0].into()).await;
+            model.submit([1].into()).await;
+            let (saved, restored) = (model.batches[0].0.id(), phalanx_jobs::items::BatchId(7));
+            let hold = Hold { id: 1, is_restore: false, holders: Some([saved, restored].into()) };
+            model.call(request(BackupRequest::Begin(hold.clone()))).await.unwrap();
+            model.call(request(BackupRequest::Put(holder(restored), file(2)))).await.unwrap();
+            model.remove(0).await;
+            model.remove(0).await;
+            model.cluster.sleep(170 * SECOND).await;
+            assert_eq!(model.copies(role, 1..=3), [(0, 3), (2, 3)].into());
+
+            let list = request(BackupRequest::List(holder(saved), None));
+            model.crash(&format!("{role}-3"), false, 90);
+            model.cluster.sleep(SECOND).await;
+            assert_eq!(
+                model.call(list.clone()).await,
+                Ok(Response::Hashes(vec![blake3::hash(&file(0)).into()]))
+            );
+            if storage_workers > 0 {
+                model.crash("worker-2", false, 90);
+                model.cluster.sleep(SECOND).await;
+                assert_eq!(model.call(list).await.unwrap_err().kind(), BatchErrorKind::Unavailable);
+            }
+            model.cluster.sleep(420 * SECOND).await;
+            assert_eq!(model.copies(role, 1..=3), BTreeMap::new());
+            let renewed = model.call(request(BackupRequest::Renew(hold))).await;
+            assert_eq!(renewed.unwrap_err().kind(), BatchErrorKind::NotFound);
+        });
+    }
+}

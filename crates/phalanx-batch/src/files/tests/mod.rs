@@ -126,6 +126,10 @@ impl Context for World {
         ready(has_quorum).boxed()
     }
 
+    fn without_hold(&self, holders: BTreeSet<BatchId>) -> BoxFuture<'_, BTreeSet<BatchId>> {
+        ready(holders).boxed()
+    }
+
     fn remove_objects<'a>(&'a self, set: &'a str, _: BatchId) -> BoxFuture<'a, bool> {
         self.emptied_sets.lock().unwrap().push(set.to_owned());
         ready(true).boxed()

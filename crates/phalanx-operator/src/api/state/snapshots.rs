@@ -6,7 +6,9 @@ use std::io::{self, Read, Seek, Write};
 use phalanx::Control;
 use phalanx::OperatorRole::Admin;
 use phalanx_base::hex;
-use phalanx_consensus::internal::{RestoreRules, SnapshotDecoder, SnapshotError, SnapshotInfo};
+use phalanx_consensus::internal::{
+    RestoreRules, SnapshotDecoder, SnapshotEncoder, SnapshotError, SnapshotInfo,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +16,7 @@ use crate::api::{ApiOperation, Context, Method, Spec};
 use crate::forms::{ApiError, Code, time};
 
 /// The keys whose current values a restore keeps, so that a revoked credential stays revoked, no
-/// provisioned machine is forgotten, a drained worker stays drained, a batch keeps its name, and no tick of a
+/// provisioned machine or storage worker is forgotten, a drained worker stays drained, a batch keeps its name, and no tick of a
 /// schedule fires again.
 const KEPT: &[&str] = &[
     "core/passports/",
@@ -25,18 +27,24 @@ const KEPT: &[&str] = &[
     "core/vault/",
     "batch-name/",
     SCHEDULES,
+    STORAGE_WORKERS,
 ];
 
 const SCHEDULES: &str = "schedule/";
+const STORAGE_WORKERS: &str = "core/file-stores/";
+
+/// The prefix of the keys of data sets.
+pub const DATA_SETS: &str = "core/data-sets/";
 
 /// The objects whose records describe tasks or replicas that exist now, by prefix and noun. Older records would
 /// repeat finished work or lose replicas, and deleting an object would leave orphans.
-const LIVE: &[(&str, &str)] = &[("core/jobs/", "job"), ("core/data-sets/", "data set"), ("batch/", "batch")];
+const LIVE: &[(&str, &str)] = &[("core/jobs/", "job"), (DATA_SETS, "data set"), ("batch/", "batch")];
 
 /// The size of an uploaded piece. In hexadecimal, it fits in one request.
 const PIECE_BYTES: usize = 31 << 10;
 
-/// Take a snapshot of the cluster state, and get the first piece of its file.
+/// Take a snapshot of the cluster state, and get the first piece of its file. A snapshot lacks the files of
+/// batches, schedules and artifacts.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SaveSnapshot {
@@ -86,10 +94,13 @@ pub struct StagedSnapshot {
 pub struct RestoreSnapshot {
     /// The cursor of the last piece.
     pub cursor: String,
+    /// Omit the warning about missing files, because they have been restored from a backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_files: bool,
 }
 
 /// The description of a snapshot file.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SnapshotFileView {
     pub cluster: String,
     /// When the snapshot was taken.
@@ -163,7 +174,7 @@ impl ApiOperation for RestoreSnapshot {
         let (info, revision) = consensus.finish_restore(parse_cursor(&self.cursor)?, rules).await?;
         let restored: Vec<String> =
             schedule_names(cx.control()?).await.difference(&existing).cloned().collect();
-        if !restored.is_empty() {
+        if !restored.is_empty() && !self.has_files {
             cx.warn(format!(
                 "a snapshot has no uploads or input files; apply each restored schedule that uses any again: {}",
                 restored.join(", ")
@@ -232,6 +243,36 @@ pub async fn save(cx: &Context, stale: bool, mut file: impl Write) -> Result<Sna
     }
 }
 
+/// Verifies the snapshot in `file`, and passes its entries to `visit`. Blocks.
+///
+/// # Errors
+/// Fails if the file is invalid, or `visit` fails.
+pub fn scan(
+    file: impl Read,
+    visit: impl FnMut(&str, &[u8]) -> Result<(), ApiError>,
+) -> Result<SnapshotFileView, ApiError> {
+    decode(file, visit).map(Into::into)
+}
+
+fn decode(
+    mut file: impl Read,
+    mut visit: impl FnMut(&str, &[u8]) -> Result<(), ApiError>,
+) -> Result<SnapshotInfo, ApiError> {
+    let (mut buffer, mut decoder, mut visited) = (vec![0; PIECE_BYTES], SnapshotDecoder::default(), Ok(()));
+    while let length @ 1.. = file.read(&mut buffer).map_err(unreadable)? {
+        for (key, value) in decoder.push(&buffer[..length])? {
+            visited = visited.and_then(|()| visit(&key, &value));
+        }
+    }
+    // A wrong checksum explains an invalid entry, so it is reported first.
+    visited.and(Ok(decoder.finish()?))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
+fn unreadable(error: io::Error) -> ApiError {
+    ApiError::failed(format!("cannot read the snapshot: {error}"))
+}
+
 /// Verifies the snapshot in `file`, uploads it and restores it. Blocks while it reads.
 ///
 /// # Errors
@@ -239,24 +280,50 @@ pub async fn save(cx: &Context, stale: bool, mut file: impl Write) -> Result<Sna
 pub async fn restore(
     cx: &Context,
     force: bool,
-    mut file: impl Read + Seek,
+    file: impl Read + Seek,
 ) -> Result<RestoredSnapshot, ApiError> {
-    let failed = |error: io::Error| ApiError::failed(format!("cannot read the snapshot: {error}"));
-    let (mut buffer, mut decoder) = (vec![0; PIECE_BYTES], SnapshotDecoder::default());
-    while let length @ 1.. = file.read(&mut buffer).map_err(failed)? {
-        decoder.push(&buffer[..length])?;
+    cx.invoke(RestoreSnapshot { cursor: stage(cx, force, file, |_| true).await?, has_files: false }).await
+}
+
+/// Like [`restore`], once the snapshot's files are on the current nodes. Omits its storage workers, which may be gone.
+///
+/// # Errors
+/// Fails like [`restore`].
+pub async fn restore_backup(
+    cx: &Context,
+    force: bool,
+    file: impl Read + Seek,
+) -> Result<RestoredSnapshot, ApiError> {
+    let cursor = stage(cx, force, file, |key| !key.starts_with(STORAGE_WORKERS)).await?;
+    cx.invoke(RestoreSnapshot { cursor, has_files: true }).await
+}
+
+/// Verifies a snapshot, uploads its selected keys, and returns the last cursor.
+async fn stage(
+    cx: &Context,
+    force: bool,
+    mut file: impl Read + Seek,
+    is_selected: fn(&str) -> bool,
+) -> Result<String, ApiError> {
+    let send = |mut cursor, bytes: Vec<u8>| async move {
+        for piece in bytes.chunks(PIECE_BYTES) {
+            cursor =
+                Some(cx.invoke(StageSnapshot { cursor, data_hex: hex::encode(piece), force }).await?.cursor);
+        }
+        Ok::<_, ApiError>(cursor)
+    };
+    let info = decode(&mut file, |_, _| Ok(()))?;
+    file.rewind().map_err(unreadable)?;
+    let mut encoder = SnapshotEncoder::new(&info.cluster, info.unix_ms, info.revision);
+    let (mut buffer, mut decoder, mut cursor) = (vec![0; 32 * PIECE_BYTES], SnapshotDecoder::default(), None);
+    while let length @ 1.. = file.read(&mut buffer).map_err(unreadable)? {
+        for (key, value) in decoder.push(&buffer[..length])?.iter().filter(|(key, _)| is_selected(key)) {
+            encoder.entry(key, value);
+        }
+        cursor = send(cursor, encoder.take()).await?;
     }
     decoder.finish()?;
-    file.rewind().map_err(failed)?;
-    let mut cursor = None;
-    while let length @ 1.. = file.read(&mut buffer).map_err(failed)? {
-        cursor = Some(
-            cx.invoke(StageSnapshot { cursor, data_hex: hex::encode(&buffer[..length]), force })
-                .await?
-                .cursor,
-        );
-    }
-    cx.invoke(RestoreSnapshot { cursor: cursor.ok_or(SnapshotError::Truncated)? }).await
+    Ok(send(cursor, encoder.finish()).await?.ok_or(SnapshotError::Truncated)?)
 }
 
 impl From<SnapshotInfo> for SnapshotFileView {

@@ -40,7 +40,7 @@ async fn only_an_admin_repairs_the_state_or_reads_conflicts() {
             cx.invoke(StageSnapshot { cursor: None, data_hex: String::new(), force: false })
                 .await
                 .unwrap_err(),
-            cx.invoke(RestoreSnapshot { cursor: "1".into() }).await.unwrap_err(),
+            cx.invoke(RestoreSnapshot { cursor: "1".into(), has_files: false }).await.unwrap_err(),
         ];
         assert!(errors.iter().all(|error| error.code == Code::Denied), "{errors:?}");
     }

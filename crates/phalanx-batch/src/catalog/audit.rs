@@ -1,0 +1,61 @@
+//! Checks that the chunks to which a batch or pipeline refers exist, in parts that fit the time of a request.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use phalanx_jobs::items::BatchId;
+use tokio::time::{Instant, timeout};
+
+use super::archive::Series;
+use super::references::References;
+use super::{Catalog, Group, Phase};
+use crate::backup_model::{Audit, AuditCursor};
+use crate::error::{BatchError, BatchErrorKind};
+
+/// The time and the number of chunks after which a request starts no further part.
+const REQUEST_MAX: (Duration, usize) = (Duration::from_secs(2), 2_048);
+
+/// The time limit of a request. A client gives up on a node that is silent for much longer.
+const TIMEOUT: Duration = Duration::from_secs(25);
+
+impl Catalog {
+    pub(crate) async fn audit(&self, holder: BatchId, cursor: AuditCursor) -> Result<Audit, BatchError> {
+        self.catch_up().await?;
+        let group = self.group(holder)?;
+        let header = &group.first().header;
+        // These batches may refer to files that their clients have not sent.
+        if header.phase == Phase::Submitting || group.is_abandoned() || header.spec.lease.is_some() {
+            return Ok(Audit::Complete);
+        }
+        match timeout(TIMEOUT, Box::pin(self.audit_parts(&group, cursor))).await {
+            Ok(Err(error)) if error.kind() == BatchErrorKind::Storage => Ok(Audit::Missing),
+            Ok(Ok(audit)) => Ok(audit),
+            Ok(Err(_)) | Err(_) => Ok(Audit::Unknown),
+        }
+    }
+
+    async fn audit_parts(&self, group: &Group, mut cursor: AuditCursor) -> Result<Audit, BatchError> {
+        let (started, mut chunks) = (Instant::now(), BTreeSet::new());
+        while started.elapsed() < REQUEST_MAX.0
+            && chunks.len() < REQUEST_MAX.1
+            && let Some((id, stored)) = group.members.get(cursor.member)
+        {
+            let mut references = References { catalog: self, id: *id, stored, chunks: &mut chunks };
+            let Some((series, live, with_files)) = references.live_pages(group).get(cursor.series).cloned()
+            else {
+                references.add_unpaged().await?;
+                cursor = AuditCursor { member: cursor.member + 1, ..AuditCursor::default() };
+                continue;
+            };
+            let start = cursor.position.max(live.start);
+            cursor.position =
+                live.end.min(start.saturating_add(if series == Series::Items { 1_024 } else { 16 }));
+            references.add_pages(series, start..cursor.position, with_files).await?;
+            if cursor.position == live.end {
+                (cursor.series, cursor.position) = (cursor.series + 1, 0);
+            }
+        }
+        self.0.files.check_stored(group.id, group.first().header.spec.data_set.as_deref(), chunks).await?;
+        Ok(if cursor.member < group.members.len() { Audit::Continue(cursor) } else { Audit::Complete })
+    }
+}

@@ -1,0 +1,141 @@
+//! The description of one backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::path::Path;
+
+use phalanx_batch::internal::FileHolder;
+use phalanx_operator::api::state::snapshots::{self, SnapshotFileView};
+use serde::{Deserialize, Serialize};
+
+use crate::exit::Failure;
+use crate::output::plural;
+use crate::size::Size;
+
+/// The number of names in a message.
+const NAMES_MAX: usize = 10;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Manifest {
+    pub(super) snapshot: SnapshotFileView,
+    pub(super) holders: Vec<SavedHolder>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedHolder {
+    pub(super) holder: FileHolder,
+    /// The hashes of the *pages*, which are chunks that list the holder's chunks.
+    pub(super) pages: Vec<[u8; 32]>,
+    pub(super) chunks: u64,
+    pub(super) bytes: u64,
+    /// Whether the cluster had lost some of the files.
+    pub(super) has_losses: bool,
+}
+
+/// The JSON view of a backup.
+#[derive(Serialize)]
+pub(super) struct Summary {
+    pub(super) backup: u64,
+    #[serde(flatten)]
+    pub(super) snapshot: SnapshotFileView,
+    /// The size of the files, in which a shared one counts once for each holder.
+    pub(super) bytes: u64,
+    /// The holders of which the backup lacks files.
+    pub(super) incomplete: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) transferred_bytes: Option<u64>,
+}
+
+impl Manifest {
+    /// Encodes the manifest after its checksum.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let body = serde_json::to_vec(self).expect("strings and numbers always encode");
+        [format!("{}\n", blake3::hash(&body)).into_bytes(), body].concat()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (hash, body) = std::str::from_utf8(bytes).ok()?.split_once('\n')?;
+        serde_json::from_str(body).ok().filter(|_| blake3::hash(body.as_bytes()).to_hex().as_str() == hash)
+    }
+
+    pub(super) fn summary(&self, backup: u64) -> Summary {
+        Summary {
+            backup,
+            snapshot: self.snapshot.clone(),
+            bytes: self.holders.iter().map(|it| it.bytes).sum(),
+            incomplete: self
+                .holders
+                .iter()
+                .filter(|it| it.has_losses)
+                .map(|it| it.holder.name.clone())
+                .collect(),
+            transferred_bytes: None,
+        }
+    }
+}
+
+impl std::fmt::Display for Summary {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let SnapshotFileView { cluster, taken, keys, .. } = &self.snapshot;
+        let (backup, keys, size) = (self.backup, plural(keys, "key"), Size(self.bytes));
+        write!(f, "backup {backup} of the cluster {cluster}, taken {taken}: {keys} and {size} of files")?;
+        self.transferred_bytes.map_or(Ok(()), |bytes| write!(f, " ({} transferred)", Size(bytes)))
+    }
+}
+
+/// The parts of a snapshot that refer to data outside it.
+pub(crate) struct References {
+    pub(super) snapshot: SnapshotFileView,
+    pub(crate) holders: Vec<FileHolder>,
+    pub(super) data_sets: BTreeMap<String, phalanx_data::Policy>,
+}
+
+impl References {
+    /// Reads and verifies a snapshot file.
+    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
+        let (mut holders, mut data_sets) = (BTreeMap::new(), BTreeMap::new());
+        let visit = |key: &str, value: &[u8]| {
+            let holder = FileHolder::from_entry(key, value).map_err(|_| {
+                Failure::failed(format!("cannot decode {key}; use a CLI that is as new as the cluster"))
+            })?;
+            holders.extend(holder.map(|holder| (holder.id, holder)));
+            if let Some(name) = key.strip_prefix(snapshots::DATA_SETS).filter(|name| !name.contains('\0'))
+                && let Ok(policy @ phalanx_data::Policy { is_removed: false, .. }) =
+                    postcard::from_bytes(value)
+            {
+                data_sets.insert(name.to_owned(), policy);
+            }
+            Ok(())
+        };
+        let read =
+            File::open(path).map_err(Failure::failed).and_then(|file| Ok(snapshots::scan(file, visit)?));
+        let snapshot =
+            read.map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))?;
+        Ok(Self { snapshot, holders: holders.into_values().collect(), data_sets })
+    }
+
+    /// Reports the data that no backup has.
+    pub(super) fn print_omissions(&self) {
+        errln!(
+            "note: a backup lacks the cluster's secret, the nodes' configuration, MQTT sessions, the result cache, \
+             and what tasks and key-value stores keep on workers"
+        );
+        if !self.data_sets.is_empty() {
+            errln!(
+                "warning: a backup has only the policies and the batches' files of these data sets: {}; copy their \
+                 other objects with `phalanx data get -r` and `put -r`",
+                list_names(self.data_sets.keys())
+            );
+        }
+    }
+}
+
+/// Joins the first of some names for a message.
+pub(crate) fn list_names(names: impl IntoIterator<Item: Ord + ToString>) -> String {
+    let names = BTreeSet::from_iter(names);
+    let first = Vec::from_iter(names.iter().take(NAMES_MAX).map(ToString::to_string)).join(", ");
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => first,
+        rest => format!("{first} and {rest} more"),
+    }
+}

@@ -1,0 +1,161 @@
+//! Restores a backup. The state comes last, so that nothing runs before its files are durable.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::fs::File;
+
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use phalanx::SetName;
+use phalanx_batch::internal::{BackupRequest, FileHolder};
+use phalanx_jobs::items::{BatchId, ChunkHash};
+use phalanx_operator::api::Context;
+use phalanx_operator::api::state::snapshots;
+use phalanx_operator::forms::ApiError;
+
+use super::manifest::{References, SavedHolder, Summary};
+use super::repository::Repository;
+use super::session::{CHUNKS_IN_FLIGHT, Session, failure};
+use crate::exit::Failure;
+
+/// The number of holders in which the nodes search for a chunk, and the number of chunks that they verify at once.
+const SOURCES_MAX: usize = 1_024;
+const LINKS_MAX: usize = 256;
+
+/// The number of concurrent reads. Each takes a thread, for which the allocator keeps megabytes.
+const READS_IN_FLIGHT: usize = 4;
+
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(super) struct RestoreOptions {
+    /// Accept a backup of a cluster with another name
+    #[arg(long)]
+    force: bool,
+    /// Skip files that are damaged in the backup; the items that need them fail
+    #[arg(long)]
+    skip_damaged: bool,
+}
+
+struct Uploader<'a> {
+    repository: &'a Repository,
+    session: &'a Session,
+    options: RestoreOptions,
+    /// The names of the holders whose damaged chunks were skipped.
+    skipped: RefCell<BTreeSet<String>>,
+}
+
+pub(super) async fn restore(
+    cx: &Context,
+    repository: &Repository,
+    number: u64,
+    options: RestoreOptions,
+) -> Result<Summary, Failure> {
+    let (mut manifest, references) = repository.run(move |it| it.load(number)).await?;
+    let (mut summary, cluster) = (manifest.summary(number), &manifest.snapshot.cluster);
+    if !options.force && cx.client().await?.status().await?.cluster != *cluster {
+        return Err(Failure::failed(format!(
+            "the backup comes from another cluster, {cluster:?}; pass --force to restore it into this one"
+        )));
+    }
+    let holders = &mut manifest.holders;
+    holders.retain(|saved| saved.chunks > 0);
+    // Large holders come first, because they are the most valuable sources of links.
+    holders.sort_by_cached_key(|it| (it.holder.owner.clone(), std::cmp::Reverse(it.bytes), it.holder.id));
+    let session = Session::begin(cx.batches(), Some(holders.iter().map(|it| it.holder.id).collect())).await?;
+    let uploader = Uploader { repository, session: &session, options, skipped: RefCell::default() };
+    let upload = Box::pin(async {
+        create_data_sets(cx, &references, holders).await?;
+        uploader.upload(holders).await
+    });
+    session
+        .run(upload)
+        .await
+        .map_err(|it| it.with_hint("the state was not restored; repeat the command to continue"))?;
+    let file = File::open(repository.snapshot(number)).map_err(Failure::failed)?;
+    snapshots::restore_backup(&cx.after_failover().await, options.force, file).await?;
+    references.print_omissions();
+    summary.incomplete.extend(uploader.skipped.take());
+    Ok(Summary { transferred_bytes: Some(session.transferred_bytes.get()), ..summary })
+}
+
+/// Creates the missing data sets that store files. They keep their new replica sets when the state is restored.
+async fn create_data_sets(
+    cx: &Context,
+    references: &References,
+    holders: &[SavedHolder],
+) -> Result<(), ApiError> {
+    for (name, policy) in &references.data_sets {
+        if holders.iter().all(|saved| saved.holder.data_set.as_ref() != Some(name)) {
+            continue;
+        }
+        let (calls, set) = (cx.calls().await?, SetName::new(name).map_err(ApiError::failed)?);
+        if calls.data_sets().await?.iter().any(|(existing, policy)| *existing == set && !policy.is_removed) {
+            continue;
+        }
+        if calls.orphaned_data_sets().await?.iter().any(|orphan| orphan.set == set) {
+            return Err(ApiError::failed(format!(
+                "workers still have the data set {set}; run `phalanx data adopt {set}`"
+            )));
+        }
+        calls.create_data_set(set, policy.clone(), false).await?;
+    }
+    Ok(())
+}
+
+impl Uploader<'_> {
+    async fn upload(&self, holders: &[SavedHolder]) -> Result<(), Failure> {
+        self.session.progress.set((0, holders.len()));
+        // Only the batches of one user share chunks.
+        for own in holders.chunk_by(|a, b| a.holder.owner.is_some() && a.holder.owner == b.holder.owner) {
+            let mut sources = Vec::new();
+            for SavedHolder { holder, pages, .. } in own {
+                for page in pages {
+                    self.upload_page(holder, &sources, *page).await.map_err(|error| {
+                        error.wrap(|error| format!("cannot restore the files of {}: {error}", holder.name))
+                    })?;
+                }
+                sources
+                    .extend((holder.data_set.is_none() && sources.len() < SOURCES_MAX).then_some(holder.id));
+                self.session.progress.update(|(done, all)| (done + 1, all));
+            }
+        }
+        Ok(())
+    }
+
+    async fn upload_page(
+        &self,
+        holder: &FileHolder,
+        sources: &[BatchId],
+        page: ChunkHash,
+    ) -> Result<(), Failure> {
+        let put = |chunk: Option<Vec<u8>>| async move {
+            let Some(chunk) = chunk else { return Ok(()) };
+            let size = chunk.len() as u64;
+            self.session.call(BackupRequest::Put(holder.clone(), chunk.into())).await.map_err(failure)?;
+            self.session.transferred_bytes.update(|bytes| bytes + size);
+            Ok::<_, Failure>(())
+        };
+        for hashes in self.read(holder, page).await?.unwrap_or_default().as_chunks().0.chunks(LINKS_MAX) {
+            let mut missing = hashes.to_vec();
+            if holder.data_set.is_none() {
+                let link = BackupRequest::Link(holder.id, sources.to_vec(), missing);
+                missing = self.session.hashes(link).await.map_err(failure)?;
+            }
+            let chunks = stream::iter(missing).map(|hash| self.read(holder, hash)).buffered(READS_IN_FLIGHT);
+            chunks.try_for_each_concurrent(CHUNKS_IN_FLIGHT, put).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns a chunk of the backup, or `None` if it is skipped.
+    async fn read(&self, holder: &FileHolder, hash: ChunkHash) -> Result<Option<Vec<u8>>, Failure> {
+        match self.repository.run(move |it| it.get(hash)).await {
+            Ok(chunk) => Ok(Some(chunk)),
+            Err(_) if self.options.skip_damaged => {
+                self.skipped.borrow_mut().insert(holder.name.clone());
+                Ok(None)
+            }
+            Err(error) => {
+                Err(error.wrap(|error| format!("{error}; choose another --backup, or pass --skip-damaged")))
+            }
+        }
+    }
+}
