@@ -37,7 +37,9 @@ impl Totals {
     pub(crate) fn add_statistics(&mut self, results: &[ItemResult]) {
         self.add_cached(results.iter().filter(|result| result.is_cached()).count() as u64);
         let Statistics { mut peak_memory, mut workers } = self.statistics();
-        for ItemResult { index, worker, end, .. } in results.iter().filter(|it| !it.is_cancelled() && !it.is_cached()) {
+        for ItemResult { index, worker, end, .. } in
+            results.iter().filter(|it| !it.is_cancelled() && !it.is_cached())
+        {
             peak_memory = peak_memory.max(end.usage().peak_memory.map(|bytes| (bytes, *index)));
             if end.failure.is_some() && workers.iter().all(|it| it.worker != *worker) {
                 workers.sort_by_key(|it| i128::from(it.here[0]) - i128::from(it.here[1]));

@@ -32,7 +32,7 @@ pub mod internal {
     pub use crate::backup::{SnapshotDecoder, SnapshotEncoder, SnapshotError, SnapshotInfo};
     pub use crate::command::RestoreRules;
     pub use crate::driver::allowance::{Allowance, LOG_BYTES};
-    pub use crate::driver::damage::DAMAGED;
+    pub use crate::driver::damage::DISK_DAMAGE;
     pub use crate::driver::{DEFAULT_QUOTA, Settings};
     pub use crate::error::{HistoryError, Obstacle, StateFault};
     pub use crate::handle::Consensus;

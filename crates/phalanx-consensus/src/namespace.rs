@@ -9,11 +9,8 @@ use crate::error::StateError;
 use crate::handle::Consensus;
 use crate::lock::{self, Lock};
 use crate::status::StateStatus;
-use crate::storage::map::Changes;
+use crate::storage::map::{Changes, NAMESPACE};
 use crate::transaction::{StateEntry, Transaction, qualified, unqualified};
-
-/// The prefix of the application's keys.
-pub(crate) const NAMESPACE: &str = "app/";
 
 /// A durable, ordered key-value map that all control nodes share. Cheap to clone.
 ///

@@ -5,6 +5,7 @@
 //! `collector` keeps the output of cancelled ones.
 
 mod attempts;
+mod bitmap;
 mod check;
 mod collector;
 mod inspection;
@@ -36,6 +37,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use self::protocol::encode;
 pub(crate) use self::ranges::{Ranges, single};
 pub(crate) use self::runner_driver::start_runner;
+pub(crate) use self::scheduler::Checkpoint;
 use self::scheduler_driver::{Cancellation, Driver, Query};
 use crate::catalog::Catalog;
 use crate::error::{BatchError, BatchErrorKind};

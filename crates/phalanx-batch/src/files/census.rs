@@ -40,7 +40,12 @@ impl Lacking {
 }
 
 impl Replicas {
-    pub(super) async fn gather(&self, nodes: &[NodeId], request: &Request, limit: Duration) -> Vec<(NodeId, Reply)> {
+    pub(super) async fn gather(
+        &self,
+        nodes: &[NodeId],
+        request: &Request,
+        limit: Duration,
+    ) -> Vec<(NodeId, Reply)> {
         let mut calls: FuturesUnordered<_> = nodes.iter().map(|node| self.call(node, request)).collect();
         let (mut replies, mut deadline) = (Vec::new(), Instant::now() + limit);
         let mut pending = BTreeSet::from_iter(nodes.iter().cloned());
@@ -48,7 +53,10 @@ impl Replicas {
             pending.remove(&node);
             replies.extend(reply.ok().map(|reply| (node, reply)));
             let is_late = |node| self.late.borrow().get(node).is_some_and(|at| at.elapsed() < LINK_TIMEOUT);
-            if replies.len() >= 2 && matches!(request, Request::Link { .. } | Request::Cache(_)) && pending.iter().all(is_late) {
+            if replies.len() >= 2
+                && matches!(request, Request::Link { .. } | Request::Cache(_))
+                && pending.iter().all(is_late)
+            {
                 return replies;
             }
             if calls.len() < replies.len() {

@@ -51,8 +51,8 @@ mod release;
 mod replicas;
 mod salvage;
 mod server;
-mod sweep;
 mod shares;
+mod sweep;
 #[cfg(test)]
 mod tests;
 mod transfer;

@@ -11,6 +11,7 @@ use phalanx_jobs::{JobHandler, Nothing, RequestContext};
 use phalanx_node::internal::{NodeContext, StopPhase, builtin_class};
 use serde::{Deserialize, Serialize};
 
+use super::cache_table::{CacheReply, CacheRequest};
 use super::disk::{Disk, DiskHandle, Failure, Inventory, MayUpgrade, Signals};
 use super::holder::{Record, Usage};
 use super::placement::Listed;
@@ -67,6 +68,13 @@ pub(super) enum Request {
     Clear,
     /// Reads these chunks, and returns the `Hashes` of the intact ones.
     Verify(BatchId, Vec<ChunkHash>),
+    /// Starts the [watch](super::release) with this token. Returns `Done`.
+    Watch(BatchId, u64),
+    /// Deletes those of the chunks that were not written during the watch. Returns `Done`.
+    Release(BatchId, u64, Vec<ChunkHash>),
+    /// Shrinks the pack, and ends the watch. Returns `Compacted`, with false if a step remains.
+    Compact(BatchId, u64),
+    Cache(CacheRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -78,6 +86,8 @@ pub(super) enum Reply {
     Description { usage: Usage, corrupt: Vec<ChunkHash>, is_short: bool },
     Hashes(Vec<ChunkHash>),
     Inventory(Inventory),
+    Compacted(bool),
+    Cache(CacheReply),
 }
 
 /// A reply, and whether the node's chunks survive its restart.
@@ -208,6 +218,18 @@ impl Server {
                 self.disk
                     .run(move |disk| Ok(Reply::Hashes(Vec::from_iter(disk.intact(batch, &hashes)?))))
                     .await
+            }
+            Request::Watch(batch, token) => {
+                self.disk.run(move |disk| disk.watch(batch, token).map(|()| Reply::Done)).await
+            }
+            Request::Release(batch, token, hashes) => {
+                self.disk.release(batch, token, hashes).await.map(|()| Reply::Done)
+            }
+            Request::Compact(batch, token) => {
+                self.disk.run(move |disk| disk.compact(batch, token).map(Reply::Compacted)).await
+            }
+            Request::Cache(request) => {
+                self.disk.run(|disk| disk.serve_cache(request).map(Reply::Cache)).await
             }
             Request::Clear => self.disk.run(clear).await,
         };

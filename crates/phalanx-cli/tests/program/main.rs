@@ -52,8 +52,6 @@ mod jobs;
 mod json_logs;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod kv;
-#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
-mod result_cache;
 #[cfg(feature = "process")]
 mod local_files;
 mod logs;
@@ -83,6 +81,8 @@ mod provision;
 mod reload;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod resources;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod result_cache;
 mod retained;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod rolling_restart;

@@ -11,7 +11,7 @@ use crate::storage::CONFLICTS;
 use crate::transaction::Transaction;
 
 /// The prefix, before a node's name, of the conflict that reports damage to the node's files.
-pub const DAMAGED: &str = "damaged/";
+pub const DISK_DAMAGE: &str = "damaged/";
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -22,7 +22,7 @@ impl Driver {
         let facts = self.route.borrow().facts.clone();
         let (Some(leader), Some(group)) = (facts.leader, facts.group) else { return };
         let (shared, storage) = (self.shared.clone(), self.replica.storage.clone());
-        let key = format!("{CONFLICTS}{unix_ms}/{DAMAGED}{}", shared.client.me);
+        let key = format!("{CONFLICTS}{unix_ms}/{DISK_DAMAGE}{}", shared.client.me);
         let commands = vec![Command::Transaction(Transaction::new().put(key, ""))];
         let proposal = Proposal { client: shared.entropy.bits64(), sequence: 1, commands };
         self.damage_report = Some(Box::pin(async move {

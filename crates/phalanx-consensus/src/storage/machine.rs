@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use redb::ReadableTable;
 use serde::{Deserialize, Serialize};
 
-use super::map::{self, CLAIMS, KEY, Map, SESSION, row_key};
+use super::map::{self, CLAIMS, KEY, Map, NAMESPACE, SESSION, row_key};
 use super::mirror::REVOCATIONS;
 use super::{Result, Writer, decode};
 use crate::command::{Command, LogEntry, Outcome, Payload, Proposal, Stamp, encode};
-use crate::namespace::NAMESPACE;
 use crate::rules::group::Position;
 use crate::rules::history::Boundary;
 use crate::transaction::{Operation, Transaction, weight};

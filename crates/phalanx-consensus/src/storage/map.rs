@@ -27,6 +27,9 @@ use crate::rules::group::{Group, Position};
 use crate::rules::history::History;
 use crate::transaction::{StateEntry, weight};
 
+/// The prefix of the application's keys.
+pub(crate) const NAMESPACE: &str = "app/";
+
 /// The prefix of claims and locks. They are valid only in the group that granted them, so takeovers, recoveries,
 /// merges and restores delete them.
 pub(crate) const CLAIMS: &str = "claim/";

@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use super::cluster::{Cluster, id, letters};
 use crate::StateError;
-use crate::internal::{CONFLICTS, DAMAGED};
+use crate::internal::{CONFLICTS, DISK_DAMAGE};
 
 #[tokio::test(start_paused = true)]
 async fn wiped_voter_rejoins_as_a_new_member() {
@@ -126,7 +126,10 @@ async fn damaged_last_write_is_reported_once_and_lost_only_without_another_repli
             }
             assert_eq!(cluster.contents('a').await, if nodes == "a" { "first=1" } else { "first=1 last=v" });
             let conflicts = cluster.consensus('a').local_entries(CONFLICTS.to_owned()).await.unwrap();
-            assert!(matches!(&conflicts[..], [only] if only.key.contains(DAMAGED)), "{nodes}: {conflicts:?}");
+            assert!(
+                matches!(&conflicts[..], [only] if only.key.contains(DISK_DAMAGE)),
+                "{nodes}: {conflicts:?}"
+            );
             cluster.kill(nodes);
         }
     }

@@ -18,8 +18,8 @@ use phalanx_placement::Selector;
 use tokio::time::Instant;
 
 use self::batch::Batch;
-pub(super) use self::batch::{Now, Placement, WorkerPlacement, is_genuine};
-pub(super) use self::journal::Checkpoint;
+pub(super) use self::batch::{Lookup, Now, Placement, WorkerPlacement, is_genuine};
+pub(crate) use self::journal::Checkpoint;
 use super::protocol::{Exchange, MESSAGE_BYTES, Reply, can_decode, size};
 use super::ranges::Ranges;
 use crate::catalog::{Commit, Header, Progress};
@@ -65,6 +65,8 @@ pub(super) enum Action {
     Record(BatchId, u64, Commit),
     /// Loads the page that has this index. Ends with [`Scheduler::handle_items`].
     Load(BatchId, u64),
+    /// Searches the result cache. Ends with [`Scheduler::handle_lookup`].
+    LookUp(BatchId, Box<Lookup>),
     /// Serves a worker's requests for chunks.
     Transfer(NodeId, BatchId),
 }
@@ -375,6 +377,7 @@ impl Scheduler {
     fn advance(&mut self, now: Instant, id: BatchId) {
         let Some(batch) = self.batches.get_mut(&id) else { return };
         batch.dispatch(now);
+        self.actions.extend(batch.next_lookup().map(|lookup| Action::LookUp(id, lookup)));
         match batch.commit_due(now) {
             Some(due) if due > now => _ = self.commits.insert((due, id)),
             Some(_) => match batch.begin_commit(now) {

@@ -74,7 +74,13 @@ impl Arguments {
         }
         socket.set_nonblocking(true)?;
         let socket = UnixStream::from_std(socket)?;
-        let options = Options { lasting: &[], parallelism: self.cores, has_image: false, has_cache: false, has_files: false };
+        let options = Options {
+            lasting: &[],
+            parallelism: self.cores,
+            has_image: false,
+            has_cache: false,
+            has_files: false,
+        };
         let local = self.local.then(|| Local::prepare(&mut self.target, &options)).transpose()?;
         let serving = Box::pin(serve(&self.target, socket));
         match local {

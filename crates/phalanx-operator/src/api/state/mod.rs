@@ -10,7 +10,7 @@ use phalanx::{
 use phalanx_base::fields;
 use phalanx_batch::internal::ItemLoss;
 use phalanx_consensus::RecoverError;
-use phalanx_consensus::internal::{CONFLICTS, DAMAGED, DISCARDED, FORKED};
+use phalanx_consensus::internal::{CONFLICTS, DISCARDED, DISK_DAMAGE, FORKED};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -313,7 +313,7 @@ fn split_conflict(entry: &StateEntry) -> (&str, &str) {
 }
 
 fn explain(key: &str, value: &[u8], loss: Option<&ItemLoss>) -> String {
-    match (key.strip_prefix(DISCARDED), key.strip_prefix(FORKED), key.strip_prefix(DAMAGED), loss) {
+    match (key.strip_prefix(DISCARDED), key.strip_prefix(FORKED), key.strip_prefix(DISK_DAMAGE), loss) {
         (Some(node), ..) if value.is_empty() => {
             format!("{node} discarded writes, and had no disk to save them")
         }
@@ -349,7 +349,12 @@ impl ApiOperation for ListStateLosses {
                 .collect()
         };
         let batches = ItemLoss::all(consensus).await?.into_values().map(|loss| loss.name).collect();
-        Ok(StateLosses { discarded: nodes(DISCARDED), merged: nodes(FORKED), batches, damaged: nodes(DAMAGED) })
+        Ok(StateLosses {
+            discarded: nodes(DISCARDED),
+            merged: nodes(FORKED),
+            batches,
+            damaged: nodes(DISK_DAMAGE),
+        })
     }
 }
 
