@@ -193,6 +193,7 @@ fn values(task: &str) -> BTreeMap<&'static str, String> {
         ("SCHEDULE", HOSTILE.to_owned()),
         ("ITEM", "1".to_owned()),
         ("DIR", "collected".to_owned()),
+        ("DIRECTORY", "backups".to_owned()),
         ("FILE", "job.toml".to_owned()),
         ("SRC", format!("worker-1:box/{HOSTILE}")),
         ("DST", "copied".to_owned()),
