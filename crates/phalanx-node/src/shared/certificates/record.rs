@@ -225,7 +225,10 @@ pub(super) fn validate(
     if record.revokes(certificate) {
         return Err(InvalidReason::Revoked);
     }
-    if certificate.issued_unix_ms < record.since_unix_ms {
+    // Two control nodes may certify a joining worker's key at once. The worker can keep either certificate,
+    // whichever is recorded first.
+    let has_workers_key = is_current && !is_invitation && certificate.role == Role::Worker;
+    if certificate.issued_unix_ms < record.since_unix_ms && !has_workers_key {
         return Err(if is_invitation { InvalidReason::Used } else { InvalidReason::Replaced });
     }
     // Reject a certificate that the record does not list, once the record has had time to replicate. Such a
@@ -389,6 +392,18 @@ mod tests {
         assert_eq!(validate(Some(&revoked), &certificate, Some(end - 1)), Err(InvalidReason::Revoked));
         assert_eq!(validate(Some(&revoked), &certificate, Some(end)), Err(InvalidReason::Expired));
         assert!(!revoked.is_due(&certificate, end));
+    }
+
+    #[test]
+    fn concurrent_certificates_for_one_worker_key_are_both_valid() {
+        let [earlier, later] = [101, 102].map(|issued| of_worker(CertificateKind::Passport, 2, issued));
+        let check = |record: &Record, certificate| validate(Some(record), certificate, Some(DAY_MS));
+        let record = Record::new(later.clone()).renewed(earlier.clone());
+        assert_eq!([check(&record, &earlier), check(&record, &later)], [Ok(()); 2]);
+        assert_eq!(check(&Record::revoked(Some(record), 103), &earlier), Err(InvalidReason::Revoked));
+        for kind in [CertificateKind::Invitation, CertificateKind::Passport] {
+            assert_eq!(check(&Record::new(of_worker(kind, 3, 103)), &earlier), Err(InvalidReason::Replaced));
+        }
     }
 
     #[test]
