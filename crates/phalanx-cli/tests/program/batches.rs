@@ -171,6 +171,16 @@ fn retry_replaces_uploads_and_settings_in_used_slots_and_pools() {
         assert!(run("items q").out.contains("timeout 1h, uploads of revision 1"));
         run("rm q").exits_with(0);
     }
+    write(
+        "p.toml",
+        "upload = ['s']\n[steps]\na.command = ['sh', 's']\nb = { after = ['a'], command = ['sh', 's'] }",
+    );
+    write("s", "exit 1");
+    run("run -f p.toml --name p").exits_with(1);
+    let large = format!("echo fixed # {}", "x".repeat(5_000));
+    fs::write(env.path("s"), large).unwrap();
+    run("retry p --upload s").exits_with(0);
+    run("wait p").exits_with(0);
 }
 
 #[test]

@@ -148,7 +148,7 @@ fn check_random_history(is_local: bool) {
         }
         let report = |flag: &str| project.cli(&format!("batch run -f p.toml {flag}"), &[]).exits_with(0).out;
         // No earlier run has had this salt, so every item runs.
-        assert_eq!(report("--cache"), report(&format!("--cache={round}")), "round {round}");
+        assert_eq!(report("--cache"), report(&format!("--cache=v{round}")), "round {round}");
     }
 }
 
@@ -207,6 +207,44 @@ fn absolute_path_of_a_file_needs_a_salt() {
     let command = ["cat", ":::", path.to_str().unwrap()];
     assert!(project.cli("batch run --strict --cache", &command).exits_with(2).err.contains("--cache=SALT"));
     project.cli("batch run --strict --cache=1", &command).exits_with(0);
+}
+
+#[test]
+fn traps_are_reported() {
+    let mut project = Project::new(true);
+    project.env.variables.push(("MINQ", "30".to_owned()));
+    project.write("s.sh", "echo $PHALANX_INDEX q=$q");
+    project.write("q.toml", "params.q = 1\nupload = ['s.sh']\nscript = 'sh s.sh'");
+    for (options, command, expected) in [
+        ("--cache --upload s.sh", "sh s.sh ::: a", "s.sh uses PHALANX_INDEX"),
+        ("--cache", "sh s.sh ::: a", "add --upload s.sh"),
+        ("--cache", "sh -c $MINQ ::: a", "do not inherit $MINQ"),
+        ("--cache", "touch {out} ::: a a", "add --out-name"),
+        ("--each in --exclude in/z", "cat {in}", "matches nothing"),
+        ("--param q=2", "-f q.toml", "does not reach $q"),
+    ] {
+        let run =
+            project.cli(&format!("batch run --strict {options}"), &command.split(' ').collect::<Vec<_>>());
+        assert!(run.exits_with(2).err.contains(expected), "{expected}");
+    }
+    project.cli("batch run --strict --cache=no", &["sh", "s.sh", ":::", "a"]).exits_with(0);
+    let schedule = "batch run --strict --cache --name n --every 1h --tz UTC --dry-run date";
+    assert!(
+        project.env.run(&schedule.split(' ').collect::<Vec<_>>()).exits_with(2).err.contains("first tick")
+    );
+}
+
+#[test]
+fn earlier_results_are_mentioned_but_not_uploaded() {
+    let project = Project::new(true);
+    fs::create_dir(project.env.path("src")).unwrap();
+    let run = |range| {
+        let line = format!("batch run --strict --cache --upload src --out src/o --range {range}");
+        project.cli(&line, &["touch", "{out}"]).exits_with(0).err
+    };
+    assert!(!run("1..2").contains("other files"));
+    let again = run("1..1");
+    assert!(again.contains("1 cached") && again.contains("such as src/o/2"), "{again}");
 }
 
 #[test]

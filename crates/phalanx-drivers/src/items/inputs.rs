@@ -77,7 +77,8 @@ impl Reader<'_> {
         if !self.seen.insert(std::array::from_fn(|at| hash.as_bytes()[at])) {
             let path = path.escape_ascii();
             return Err(format!(
-                "two items have written the input \"{path}\": name their files with {{out}}"
+                "two items have written the input \"{path}\": name their files with {{out}}, and if \
+                 values repeat in a cached step, set out-name = \"{{#}}\" there"
             ));
         }
         let path = [b"inputs/", path].concat().into();

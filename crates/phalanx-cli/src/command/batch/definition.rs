@@ -15,6 +15,7 @@ use phalanx_operator::api::batches::{
 };
 use phalanx_operator::forms::batch::{Values, spelling_warning};
 
+use super::missing_inputs;
 use super::source::{LIST, Source, SourceArguments, check_separators, unreadable};
 use super::submit::Part;
 use super::uploads::UploadPlan;
@@ -58,6 +59,8 @@ fn warn_of_mistakes(
         ignores_file.then(|| format!("the {key} does not use {input}, the file's path on the worker")),
         words.iter().find_map(|word| spelling_warning(word, values)),
         form.script_warning(&source.columns),
+        (form.retry_delay.is_some() && form.retries.is_none() && form.max_memory.is_none())
+            .then(|| "failed items do not run again: add --retries to --retry-delay".to_owned()),
     ];
     texts.iter().flatten().try_for_each(|text| warnings.input(text)).map_err(|it| FormError::new(key, it))?;
     let settings = form.env.values().chain(&form.stdout).chain(&form.out_name).map(String::as_bytes);
@@ -206,8 +209,11 @@ impl Definition {
         }
         let is_local = arguments.is_local() || source.file_columns.is_some();
         spec.cache_conflict().map_or(Ok(()), |problem| Err(FormError::new("cache", problem)))?;
-        let uploads = UploadPlan::new(&self.directory, form, (&mut spec, &command), store).await?;
-        Ok(Part { id, spec, command, uploads, source, is_local })
+        let uploads = UploadPlan::new(&self.directory, out, form, (&mut spec, &command), store).await?;
+        let part = Part { id, spec, command, uploads, source, is_local };
+        let texts = missing_inputs::warnings(&self.form, form, &part, store.whole_files().is_some());
+        texts.iter().try_for_each(|text| warnings.input(text)).map_err(|it| FormError::new("", it))?;
+        Ok(part)
     }
 
     /// Opens the source of a batch or step, and names its values with `columns`.

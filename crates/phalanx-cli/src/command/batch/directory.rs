@@ -85,6 +85,11 @@ impl Directory {
         self.owners.borrow().is_empty()
     }
 
+    /// Returns whether an item has had a file with this relative path.
+    pub(super) fn is_result(&self, path: &Path) -> bool {
+        self.owners.borrow().contains_key(&path_key(path.as_os_str().as_encoded_bytes()))
+    }
+
     /// Reserves a path for the item at `index`. Fails if the path is invalid or belongs to another item.
     fn claim(&self, index: u64, path: &[u8]) -> io::Result<()> {
         if path.contains(&0)
@@ -92,9 +97,7 @@ impl Directory {
         {
             return Err(io::Error::other("the name is not a path below the output directory"));
         }
-        let mut key = [0; 16];
-        key.copy_from_slice(&blake3::hash(path).as_bytes()[..16]);
-        match *self.owners.borrow_mut().entry(key).or_insert(index) {
+        match *self.owners.borrow_mut().entry(path_key(path)).or_insert(index) {
             owner if owner == index => Ok(()),
             owner => Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
@@ -179,6 +182,11 @@ impl Directory {
         self.totals.update(|totals| Totals { replaced: totals.replaced + 1, ..totals });
         Ok(())
     }
+}
+
+fn path_key(path: &[u8]) -> [u8; 16] {
+    let hash = blake3::hash(path);
+    std::array::from_fn(|at| hash.as_bytes()[at])
 }
 
 fn file_type(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<FileType>> {

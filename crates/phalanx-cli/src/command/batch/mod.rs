@@ -18,6 +18,7 @@ pub(super) mod lines;
 mod live;
 mod local;
 mod meter;
+mod missing_inputs;
 mod order;
 mod pattern;
 mod printer;

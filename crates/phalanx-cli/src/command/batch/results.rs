@@ -14,9 +14,11 @@ use super::connection::Connection;
 use super::directory::{Directory, REPLACED, Totals};
 use super::follow::Reader;
 use super::live::LiveReader;
+use super::pattern::Patterns;
 use super::printer::Printer;
 use super::progress::Progress;
 use super::views::{self, headline, quote};
+use super::walk::{Selection, Walk};
 use super::warnings::{self, Warnings};
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, RawArguments, escape, plural};
@@ -132,7 +134,8 @@ async fn failures(connection: &Connection, status: &Status) -> Vec<String> {
 
 /// Fails if a reader has reported downloads that failed.
 pub(super) fn check_downloads(connection: &Connection, errors: u64) -> Result<(), Failure> {
-    let hint = "; unless the files are lost, try again with `phalanx batch get` or `phalanx batch logs`";
+    let hint =
+        "; unless the files are lost or deleted, try again with `phalanx batch get` or `phalanx batch logs`";
     let hint = if connection.is_local { "" } else { hint };
     if errors == 0 {
         Ok(())
@@ -148,6 +151,30 @@ pub(super) fn replacement_warning(directory: &Directory, path: &Path) -> Option<
     let remedy = "use a new directory for each run, or name results after their items, as in {outdir}/{}";
     (count > 0)
         .then(|| format!("results replaced {}, now in {kept}: {remedy}", plural(count, "different file")))
+}
+
+/// Reports the earlier files in the directory of a cached run. Such runs are meant to be repeated, so this is no warning.
+pub(super) fn report_earlier_files(directory: &Directory, path: &Path, is_finished: bool) {
+    let show = |name: &Path| quote(path.join(name).as_os_str().as_encoded_bytes());
+    if let count @ 1.. = directory.totals.get().replaced {
+        errln!("results replaced {}, now in {}", plural(count, "different file"), show(REPLACED.as_ref()));
+    }
+    let selection = Selection {
+        include: Patterns::default(),
+        exclude: Patterns::new(&[".*".to_owned()]).unwrap_or_default(),
+        follows_links: false,
+        // The current directory is expected to hold other files.
+        output: std::env::current_dir().ok(),
+    };
+    if is_finished
+        && let Ok(walk) = Walk::new(path.to_owned(), selection, Warnings { strict: true })
+        && let Some(other) = walk.flatten().find(|file| !directory.is_result(file))
+    {
+        errln!(
+            "the output directory keeps other files that are not results of this run, such as {}",
+            show(&other)
+        );
+    }
 }
 
 /// Reports what was saved in a directory. Given the status of a finished batch, explains why nothing was.
@@ -335,12 +362,17 @@ impl Get {
         }
         let is_finished = status.state.is_finished();
         let reports_end = self.follow || !is_done && is_finished && directory.is_unused();
-        if !is_done && !reports_end {
+        if !is_done && !reports_end && (self.item.is_some() || batch.succeeded < batch.items) {
             let yet = if is_finished { "" } else { " yet" };
             errln!("phalanx: some items have no files{yet}: {}", headline(&batch));
         }
         let warned =
             self.warnings.results(&batch, replacement_warning(&directory, &self.directory).as_deref());
+        if errors > 0 && status.spec.is_temporary() {
+            errln!(
+                "phalanx: the files of a temporary step are deleted once the steps after it have succeeded"
+            );
+        }
         check_downloads(&connection, errors)?;
         if reports_end {
             summarize(&connection, &status, self.format.output).await.and(warned)

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use phalanx::{Resources, Selector};
-use phalanx_batch::internal::{Amendment, Status};
+use phalanx_batch::internal::{Amendment, Patch, Status};
 use phalanx_jobs::items::Cause;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::batches::{FileTotals, SettingsForm, amend, find};
@@ -13,7 +13,7 @@ use phalanx_operator::forms::TimeSpan;
 use super::connection::Connection;
 use super::flags::ResourceArguments;
 use super::progress::Progress;
-use super::uploads::UploadPlan;
+use super::upload_overlay::Overlay;
 use super::{Named, views};
 use crate::exit::Failure;
 use crate::output::print;
@@ -98,7 +98,7 @@ impl Set {
         let status = find(&connection.cx, batch).await?;
         let mut amendment = form.amendment(&status, retry)?;
         if !self.upload.is_empty() || !self.share.is_empty() {
-            self.send_uploads(&connection, &status, &mut amendment).await?;
+            Box::pin(self.send_uploads(&connection, &status, &mut amendment)).await?;
         }
         let batch = amend(&connection.cx, &status, amendment).await?;
         common.format.print(&batch, |batch| print(&format!("{}\n", views::headline(batch))))
@@ -116,19 +116,28 @@ impl Set {
                 "batch {name} has succeeded, so no item would run with the new files"
             )));
         }
-        let [id] = amendment.targets[..] else {
-            return Err(Failure::usage(format!(
-                "each step has its own uploads: name one, as in {name}:STEP"
-            )));
-        };
-        let spec = find(&connection.cx, &id.to_string()).await?.spec;
-        let (plan, uploads) =
-            UploadPlan::overlay(&spec, [&self.upload, &self.share], &connection.chunks(id)).await?;
-        (amendment.base, amendment.patch.uploads) = (spec.revision(), Some(uploads));
-        let progress = Progress::new(self.named.common.format.output);
-        progress.meter.counts().total += plan.stored_bytes();
-        let chunks = connection.chunks(id).linked().counted(&progress.meter);
-        progress.transfer("uploaded", Box::pin(plan.send(&chunks))).await
+        let paths = [&self.upload[..], &self.share];
+        let mut changes = Vec::new();
+        for overlay in Overlay::assign(connection, status, &amendment.targets, paths).await? {
+            let (id, base) = (overlay.id, overlay.revision);
+            let (plan, uploads) = overlay.plan().await?;
+            let progress = Progress::new(self.named.common.format.output);
+            progress.meter.counts().total += plan.stored_bytes();
+            let chunks = connection.chunks(id).linked().counted(&progress.meter);
+            progress.transfer("uploaded", Box::pin(plan.send(&chunks))).await?;
+            let patch = Patch { uploads: Some(uploads), ..Patch::default() };
+            changes.push(Amendment { targets: vec![id], patch, base, retry: None });
+        }
+        // An amendment holds the uploads of one step. The other steps change first, so the retry starts no old script.
+        for change in changes {
+            if amendment.targets == change.targets || amendment.patch == Patch::default() {
+                (amendment.targets, amendment.base) = (change.targets, change.base);
+                amendment.patch.uploads = change.patch.uploads;
+            } else {
+                amend(&connection.cx, status, change).await?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -24,7 +24,7 @@ use super::live::LiveReader;
 use super::local::{Local, Options, PlanningStore, stalled};
 use super::printer::Printer;
 use super::progress::Progress;
-use super::results::{check_downloads, replacement_warning, report_files, summarize};
+use super::results::{check_downloads, replacement_warning, report_earlier_files, report_files, summarize};
 use super::source::SourceArguments;
 use super::submit::{CLEANUP_TIMEOUT, Part, signalled, submit};
 use super::template::{apply_schedule, set_trial_tick};
@@ -205,7 +205,7 @@ impl Run {
             submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;
         if !self.detach {
             local.inspect(|local| local.is_attached.set(true));
-            return self.attach(&connection, (id, &name), directory.as_ref(), &mut interrupts).await;
+            return self.attach(&connection, (id, &name), form, directory.as_ref(), &mut interrupts).await;
         }
         self.format.print(&json!({"name": name, "id": id.to_string(), "items": items}), |_| {
             let (what, noun) = match form.steps.len() {
@@ -258,6 +258,7 @@ impl Run {
         &self,
         connection: &Connection,
         (id, name): (BatchId, &str),
+        form: &BatchForm,
         directory: Option<&Directory>,
         interrupts: &mut Interrupts,
     ) -> Result<(), Failure> {
@@ -272,8 +273,11 @@ impl Run {
         let outcome = follow_until_signal(&mut reader, interrupts).await;
         let errors = reader.errors;
         drop(progress);
-        let replaced =
-            directory.zip(self.out.as_deref()).and_then(|(it, path)| replacement_warning(it, path));
+        let mut saved = directory.zip(self.out.as_deref());
+        if let Some((directory, path)) = saved.take_if(|_| form.uses_cache()) {
+            report_earlier_files(directory, path, matches!(outcome, Ok(Ok(_))));
+        }
+        let replaced = saved.and_then(|(it, path)| replacement_warning(it, path));
         if !matches!(outcome, Ok(Ok(_))) {
             replaced.as_deref().inspect(|text| warnings::print(text));
         }

@@ -284,6 +284,18 @@ impl SourceArguments {
     }
 
     fn files(&self, root: PathBuf) -> Result<ItemIterator, String> {
+        for pattern in self.include.iter().chain(&self.exclude) {
+            let path = Path::new(pattern.trim_start_matches("./"));
+            let is_root = |it: &&Path| root.ends_with(it) && (it.is_absolute() || !root.join(it).exists());
+            if let Some(prefix) =
+                path.ancestors().skip(1).find(is_root).filter(|_| root.exists()).map(Path::display)
+            {
+                self.warnings.input(&format!(
+                    "{pattern:?} matches nothing, because patterns are relative to the directory of --each: remove \
+                     \"{prefix}/\""
+                ))?;
+            }
+        }
         let selection = Selection {
             include: Patterns::new(&self.include)?,
             exclude: Patterns::new(&self.exclude)?,

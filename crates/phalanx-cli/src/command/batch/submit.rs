@@ -64,7 +64,9 @@ pub(super) fn refuse_empty(spec: &Spec, is_open: bool) -> Result<(), Failure> {
         Some(step) if step.each.is_some() => return Ok(()),
         Some(step) => format!("the input of step {} has no items, so nothing was submitted", step.name),
         None if is_open => return Ok(()),
-        None => "the input has no items, so nothing was submitted; use --open for an empty queue".to_owned(),
+        None => "the input has no items, so nothing was submitted; check the source and any patterns, or \
+                 use --open for an empty queue"
+            .to_owned(),
     }))
 }
 

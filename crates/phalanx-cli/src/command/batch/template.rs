@@ -1,7 +1,7 @@
 //! Applies a schedule: submits its batch or pipeline as a template, which each tick copies.
 
 use phalanx::{BatchErrorKind, Entropy, SystemEntropy, SystemWallClock, WallClock};
-use phalanx_batch::internal::{TICK_VARIABLE, Timetable};
+use phalanx_batch::internal::{ReadsTick, TICK_VARIABLE, Timetable};
 use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::batches::{BatchForm, FormError};
 use phalanx_operator::api::schedules::ScheduleView;
@@ -12,7 +12,7 @@ use super::connection::Connection;
 use super::content::Discard;
 use super::definition::Definition;
 use super::dry_run;
-use super::submit::{submit, withdraw};
+use super::submit::{Part, submit, withdraw};
 use super::warnings::Warnings;
 use crate::command::interrupts::Interrupts;
 use crate::exit::Failure;
@@ -38,6 +38,7 @@ pub(crate) async fn apply_schedule(
     let template = format!("template-{id}");
     let out = definition.form.local.out.as_ref().map(|out| definition.directory.join(out));
     let parts = definition.prepare(&template, id, out.as_deref(), &Discard).await?;
+    check_cache(&definition.form, &parts)?;
     let has_local_files = parts.iter().any(|part| part.is_local || !part.uploads.is_empty());
     if is_dry_run {
         print_ticks(&timetable, format.output)?;
@@ -94,6 +95,26 @@ pub(super) fn set_trial_tick(form: &mut BatchForm) {
     };
     form.steps.values_mut().for_each(set);
     set(form);
+}
+
+/// Warns of a cached batch or step whose inputs are the same at every tick, unless the step itself sets `cache`.
+fn check_cache(form: &BatchForm, parts: &[Part]) -> Result<(), Failure> {
+    for Part { spec, command, .. } in parts {
+        let is_fed = spec.step.as_ref().is_some_and(|step| step.each.is_some());
+        let can_change = is_fed || command.reads_inputs() || spec.has::<ReadsTick>();
+        let text = match spec.step.as_ref().map(|step| &step.name) {
+            _ if can_change || !spec.is_cached() => continue,
+            Some(name) if form.steps.get(name).is_some_and(|step| step.cache.is_some()) => continue,
+            Some(name) => format!(
+                "step {name} is cached and its inputs never change, so it runs only at the first tick: set \
+                 cache = false in the step, or cache = true if that is intended"
+            ),
+            None => "the inputs never change, so cached items run only at the first tick: remove --cache"
+                .to_owned(),
+        };
+        Warnings { strict: form.strict }.input(&text).map_err(Failure::usage)?;
+    }
+    Ok(())
 }
 
 /// Warns if a schedule has no time zone, and would run at other times in that of this machine.

@@ -4,9 +4,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use futures_util::TryStreamExt;
-use phalanx_batch::internal::Spec;
-use phalanx_jobs::items::{ChunkStore, Command, ContentError, TreeEntry, Uploads, read_tree, tree_order};
+use phalanx_batch::internal::{BatchState, Spec, Status};
+use phalanx_jobs::items::{
+    BatchId, ChunkStore, Command, ContentError, TreeEntry, Uploads, read_tree, tree_order,
+};
+use phalanx_operator::api::batches;
 
+use super::connection::Connection;
 use super::content::Discard;
 use super::upload_paths::{Root, find};
 use super::uploads::{SHARED_AGE_MIN, UploadPlan, as_path, check_reserved, reserved, warn_of_skipped};
@@ -17,41 +21,76 @@ use crate::exit::Failure;
 /// The entries that each slot gets, and the shared ones.
 type Trees = [Vec<TreeEntry>; 2];
 
-impl UploadPlan {
-    /// Hashes the paths of `--upload` and `--share`. Each replaces whatever the batch has at or below its name.
-    pub(super) async fn overlay(
-        spec: &Spec,
+/// A batch or step with its current uploads.
+pub(super) struct Overlay {
+    pub(super) id: BatchId,
+    pub(super) revision: u32,
+    command: Command,
+    old: Trees,
+    /// The new paths. Each replaces whatever the batch has at or below its name.
+    roots: Vec<Root>,
+}
+
+impl Overlay {
+    /// Assigns each path of `--upload` and `--share` to the unfinished steps that have it. A path that none has goes to
+    /// the `targets`, and to the steps that change anyway, whose new scripts may need it. Returns the changed steps.
+    pub(super) async fn assign(
+        connection: &Connection,
+        status: &Status,
+        targets: &[BatchId],
         paths: [&[PathBuf]; 2],
-        store: &dyn ChunkStore,
-    ) -> Result<(Self, Uploads), Failure> {
-        let Some(command) = spec.command() else {
-            return Err(Failure::failed(format!(
-                "batch {} runs no command, or you may not change it",
-                spec.name
-            )));
-        };
+    ) -> Result<Vec<Self>, Failure> {
         let roots = paths.into_iter().zip([false, true]).flat_map(|(paths, is_shared)| {
             paths.iter().map(move |path| Root::new(Path::new(""), path, is_shared))
         });
-        let roots: Vec<_> = roots.collect::<Result<_, _>>().map_err(Failure::usage)?;
-        let found = find(&roots, reserved(&command)).map_err(Failure::usage)?;
-        warn_of_skipped(&found, Warnings { strict: false }).map_err(Failure::usage)?;
-        let mut plan = Self::hash(found, &Discard).await?;
-        check_reserved(&plan.trees[0], &command).map_err(Failure::usage)?;
-        let old = read_trees(spec, command, store).await;
-        let old = old.map_err(|error| remote_failure("cannot read the batch's uploads", &error.0))?;
-        for Root { name, .. } in &roots {
-            if !old.iter().flatten().any(|entry| as_path(entry.path()).starts_with(name)) {
-                warnings::print(&format!(
-                    "the batch has no upload named {}, so nothing is replaced",
-                    name.display()
-                ));
-            }
+        let mut roots: Vec<_> = roots.collect::<Result<_, _>>().map_err(Failure::usage)?;
+        let steps = status.steps.iter().chain(status.steps.is_empty().then_some(status));
+        let mut overlays = Vec::new();
+        for &Status { id, .. } in steps.filter(|step| step.state != BatchState::Succeeded) {
+            let spec = batches::find(&connection.cx, &id.to_string()).await?.spec;
+            let Some(command) = spec.command() else { continue };
+            let old = read_trees(&spec, command.clone(), &connection.chunks(id)).await;
+            let old = old.map_err(|error| remote_failure("cannot read the batch's uploads", &error.0))?;
+            let roots = roots.iter().filter(|root| has(&old, root)).cloned().collect();
+            overlays.push(Self { id, revision: spec.revision(), command, old, roots });
         }
-        merge(&mut plan.trees, old).map_err(Failure::usage)?;
+        roots.retain(|root| !overlays.iter().any(|it| has(&it.old, root)));
+        overlays.retain(|it| !it.roots.is_empty() || !roots.is_empty() && targets.contains(&it.id));
+        if overlays.is_empty() {
+            let name = &status.spec.name;
+            return Err(Failure::failed(format!("batch {name} runs no command, or you may not change it")));
+        }
+        for Root { name, .. } in &roots {
+            let similar = overlays.iter().flat_map(|it| names(&it.old)).find(|old| name.ends_with(old));
+            let hint =
+                similar.map(|old| format!(": change the directory so that its path is {}", old.display()));
+            let (name, hint) = (name.display(), hint.unwrap_or_default());
+            warnings::print(&format!("the batch has no upload named {name}, so nothing is replaced{hint}"));
+        }
+        for overlay in &mut overlays {
+            overlay.roots.extend_from_slice(&roots);
+        }
+        Ok(overlays)
+    }
+
+    /// Hashes the new files, and combines them with the old ones.
+    pub(super) async fn plan(self) -> Result<(UploadPlan, Uploads), Failure> {
+        let found = find(&self.roots, reserved(&self.command)).map_err(Failure::usage)?;
+        warn_of_skipped(&found, Warnings { strict: false }).map_err(Failure::usage)?;
+        let mut plan = UploadPlan::hash(found, &Discard).await?;
+        check_reserved(&plan.trees[0], &self.command).map_err(Failure::usage)?;
+        merge(&mut plan.trees, self.old).map_err(Failure::usage)?;
         let uploads = plan.write_trees(&Discard).await.map_err(|error| Failure::usage(error.0))?;
         Ok((plan, uploads))
     }
+}
+
+fn names(trees: &Trees) -> impl Iterator<Item = &Path> {
+    trees.iter().flatten().map(|entry| as_path(entry.path()))
+}
+
+fn has(trees: &Trees, root: &Root) -> bool {
+    names(trees).any(|name| name.starts_with(&root.name))
 }
 
 async fn read_trees(spec: &Spec, command: Command, store: &dyn ChunkStore) -> Result<Trees, ContentError> {

@@ -13,12 +13,15 @@ use super::source::unreadable;
 const UNSENT_TARGET: Kind = Kind::Skipped("a link is kept only if its target is sent too");
 
 /// An argument of `--upload` or `--share`. If it is a link, it is followed.
+#[derive(Clone)]
 pub(super) struct Root {
     /// The path in the item's directory. It is empty for `.`.
     pub(super) name: PathBuf,
     path: PathBuf,
     canonical: PathBuf,
     pub(super) is_shared: bool,
+    /// The real path of a subdirectory that is skipped.
+    pub(super) output: Option<PathBuf>,
 }
 
 impl Root {
@@ -30,7 +33,11 @@ impl Root {
         let name = if is_below { name } else { path.file_name().unwrap_or_default().into() };
         let path = directory.join(path);
         let canonical = path.canonicalize().map_err(|error| unreadable(&path, &error))?;
-        Ok(Self { name, path, canonical, is_shared })
+        Ok(Self { name, path, canonical, is_shared, output: None })
+    }
+
+    fn skips(&self, directory: &Path) -> bool {
+        directory.ends_with(REPLACED) || self.output.is_some() && directory.canonicalize().ok() == self.output
     }
 }
 
@@ -143,7 +150,7 @@ fn walk<'a>(root: &'a Root, found: &mut Vec<Found<'a>>) -> Result<(), String> {
                 return Err(format!(
                     "there are more than {TREE_ENTRIES_MAX} files: pack them into an archive"
                 ));
-            } else if kind != Kind::Directory || !path.ends_with(REPLACED) {
+            } else if kind != Kind::Directory || !root.skips(&path) {
                 found.push(Found { name: name.join(entry.file_name()), root, kind });
             }
         }

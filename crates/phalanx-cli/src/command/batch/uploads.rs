@@ -30,6 +30,10 @@ const INLINE_BYTES_MAX: u64 = 2 << 10;
 const SNAPSHOT_FILE_BYTES_MAX: u64 = 1 << 20;
 const SNAPSHOT_BYTES_MAX: u64 = 16 << 20;
 
+/// The limits on the size and the number of the scripts that are searched for variables.
+const SCRIPT_BYTES_MAX: u64 = 32 << 10;
+const SCRIPTS_MAX: usize = 16;
+
 /// The age of the newest shared file, and the limits on the gap between two shared files and on all gaps.
 pub(super) const SHARED_AGE_MIN: u32 = 50_000;
 const AGE_GAP_MAX: u32 = 10_000;
@@ -48,8 +52,10 @@ pub(super) struct UploadPlan {
 
 impl UploadPlan {
     /// Hashes the uploads of a form by writing them to `store`, and adds them to the `spec` of its `command`.
+    /// A cached batch skips the directory `out`, because its own results would change its keys.
     pub(super) async fn new(
         directory: &Path,
+        out: Option<&Path>,
         form: &BatchForm,
         (spec, command): (&mut Spec, &Command),
         store: &dyn ChunkStore,
@@ -62,6 +68,10 @@ impl UploadPlan {
                 roots
                     .push(Root::new(directory, path, is_shared).map_err(|error| FormError::new(key, error))?);
             }
+        }
+        let output = out.filter(|_| spec.is_cached()).and_then(|path| path.canonicalize().ok());
+        for root in &mut roots {
+            root.output.clone_from(&output);
         }
         let plan = async {
             let found = find(&roots, reserved(command))?;
@@ -153,6 +163,22 @@ impl UploadPlan {
         check_reserved(own, &command)?;
         *spec = spec.without_upload_list().ok_or("the batch has too many settings")?;
         Ok(())
+    }
+
+    /// Returns the path and the text of the small uploads that the command mentions.
+    pub(super) fn scripts(&self, command: &Command) -> impl Iterator<Item = (&str, String)> {
+        let small = files(&self.trees[0]).filter(|file| file.content.size() <= SCRIPT_BYTES_MAX);
+        let scripts = small.filter_map(|NamedFile { path, content, .. }| {
+            let path = str::from_utf8(path).ok().filter(|path| command.mentions(path))?;
+            let bytes = match content {
+                Content::Inline(bytes) => bytes.to_vec(),
+                Content::Stored { .. } => {
+                    std::fs::read(&self.files.iter().find(|it| it.1 == *content)?.0).ok()?
+                }
+            };
+            Some((path, String::from_utf8(bytes).ok()?))
+        });
+        scripts.take(SCRIPTS_MAX)
     }
 
     /// Makes [`send`](Self::send) store only the trees.

@@ -25,7 +25,11 @@ impl FromStr for CacheSetting {
     type Err = Infallible;
 
     fn from_str(text: &str) -> Result<Self, Infallible> {
-        Ok(text.parse().map_or_else(|_| Self::Salt(text.to_owned()), Self::Switch))
+        Ok(match &*text.to_ascii_lowercase() {
+            "true" | "yes" | "on" => Self::Switch(true),
+            "false" | "no" | "off" | "0" => Self::Switch(false),
+            _ => Self::Salt(text.to_owned()),
+        })
     }
 }
 
@@ -43,11 +47,10 @@ impl CacheSetting {
 }
 
 impl BatchForm {
-    /// Applies `--cache`. Without a value, the flag keeps the salt of a batch file.
+    /// Applies `--cache`. The flag's salt adds to that of a batch file.
     pub fn override_cache(&mut self, flag: CacheSetting) {
-        if !matches!((&self.cache, &flag), (Some(CacheSetting::Salt(_)), CacheSetting::Switch(true))) {
-            self.cache = Some(flag);
-        }
+        let salt = self.cache.take().filter(|it| matches!(it, CacheSetting::Salt(_)));
+        self.cache = CacheSetting::inherit(salt.as_ref(), Some(flag));
     }
 
     /// Returns whether the batch or any step uses the result cache.

@@ -115,12 +115,17 @@ pub fn naming_step(specs: &[&Spec], mut at: usize) -> Option<usize> {
 /// Fails if a name is invalid, or if two items would write the same path.
 pub fn check_names(spec: &Spec, pages: &[Items], label: impl Fn(u64) -> String) -> Result<(), FormError> {
     let step = spec.step.as_ref().map_or("", |step| &step.name);
-    let refuse = |problem| FormError::new("out-name", problem).in_step(step);
+    let (key, remedy) = match spec.layout().out_name {
+        Some(_) => ("out-name", "use a name with a value that differs, or with {#}"),
+        None => (
+            "cache",
+            "cached outputs are named after their values, so remove one item, or add --out-name '{#}'",
+        ),
+    };
+    let refuse = |problem| FormError::new(key, problem).in_step(step);
     let collision = |one, other, path: &[u8]| {
         let (one, other, path) = (label(one), label(other), String::from_utf8_lossy(path));
-        refuse(format!(
-            "{one} and {other} would both write {path:?}: use a name with a value that differs, or with {{#}}"
-        ))
+        refuse(format!("{one} and {other} would both write {path:?}: {remedy}"))
     };
     let (layout, words, mut owners) = (spec.layout(), output_words(spec), BTreeMap::new());
     let items = pages.iter().flat_map(|page| {
