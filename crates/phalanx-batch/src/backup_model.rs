@@ -47,6 +47,8 @@ pub enum BackupRequest {
     Link(BatchId, Vec<BatchId>, Vec<ChunkHash>),
     /// Stores a chunk, even if the cluster state lacks its holder. Returns `Done`.
     Put(FileHolder, Bytes),
+    /// Returns the Raft `Group`, which differs once the cluster has been created again.
+    Group,
 }
 
 /// The progress of an audit, which compares the references of a holder with its stored chunks.

@@ -1,6 +1,7 @@
 //! The settings and totals that batches have gained since 0.1.13, which are stored as added fields.
 
 use bytes::Bytes;
+use phalanx_base::NodeId;
 use phalanx_base::extensions::Extension;
 use phalanx_base::fields::{Extensible, FieldError};
 use phalanx_jobs::items::{ItemWarning, Uploads};
@@ -137,12 +138,27 @@ impl Extension for Held {
     const IS_CRITICAL: bool = false;
 }
 
+/// Some of the workers that may hold items, and are unreachable or have not reported yet.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AwaitedWorkers(pub(crate) Vec<NodeId>);
+
+impl Extension for AwaitedWorkers {
+    const TAG: u16 = 3;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Activity {
     const KIND: u8 = 8;
-    const TAGS: &'static [u16] = &[SecondsLeft::TAG, Held::TAG];
+    const TAGS: &'static [u16] = &[SecondsLeft::TAG, Held::TAG, AwaitedWorkers::TAG];
 }
 
 impl Activity {
+    /// Returns some of the workers that may hold items, and are unreachable or have not reported yet.
+    #[must_use]
+    pub fn awaited_workers(&self) -> Vec<NodeId> {
+        self.fields.get().ok().flatten().map(|AwaitedWorkers(workers)| workers).unwrap_or_default()
+    }
+
     /// Returns whether the batch is held back, because its results wait for disk space.
     #[must_use]
     pub fn is_held(&self) -> bool {
@@ -194,6 +210,15 @@ impl Extension for FinalCheck {
     const IS_CRITICAL: bool = false;
 }
 
+/// The number of workers whose provisional results await the check of their pooled processes.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct UncheckedWorkers(pub(crate) usize);
+
+impl Extension for UncheckedWorkers {
+    const TAG: u16 = 6;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Totals {
     const KIND: u8 = 5;
     const TAGS: &'static [u16] = &[
@@ -201,6 +226,7 @@ impl Extensible for Totals {
         WarningGroups::TAG,
         CachedCount::TAG,
         FinalCheck::TAG,
+        UncheckedWorkers::TAG,
         crate::statistics::Statistics::TAG,
     ];
 }
@@ -216,9 +242,12 @@ impl Totals {
         self.fields.get().ok().flatten()
     }
 
+    /// A failure is permanent.
     pub(crate) fn set_final_check(&mut self, check: FinalCheck) {
-        // The other fields are bounded, and leave space for this byte.
-        let _ = self.fields.set(&check);
+        if self.final_check() != Some(FinalCheck::Failed) {
+            // The other fields are bounded, and leave space for this byte.
+            let _ = self.fields.set(&check);
+        }
     }
 
     pub(crate) fn count_warning(&mut self, index: u64, warning: ItemWarning) {

@@ -54,6 +54,8 @@ pub enum StorageResponse {
     Audit(Audit),
     /// The selected users that have cached results.
     Cache(Vec<CacheUsage>),
+    /// The ID of the Raft group.
+    Group(Option<u64>),
 }
 
 /// The size of one user's result cache.

@@ -244,6 +244,7 @@ impl Catalog {
             )));
         }
         self.check_space(FIXED_BYTES)?;
+        Box::pin(self.keep_inputs(id, &stored, items)).await?;
         let items = self.place(id, &stored, encode(items), &mut self.page_space(&stored)).await?;
         let page = encode(&ItemPage { first, items });
         let bytes = stored.settings.bytes + (page.len() + hash.len()) as u64 + 2 * KEY_BYTES;

@@ -3,7 +3,7 @@
 //! A merge keeps one version of a batch, and stores the other as a conflict. Every addition of items has a key of its
 //! own, so items are lost if the conflict has such a key that the batch lacks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_consensus::internal::{CONFLICTS, Consensus, View};
 use phalanx_consensus::{StateError, Transaction};
@@ -55,6 +55,22 @@ impl ItemLoss {
         }
         Ok(losses)
     }
+}
+
+/// Returns the keys of a batch's additions that its conflicts have. Without one, its items would count as lost.
+pub(super) fn disputed_additions(view: &View, id: BatchId) -> Result<BTreeSet<String>, StateError> {
+    let (mut keys, mut start) = (BTreeSet::new(), String::new());
+    while let Some(conflict) = view.seek(CONFLICTS, &start)? {
+        start = format!("{}\x01", conflict.key);
+        if conflict.key[CONFLICTS.len()..].split_once('/').is_some_and(|(_, key)| key == root_key(id)) {
+            let (prefix, mut next) = (format!("{}\0{ADDED}", conflict.key), String::new());
+            while let Some(added) = view.seek(&prefix, &next)? {
+                keys.insert(child_key(id, ADDED) + &added.key[prefix.len()..]);
+                next = added.key + "\0";
+            }
+        }
+    }
+    Ok(keys)
 }
 
 fn lacks_items(view: &View, id: BatchId, conflict: &str) -> Result<bool, StateError> {

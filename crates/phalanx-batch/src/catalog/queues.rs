@@ -10,6 +10,7 @@ use phalanx_jobs::items::BatchId;
 
 use super::archive::number_of;
 use super::layout::{ADDED, Archive, ITEMS, KEY_BYTES, RESULTS, SETTINGS, STOPPED, child_key, decode};
+use super::losses::disputed_additions;
 use super::{Catalog, Group, Stored};
 use crate::backend::Filter;
 use crate::error::BatchError;
@@ -136,6 +137,8 @@ impl Catalog {
     /// Deletes the keys of one kind whose positions are below `end`.
     async fn delete_keys(&self, id: BatchId, kind: char, end: u64) -> Result<(), BatchError> {
         let mut next = Some(String::new());
+        let disputed =
+            self.0.state.local_view(move |view| disputed_additions(view, id)).await?.unwrap_or_default();
         while let Some(start) = next {
             let (stored, entries) = (self.get(id)?, self.keys(id, kind, start, KEYS_MAX).await?);
             next = entries.get(KEYS_MAX as usize - 1).map(|last| format!("{}\0", last.key));
@@ -146,7 +149,7 @@ impl Catalog {
                     STOPPED => (number_of(&entry)?, 0),
                     _ => (number_of(&entry)?, entry.value.len() as u64 + KEY_BYTES),
                 };
-                if position < end {
+                if position < end && !disputed.contains(&entry.key) {
                     archive.freed_bytes += bytes;
                     transaction = Some(transaction.unwrap_or_default().delete(entry.key));
                 } else if kind != ADDED {

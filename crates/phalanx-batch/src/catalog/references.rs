@@ -116,7 +116,7 @@ impl<'a> References<'a> {
         Ok(())
     }
 
-    async fn add_items(&mut self, items: Items, offsets: Range<u64>) -> Result<(), BatchError> {
+    pub(super) async fn add_items(&mut self, items: Items, offsets: Range<u64>) -> Result<(), BatchError> {
         let (Items::List(items), layout) = (items, self.stored.root.spec.layout()) else { return Ok(()) };
         for item in items.into_iter().take(offsets.end as usize).skip(offsets.start as usize) {
             for content in layout.contents(&item) {

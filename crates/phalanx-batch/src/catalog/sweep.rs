@@ -4,6 +4,9 @@
 //! therefore has the nodes watch the holder's writes, and waits until every item that may have run before has a result.
 //! It then lists the references, and the nodes delete the other chunks unless they were written meanwhile.
 //!
+//! A client may have sent its files before the watch. An addition of items therefore checks its chunks, which counts as
+//! a write. A new watch changes the revision of the queue's settings, so that an uncommitted addition checks again.
+//!
 //! Nothing is stored about a sweep. The chunks that an interrupted one leaves behind count as orphans.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +25,7 @@ use super::references::References;
 use super::{Catalog, Group, Stored};
 use crate::engine::Checkpoint;
 use crate::error::{BatchError, BatchErrorKind};
-use crate::model::BatchState;
+use crate::model::{BatchState, Items};
 
 /// The bounds of a sweep's wait for the clients that have sent files, and have not added their items yet.
 const GRACE_MIN: Duration = Duration::from_secs(5);
@@ -54,6 +57,17 @@ impl Group {
             .step
             .iter()
             .any(|step| step.each.iter().any(|name| self.is_released(step.id_of(name))))
+    }
+}
+
+impl Stored {
+    /// Returns whether a client may add items whose files it has sent to the nodes before.
+    fn accepts_sent_files(&self) -> bool {
+        let spec = &self.root.spec;
+        self.entry.check_accepts_items().is_ok()
+            && !spec.is_fed()
+            && spec.data_set.is_none()
+            && spec.lease.is_none()
     }
 }
 
@@ -133,6 +147,9 @@ impl Sweeper {
             None if self.watch.is_none() && !self.garbage.is_empty() => {
                 let (token, mut limits) = (catalog.0.entropy.bits64(), Vec::new());
                 let nodes = catalog.0.files.watch_writes(group.id, token).await;
+                for (id, _) in group.members.iter().filter(|(_, it)| it.accepts_sent_files()) {
+                    catalog.fence_additions(*id).await?;
+                }
                 catalog.catch_up().await?;
                 for (id, _) in &group.members {
                     let (stored, checkpoint) = catalog.current(*id).await?;
@@ -184,6 +201,44 @@ impl Sweeper {
 }
 
 impl Catalog {
+    /// Checks that no sweep has deleted the files of new items, and exempts them from the current one.
+    pub(super) async fn keep_inputs(
+        &self,
+        id: BatchId,
+        stored: &Stored,
+        items: &Items,
+    ) -> Result<(), BatchError> {
+        let (group, mut chunks) = (self.group(stored.root.spec.group_id(id))?, BTreeSet::new());
+        let has_sweeps =
+            group.members.iter().any(|(id, it)| it.archive.expired.pages > 0 || group.is_released(*id));
+        if !has_sweeps || !stored.accepts_sent_files() {
+            return Ok(());
+        }
+        let keep = async {
+            let mut references = References { catalog: self, id, stored, chunks: &mut chunks };
+            references.add_items(items.clone(), 0..items.count()).await?;
+            self.0.files.keep(group.id, &Vec::from_iter(chunks)).await
+        };
+        keep.await.map_err(|error: BatchError| match error.kind() {
+            BatchErrorKind::Storage => BatchError::new(
+                error.kind(),
+                format!(
+                    "the items were not added, because an input expired during its upload; add them again, or \
+                     raise the retention ({error})"
+                ),
+            ),
+            _ => error,
+        })
+    }
+
+    async fn fence_additions(&self, id: BatchId) -> Result<(), BatchError> {
+        let prepare = || async {
+            let stored = self.get(id)?;
+            Ok((Some(self.write_settings(Transaction::new(), id, &stored, stored.settings)), ()))
+        };
+        self.edit(id, prepare).await
+    }
+
     /// Replaces the error for a chunk that no node has, if a sweep may have deleted it.
     pub(crate) fn explain_loss(&self, id: BatchId, stored: &Stored, error: BatchError) -> BatchError {
         let spec = &stored.root.spec;

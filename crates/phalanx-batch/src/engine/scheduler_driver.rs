@@ -19,7 +19,7 @@ use phalanx_membership::{ClusterView, Liveness};
 use phalanx_node::internal::{Alarm, Authority, ControlContext, Owned, hashed_key};
 use phalanx_node::{Ownership, WallClock};
 use phalanx_vault::internal::Vault;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::protocol::{Call, EXCHANGE_TIMEOUT, Reply, call, encode, has_runner};
@@ -85,6 +85,7 @@ pub(super) struct Driver {
     vault: Vault,
     service: ControlService,
     wall_clock: Arc<dyn WallClock>,
+    forgotten: broadcast::Receiver<NodeId>,
     owned: Owned<String>,
     ownership: watch::Receiver<Ownership>,
     view: watch::Receiver<Arc<ClusterView>>,
@@ -114,6 +115,7 @@ impl Driver {
             files,
             service: cx.control.service.clone(),
             wall_clock: cx.node.environment.wall_clock.clone(),
+            forgotten: cx.control.subscribe_forgotten(),
             owned: cx.owned(|name: &String| hashed_key(name)),
             ownership: cx.control.ownership.clone(),
             view: cx.control.membership.view(),
@@ -140,6 +142,7 @@ impl Driver {
                 biased;
                 Some(query) = queries.recv() => self.answer(query),
                 Some(_) = self.owned.changed(), if has_batches => must_reconcile = true,
+                Ok(worker) = self.forgotten.recv() => self.core.handle_forgotten(self.now(), &worker),
                 Ok(()) = vault.changed() => {
                     self.scopes.keys().for_each(|id| self.core.handle_secrets(*id, |it| self.vault.resolve(it)));
                 }

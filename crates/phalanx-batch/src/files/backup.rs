@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::FutureExt;
 use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use phalanx_base::NodeId;
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::time::timeout;
 
+use super::cache_holders::storage_ids;
 use super::placement::{Stage, in_stage};
 use super::replicas::{Replicas, alive};
 use super::server::{Member, PAGE_HASHES, Reply, Request};
@@ -17,6 +19,7 @@ use crate::artifact_model::HASHES_MAX;
 use crate::backend::Response;
 use crate::backup_model::{BackupRequest, FileHolder};
 use crate::error::{BatchError, BatchErrorKind};
+use crate::storage_model::StorageResponse;
 
 /// How long a list waits for a node that it can do without.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,14 +56,31 @@ impl Files {
                 }
                 return Ok(Response::Hashes(self.link(id, sources, hashes).await));
             }
-            BackupRequest::Put(FileHolder { id, owner: None, .. }, chunk) => {
-                self.put(id, None, chunk).await?
-            }
-            BackupRequest::Put(holder, chunk) => {
-                self.put_file(holder.id, holder.data_set.as_deref(), chunk).await?
-            }
+            BackupRequest::Put(holder, chunk) => self.restore_chunk(&holder, chunk).await?,
+            BackupRequest::Group => return Ok(Response::Storage(StorageResponse::Group(self.state.group()))),
         }
         Ok(Response::Done)
+    }
+
+    /// Stores a chunk. If the disks refuse it, an existing holder may keep the copies that it has.
+    async fn restore_chunk(&self, holder: &FileHolder, chunk: Bytes) -> Result<(), BatchError> {
+        let (id, set) = (holder.id, holder.data_set.as_deref());
+        let put = match holder.owner {
+            Some(_) => self.put_file(id, set, chunk.clone()).await,
+            None => self.put(id, None, chunk.clone()).await,
+        };
+        match put {
+            Err(error) if error.kind() == BatchErrorKind::Storage && self.has_holder(id) => {
+                self.get(id, set, blake3::hash(&chunk).into()).await.map(drop).map_err(|_| error)
+            }
+            put => put,
+        }
+    }
+
+    fn has_holder(&self, holder: BatchId) -> bool {
+        let entries = self.replicas.local.signals.entries.get();
+        entries.is_some_and(|all| all.borrow().iter().any(|(id, it)| it.header.spec.group_id(*id) == holder))
+            || storage_ids(&self.director.records).contains(&Some(holder))
     }
 
     /// Fails like [`get`](Self::get) if one of `hashes` is not stored.

@@ -54,7 +54,7 @@ impl Replicas {
             replies.extend(reply.ok().map(|reply| (node, reply)));
             let is_late = |node| self.late.borrow().get(node).is_some_and(|at| at.elapsed() < LINK_TIMEOUT);
             if replies.len() >= 2
-                && matches!(request, Request::Link { .. } | Request::Cache(_))
+                && matches!(request, Request::Link { .. } | Request::Keep(..) | Request::Cache(_))
                 && pending.iter().all(is_late)
             {
                 return replies;
@@ -89,6 +89,17 @@ impl Replicas {
         nodes.extend(self.network.workers().into_iter().map(|worker| worker.node));
         let lacking = self.lacking(&nodes, &Request::Compare(holder, hashes.clone()), REQUEST_TIMEOUT).await;
         hashes.retain(|hash| lacking.copies(&nodes, hash) == 0);
+        hashes
+    }
+
+    /// Exempts chunks from the current sweep. Returns those that are not as durable as after a put.
+    pub(super) async fn keep(&self, holder: BatchId, mut hashes: Vec<ChunkHash>) -> Vec<ChunkHash> {
+        let (members, workers) = (self.ranked(holder), in_stage(&self.network.workers(), Stage::Active));
+        let nodes = [alive(&members), workers.clone()].concat();
+        let lacking = self.lacking(&nodes, &Request::Keep(holder, hashes.clone()), REQUEST_TIMEOUT).await;
+        hashes.retain(|hash| {
+            lacking.copies(&workers, hash) < 2 && !self.is_quorum(&members, |node| lacking.has(node, hash))
+        });
         hashes
     }
 

@@ -14,6 +14,7 @@ use phalanx_node::internal::{RecordError, RecordTable, Records, Write};
 use tokio::time::sleep;
 
 use super::Files;
+use super::shares::Entries;
 use super::transfer::encode;
 use crate::backup_model::Hold;
 use crate::error::{BatchError, BatchErrorKind};
@@ -22,9 +23,12 @@ pub(super) const TABLE: RecordTable = RecordTable::claims("file-holds");
 
 const TICK: Duration = Duration::from_secs(30);
 
-/// How long a hold lasts without a renewal. That of a restore keeps the uploaded chunks for a second attempt.
-const SAVE_LEASE: Duration = Duration::from_secs(300);
-const RESTORE_LEASE: Duration = Duration::from_secs(3_600);
+/// How long a hold lasts without a renewal.
+const LEASE: Duration = Duration::from_secs(300);
+
+/// The suffix and the lifetime of the hold that keeps the uploads of a failed restore for a second attempt.
+const RESUMABLE: &str = "-resumable";
+const RESUMABLE_LEASE: Duration = Duration::from_secs(3_600);
 
 fn decode(value: &[u8]) -> Option<Hold> {
     postcard::from_bytes(value).ok()
@@ -49,8 +53,20 @@ pub(super) async fn without_hold(records: &Records, mut holders: BTreeSet<BatchI
     holders
 }
 
+/// Ends a hold. That of a restore continues without the existing batches, so that their removal frees space.
+fn ending(name: &str, hold: Option<Hold>, entries: &Entries) -> Write {
+    let write = Write::new().delete(TABLE, name);
+    let Some(mut hold) = hold.filter(|it| it.is_restore && !name.ends_with(RESUMABLE)) else { return write };
+    if let Some((holders, entries)) = hold.holders.as_mut().zip(entries.get()) {
+        for (id, entry) in entries.borrow().iter() {
+            holders.remove(&entry.header.spec.group_id(*id));
+        }
+    }
+    write.put(TABLE, &format!("{name}{RESUMABLE}"), encode(&hold))
+}
+
 /// Deletes the holds that are no longer renewed. An outage restarts their leases.
-pub(super) async fn expire(records: Records) {
+pub(super) async fn expire(records: Records, entries: Entries) {
     let (mut changes, mut ages) = (records.changes(), BTreeMap::new());
     loop {
         // Without holds there is no timer.
@@ -67,12 +83,15 @@ pub(super) async fn expire(records: Records) {
         for (name, record) in records.list(TABLE) {
             let age = before.get(&record.revision).map_or(Duration::ZERO, |age| *age + TICK);
             ages.insert(record.revision, age);
-            let is_restore = decode(&record.value).is_none_or(|hold| hold.is_restore);
-            let removal = Write::new().if_revision(TABLE, &name, Some(record.revision)).delete(TABLE, &name);
-            if age >= if is_restore { RESTORE_LEASE } else { SAVE_LEASE }
+            let removal = ending(&name, decode(&record.value), &entries).if_revision(
+                TABLE,
+                &name,
+                Some(record.revision),
+            );
+            if age >= if name.ends_with(RESUMABLE) { RESUMABLE_LEASE } else { LEASE }
                 && records.commit(removal).await.is_ok()
             {
-                tracing::info!("an interrupted backup or restore no longer delays the deletion of files");
+                tracing::info!("the hold of an interrupted backup or restore on its files has expired");
             }
         }
     }
@@ -105,7 +124,10 @@ impl Files {
     }
 
     pub(super) async fn end_hold(&self, id: u64) -> Result<(), BatchError> {
-        self.commit_hold(Write::new().delete(TABLE, &id.to_string())).await
+        let (records, name) = (&self.director.records, id.to_string());
+        records.catch_up().await.map_err(not_written)?;
+        let hold = records.get(TABLE, &name).and_then(|record| decode(&record.value));
+        self.commit_hold(ending(&name, hold, &self.replicas.local.signals.entries)).await
     }
 
     async fn commit_hold(&self, write: Write) -> Result<(), BatchError> {

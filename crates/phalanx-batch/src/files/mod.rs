@@ -225,7 +225,7 @@ impl Files {
         let changes = stream::select(changes, artifact_changes(records.clone()));
         let (data, clock) = (self.data.clone(), cx.node.environment.wall_clock.clone());
         let context = Arc::new(NodeState { catalog, records, data, clock });
-        cx.spawn(holds::expire(cx.control.records.clone()));
+        cx.spawn(holds::expire(cx.control.records.clone(), self.replicas.local.signals.entries.clone()));
         cx.spawn(maintenance::repair(self.replicas.clone(), context.clone(), views.boxed()));
         cx.spawn(self.director.clone().run(context.clone()));
         cx.spawn(maintenance::collect(self.replicas.clone(), context, changes.boxed()));

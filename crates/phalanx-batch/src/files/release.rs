@@ -10,6 +10,7 @@ use phalanx_jobs::items::{BatchId, ChunkHash};
 use super::disk::{Disk, DiskHandle, Failure};
 use super::holder::Holder;
 use super::pack::{Extent, HEADER_BYTES, Move};
+use super::server::Reply;
 
 /// The amount that is moved between other operations.
 const STEP_BYTES: usize = if cfg!(test) { 100_000 } else { 8 << 20 };
@@ -42,6 +43,11 @@ impl Disk {
             self.watches.insert(holder, Watch { token, ..Watch::default() });
         }
         Ok(())
+    }
+
+    pub(super) fn keep(&mut self, holder: BatchId, hashes: Vec<ChunkHash>) -> Result<Reply, String> {
+        self.watches.entry(holder).and_modify(|watch| watch.written.extend(&hashes));
+        self.missing(holder, hashes).map(Reply::Missing)
     }
 
     fn watched(&mut self, holder: BatchId, token: u64) -> Option<&mut Watch> {

@@ -75,6 +75,8 @@ pub(super) enum Request {
     /// Shrinks the pack, and ends the watch. Returns `Compacted`, with false if a step remains.
     Compact(BatchId, u64),
     Cache(CacheRequest),
+    /// Like `Compare`, but the current watch also spares the chunks.
+    Keep(BatchId, Vec<ChunkHash>),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -183,6 +185,7 @@ impl Server {
             Request::Get(batch, hash) => {
                 self.disk.run(move |disk| Ok(disk.get(batch, hash)?.map_or(Reply::Done, Reply::Chunk))).await
             }
+            Request::Keep(batch, hashes) => self.disk.run(move |disk| disk.keep(batch, hashes)).await,
             Request::Compare(batch, hashes) => {
                 self.disk.run(move |disk| disk.missing(batch, hashes).map(Reply::Missing)).await
             }
@@ -228,9 +231,7 @@ impl Server {
             Request::Compact(batch, token) => {
                 self.disk.run(move |disk| disk.compact(batch, token).map(Reply::Compacted)).await
             }
-            Request::Cache(request) => {
-                self.disk.run(|disk| disk.serve_cache(request).map(Reply::Cache)).await
-            }
+            Request::Cache(it) => self.disk.run(|disk| disk.serve_cache(it).map(Reply::Cache)).await,
             Request::Clear => self.disk.run(clear).await,
         };
         (reply, self.is_durable)

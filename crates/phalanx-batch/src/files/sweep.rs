@@ -6,7 +6,8 @@ use phalanx_jobs::items::{BatchId, ChunkHash};
 
 use super::Files;
 use super::replicas::alive;
-use super::server::{Reply, Request};
+use super::server::{PAGE_HASHES, Reply, Request};
+use crate::error::BatchError;
 
 impl Files {
     /// Starts a watch in place of any earlier one, and returns the nodes that have confirmed it.
@@ -16,6 +17,16 @@ impl Files {
         let calls =
             Vec::from_iter(nodes.iter().map(|node| self.replicas.call(node, &Request::Watch(holder, token))));
         join_all(calls).await.into_iter().filter_map(|(node, reply)| reply.is_ok().then_some(node)).collect()
+    }
+
+    /// Exempts chunks from the current watch, and replaces the copies that a sweep has deleted. Fails if none is left.
+    pub(crate) async fn keep(&self, holder: BatchId, hashes: &[ChunkHash]) -> Result<(), BatchError> {
+        for page in hashes.chunks(PAGE_HASHES) {
+            for hash in self.replicas.keep(holder, page.to_vec()).await {
+                self.replicas.put_file(holder, self.replicas.get(holder, hash).await?).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes those of a node's chunks that are due, and ends the watch. Returns whether the node has listed them all.

@@ -80,6 +80,9 @@ fn activity(steps: &[Status]) -> Option<Activity> {
             sum = Some(part);
             continue;
         };
+        if !part.awaited_workers().is_empty() {
+            _ = sum.fields.set(&crate::options::AwaitedWorkers(part.awaited_workers()));
+        }
         if part.is_held() {
             // A marker always fits.
             _ = sum.fields.set(&crate::options::Held);

@@ -66,6 +66,12 @@ fn backup_is_incremental_verified_restored_and_pruned() {
     env.run(&["backup", "verify", "saved", "--backup", "3"]).exits_with(0);
 
     each(&new, "rm");
+    assert!(cli(&new, "backup save saved --keep 1").exits_with(1).err.contains("--force"));
+    cli(&new, "backup save saved --force").exits_with(0);
+    fs::write(env.path("saved/backups/5/state.snap"), "damaged").unwrap();
+    env.run(&["backup", "ls", "saved"]).exits_with(1);
+    env.run(&["backup", "prune", "saved", "--keep", "1"]).exits_with(0);
+    env.run(&["backup", "verify", "saved", "--backup", "3"]).exits_with(0);
     cli(&new, "backup save saved --keep 1").exits_with(0);
     assert!(!chunk.exists() && fs::read_dir(env.path("saved/backups")).unwrap().count() == 1);
 }

@@ -23,6 +23,28 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 /// The extension of a log file, whose stem is the file's number.
 const EXTENSION: &str = ".jsonl";
 
+/// The file that holds disk space back for a required log, its size, and the amount that a failed write releases.
+const RESERVE: &str = ".reserve";
+const RESERVE_BYTES: usize = 256 << 10;
+const RESERVE_STEP_BYTES: u64 = 8 << 10;
+
+pub(super) fn fill_reserve(directory: &Path) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false).mode(FILE_MODE);
+    options.open(directory.join(RESERVE))?.write_all_at(&vec![b'\n'; RESERVE_BYTES], 0)
+}
+
+/// Releases a part of the reserve if `error` reports a full disk. Returns whether it has.
+fn release_reserve(directory: &Path, error: &io::Error) -> bool {
+    let shrink = || {
+        let file = OpenOptions::new().write(true).open(directory.join(RESERVE))?;
+        let bytes = file.metadata()?.len();
+        file.set_len(bytes.saturating_sub(RESERVE_STEP_BYTES)).map(|()| bytes > 0)
+    };
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        && shrink().unwrap_or(false)
+}
+
 /// The file position of the end of an audit log line. That part of the line can be overwritten later.
 #[derive(Clone)]
 pub(super) struct TailPosition {
@@ -98,7 +120,10 @@ impl Files {
             self.rotate()?;
         }
         let line = [head, tail].concat();
-        if let Err(error) = self.file.write_all_at(line.as_bytes(), self.length) {
+        while let Err(error) = self.file.write_all_at(line.as_bytes(), self.length) {
+            if release_reserve(&self.directory, &error) {
+                continue;
+            }
             // Even if truncation fails, the next line overwrites the partial one.
             let _ = self.file.set_len(self.length);
             return Err(error);

@@ -90,6 +90,8 @@ impl AuditLog {
     /// Returns the I/O error if the log cannot be opened for writing in the directory.
     pub fn required_in_folder(directory: impl AsRef<Path>) -> io::Result<Self> {
         let files = Files::open(directory.as_ref())?;
+        // A node also starts on a full disk.
+        let _ = files::fill_reserve(directory.as_ref());
         let log = Self::new(Some(directory.as_ref().to_owned()), true);
         log.0.state.lock().unwrap_or_else(PoisonError::into_inner).files = Some(files);
         Ok(log)

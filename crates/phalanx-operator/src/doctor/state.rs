@@ -128,7 +128,7 @@ pub(super) fn waiting(facts: &Facts) -> Vec<Finding> {
         &blocked("no-state"),
         "These control nodes have no cluster state, and wait for it",
         "Start the control nodes that have the state, or repair the network. If all copies are lost, run `phalanx \
-         snapshot restore`, or `phalanx state create` for an empty cluster.",
+         backup restore` or `phalanx snapshot restore`, or `phalanx state create` for an empty cluster.",
     );
     let few = listing(
         "state-too-few-voters",

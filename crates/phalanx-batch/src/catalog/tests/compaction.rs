@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx_jobs::items::{Cause, ItemFailure};
+use phalanx_jobs::items::{Cause, Item, ItemFailure};
 use tokio::time::Instant;
 
 use super::super::archive::MERGED_PAGES;
@@ -126,11 +126,18 @@ async fn cursors_and_items_survive_merging_and_nothing_outlives_the_retention() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn takeover_and_retry_never_reopen_an_expired_item() {
-    let mut queue = Queue::start(5).await;
+    let mut queue = Queue::start(0).await;
+    queue.catalog.add(QUEUE, 1, &range(5), true).await.unwrap();
+    let state = queue.catalog.0.state.clone();
+    let keys = state.local_entries(layout::root_key(QUEUE)).await.unwrap().into_iter();
+    let conflict =
+        keys.fold(Transaction::new(), |all, it| all.put(format!("conflict/7/{}", it.key), it.value));
+    state.commit(conflict).await.unwrap();
     for index in [0, 1, 3] {
         queue.record(index, end(index > 0)).await;
     }
     queue.pass(11).await;
+    assert!(ItemLoss::all(&state).await.unwrap().is_empty(), "expired items are not lost");
     queue.record(2, end(true)).await;
     assert_eq!(queue.read(0, Filter::Item(2)).await, Ok(vec![2]));
     let sent = encode(&queue.read(0, Filter::Item(3)).await.unwrap_err());
@@ -160,8 +167,10 @@ async fn sweep_spares_files_that_are_shared_or_still_being_added() {
     queue.record(3, output(1)).await;
     write(2).await;
     queue.pass(4).await;
-    for (file, is_kept) in files.iter().zip([false, true, true, true]) {
+    for (key, (file, is_kept)) in (0..).zip(files.iter().zip([false, true, true, true])) {
         assert_eq!(file.read(&*store).await.is_ok(), is_kept);
+        let items = Items::List(vec![Item { values: Vec::new(), file: Some(file.clone()) }]);
+        assert_eq!(queue.catalog.add(QUEUE, key, &items, true).await.is_ok(), is_kept);
     }
 }
 

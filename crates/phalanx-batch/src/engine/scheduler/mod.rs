@@ -345,12 +345,23 @@ impl Scheduler {
             }
         }
         for (worker, id) in lost {
-            self.batches.get_mut(&id).into_iter().for_each(|batch| batch.lose(now, &worker, false));
-            self.unlink(&worker, id);
-            self.stirred.insert(id);
-            self.lost.insert(worker);
+            self.lose(now, worker, id);
         }
         self.next_tick = (!self.silent.is_empty()).then_some(now.at + TICK);
+    }
+
+    /// Takes back the items of a worker that an operator has declared gone.
+    pub(super) fn handle_forgotten(&mut self, now: Now, worker: &NodeId) {
+        for id in self.links.get(worker).map(|link| link.batches.clone()).unwrap_or_default() {
+            self.lose(now, worker.clone(), id);
+        }
+    }
+
+    fn lose(&mut self, now: Now, worker: NodeId, id: BatchId) {
+        self.batches.get_mut(&id).into_iter().for_each(|batch| batch.lose(now, &worker, false));
+        self.unlink(&worker, id);
+        self.stirred.insert(id);
+        self.lost.insert(worker);
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {

@@ -94,7 +94,9 @@ pub(super) struct Pruned {
 }
 
 /// Keeps the newest `keep` backups and the newest complete one, and deletes everything that those do not need.
-pub(super) fn prune(repository: &Repository, keep: usize) -> Result<Pruned, Failure> {
+///
+/// A backup counts as complete only if it passes [`verify`], or has just been `saved` without losses.
+pub(super) fn prune(repository: &Repository, keep: usize, saved: Option<u64>) -> Result<Pruned, Failure> {
     let (mut pruned, mut pages, mut has_complete) = (Pruned::default(), Pages::default(), false);
     let unknown = |error: Failure| {
         error.with_hint(
@@ -104,8 +106,12 @@ pub(super) fn prune(repository: &Repository, keep: usize) -> Result<Pruned, Fail
     for (age, number) in repository.numbers()?.into_iter().rev().enumerate() {
         if age < keep || !has_complete {
             let manifest = repository.manifest(number).map_err(unknown)?;
-            let is_complete = manifest.summary(number).incomplete.is_empty();
-            if age < keep || is_complete {
+            let is_complete = manifest.summary(number).incomplete.is_empty()
+                && (has_complete
+                    || saved == Some(number)
+                    || verify(repository, &[number])[0].problem.is_none());
+            // Without an intact backup, a damaged one may be the only one that has some file.
+            if age < keep || manifest.summary(number).incomplete.is_empty() {
                 has_complete |= is_complete;
                 pages.add(&manifest);
                 continue;

@@ -19,6 +19,8 @@ const NAMES_MAX: usize = 10;
 pub(super) struct Manifest {
     pub(super) snapshot: SnapshotFileView,
     pub(super) holders: Vec<SavedHolder>,
+    /// The cluster's Raft group.
+    pub(super) group: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -52,6 +52,9 @@ Example: phalanx backup save /mnt/backups --keep 14")]
         /// Verify the files that the directory already has, and replace damaged ones
         #[arg(long)]
         recheck: bool,
+        /// Save even if the cluster was created again, and has no batch of the newest backup
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         target: Target,
     },
@@ -80,7 +83,7 @@ Example: phalanx backup restore /mnt/backups --forget-workers")]
         backup: Option<u64>,
         #[command(flatten)]
         options: restore::RestoreOptions,
-        /// Declare that the workers which are not connected are gone, so that jobs replace their tasks
+        /// Declare that the workers which are not connected are gone, so that their tasks and items run again
         #[arg(long)]
         forget_workers: bool,
         #[command(flatten)]
@@ -100,11 +103,12 @@ Example: phalanx backup restore /mnt/backups --forget-workers")]
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self.command {
-            Command::Save { common, keep, recheck, target } => {
+            Command::Save { common, keep, recheck, force, target } => {
                 let cx = target.context().await?;
-                let (repository, saved) = Box::pin(save::save(&cx, &common.directory, recheck)).await?;
+                let (repository, saved) =
+                    Box::pin(save::save(&cx, &common.directory, recheck, force)).await?;
                 common.format.print(&saved, |saved| print(&format!("saved {saved}\n")))?;
-                let pruned = prune(&repository, keep.get())?;
+                let pruned = prune(&repository, keep.get(), Some(saved.backup))?;
                 if !pruned.removed.is_empty() {
                     errln!("{}", describe(&pruned));
                 }
@@ -121,6 +125,7 @@ impl Arguments {
                 let restored = Box::pin(restore::restore(&cx, &repository, number, options)).await?;
                 common.format.print(&restored, |restored| print(&format!("restored {restored}\n")))?;
                 let cx = cx.after_failover().await;
+                restore::warn_of_wrong_secret(&cx).await;
                 if forget_workers {
                     let hint = "the backup is restored; see `phalanx doctor`, and run `phalanx node forget`";
                     workers::forget(&cx).await.map_err(|error| error.with_hint(hint))?;
@@ -130,8 +135,11 @@ impl Arguments {
                 check_complete(&restored).map_err(|error| error.with_hint("everything else is restored"))
             }
             Command::Prune { common, keep } => {
-                let pruned =
-                    prune(&Repository::open(&common.directory, true)?.lock(File::try_lock)?, keep.get())?;
+                let pruned = prune(
+                    &Repository::open(&common.directory, true)?.lock(File::try_lock)?,
+                    keep.get(),
+                    None,
+                )?;
                 common.format.print(&pruned, |pruned| print(&format!("{}\n", describe(pruned))))
             }
         }
@@ -147,7 +155,7 @@ impl Common {
         let (repository, mut backups, mut outcome) =
             (Repository::open(&self.directory, false)?, Vec::new(), Ok(()));
         for number in repository.numbers()? {
-            outcome = outcome.and(repository.manifest(number).map(|it| backups.push(it.summary(number))));
+            outcome = outcome.and(repository.load(number).map(|(it, _)| backups.push(it.summary(number))));
         }
         self.format.print(&backups, |backups| {
             let mut table = Table::new(&["BACKUP", "CLUSTER", "TAKEN", "FILES", "STATE"]);
@@ -171,8 +179,8 @@ impl Common {
         match verdicts.iter().filter(|verdict| verdict.problem.is_some()).count() {
             0 => Ok(()),
             count => Err(Failure::failed(format!(
-                "{} cannot be restored completely; `phalanx backup save --recheck` replaces the damaged files that \
-                 the cluster still has",
+                "{} cannot be restored completely; `phalanx backup save --recheck` adds a new one, and repairs only \
+                 the damaged chunks that the cluster still has",
                 plural(count, "backup")
             ))),
         }

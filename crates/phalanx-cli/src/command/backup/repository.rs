@@ -80,6 +80,7 @@ impl Repository {
 
     /// Opens a directory without a lock. On NFS, an exclusive lock needs `is_writable`.
     pub(super) fn open(root: &Path, is_writable: bool) -> Result<Self, Failure> {
+        at("read", root, fs::metadata)?;
         if !at("read", root, |root| root.join(MARKER).try_exists())? {
             return Err(Failure::usage(format!(
                 "{} is not a directory of backups that this version can read; `phalanx backup save` starts one in \

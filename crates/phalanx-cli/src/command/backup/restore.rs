@@ -10,9 +10,10 @@ use phalanx_batch::internal::{BackupRequest, FileHolder};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use phalanx_operator::api::Context;
 use phalanx_operator::api::state::snapshots;
+use phalanx_operator::api::vault::ListSecrets;
 use phalanx_operator::forms::ApiError;
 
-use super::manifest::{References, SavedHolder, Summary};
+use super::manifest::{References, SavedHolder, Summary, list_names};
 use super::repository::Repository;
 use super::session::{CHUNKS_IN_FLIGHT, Session, failure};
 use crate::exit::Failure;
@@ -48,7 +49,9 @@ pub(super) async fn restore(
     number: u64,
     options: RestoreOptions,
 ) -> Result<Summary, Failure> {
-    let (mut manifest, references) = repository.run(move |it| it.load(number)).await?;
+    let loaded = repository.run(move |it| it.load(number)).await;
+    let (mut manifest, references) =
+        loaded.map_err(|it| it.with_hint("choose another backup with --backup"))?;
     let (mut summary, cluster) = (manifest.summary(number), &manifest.snapshot.cluster);
     if !options.force && cx.client().await?.status().await?.cluster != *cluster {
         return Err(Failure::failed(format!(
@@ -65,15 +68,31 @@ pub(super) async fn restore(
         create_data_sets(cx, &references, holders).await?;
         uploader.upload(holders).await
     });
-    session
-        .run(upload)
-        .await
-        .map_err(|it| it.with_hint("the state was not restored; repeat the command to continue"))?;
-    let file = File::open(repository.snapshot(number)).map_err(Failure::failed)?;
-    snapshots::restore_backup(&cx.after_failover().await, options.force, file).await?;
+    let restore = async {
+        let uploaded = session.run(upload).await;
+        uploaded.map_err(|it| it.with_hint("the state was not restored; repeat the command to continue"))?;
+        let file = File::open(repository.snapshot(number)).map_err(Failure::failed)?;
+        Ok::<_, Failure>(snapshots::restore_backup(&cx.after_failover().await, options.force, file).await?)
+    };
+    if let Err(error) = restore.await {
+        session.end().await;
+        return Err(error);
+    }
     references.print_omissions();
     summary.incomplete.extend(uploader.skipped.take());
     Ok(Summary { transferred_bytes: Some(session.transferred_bytes.get()), ..summary })
+}
+
+pub(super) async fn warn_of_wrong_secret(cx: &Context) {
+    match cx.invoke(ListSecrets {}).await {
+        Ok(secrets) if secrets.iter().all(|it| it.readable) => {}
+        Ok(secrets) => errln!(
+            "warning: the cluster's secret cannot decrypt these values in the vault: {}; add the secret from the \
+             time of the backup as the second line of the secret file",
+            list_names(secrets.iter().filter(|it| !it.readable).map(|it| &it.name))
+        ),
+        Err(error) => errln!("warning: cannot check whether the vault is readable: {}", error.message),
+    }
 }
 
 /// Creates the missing data sets that store files. They keep their new replica sets when the state is restored.

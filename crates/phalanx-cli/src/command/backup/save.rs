@@ -1,7 +1,7 @@
 //! Saves a snapshot, and then the chunks of its holders that the directory lacks.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 
@@ -41,6 +41,7 @@ struct Saver<'a> {
     repository: &'a Repository,
     session: &'a Session,
     rechecks: bool,
+    is_forced: bool,
     permits: Semaphore,
     /// The sizes of the chunks in flight, so that holders which share one download it once.
     in_flight: RefCell<BTreeMap<ChunkHash, Rc<OnceCell<u64>>>>,
@@ -50,12 +51,13 @@ pub(super) async fn save(
     cx: &Context,
     directory: &Path,
     rechecks: bool,
+    is_forced: bool,
 ) -> Result<(Repository, Summary), Failure> {
     let repository = Repository::create(directory)?;
     let session = Session::begin(cx.batches(), None).await?;
     let mut interrupts = Interrupts::listen()?;
     let (permits, in_flight) = (Semaphore::new(CHUNKS_IN_FLIGHT), RefCell::default());
-    let saver = Saver { repository: &repository, session: &session, rechecks, permits, in_flight };
+    let saver = Saver { repository: &repository, session: &session, rechecks, is_forced, permits, in_flight };
     let manifest = tokio::select! {
         biased;
         signal = interrupts.next() => Err(Failure::new(Exit::Program(128 + signal as u8), "the save was interrupted")),
@@ -72,14 +74,8 @@ impl Saver<'_> {
     async fn save(&self, cx: &Context) -> Result<Manifest, Failure> {
         let (path, file) = self.repository.begin()?;
         let snapshot = snapshots::save(&cx.after_failover().await, false, &file).await?;
-        let previous =
-            self.repository.numbers()?.into_iter().rev().find_map(|it| self.repository.manifest(it).ok());
-        if let Some(other) = previous.map(|it| it.snapshot.cluster).filter(|it| *it != snapshot.cluster) {
-            return Err(Failure::usage(format!(
-                "the directory has backups of the cluster {other}; choose another"
-            )));
-        }
         let references = self.repository.run(move |_| References::read(&path)).await?;
+        let group = self.check_origin(&references).await?;
         self.session.held.replace(Some(references.holders.iter().map(|holder| holder.id).collect()));
         self.session.progress.set((0, references.holders.len()));
         let saves = stream::iter(&references.holders).map(|holder| async move {
@@ -90,7 +86,36 @@ impl Saver<'_> {
         });
         let holders = saves.buffer_unordered(HOLDERS_IN_FLIGHT).try_collect().await?;
         references.print_omissions();
-        Ok(Manifest { snapshot, holders })
+        Ok(Manifest { snapshot, holders, group })
+    }
+
+    /// Checks that the state continues that of the newest backup, and returns its Raft group.
+    async fn check_origin(&self, references: &References) -> Result<Option<u64>, Failure> {
+        let Response::Storage(StorageResponse::Group(group)) =
+            self.session.call(BackupRequest::Group).await.map_err(failure)?
+        else {
+            return Err(AskError::Unexpected.into());
+        };
+        let previous =
+            self.repository.numbers()?.into_iter().rev().find_map(|it| self.repository.manifest(it).ok());
+        let Some(previous) = previous else { return Ok(group) };
+        let (other, ids) =
+            (&previous.snapshot.cluster, BTreeSet::from_iter(references.holders.iter().map(|it| it.id)));
+        if *other != references.snapshot.cluster {
+            return Err(Failure::usage(format!(
+                "the directory has backups of the cluster {other}; choose another"
+            )));
+        }
+        if self.is_forced
+            || previous.group == group
+            || previous.holders.iter().any(|it| ids.contains(&it.holder.id))
+        {
+            return Ok(group);
+        }
+        Err(Failure::failed(
+            "the cluster state was created again after the newest backup, and has none of its batches; restore that \
+             backup first, or pass --force once to let this state displace the old backups",
+        ))
     }
 
     async fn save_holder(&self, holder: &FileHolder) -> Result<SavedHolder, Failure> {

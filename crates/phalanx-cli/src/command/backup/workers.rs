@@ -1,22 +1,42 @@
-//! Finds the absent workers that have tasks of restored jobs. A job waits for such a worker, which may only be cut off.
+//! Finds the absent workers for which restored jobs and batches wait, because they may only be cut off.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use phalanx::NodeId;
+use phalanx::{BatchState, NodeId};
+use phalanx_batch::internal::{Request, Response};
+use phalanx_operator::AskError;
 use phalanx_operator::api::Context;
 use phalanx_operator::api::nodes::ForgetNode;
 use phalanx_operator::forms::Code;
 use tokio::time::{Instant, sleep};
 
 use super::manifest::list_names;
+use super::session::failure;
 use crate::exit::Failure;
 
 /// How long the supervisors may take to claim the restored jobs. Before that, forgetting a worker has no effect.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn absent(cx: &Context) -> Result<BTreeSet<NodeId>, Failure> {
-    let (mut client, mut workers) = (cx.client().await?, BTreeSet::new());
+/// Returns workers that batches wait for, and whether the schedulers of all running batches have responded.
+async fn awaited(cx: &Context) -> Result<(BTreeSet<NodeId>, bool), Failure> {
+    let (mut workers, mut is_known, mut after) = (BTreeSet::new(), true, String::new());
+    loop {
+        let Response::List(page) = cx.batches().call(Request::List(after)).await.map_err(failure)? else {
+            return Err(AskError::Unexpected.into());
+        };
+        let Some(last) = page.last() else { return Ok((workers, is_known)) };
+        after = last.spec.name.clone();
+        for batch in page {
+            is_known &= batch.state != BatchState::Running || batch.activity.is_some();
+            workers.extend(batch.activity.map(|it| it.awaited_workers()).unwrap_or_default());
+        }
+    }
+}
+
+/// Returns the absent ones among `workers` and the workers of jobs.
+async fn absent(cx: &Context, mut workers: BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, Failure> {
+    let mut client = cx.client().await?;
     for job in client.jobs().await? {
         let live = client.job(job.name).await?.instances.into_iter().filter(|it| it.state.is_live());
         workers.extend(live.filter_map(|it| Some(it.place?.node)));
@@ -29,7 +49,7 @@ async fn absent(cx: &Context) -> Result<BTreeSet<NodeId>, Failure> {
 }
 
 pub(super) async fn warn(cx: &Context) {
-    match absent(cx).await {
+    match absent(cx, BTreeSet::new()).await {
         Ok(workers) if workers.is_empty() => {}
         Ok(workers) => errln!(
             "warning: jobs wait for workers that are not connected: {}; if those are gone for good, run \
@@ -43,12 +63,16 @@ pub(super) async fn warn(cx: &Context) {
 pub(super) async fn forget(cx: &Context) -> Result<(), Failure> {
     let deadline = Instant::now() + CLAIM_TIMEOUT;
     loop {
-        let workers = absent(cx).await?;
-        if workers.is_empty() {
+        let (workers, is_known) = awaited(cx).await?;
+        let workers = absent(cx, workers).await?;
+        if workers.is_empty() && is_known {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(Failure::failed(format!("jobs still wait for {}", list_names(&workers))));
+            return Err(Failure::failed(match workers.is_empty() {
+                true => "a batch has no scheduler yet".to_owned(),
+                false => format!("jobs or batches still wait for {}", list_names(&workers)),
+            }));
         }
         for worker in workers {
             match cx.invoke(ForgetNode { name: worker.into() }).await {

@@ -188,10 +188,10 @@ impl BatchForm {
             ("name", step.name.is_some()),
             ("steps", !step.steps.is_empty()),
             ("params", !self.steps[name].params.is_empty()),
-            ("open", step.open),
             ("out", step.local.out.is_some()),
             ("dry_run", step.dry_run),
         ];
+        refuse([("open", step.open)], "a pipeline cannot be a queue")?;
         let problem = "a step cannot have this setting: move it to the top, before the first step";
         refuse(shared.into_iter().chain(step.schedule_keys()), problem)?;
         step.check_conflicts()?;

@@ -6,6 +6,7 @@ use std::io::{self, Read, Seek, Write};
 use phalanx::Control;
 use phalanx::OperatorRole::Admin;
 use phalanx_base::hex;
+use phalanx_batch::internal::FileHolder;
 use phalanx_consensus::internal::{
     RestoreRules, SnapshotDecoder, SnapshotEncoder, SnapshotError, SnapshotInfo,
 };
@@ -95,7 +96,7 @@ pub struct RestoreSnapshot {
     /// The cursor of the last piece.
     pub cursor: String,
     /// Omit the warning about missing files, because they have been restored from a backup.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub has_files: bool,
 }
 
@@ -184,7 +185,11 @@ impl ApiOperation for RestoreSnapshot {
             // The restore has succeeded, whether or not this read does.
             let entries = consensus.local_entries((*prefix).to_owned()).await.unwrap_or_default();
             let kept = entries.iter().filter(|entry| entry.revision < revision && !entry.key.contains('\0'));
-            let names: Vec<&str> = kept.map(|entry| &entry.key[prefix.len()..]).collect();
+            let names = kept.map(|entry| match FileHolder::from_entry(&entry.key, &entry.value) {
+                Ok(Some(FileHolder { id, name, .. })) => format!("{name} (ID {id})"),
+                _ => entry.key[prefix.len()..].to_owned(),
+            });
+            let names = Vec::from_iter(BTreeSet::from_iter(names));
             if !names.is_empty() {
                 cx.warn(format!(
                     "kept each {noun} that the snapshot lacks; remove those that you do not need: {}",

@@ -12,9 +12,13 @@ use super::{Batch, Post};
 use crate::catalog::Phase;
 use crate::engine::ranges::Ranges;
 use crate::model::{Activity, WaitReason};
+use crate::options::AwaitedWorkers;
 
 /// The limit on the workers that one reason names, and on the reasons that workers give.
 const NAMES_MAX: usize = 5;
+
+/// The limit on [`AwaitedWorkers`].
+const AWAITED_MAX: usize = 64;
 
 fn stalled(text: String) -> WaitReason {
     WaitReason { text, is_stalled: true }
@@ -74,6 +78,13 @@ impl Batch {
         let mut fields = Fields::default();
         // One number always fits.
         _ = self.seconds_left(now).map(|left| fields.set(&left));
+        let awaited = self.posts.iter().filter(|(worker, post)| {
+            self.awaited.contains(*worker) || (post.is_silent && !post.held.is_empty())
+        });
+        let awaited = Vec::from_iter(awaited.take(AWAITED_MAX).map(|(worker, _)| worker.clone()));
+        if !awaited.is_empty() {
+            _ = fields.set(&AwaitedWorkers(awaited));
+        }
         Activity {
             scheduler,
             running: busy.map(|(worker, post)| (worker.clone(), post.running.len() as u32)).collect(),
