@@ -8,7 +8,8 @@ use crate::escaping::{Command, commands};
 
 /// The commands that read or write a file before they connect, and would therefore fail for another reason
 /// here.
-const FILE_COMMANDS: [&str; 8] = [
+const FILE_COMMANDS: [&str; 9] = [
+    "backup restore",
     "agent",
     "config check",
     "config show",
@@ -35,6 +36,7 @@ fn values() -> BTreeMap<&'static str, String> {
         ("SCHEDULE", "absent"),
         ("ITEM", "1"),
         ("DIR", "collected"),
+        ("DIRECTORY", "backups"),
         ("SRC", "absent:box/x"),
         ("DST", "copied"),
         ("SET", "absent"),

@@ -28,13 +28,14 @@ const ACCESS: &[(&str, &str)] = &[
          list_schedules_with_lost_files list_batch_items get_resources list_storage_workers",
     ),
     ("-+-+++", "list_batch_results get_batch_logs get_batch_live_output"),
+    ("--++++", "clear_batch_cache"),
     (
         "---+++",
         "apply_job scale_job stop_job start_job restart_job roll_back_job stop_task kill_task run_task
          signal_task write_task_input submit_batch add_batch_items close_batch retry_batch pause_batch
          resume_batch cancel_batch apply_schedule run_schedule pause_schedule resume_schedule list_containers
          get_container_stats run_container exec_in_container list_images pull_image write_job remove_job
-         clear_batch_cache remove_batch remove_schedule remove_container cancel_batch_items retry_batch_items set_batch",
+         remove_batch remove_schedule remove_container cancel_batch_items retry_batch_items set_batch",
     ),
     (
         "----++",
