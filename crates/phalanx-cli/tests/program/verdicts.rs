@@ -54,6 +54,14 @@ fn warning_stays_with_a_detached_batch() {
         assert_eq!(waited.err.contains("an extra line"), code == 1, "{waited:?}");
         assert_eq!(status()["state"], if code == 0 { "succeeded" } else { "failed" });
     }
+
+    batch(&env, "run --name cut --open --detach --pool lines -j 1 --range 1..3", &late).exits_with(0);
+    let succeeded = || batch(&env, "describe cut -o json", &[]).json()["succeeded"] == 3;
+    eventually("the queue's results", || succeeded().then_some(()));
+    for command in ["cancel cut", "retry cut", "add cut --close"] {
+        batch(&env, command, &[]).exits_with(0);
+    }
+    assert!(batch(&env, "wait cut --strict", &[]).exits_with(1).err.contains("extra line"));
 }
 
 #[test]

@@ -37,6 +37,7 @@ pub(crate) struct Capture {
     stdout_file: Option<Bytes>,
     tail: Vec<u8>,
     pub(crate) warning: Option<ItemWarning>,
+    pub(crate) is_provisional: bool,
     bytes_max: u64,
 }
 
@@ -49,6 +50,7 @@ impl Capture {
             stdout_file,
             tail: Vec::new(),
             warning: None,
+            is_provisional: false,
             bytes_max,
         }
     }
@@ -169,6 +171,9 @@ impl Capture {
         }
         if !files.is_empty() {
             Box::pin(end.set_files(files, store)).await?;
+        }
+        if self.is_provisional {
+            end.set_provisional();
         }
         if let Some(warning) =
             self.warning.filter(|it| end.failure.is_none() || it.kind == WarningKind::ExtraLine)

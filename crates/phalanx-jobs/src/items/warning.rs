@@ -26,6 +26,8 @@ pub enum WarningKind {
     BusyProcess,
     /// The item's `out/`, or a file beside its directory, was deleted.
     Cleanup,
+    /// A pooled process with provisional results ended before its check.
+    UncheckedProcess,
     /// A kind that a later version has added.
     #[serde(other)]
     Unknown,
@@ -79,6 +81,10 @@ impl ItemWarning {
                 "got a line from a pooled process that then kept working",
                 "check that the line is the result, or use --pool frames",
             ),
+            WarningKind::UncheckedProcess => (
+                "used a pool in which a process ended before it was checked for extra lines",
+                "check the batch's results, or use --pool frames",
+            ),
             WarningKind::Cleanup => (
                 "ran while {outdir} or other files of the worker were deleted",
                 "check those results, and keep cleanup jobs and the command from deleting them",
@@ -90,7 +96,27 @@ impl ItemWarning {
     }
 }
 
+#[derive(Serialize, Deserialize)]
+struct Provisional;
+
+impl Extension for Provisional {
+    const TAG: u16 = 7;
+    const IS_CRITICAL: bool = false;
+}
+
 impl ItemEnd {
+    /// Returns whether only a later check of the pooled process can show that this line was the item's result.
+    #[must_use]
+    pub fn is_provisional(&self) -> bool {
+        matches!(self.fields.get(), Ok(Some(Provisional)))
+    }
+
+    /// Marks the result as [provisional](Self::is_provisional).
+    pub fn set_provisional(&mut self) {
+        // The result of a pooled process has no large fields.
+        let _ = self.fields.set(&Provisional);
+    }
+
     /// Returns the attempt's warning, if it has one.
     #[must_use]
     pub fn warning(&self) -> Option<ItemWarning> {

@@ -73,6 +73,8 @@ pub(super) struct PoolState {
     /// Whether an item has started since the last check did.
     pub(super) is_unchecked: bool,
     pub(super) is_checking: bool,
+    /// Since when the unchecked processes have had no item.
+    pub(super) idle_since: Option<Instant>,
     pub(super) warning: Option<ItemWarning>,
 }
 

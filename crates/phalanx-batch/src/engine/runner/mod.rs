@@ -34,6 +34,9 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The resolution of the timers for such waits.
 const TICK: Duration = Duration::from_millis(250);
 
+/// How long a batch may have no item here before its pooled processes are ended and checked.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The number of ended batches whose late orders are rejected.
 const ENDED_MAX: usize = 256;
 
@@ -166,7 +169,8 @@ impl<R> Runner<R> {
     pub(super) fn is_settled(&self) -> bool {
         let is_seen =
             |lane: &Lane| self.callers.get(&lane.scheduler).is_none_or(|caller| caller.seen >= lane.version);
-        self.items() == 0 && self.lanes.values().all(is_seen)
+        let is_checking = self.lanes.values().flat_map(|lane| &lane.pool).any(|pool| pool.is_checking);
+        self.items() == 0 && !is_checking && self.lanes.values().all(is_seen)
     }
 
     pub(super) fn handle_mode(&mut self, mode: Mode) {
@@ -360,7 +364,7 @@ impl<R> Runner<R> {
         });
         self.update_capacities();
         self.fill(now);
-        self.check_pools();
+        self.check_pools(now);
         self.update_conditions();
         if self
             .lanes
@@ -400,13 +404,19 @@ impl<R> Runner<R> {
         }
     }
 
-    fn check_pools(&mut self) {
+    fn check_pools(&mut self, now: Instant) {
+        let is_leaving = self.mode == Mode::Leaving;
         for (batch, lane) in &mut self.lanes {
-            let Some(pool) = lane.pool.as_mut().filter(|it| it.is_ending && it.is_unchecked) else {
+            let Some(pool) = lane.pool.as_mut().filter(|it| it.is_unchecked) else {
                 continue;
             };
-            if !pool.is_checking && lane.running.is_empty() && lane.queue.is_empty() {
-                (pool.is_unchecked, pool.is_checking) = (false, true);
+            // A process that the worker's stop has interrupted cannot be checked.
+            let is_idle = lane.running.is_empty() && lane.queue.is_empty();
+            pool.idle_since = pool.idle_since.or((!is_leaving).then_some(now)).filter(|_| is_idle);
+            let Some(since) = pool.idle_since else { continue };
+            self.next_tick.get_or_insert(now + TICK);
+            if !pool.is_checking && (pool.is_ending || is_leaving || now - since >= POOL_IDLE_TIMEOUT) {
+                (pool.is_unchecked, pool.is_checking, pool.idle_since) = (false, true, None);
                 self.actions.push_back(Action::CheckPool(*batch, lane.spec.clone()));
             }
         }

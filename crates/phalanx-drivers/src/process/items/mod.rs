@@ -392,6 +392,7 @@ impl ProcessLauncher {
                 Err(failure) => (&[][..], Some(failure)),
             };
             let written = capture.write(Stream::Stdout, output).await;
+            capture.is_provisional = slot.is_opaque() && !slot.is_spent;
             batch.put(slot, run);
             return capture.finish(failure.map_or(written, Err).map(|()| Vec::new()), &*run.store).await;
         }

@@ -183,7 +183,8 @@ pub struct FailureView {
 /// The items that have one kind of warning.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct WarningView {
-    /// One of no-file, discarded-file, killed-process, memory-kill, cleanup, extra-line and busy-process.
+    /// One of no-file, discarded-file, killed-process, memory-kill, cleanup, extra-line, busy-process and
+    /// unchecked-process.
     #[schemars(with = "String")]
     pub kind: WarningKind,
     pub count: u64,

@@ -4,11 +4,31 @@
 //! outcome of its check, so a new scheduler needs no state for this. A queue or a step may be closed after its last
 //! result, so its totals have a [`FinalCheck`] instead.
 
-use phalanx_jobs::items::{ItemEnd, ItemWarning};
+use std::collections::BTreeSet;
+use std::mem::{replace, take};
+
+use phalanx_base::NodeId;
+use phalanx_jobs::items::{ItemEnd, ItemWarning, WarningKind};
 
 use super::{Batch, Post};
 use crate::engine::protocol::{PoolCheck, fail_on_warning};
-use crate::options::{FinalCheck, Strict};
+use crate::model::Totals;
+use crate::options::{FinalCheck, Strict, UncheckedWorkers};
+
+/// The workers whose provisional results await a check. Only their number is recorded.
+pub(super) struct Unchecked {
+    workers: BTreeSet<NodeId>,
+    /// The number of such workers that the previous scheduler had, and that have not reported yet.
+    inherited: usize,
+    recorded: usize,
+}
+
+impl Unchecked {
+    pub(super) fn new(totals: &Totals) -> Self {
+        let UncheckedWorkers(count) = totals.fields.get().ok().flatten().unwrap_or_default();
+        Self { workers: BTreeSet::new(), inherited: count, recorded: count }
+    }
+}
 
 impl Post {
     fn owes_check(&self) -> bool {
@@ -30,28 +50,91 @@ impl Batch {
     }
 
     fn awaits_checks(&self) -> bool {
-        self.is_ending() && self.posts.values().any(Post::owes_check)
+        self.is_ending() && (self.unchecked.inherited > 0 || self.posts.values().any(Post::owes_check))
     }
 
     fn has_pending_check(&self) -> bool {
         self.journal.progress.totals.final_check() == Some(FinalCheck::Pending)
     }
 
-    fn record_final_check(&mut self) {
+    /// Records a warning that no result carries, once for each kind.
+    fn warn(&mut self, warning: ItemWarning) {
         let totals = &mut self.journal.progress.totals;
-        let warning = self.posts.values().find_map(Post::pool_warning);
-        if let Some(warning) = warning {
-            totals.count_warning(self.header.items.saturating_sub(1), warning.clone());
+        if totals.warnings().iter().all(|group| group.first.kind != warning.kind) {
+            totals.count_warning(self.header.items.saturating_sub(1), warning);
+            self.journal.needs_checkpoint = true;
         }
-        let has_failed = warning.is_some() && self.header.spec.has::<Strict>();
-        totals.set_final_check(if has_failed { FinalCheck::Failed } else { FinalCheck::Passed });
+        if self.header.spec.has::<Strict>() {
+            totals.set_final_check(FinalCheck::Failed);
+        }
+    }
+
+    fn warn_unchecked(&mut self) {
+        self.warn(ItemWarning::new(WarningKind::UncheckedProcess, ""));
+    }
+
+    /// Processes the check in a worker's report.
+    pub(super) fn note_pool_check(&mut self, worker: &NodeId, post: &Post) {
+        if post.pool_check.is_none() {
+            self.unchecked.workers.remove(worker);
+        } else if self.unchecked.inherited > 0 && self.awaited.contains(worker) {
+            self.unchecked.inherited -= 1;
+            self.unchecked.workers.insert(worker.clone());
+        }
+        if let Some(warning) = post.pool_warning().filter(|_| self.has_pending_check()) {
+            self.unchecked.workers.remove(worker);
+            self.warn(warning.clone());
+        }
+    }
+
+    pub(super) fn note_lost_pool(&mut self, worker: &NodeId, post: &Post) {
+        self.reuse.iter_mut().for_each(|reuse| reuse.note_loss(post));
+        match (self.unchecked.workers.remove(worker), post.pool_warning()) {
+            (_, Some(warning)) => self.warn(warning.clone()),
+            (true, None) => self.warn_unchecked(),
+            (false, None) => {}
+        }
+    }
+
+    /// Warns of the workers that can no longer run their checks, and stores the number of the others.
+    fn record_unchecked(&mut self, is_over: bool) {
+        let unchecked = &mut self.unchecked;
+        let mut is_missed = self.awaited.is_empty() && take(&mut unchecked.inherited) > 0;
+        if is_over {
+            let has_no_warning = |worker| self.posts.get(&worker).and_then(Post::pool_warning).is_none();
+            is_missed |= take(&mut unchecked.workers).into_iter().any(has_no_warning);
+        }
+        let count = unchecked.inherited + unchecked.workers.len();
+        if count != unchecked.recorded {
+            self.journal.needs_checkpoint |= count < replace(&mut unchecked.recorded, count);
+            // The other fields are bounded, and leave space for this number.
+            let _ = self.journal.progress.totals.fields.set(&UncheckedWorkers(count));
+        }
+        if is_missed {
+            self.warn_unchecked();
+        }
+    }
+
+    fn record_final_check(&mut self) {
+        if let Some(warning) = self.posts.values().find_map(Post::pool_warning) {
+            self.warn(warning.clone());
+        }
+        self.journal.progress.totals.set_final_check(FinalCheck::Passed);
         self.journal.needs_checkpoint = true;
     }
 
     /// Returns whether a result may be accepted now. The batch's last one gets the warning of a check. `post` belongs
     /// to the reporting worker, and is not among the others.
-    pub(super) fn conclude(&mut self, post: &Post, index: u64, end: &mut ItemEnd) -> bool {
+    pub(super) fn conclude(
+        &mut self,
+        (worker, post): (&NodeId, &Post),
+        index: u64,
+        end: &mut ItemEnd,
+    ) -> bool {
         self.reuse.iter_mut().for_each(|reuse| reuse.note_attempt(end));
+        if end.is_provisional() && post.pool_check.is_some() {
+            self.unchecked.workers.insert(worker.clone());
+        }
         // The last result of a cached batch may be a hit.
         if self.is_pooled && (self.header.is_open || self.reuse.is_some() || self.has_pending_check()) {
             self.journal.progress.totals.set_final_check(FinalCheck::Pending);
@@ -67,7 +150,7 @@ impl Batch {
         if let Some(warning) = self.posts.values().chain([post]).find_map(Post::pool_warning) {
             end.set_warning(warning);
             if self.header.spec.has::<Strict>() {
-                *end = fail_on_warning(std::mem::take(end));
+                *end = fail_on_warning(take(end));
             }
         }
         true
@@ -80,12 +163,17 @@ impl Batch {
             self.posts.keys().cloned().collect::<Vec<_>>().iter().for_each(|worker| self.touch(worker));
         }
         let is_done = self.is_ending() && self.journal.live.done.len() >= self.header.items;
-        if is_done && self.has_pending_check() && self.awaited.is_empty() && !self.awaits_checks() {
+        self.record_unchecked(false);
+        let is_over = is_done && !self.awaits_checks();
+        if is_over {
+            self.record_unchecked(true);
+        }
+        if is_over && self.has_pending_check() && self.awaited.is_empty() {
             self.record_final_check();
             self.approve_pool();
         }
         if !self.delayed.is_empty() && !self.awaits_checks() {
-            std::mem::take(&mut self.delayed).iter().for_each(|worker| self.touch(worker));
+            take(&mut self.delayed).iter().for_each(|worker| self.touch(worker));
         }
     }
 }

@@ -24,6 +24,7 @@ use phalanx_jobs::items::{BatchId, Cause};
 use tokio::time::Instant;
 
 pub(in crate::engine) use self::activity::{Placement, WorkerPlacement};
+use self::conclusion::Unchecked;
 use self::estimate::RunTimes;
 use self::health::Outcomes;
 pub(in crate::engine) use self::reuse::Lookup;
@@ -197,6 +198,7 @@ pub(super) struct Batch {
     verifying: BTreeSet<NodeId>,
     is_reopened: bool,
     is_pooled: bool,
+    unchecked: Unchecked,
     /// The value of [`Standing::is_ending`] that all workers were last sent.
     was_ending: bool,
     /// The workers whose result waits for the checks of the pooled processes.
@@ -248,6 +250,7 @@ impl Batch {
             reuse: Reuse::new(id, epoch, &header),
             verifying: BTreeSet::new(),
             is_pooled: header.spec.command().is_some_and(|command| command.pool.is_some()),
+            unchecked: Unchecked::new(&journal.progress.totals),
             was_ending: false,
             delayed: BTreeSet::new(),
             header,
@@ -418,6 +421,7 @@ impl Batch {
         post.read_fields(&report);
         post.needs_spec &= !is_confirmed;
         let is_surplus = self.note_reservation(worker, report.is_reserving);
+        self.note_pool_check(worker, &post);
         self.awaited.remove(worker);
         let (received, had_rivals) = (post.received, !self.rivals.is_empty());
         let has_foreign_results = self.reconcile(now, worker, &mut post, report);
@@ -515,7 +519,7 @@ impl Batch {
             if finished.serial <= post.received {
                 continue;
             }
-            if !self.conclude(post, finished.index, &mut finished.end) {
+            if !self.conclude((worker, post), finished.index, &mut finished.end) {
                 kept.insert(single(finished.index));
                 self.delayed.insert(worker.clone());
                 break;
@@ -601,7 +605,7 @@ impl Batch {
     /// Takes back the items of a worker that is lost or has restarted.
     pub(super) fn lose(&mut self, now: Now, worker: &NodeId, has_restarted: bool) {
         let Some(post) = self.posts.remove(worker) else { return };
-        self.reuse.iter_mut().for_each(|reuse| reuse.note_loss(&post));
+        self.note_lost_pool(worker, &post);
         let open = post.held.difference(&self.journal.live.done);
         let mut started = open.intersection(&self.unsure);
         started.extend(open.intersection(&post.running).iter());
