@@ -157,7 +157,8 @@ pub(crate) struct Files {
     director: Director,
     issuer: Arc<Issuer>,
     state: Consensus,
-    node_store: Arc<dyn Store>,
+    /// The reference is weak, so that the handle of a batch does not keep a stopped node's store locked.
+    node_store: std::sync::Weak<dyn Store>,
     summary: watch::Sender<Summary>,
     measuring: Arc<Semaphore>,
     /// The unreachable chunk that each batch's items have last requested, and when.
@@ -191,7 +192,7 @@ impl Files {
             worker_permits: Arc::new(Semaphore::new(WORKER_TRANSFERS_MAX)),
             object_permits: Arc::new(Semaphore::new(OBJECT_TRANSFERS_MAX)),
             issuer: Arc::default(),
-            node_store: cx.node.environment.store.clone(),
+            node_store: Arc::downgrade(&cx.node.environment.store),
             summary: watch::Sender::default(),
             measuring: Arc::new(Semaphore::new(1)),
             awaited: watch::Sender::default(),
@@ -333,10 +334,10 @@ impl Files {
 
     /// Measures the users' files, on any executor. A hung disk blocks at most one thread.
     async fn measure(&self) -> Summary {
-        if self.node_store.state_path().is_some()
+        if let Some(store) = self.node_store.upgrade().filter(|store| store.state_path().is_some())
             && let Ok(permit) = self.measuring.clone().try_acquire_owned()
         {
-            let shares = Shares::new(&self.node_store, self.replicas.local.signals.entries.clone());
+            let shares = Shares::new(&store, self.replicas.local.signals.entries.clone());
             let (summary, mut changes) = (self.summary.clone(), self.summary.subscribe());
             self.replicas.spawn.spawn_brief(Box::new(move || {
                 let measured = shares.summary().unwrap_or_else(|| summary.borrow().clone());

@@ -201,7 +201,14 @@ impl Replicas {
             Err(error) if error.kind() == BatchErrorKind::Storage => error,
             Err(error) => return Err(error),
             Ok(()) => {
-                self.refused.send_if_modified(|refused| refused.remove(&batch).is_some());
+                self.refused.send_if_modified(|refused| {
+                    let Some((_, last, why)) = refused.remove(&batch) else { return false };
+                    // A small chunk may fit while others are still refused, and their puts are being repeated.
+                    if crate::compat::is_full(&why) && last.elapsed() < REQUEST_TIMEOUT / 4 {
+                        refused.insert(batch, (Instant::now(), last, why));
+                    }
+                    true
+                });
                 return Ok(());
             }
         };
