@@ -57,6 +57,12 @@ impl Disk {
         fs::remove_file(self.directory.join("fill")).unwrap();
     }
 
+    /// Empties a reserve file, and fills the disk again.
+    pub(crate) fn use_up(&self, file: &str) {
+        File::options().write(true).truncate(true).open(self.directory.join(file)).unwrap();
+        self.fill();
+    }
+
     pub(crate) fn has(&self, file: &str) -> bool {
         self.directory.join(file).exists()
     }

@@ -103,7 +103,8 @@ fn full_disk_refuses_changes_and_loses_no_acknowledged_one() {
             return false;
         }
         let state: Value = serde_json::from_str(&fixture.cli(&["state", "-o", "json"])).unwrap();
-        state["quota_bytes"] == 0
+        // The jobs that precede the next measurement of the disk may exhaust so small a reserve.
+        state["quota_bytes"] == 0 || state["storage_error"].is_string()
     });
     assert_eq!(fixture.status()["ready"], true, "the node should stay ready");
     fixture.disk.free_space();
@@ -124,6 +125,10 @@ fn mandatory_audit_rejects_changes_while_the_disk_is_full() {
         |fixture: &Fixture, name: &str| fixture.cli(&["publish", name, "-o", "json"]).contains(name);
     assert!(publish(&fixture, "before"));
     fixture.disk.fill();
+    for _ in 0..20 {
+        assert!(publish(&fixture, &"x".repeat(100)), "the log should use its reserve");
+    }
+    fixture.disk.use_up("c1/audit/.reserve");
     // Retry until a change is rejected, because a few more lines fit in the last disk block of the audit log.
     fixture.until("a change is rejected", |fixture| !publish(fixture, "meanwhile"));
     assert_eq!(fixture.status()["ready"], true, "the node should stay ready");

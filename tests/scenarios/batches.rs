@@ -296,7 +296,19 @@ async fn batches_leave_half_of_the_quota_and_move_their_pages_to_files() {
     assert!(control.state().status().await.bytes < QUOTA * 3 / 4);
 
     let large = || control.batch::<Work>([Step::Repeat(vec![0; 100_000], 1)]);
-    assert_refused(large().await, BatchErrorKind::Storage, "batch rm");
+    // Pages leave space for new batches, so only specs can take the rest of the half.
+    let (backend, mut count) = (control.batch_backend(Arc::new(User("root", &["work"]))), 0);
+    let filler = |id| {
+        create(id, |spec| (spec.name, spec.columns) = (format!("filler-{id}"), vec!["x".repeat(16_000)]))
+    };
+    while backend.call(filler(count + 1)).await.is_ok() {
+        count += 1;
+    }
+    assert!((8..=32).contains(&count), "{count} more batches fit");
+    assert_refused(backend.call(filler(count + 1)).await, BatchErrorKind::Storage, "batch rm");
+    for id in 1..=count {
+        backend.call(Request::Change(BatchId(id), Change::Remove)).await.unwrap();
+    }
     batch.remove().await.unwrap();
     assert!(control.state().status().await.bytes < 4_096);
     soon("the batch ends", large().into_future()).await.unwrap();

@@ -102,7 +102,7 @@ async fn nodes_export_all_families_from_the_start_and_count_each_call_once() {
 
     let definitions: Vec<_> = control.node.metric_definitions().collect();
     // Families with these labels have no series until a label value occurs.
-    let later = ["name", "set", "strategy", "resource", "class", "peer", "listener"];
+    let later = ["name", "set", "strategy", "resource", "class", "peer", "listener", "user"];
     for (metrics, nodes) in [(control.metrics(), 2), (worker.metrics(), 1)] {
         let families = timeout(TIMEOUT, metrics.read()).await.unwrap();
         let expected = definitions.iter().filter(|family| nodes == 2 || family.nodes == ExportedBy::All);
