@@ -42,16 +42,19 @@ pub mod internal {
     pub use crate::backend::*;
     pub use crate::backup_model::{Audit, AuditCursor, BackupRequest, FileHolder, Hold};
     pub use crate::catalog::ItemLoss;
+    pub use crate::engine::{Allocation, RunnerHandle, RunnerLoad};
+    pub use crate::engine::{FutureWorkers, Supply};
     pub use crate::files::is_storage_worker;
-    pub use crate::files::with_direct_transfers;
+    pub use crate::files::{send_input, with_direct_transfers};
     pub use crate::flow::{ReadsTick, TICK_VARIABLE, Temporary};
     pub use crate::model::*;
-    pub use crate::options::{InputRoot, Strict, ThreadLimit, WarningGroup};
+    pub use crate::options::{InputRoot, KillWhenLost, Requirements, Strict, ThreadLimit, WarningGroup};
     pub use crate::pipe::{Pipe, PipeError};
     pub use crate::pipeline::{STEPS_MAX, StepError, StepPlan, plan_pipeline};
     pub use crate::retention::{Expired, Retention};
     pub use crate::reuse::{
-        CacheSalt, DryRun, ResultKey, ResultScope, ResultStore, StoredResult, stored_contents,
+        CacheSalt, DryRun, ItemKeys, ResultKey, ResultScope, ResultStore, StoredResult, WorkIdentity,
+        stored_contents,
     };
     pub use crate::revision::{Amendment, AttemptSettings, Patch, RetryPolicy};
     pub use crate::schedule_model::ScheduleRequest;

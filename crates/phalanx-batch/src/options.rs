@@ -16,6 +16,15 @@ use crate::revision::{RetryPolicy, Revision};
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Strict;
 
+/// Makes a worker kill its items before `lost-after` expires, so that two attempts of an item never overlap.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct KillWhenLost;
+
+impl Extension for KillWhenLost {
+    const TAG: u16 = 22;
+    const IS_CRITICAL: bool = true;
+}
+
 /// Limits the thread pools of an item to the cores that it needs.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ThreadLimit;
@@ -31,6 +40,15 @@ pub(crate) struct Trees(Uploads);
 /// Marks a batch whose command does not list its uploads.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct TreesOnly;
+
+/// Marks a batch whose command has [requirements](phalanx_jobs::items::Command::REQUIREMENTS).
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Requirements;
+
+impl Extension for Requirements {
+    const TAG: u16 = 17;
+    const IS_CRITICAL: bool = true;
+}
 
 impl Extension for Trees {
     const TAG: u16 = 4;
@@ -57,17 +75,45 @@ impl Extension for InputRoot {
     const IS_CRITICAL: bool = false;
 }
 
+/// Makes a leased batch sync its client's chunks, so that other batches may link to them.
+#[derive(Serialize, Deserialize)]
+struct SyncedChunks;
+
+impl Extension for SyncedChunks {
+    const TAG: u16 = 21;
+    const IS_CRITICAL: bool = true;
+}
+
+impl Spec {
+    /// Has the client's chunks synced even if the batch has a lease.
+    ///
+    /// # Errors
+    /// Returns an error if the spec has too many fields.
+    pub fn sync_chunks(&mut self) -> Result<(), crate::BatchError> {
+        self.fields.set(&SyncedChunks).map_err(crate::BatchError::invalid)
+    }
+
+    pub(crate) fn has_synced_chunks(&self) -> bool {
+        self.lease.is_none() || self.has::<SyncedChunks>()
+    }
+}
+
 impl Extensible for Spec {
     const KIND: u8 = 2;
     const TAGS: &'static [u16] = &[
         crate::retention::Retention::TAG,
         Strict::TAG,
+        SyncedChunks::TAG,
+        KillWhenLost::TAG,
+        Requirements::TAG,
         ThreadLimit::TAG,
         InputRoot::TAG,
         Trees::TAG,
         TreesOnly::TAG,
         CacheSalt::TAG,
         DryRun::TAG,
+        crate::reuse::ItemKeys::TAG,
+        crate::reuse::WorkIdentity::TAG,
         RetryPolicy::TAG,
         Revision::TAG,
         Layout::TAG,

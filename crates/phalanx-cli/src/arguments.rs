@@ -18,7 +18,7 @@ use crate::command::kv;
 use crate::command::{
     audit, backup, batch, certificate, change, completion, config, data, debug, dev, discover, doctor,
     events, init, invite, job, man, mqtt, node, schedule, secret, service, snapshot, state, status, task,
-    token, top, topic, ui, vault, version,
+    token, top, topic, ui, vault, version, worker,
 };
 use crate::config::ConfigArguments;
 
@@ -40,6 +40,8 @@ pub(crate) enum Command {
     Dev(dev::Arguments),
     /// Set up this machine as the first node of a cluster, or add it to one
     Init(Box<init::Arguments>),
+    /// Run a temporary worker, which exits when idle and leaves nothing behind
+    Worker(Box<worker::Arguments>),
     /// Run a control node or a worker
     Agent(Box<ConfigArguments>),
     /// Show the state of a node and its view of the cluster
@@ -64,6 +66,8 @@ pub(crate) enum Command {
     /// Run a command over many items, and collect the results
     #[command(subcommand)]
     Batch(Box<batch::Command>),
+    /// Queue one command, which runs when a worker has the resources for it
+    Submit(Box<batch::Submit>),
     /// Run a batch or a pipeline at fixed times
     #[command(subcommand)]
     Schedule(Box<schedule::Command>),

@@ -23,6 +23,7 @@ mod login;
 mod manual;
 mod size;
 mod target;
+mod uv;
 
 use std::process::ExitCode;
 
@@ -39,6 +40,9 @@ use output::escape;
 /// with mimalloc.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The threads of a client command that hosts workers. It may run on a shared login node with hundreds of cores.
+const HOSTING_THREADS: usize = 2;
 
 fn main() -> ExitCode {
     // Never returns if this process was started as the supervisor of another program.
@@ -76,12 +80,19 @@ fn run(command: Command) -> Result<(), Failure> {
             runtime(&mut Builder::new_multi_thread())?.block_on(agent::run(settings, source))
         }
         Command::Init(arguments) => runtime(&mut Builder::new_multi_thread())?.block_on(arguments.run()),
+        Command::Worker(arguments) => {
+            // Dropping the runtime would wait for blocked threads, and make closing connections log errors.
+            std::mem::ManuallyDrop::new(runtime(&mut Builder::new_multi_thread())?).block_on(arguments.run())
+        }
         Command::Config(arguments) => arguments.run(),
         Command::Completion(arguments) => arguments.run(Arguments::command()),
         Command::Version(arguments) => arguments.run(),
         Command::Man(arguments) => arguments.run(Arguments::command()),
         command => {
-            let runtime = runtime(&mut Builder::new_current_thread())?;
+            // A command's own workers must stay connected while a slow reader of the output blocks the main thread.
+            let has_hosts = matches!(&command, Command::Batch(batch) if batch.has_hosts());
+            let mut builder = if has_hosts { Builder::new_multi_thread() } else { Builder::new_current_thread() };
+            let runtime = runtime(builder.worker_threads(HOSTING_THREADS))?;
             let result = runtime.block_on(run_client_command(command));
             // Dropping the runtime would wait for a thread that is blocked reading the terminal.
             runtime.shutdown_background();
@@ -125,6 +136,7 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Mqtt(arguments) => arguments.run().await,
         Command::Task(arguments) => arguments.run().await,
         Command::Batch(arguments) => arguments.run().await,
+        Command::Submit(arguments) => arguments.run().await,
         Command::Service(arguments) => arguments.run().await,
         Command::Schedule(arguments) => arguments.run().await,
         Command::Job(arguments) => arguments.run().await,
@@ -141,6 +153,7 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Kv(arguments) => arguments.run().await,
         Command::Agent(_)
         | Command::Init(_)
+        | Command::Worker(_)
         | Command::Config(_)
         | Command::Completion(_)
         | Command::Version(_)

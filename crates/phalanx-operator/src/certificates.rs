@@ -54,6 +54,13 @@ pub(crate) enum CertificateRequest {
         /// The invitation's public key.
         key: [u8; 32],
     },
+    /// Exchange the join token for a temporary worker's certificate. Nodes older than 0.1.14 do not support this.
+    JoinTemporarily {
+        /// The name of the new worker.
+        name: NodeId,
+        /// The public key to certify.
+        key: [u8; 32],
+    },
 }
 
 /// A reply to a [`CertificateRequest`]. The variant order is the wire format: only append variants.
@@ -143,6 +150,10 @@ mod tests {
                 [&[5][..], &key, &[9, 1, 3]].concat(),
             ),
             (CertificateRequest::Join { name: name.clone(), key }, [&[6, 1, b'n'][..], &key].concat()),
+            (
+                CertificateRequest::JoinTemporarily { name: name.clone(), key },
+                [&[7, 1, b'n'][..], &key].concat(),
+            ),
         ];
         for (request, bytes) in request {
             let bytes = [&[2, 6][..], &bytes].concat();

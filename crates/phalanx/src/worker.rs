@@ -273,7 +273,22 @@ impl Worker {
     /// Job supervisors restart the jobs' tasks on other workers. This worker waits up to a few seconds for
     /// the supervisors to learn how those tasks ended.
     pub async fn shutdown(&self) {
+        self.runner().begin_shutdown().await;
         self.node.shutdown().await;
+    }
+
+    /// Returns the runner of this node's batch items.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn runner(&self) -> &phalanx_batch::internal::RunnerHandle {
+        self.node.service()
+    }
+
+    /// Returns the number of running tasks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn task_count(&self) -> usize {
+        self.node.worker.view().borrow().tasks
     }
 }
 

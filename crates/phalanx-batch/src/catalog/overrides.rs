@@ -46,6 +46,11 @@ impl Stored {
     /// Returns the fields of the settings and the spec after a patch, or `None` if the patch changes nothing.
     fn patched(&self, patch: &Patch) -> Result<Option<(Fields<Settings>, Spec)>, BatchError> {
         let spec = &self.entry.header.spec;
+        // An unreachable worker would keep its items for the earlier time.
+        let is_shortened = patch.lost_after.is_some_and(|time| time < spec.lost_after);
+        if is_shortened && spec.has::<crate::options::KillWhenLost>() {
+            return Err(BatchError::invalid("a batch with kill-when-lost cannot get a shorter lost-after"));
+        }
         let build = || {
             if patch.apply(spec.clone())? == *spec {
                 return Ok(None);

@@ -192,6 +192,15 @@ impl<'a, C: JobClass> BatchBuilder<'a, C> {
         self
     }
 
+    /// Makes an unreachable worker cancel its items before [`lost_after`](Self::lost_after) expires, which must be at
+    /// least 10 seconds. Attempts then overlap only if a handler blocks, but a long outage of the control nodes
+    /// restarts the running items.
+    pub fn kill_when_lost(mut self) -> Self {
+        // The fields that a builder can set are far below their size limit.
+        let _ = self.spec.fields.set(&crate::options::KillWhenLost);
+        self
+    }
+
     /// Sets how long the batch is kept after it has finished, which is seven days by default. An open
     /// [queue](Self::queue) also deletes each result after this time, with its item and its idempotency key.
     pub fn retention(mut self, period: Duration) -> Self {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::AbortHandle;
 use phalanx_base::Generation;
 use phalanx_jobs::items::{BatchId, ItemEnd, LiveOutput, Probe, StopSignal};
 use tokio::sync::watch;
@@ -24,6 +25,8 @@ pub(super) struct Attempt {
     pub(super) ticket: Ticket,
     pub(super) started_at: Instant,
     pub(super) stop: StopSignal,
+    /// Drops the attempt, if its batch has `kill-when-lost`.
+    pub(super) abort: Option<AbortHandle>,
     pub(super) probe: Probe,
 }
 
@@ -36,6 +39,13 @@ pub(super) struct Attempts {
 impl Attempts {
     pub(super) fn new(generation: Generation) -> Self {
         Self { generation, running: BTreeMap::new(), stopped: BTreeMap::new() }
+    }
+
+    pub(super) fn abort(&self, run: u64) {
+        if let Some(Attempt { batch, index, abort: Some(abort), .. }) = self.running.get(&run) {
+            tracing::warn!(%batch, item = index + 1, "killing an item, because its scheduler is unreachable");
+            abort.abort();
+        }
     }
 
     pub(super) fn end(&mut self, now: Instant, run: u64, salvage: Option<Salvage>) {

@@ -5,12 +5,13 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use phalanx_base::{NodeId, NodeStatus, Resources};
 use phalanx_jobs::wire::ClassId;
-use phalanx_jobs::{ControlService, NodeSummary};
+use phalanx_jobs::{ControlService, NodeSummary, WorkerInfo};
 use phalanx_membership::ClusterView;
 use tokio::time::{Instant, timeout_at};
 
 use super::protocol::{Call, call, can_decode, encode, has_runner, reads_fields, shortened};
 use super::scheduler::selector;
+use super::supply::Supply;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
 use crate::options::TreesOnly;
@@ -31,6 +32,8 @@ fn new_feature(spec: &Spec) -> Option<&'static str> {
         (spec.revision() > 0, "changed settings"),
         (spec.has::<RetryPolicy>(), "--retry-delay and --max-memory"),
         (spec.is_cached(), "--cache"),
+        (spec.has::<crate::options::KillWhenLost>(), "--kill-when-lost"),
+        (spec.has::<crate::options::Requirements>(), "--requirements"),
         (spec.has::<TreesOnly>(), TREES),
     ];
     features.into_iter().find_map(|(is_used, name)| is_used.then_some(name))
@@ -39,17 +42,66 @@ fn new_feature(spec: &Spec) -> Option<&'static str> {
 pub(super) async fn check(
     service: &ControlService,
     view: &ClusterView,
+    supply: &Supply,
     spec: &Spec,
 ) -> Result<Vec<String>, BatchError> {
+    let mut listed = service.nodes().await;
+    check_controls(spec, &listed.nodes, view)?;
+    let future = supply.get();
+    let misfit = future.as_ref().and_then(|future| future.misfit(spec));
+    let is_provisioned = |node: &NodeId| future.as_ref().is_some_and(|it| it.includes(node));
+    let is_relevant = |node: &NodeId| misfit.is_none() || !is_provisioned(node);
+    listed.nodes.retain(|node| is_relevant(&node.node));
+    let (problem, has_silent) = match find_worker(service, &listed.nodes, spec).await? {
+        Search::Found { warnings } => return Ok(warnings),
+        Search::Failed { problem, has_silent } => (problem, has_silent),
+    };
+    let is_empty =
+        listed.nodes.iter().all(|it| view.member(&it.node).is_some() && !it.classes.contains(&spec.class));
+    // Provisioned workers are alike, so one that is connected has answered for the future ones.
+    let has_sample = listed.nodes.iter().any(|it| it.status == NodeStatus::Ready && is_provisioned(&it.node));
+    if future.is_some() && misfit.is_none() && !has_sample {
+        supply.request();
+        let warning = format!("{problem}. The batch waits for a provisioned worker");
+        return Ok(Vec::from_iter((!is_empty).then_some(warning)));
+    }
+    let is_away = |it: &WorkerInfo| it.status == NodeStatus::NotConnected && is_relevant(&it.worker);
+    if has_silent || !listed.silent.is_empty() || service.workers().await.iter().any(is_away) {
+        return Ok(vec![format!(
+            "{problem}. Some nodes are unreachable, so the batch waits for a suitable worker"
+        )]);
+    }
+    let problem = match (misfit, is_empty) {
+        (None, true) => {
+            return Ok(vec![format!(
+                "{problem}. The cluster has no worker now, so the batch waits for a suitable one"
+            )]);
+        }
+        (None, false) => problem,
+        (Some(misfit), true) => misfit,
+        (Some(misfit), false) => format!("{misfit}. Among the other workers, {problem}"),
+    };
+    Err(BatchError::new(BatchErrorKind::Unschedulable, problem))
+}
+
+/// The outcome of the search for a connected worker that accepts a batch.
+enum Search {
+    Found { warnings: Vec<String> },
+    Failed { problem: String, has_silent: bool },
+}
+
+async fn find_worker(
+    service: &ControlService,
+    nodes: &[NodeSummary],
+    spec: &Spec,
+) -> Result<Search, BatchError> {
     let invalid =
         |error| BatchError::new(BatchErrorKind::Invalid, format!("the selector is invalid: {error}"));
     let selector = selector(spec).map_err(invalid)?;
-    let listed = service.nodes().await;
-    check_controls(spec, &listed.nodes, view)?;
     let has_class = |node: &&NodeSummary| node.classes.contains(&spec.class);
     let matches =
         |node: &&NodeSummary| selector.as_ref().is_none_or(|selector| selector.matches(&node.labels));
-    let with_class: Vec<_> = listed.nodes.iter().filter(has_class).collect();
+    let with_class: Vec<_> = nodes.iter().filter(has_class).collect();
     let matching: Vec<_> = with_class.iter().copied().filter(matches).collect();
     let is_current = |node: &&NodeSummary| has_runner(&node.classes) && can_decode(&node.classes, spec);
     let current: Vec<_> = matching.iter().copied().filter(is_current).collect();
@@ -60,9 +112,9 @@ pub(super) async fn check(
         .filter(|node| total(node).fits(&spec.needs) > 0)
         .map(|node| node.node.clone())
         .collect();
-    let (name, mut has_unreachable) = (&spec.class.name, !listed.silent.is_empty());
+    let name = &spec.class.name;
     let problem = if with_class.is_empty() {
-        missing_class(spec, &listed.nodes)
+        missing_class(spec, nodes)
     } else if matching.is_empty() {
         format!("no worker with the class {name} matches the selector {}", spec.selector)
     } else if fitting.is_empty()
@@ -81,19 +133,12 @@ pub(super) async fn check(
         "the matching workers are too old to run batches; upgrade them".to_owned()
     } else {
         let Err((refusal, has_silent)) = ask(service, fitting, spec).await else {
-            return Ok(caveats(spec, &matching));
+            return Ok(Search::Found { warnings: caveats(spec, &matching) });
         };
-        has_unreachable |= has_silent;
-        refusal.unwrap_or_else(|| "no matching worker has responded".to_owned())
+        let problem = refusal.unwrap_or_else(|| "no matching worker has responded".to_owned());
+        return Ok(Search::Failed { problem, has_silent });
     };
-    has_unreachable |= service.workers().await.iter().any(|worker| worker.status == NodeStatus::NotConnected);
-    if has_unreachable {
-        Ok(vec![format!("{problem}. Some nodes are unreachable, so the batch waits for a suitable worker")])
-    } else if with_class.is_empty() && listed.nodes.iter().all(|node| view.member(&node.node).is_some()) {
-        Ok(vec![format!("{problem}. The cluster has no worker now, so the batch waits for a suitable one")])
-    } else {
-        Err(BatchError::new(BatchErrorKind::Unschedulable, problem))
-    }
+    Ok(Search::Failed { problem, has_silent: false })
 }
 
 /// Refuses a new feature if a control node is too old, because it might have to schedule the batch.

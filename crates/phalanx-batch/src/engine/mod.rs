@@ -15,6 +15,7 @@ mod runner;
 mod runner_driver;
 mod scheduler;
 mod scheduler_driver;
+mod supply;
 mod sweeper;
 #[cfg(test)]
 mod tests;
@@ -36,9 +37,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use self::protocol::encode;
 pub(crate) use self::ranges::{Ranges, single};
+pub use self::runner::Allocation;
 pub(crate) use self::runner_driver::start_runner;
+pub use self::runner_driver::{RunnerHandle, RunnerLoad};
 pub(crate) use self::scheduler::Checkpoint;
 use self::scheduler_driver::{Cancellation, Driver, Query};
+pub use self::supply::{FutureWorkers, Supply};
 use crate::catalog::Catalog;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::files::{Files, InputRequests};
@@ -78,6 +82,7 @@ enum Call {
 /// A handle to a control node's schedulers. Cheap to clone. Its futures run on any executor.
 #[derive(Clone)]
 pub(crate) struct Schedulers {
+    pub(crate) supply: Supply,
     queries: Queries,
     catalog: Catalog,
     service: ControlService,
@@ -99,6 +104,7 @@ impl Schedulers {
         cx.spawn(sweeper::run(catalog.clone(), service.clone(), collect));
         cx.class::<SchedulerClass>(handle.clone());
         Self {
+            supply: Supply::default(),
             queries: handle,
             catalog,
             service,
@@ -123,7 +129,8 @@ impl Schedulers {
     /// Checks that a worker could run the items. Returns warnings if that is unknown.
     pub(crate) async fn check(&self, spec: &Spec) -> Result<Vec<String>, BatchError> {
         let (service, view, spec) = (self.service.clone(), self.view.borrow().clone(), spec.clone());
-        let checked = self.on_node(async move { check::check(&service, &view, &spec).await }).await;
+        let supply = self.supply.clone();
+        let checked = self.on_node(async move { check::check(&service, &view, &supply, &spec).await }).await;
         checked
             .unwrap_or_else(|| Err(BatchError::new(BatchErrorKind::Unavailable, "the node is shutting down")))
     }

@@ -152,9 +152,18 @@ impl Extension for RaisedMemory {
     const IS_CRITICAL: bool = true;
 }
 
+/// The [`RunnerClock`] from which the worker may count `lost-after`. It is negative if it predates the runner's lane.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Renewal(pub(super) i64);
+
+impl Extension for Renewal {
+    const TAG: u16 = 3;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Order {
     const KIND: u8 = 6;
-    const TAGS: &'static [u16] = &[Standing::TAG, RaisedMemory::TAG];
+    const TAGS: &'static [u16] = &[Standing::TAG, RaisedMemory::TAG, Renewal::TAG];
 }
 
 pub(super) fn fail_on_warning(end: ItemEnd) -> ItemEnd {
@@ -328,10 +337,35 @@ impl Extension for Stopping {
     const IS_CRITICAL: bool = false;
 }
 
+/// The time of a report on a batch with `kill-when-lost`, in milliseconds on a clock of the runner.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct RunnerClock(pub(super) i64);
+
+impl Extension for RunnerClock {
+    const TAG: u16 = 7;
+    const IS_CRITICAL: bool = false;
+}
+
+/// Marks the outcome of an attempt that has had its worker's whole allocation.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Outlasted;
+
+impl Extension for Outlasted {
+    const TAG: u16 = 12;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Report {
     const KIND: u8 = 7;
-    const TAGS: &'static [u16] =
-        &[Condition::TAG, Cached::TAG, EarlierWork::TAG, PoolCheck::TAG, MemoryCapacity::TAG, Stopping::TAG];
+    const TAGS: &'static [u16] = &[
+        Condition::TAG,
+        Cached::TAG,
+        EarlierWork::TAG,
+        PoolCheck::TAG,
+        MemoryCapacity::TAG,
+        Stopping::TAG,
+        RunnerClock::TAG,
+    ];
 }
 
 impl Report {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
+use futures_util::future::{AbortHandle, AbortRegistration, Abortable, BoxFuture, MaybeDone, maybe_done};
 use phalanx_base::{Boot, NodeId, NodeStatus, Resources, Spawn, fields};
 use phalanx_jobs::internal::Ledger;
 use phalanx_jobs::items::{
@@ -26,10 +26,10 @@ use super::protocol::{
     Cached, Call, EarlierWork, FieldsRunnerClass, Report, RunnerClass, bounded, encode, fail_on_warning,
     failure, shortened, worker_fault,
 };
-use super::runner::{Action, Mode, Runner, Start};
+use super::runner::{Action, Allocation, Mode, Runner, Start};
 use crate::files::{Courier, Peers};
 use crate::model::Spec;
-use crate::options::{Strict, ThreadLimit};
+use crate::options::{KillWhenLost, Strict, ThreadLimit};
 
 /// The capacity of the runner's inbox, and the number of inputs that it takes at once.
 const INBOX_MAX: usize = 256;
@@ -45,6 +45,8 @@ enum Input {
     Call(Boot, Call, oneshot::Sender<Bytes>),
     End(BatchId, u64, ItemEnd, Option<Salvage>),
     Held(BatchId, u64),
+    Allocation(Allocation),
+    Load(oneshot::Sender<RunnerLoad>),
     PoolChecked(BatchId, Option<ItemWarning>),
     /// The first sender is dropped once no item runs, and the second once the worker may leave.
     Leave(oneshot::Sender<()>, oneshot::Sender<()>),
@@ -72,16 +74,51 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Pe
         leaving: Vec::new(),
         reported: BTreeMap::new(),
         warned_at: None,
+        ended_at: None,
     };
     cx.spawn.spawn(Box::pin(driver.run(inbox)));
-    cx.class::<RunnerClass>(Handle(sender.clone()));
-    cx.class::<FieldsRunnerClass>(Handle(sender.clone()));
-    cx.add(Handle(sender));
+    cx.class::<RunnerClass>(RunnerHandle(sender.clone()));
+    cx.class::<FieldsRunnerClass>(RunnerHandle(sender.clone()));
+    cx.add(RunnerHandle(sender));
 }
 
-struct Handle(mpsc::Sender<Input>);
+/// The work that a runner has.
+#[derive(Debug, Default)]
+pub struct RunnerLoad {
+    /// Whether any attempt has not ended, or any result is unrecorded.
+    pub has_items: bool,
+    /// Whether the program of any item runs. An attempt may instead wait for a transfer of files.
+    pub has_programs: bool,
+    /// When the last attempt ended.
+    pub ended_at: Option<Instant>,
+}
 
-impl JobHandler<RunnerClass> for Handle {
+/// A handle to a node's runner. Its methods do nothing once the node has stopped.
+pub struct RunnerHandle(mpsc::Sender<Input>);
+
+impl RunnerHandle {
+    /// Sets the terms on which the node has its machine. Call this once, as soon as the node has started.
+    pub async fn set_allocation(&self, allocation: Allocation) {
+        let _ = self.0.send(Input::Allocation(allocation)).await;
+    }
+
+    /// Returns the runner's current work.
+    pub async fn load(&self) -> RunnerLoad {
+        let (reply, load) = oneshot::channel();
+        let _ = self.0.send(Input::Load(reply)).await;
+        load.await.unwrap_or_default()
+    }
+
+    /// Stops the running items at the start of a shutdown, so that none that ends from now on gets a result.
+    pub async fn begin_shutdown(&self) {
+        let (stopping, leaving) = (oneshot::channel().0, oneshot::channel().0);
+        let _ = self.0.send(Input::Leave(stopping, leaving)).await;
+        // The runner must see this before the worker's new status, which does not tell a shutdown from a drain.
+        self.load().await;
+    }
+}
+
+impl JobHandler<RunnerClass> for RunnerHandle {
     async fn request(&self, cx: RequestContext, body: Bytes) -> Result<Bytes, Nothing> {
         let (reply, response) = oneshot::channel();
         // `Launchers::admit` checks the fields, so that an unknown one refuses only its own batch.
@@ -95,13 +132,13 @@ impl JobHandler<RunnerClass> for Handle {
     }
 }
 
-impl JobHandler<FieldsRunnerClass> for Handle {
+impl JobHandler<FieldsRunnerClass> for RunnerHandle {
     async fn request(&self, cx: RequestContext, body: Bytes) -> Result<Bytes, Nothing> {
         JobHandler::<RunnerClass>::request(self, cx, body).await
     }
 }
 
-impl Service for Handle {
+impl Service for RunnerHandle {
     fn attach(&self, node: &Node) {
         // The inbox is empty, because the node has no link yet.
         let _ = self.0.try_send(Input::Attach(node.worker.view()));
@@ -164,6 +201,7 @@ struct Driver {
     /// The cached files that were last reported for each step, and the epoch of that report.
     reported: BTreeMap<BatchId, (u64, Cached)>,
     warned_at: Option<Instant>,
+    ended_at: Option<Instant>,
 }
 
 impl Driver {
@@ -233,9 +271,19 @@ impl Driver {
                 let stopped = self.attempts.collect(now, &collected, |batch| self.courier.is_waiting(batch));
                 _ = reply.send(encode(&stopped));
             }
+            Input::Allocation(allocation) => self.core.allocation = allocation,
+            Input::Load(reply) => {
+                let has_programs = self.attempts.running.values().any(|it| it.stop.has_listener());
+                _ = reply.send(RunnerLoad {
+                    has_items: self.core.items() > 0,
+                    has_programs,
+                    ended_at: self.ended_at,
+                });
+            }
             Input::Held(batch, run) => self.core.handle_held(batch, run),
             Input::PoolChecked(batch, warning) => self.core.handle_pool_check(batch, warning),
             Input::End(batch, run, end, salvage) => {
+                self.ended_at = Some(now);
                 self.attempts.end(now, run, salvage.filter(|_| !self.core.is_stopped()));
                 // The message stays out of the log, because it may contain the program's output.
                 if let Some(cause @ (Cause::Shortage | Cause::Storage)) = worker_fault(&end)
@@ -247,7 +295,7 @@ impl Driver {
                 self.core.handle_end(now, batch, run, end);
             }
             Input::Leave(stopping, leaving) => {
-                self.core.handle_mode(Mode::Leaving);
+                self.core.leave(now);
                 self.attempts.stopped.clear();
                 self.stopping.push(stopping);
                 self.leaving.push(leaving);
@@ -259,6 +307,7 @@ impl Driver {
         match action {
             Action::Start(start) => self.start(now, start),
             Action::Kill(run) => self.attempts.running.get(&run).into_iter().for_each(|it| it.stop.request()),
+            Action::Abort(run) => self.attempts.abort(run),
             Action::Reply(sender, mut reply) => {
                 let reports = reply.iter_mut().flat_map(|reply| &mut reply.reports);
                 reports.for_each(|report| self.add_cached(report));
@@ -301,7 +350,9 @@ impl Driver {
     fn start(&mut self, started_at: Instant, start: Start) {
         let Start { batch, owner, run, spec, needs, devices, secrets, index, ticket, item, .. } = start;
         let (stop, probe, attempt) = (StopSignal::default(), Probe::default(), ticket.attempt);
-        let entry = Attempt { batch, index, ticket, started_at, stop: stop.clone(), probe: probe.clone() };
+        let (abort, aborted) = spec.has::<KillWhenLost>().then(AbortHandle::new_pair).unzip();
+        let entry =
+            Attempt { batch, index, ticket, started_at, abort, stop: stop.clone(), probe: probe.clone() };
         self.attempts.running.insert(run, entry);
         let (launcher, store, sender) =
             (self.launchers.get(&spec.class), self.store(batch, run), self.sender.clone());
@@ -337,7 +388,7 @@ impl Driver {
             }
         };
         self.launchers.spawn.spawn_user(Box::pin(supervise(
-            Box::pin(work),
+            abortable(Box::pin(work), aborted),
             (batch, run),
             (spec, needs),
             (stop, probe),
@@ -346,9 +397,17 @@ impl Driver {
     }
 }
 
+/// An attempt, which yields `None` if it has no launcher or is aborted.
+type Work = BoxFuture<'static, Option<ItemEnd>>;
+
+fn abortable(work: Work, aborted: Option<AbortRegistration>) -> Work {
+    let Some(aborted) = aborted else { return work };
+    Box::pin(async { Abortable::new(work, aborted).await.ok()? })
+}
+
 /// Runs an attempt, and reports its end. A stopped program frees its resources first, and then stores its output.
 async fn supervise(
-    work: BoxFuture<'static, Option<ItemEnd>>,
+    work: Work,
     (batch, run): (BatchId, u64),
     (spec, needs): (Arc<Spec>, Arc<Resources>),
     (stop, probe): (StopSignal, Probe),

@@ -20,7 +20,7 @@ use phalanx_node::internal::{Alarm, Authority, ControlContext, Owned, hashed_key
 use phalanx_node::{Ownership, WallClock};
 use phalanx_vault::internal::Vault;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::protocol::{Call, EXCHANGE_TIMEOUT, Reply, call, encode, has_runner};
 use super::ranges::Ranges;
@@ -44,6 +44,10 @@ const RECLAIM_DELAY: Duration = Duration::from_secs(3);
 
 /// The interval at which the changes to the workers are fetched while the node has batches.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval and the time limit of the reads that confirm the node's claims.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The limit on the ranges in a list of running items.
 const RUNNING_RANGES_MAX: usize = 16_384;
@@ -74,6 +78,8 @@ enum Done {
     Transferred(NodeId, BatchId),
     Refreshed(WorkerFeed, Vec<(NodeId, Option<Candidate>)>),
     Fed(BatchId),
+    /// The start of a linearizable read of the claims, and whether it has succeeded.
+    Confirmed(Instant, bool),
     Cancelled,
 }
 
@@ -102,6 +108,9 @@ pub(super) struct Driver {
     cancellations: Vec<Cancellation>,
     /// The list of workers and the time of its next refresh, or `None` during a refresh.
     workers: Option<(WorkerFeed, Instant)>,
+    /// When to confirm the claims next, and whether a read is in flight.
+    confirm_at: Instant,
+    is_confirming: bool,
     work: FuturesUnordered<BoxFuture<'static, Done>>,
 }
 
@@ -126,6 +135,8 @@ impl Driver {
             refused: BTreeSet::new(),
             cancellations: Vec::new(),
             workers: Some((WorkerFeed::default(), Instant::now())),
+            confirm_at: Instant::now(),
+            is_confirming: false,
             work: FuturesUnordered::new(),
         }
     }
@@ -297,7 +308,23 @@ impl Driver {
         while let Some(action) = self.core.poll_action(now.at) {
             self.perform(action);
         }
-        self.core.poll_timeout().into_iter().chain(self.workers.as_ref().map(|(_, at)| *at)).min()
+        let refresh_at = self.workers.as_ref().map(|(_, at)| *at);
+        [self.core.poll_timeout(), refresh_at, self.confirm_claims(now.at)].into_iter().flatten().min()
+    }
+
+    /// Starts a read of the claims if one is due, and otherwise returns when it is.
+    fn confirm_claims(&mut self, now: Instant) -> Option<Instant> {
+        if self.is_confirming || !self.core.needs_confirmation() {
+            return None;
+        } else if now < self.confirm_at {
+            return Some(self.confirm_at);
+        }
+        (self.is_confirming, self.confirm_at) = (true, now + CONFIRM_INTERVAL);
+        let catalog = self.catalog.clone();
+        self.work.push(Box::pin(async move {
+            Done::Confirmed(now, matches!(timeout(CONFIRM_TIMEOUT, catalog.catch_up()).await, Ok(Ok(()))))
+        }));
+        None
     }
 
     fn perform(&mut self, action: Action) {
@@ -390,6 +417,7 @@ impl Driver {
             Done::Claimed(id, claimed) => {
                 let (Claim { epoch, entry, .. }, checkpoint) = *claimed;
                 tracing::debug!(batch = entry.header.spec.name, epoch, "scheduling a batch");
+                self.confirm_at = now.at;
                 self.core.add(now.at, id, epoch, entry.header, (checkpoint, entry.progress));
                 self.core.handle_secrets(id, |references| self.vault.resolve(references));
                 return true;
@@ -424,6 +452,12 @@ impl Driver {
             Done::Refreshed(workers, changes) => {
                 self.workers = Some((workers, now.at + REFRESH_INTERVAL));
                 self.core.handle_candidates(changes);
+            }
+            Done::Confirmed(at, is_confirmed) => {
+                self.is_confirming = false;
+                if is_confirmed {
+                    self.core.confirm_claims(at);
+                }
             }
             Done::Fed(id) => return self.feeding.remove(&id),
             Done::Cancelled => {}

@@ -12,14 +12,14 @@ use futures_util::TryStreamExt;
 use phalanx_base::extensions::Extension;
 use phalanx_base::{Resources, fields};
 use phalanx_jobs::items::{
-    ChunkHash, ChunkStore, Content, Item, ItemLayout, NamedFile, TreeEntry, read_tree,
+    ChunkHash, ChunkStore, Command, Content, Item, ItemLayout, NamedFile, TreeEntry, read_tree,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{DryRun, ResultKey};
+use super::{DryRun, ItemKeys, ResultKey, WorkIdentity};
 use crate::flow::Temporary;
 use crate::model::Spec;
-use crate::options::{Strict, ThreadLimit, Trees, TreesOnly};
+use crate::options::{KillWhenLost, Strict, ThreadLimit, Trees, TreesOnly};
 use crate::retention::Retention;
 use crate::revision::{RetryPolicy, Revision};
 
@@ -28,6 +28,7 @@ pub(crate) struct Recipe {
     hash: [u8; 32],
     layout: ItemLayout,
     shows_position: bool,
+    has_item_keys: bool,
 }
 
 /// The replacement of a field whose presence and value do not count.
@@ -60,6 +61,7 @@ fn essential(spec: &Spec) -> Option<Spec> {
     };
     // A strict batch rejects hits that have a warning.
     ignore::<Strict>(&mut spec)?;
+    ignore::<KillWhenLost>(&mut spec)?;
     ignore::<ThreadLimit>(&mut spec)?;
     ignore::<Trees>(&mut spec)?;
     ignore::<TreesOnly>(&mut spec)?;
@@ -68,6 +70,11 @@ fn essential(spec: &Spec) -> Option<Spec> {
     ignore::<RetryPolicy>(&mut spec)?;
     ignore::<Revision>(&mut spec)?;
     ignore::<DryRun>(&mut spec)?;
+    if spec.has::<ItemKeys>() {
+        ignore::<WorkIdentity>(&mut spec)?;
+        let command = Command { uploads: Vec::new(), ..postcard::from_bytes(&spec.template).ok()? };
+        (spec.template, spec.columns) = (postcard::to_allocvec(&command).ok()?.into(), Vec::new());
+    }
     Some(spec)
 }
 
@@ -83,7 +90,8 @@ impl Recipe {
             listed.iter().filter(|_| spec.uploads().is_none()).try_for_each(|file| uploads.add(file))?;
             settings.template = postcard::to_allocvec(&command).ok()?.into();
         }
-        if let Some(trees) = spec.uploads() {
+        let has_item_keys = spec.has::<ItemKeys>();
+        if let Some(trees) = spec.uploads().filter(|_| !has_item_keys) {
             uploads.add_tree(&trees.tree, store).await?;
             shared.add_tree(&trees.shared.unwrap_or_default(), store).await?;
         }
@@ -92,11 +100,15 @@ impl Recipe {
         }
         let files = [uploads, shared, inputs].map(FileSet::finish);
         let bytes = fields::encode(&(settings, spec.is_fed(), files, context)).ok()?;
-        Some(Self { hash: blake3::derive_key("phalanx result cache 1", &bytes), layout, shows_position })
+        let hash = blake3::derive_key("phalanx result cache 1", &bytes);
+        Some(Self { hash, layout, shows_position, has_item_keys })
     }
 
     /// Returns `None` if the item's list of files is unreadable.
     pub(super) async fn key(&self, index: u64, item: &Item, store: &dyn ChunkStore) -> Option<ResultKey> {
+        if self.has_item_keys {
+            return hash(&(self.hash, item.values.last().filter(|key| !key.is_empty())?));
+        }
         let input = match self.layout.file_list(item) {
             Some(list) => {
                 let mut files = FileSet::default();

@@ -75,6 +75,10 @@ pub(super) fn check_spec(spec: &Spec) -> Result<(), BatchError> {
         require(is_valid, format_args!("{what} must be more than zero, and at most 365 days"))?;
     }
     require(
+        !spec.has::<crate::options::KillWhenLost>() || spec.lost_after.as_secs() >= 10,
+        "kill-when-lost needs a lost-after of at least 10s",
+    )?;
+    require(
         spec.lease.is_none_or(|lease| LEASES.contains(&lease) && spec.step.is_none()),
         "a lease must be between 5 seconds and one day, and a pipeline cannot have one",
     )?;

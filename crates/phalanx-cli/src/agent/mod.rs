@@ -4,6 +4,7 @@
 //! member that immediately disappears. A signal or an operator's request shuts the node down gracefully. A
 //! second signal exits immediately.
 
+mod allocation;
 mod audit;
 mod dns;
 mod embedded;
@@ -21,9 +22,11 @@ mod personal;
 mod probe;
 mod provision;
 mod reload;
+mod scratch;
 mod secrets;
 mod signals;
 mod systemd;
+pub(crate) mod temporary;
 mod traces;
 #[cfg(feature = "process")]
 mod user;
@@ -43,7 +46,9 @@ use http::Http;
 use node::Node;
 pub(crate) use personal::{Personal, current_directory, docker_socket};
 use probe::Probe;
+pub(crate) use provision::SlurmShape;
 use reload::Reload;
+pub(crate) use scratch::Scratch;
 use secrets::SecretFile;
 use signals::Signals;
 use traces::Traces;

@@ -11,9 +11,11 @@ use phalanx::{
     Boot, ClusterEvent, ClusterEvents, Config, Control, Credential, Environment, FileStore, FileStoreError,
     MemberEvent, Role, SecretChangeError, StartError, StoreError, SystemMeter, Worker,
 };
+use phalanx_batch::internal::Allocation;
 use phalanx_operator::Operated;
 use tokio::time::{sleep, timeout};
 
+use super::allocation::result_delay;
 use super::jobs::{Handlers, with_jobs};
 use super::mqtt::Listeners;
 use super::traces::Traces;
@@ -116,7 +118,7 @@ impl Node {
                 start_worker(builder).await.map(Self::Worker)
             }
         };
-        started.map_err(|error| match error {
+        let node = started.map_err(|error| match error {
             // These errors are caused by an invalid configuration.
             StartError::Listen { .. }
             | StartError::NodeId(_)
@@ -125,7 +127,14 @@ impl Node {
             | StartError::Membership(_)
             | StartError::Role { .. } => Failure::usage(error),
             error => Failure::failed(error),
-        })
+        })?;
+        let runner = match &node {
+            Self::Control(control) => control.runner(),
+            Self::Worker(worker) => worker.runner(),
+        };
+        let period = settings.period.clone();
+        runner.set_allocation(Allocation { result_delay: result_delay(), period }).await;
+        Ok(node)
     }
 
     /// Opens the MQTT listeners on a control node. A worker has none.

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use phalanx::{Address, NodeId, OperatorRole};
 use phalanx_operator::api::access::{
-    InvitationView, InviteOperator, InviteWorker, InviteWorkers, invitation_lifetime, permissions,
+    InvitationView, InviteOperator, InviteWorker, InviteWorkers, invitation_lifetime, join_token_lifetime,
+    permissions,
 };
 use phalanx_operator::api::{ApiOperation, Text};
 use phalanx_operator::forms::{TimeSpan, add};
@@ -46,7 +47,7 @@ Example: phalanx invite workers --systemd --count 20 --allow-programs ffmpeg")]
 
 #[derive(Debug, Args)]
 pub(crate) struct Workers {
-    /// Time until the token expires, at most 24h
+    /// Time until the token expires, at most 24h, or 30d with --temporary
     #[arg(long, value_name = "DURATION", default_value = "1h")]
     within: TimeSpan,
     /// Maximum number of workers that the token admits [default: no limit]
@@ -61,6 +62,9 @@ pub(crate) struct Workers {
     /// Print a line that installs a systemd service
     #[arg(long)]
     systemd: bool,
+    /// Print a line for `phalanx worker`; a token that lasts over 24h admits only such workers
+    #[arg(long, requires = "out", conflicts_with = "systemd")]
+    temporary: bool,
     #[command(flatten)]
     allowance: Allowance,
     #[command(flatten)]
@@ -71,8 +75,9 @@ pub(crate) struct Workers {
 
 impl Workers {
     async fn run(self) -> Result<(), Failure> {
-        let Self { within, count, reach, out, systemd, allowance, target, format } = self;
-        invitation_lifetime(Some(Text(within))).map_err(|error| Failure::usage(format!("--{error}")))?;
+        let Self { within, count, reach, out, systemd, temporary, allowance, target, format } = self;
+        let validate = if temporary { join_token_lifetime } else { invitation_lifetime };
+        validate(Some(Text(within))).map_err(|error| Failure::usage(format!("--{error}")))?;
         let is_stdout = out.as_deref() == Some(Path::new("-"));
         let file = out.filter(|_| !is_stdout).map(InvitationFile::create).transpose()?;
         let request =
@@ -80,6 +85,7 @@ impl Workers {
         let InvitationView { invitation, name, until, .. } = target.invoke(request).await?;
         let token = Zeroizing::new(invitation);
         let mut summary = json!({"name": name, "until": until, "count": count});
+        let runs_as_user = temporary && allowance == Allowance::default();
         let line = match file {
             None if is_stdout => return print_unescaped(&format!("{}\n", *token)),
             None => {
@@ -90,12 +96,23 @@ impl Workers {
                 let path = file.write(&Zeroizing::new(format!("{}\n", *token)))?;
                 errln!("wrote a join token to {path}; copy the file to each machine");
                 add(&mut summary, json!({"file": path}));
-                allowance.join_line(&shell_word(&path), systemd)
+                let path = shell_word(&path);
+                match temporary {
+                    true if runs_as_user => format!("phalanx worker --as-me --join-file {path}"),
+                    true => format!("{} --join-file {path}", allowance.appended_to("phalanx worker")),
+                    false => allowance.join_line(&path, systemd),
+                }
             }
         };
         add(&mut summary, json!({"command": line}));
         format.print(&summary, |_| {
-            errln!("{}\nRun this on each machine:", allowance.explain_line(within, count));
+            let explanation = match runs_as_user {
+                true => {
+                    format!("Keep the token secret for {within}. With --as-me, a worker runs any program.")
+                }
+                false => allowance.explain_line(within, count),
+            };
+            errln!("{explanation}\nRun this on each machine:");
             print(&format!("{line}\n"))
         })
     }

@@ -16,34 +16,48 @@ pub(crate) struct Allowance {
     /// Also allow batches to execute files that they upload, and thus any program
     #[arg(long, requires = "allow_programs")]
     pub(crate) allow_uploads: bool,
+    /// Allow Python functions and commands, in environments that uv builds, and thus any program
+    #[arg(long)]
+    pub(crate) allow_python: bool,
 }
 
 impl Allowance {
     /// Returns what is allowed, as the object of a sentence.
     pub(crate) fn describe(&self) -> String {
-        match (&self.allow_programs[..], self.allow_uploads) {
+        let programs = match (&self.allow_programs[..], self.allow_uploads) {
+            ([], _) if self.allow_python => return "any Python code".to_owned(),
             ([], _) => "no programs".to_owned(),
             (programs, false) => programs.join(", "),
             (programs, true) => format!("{} and any uploaded program", programs.join(", ")),
-        }
+        };
+        if self.allow_python { format!("any Python code, and {programs}") } else { programs }
     }
 
     /// Returns the command that joins with `token`, and allows the same.
     pub(crate) fn join_line(&self, token: &str, uses_systemd: bool) -> String {
-        let mut line = if uses_systemd { "sudo phalanx init --systemd" } else { "phalanx init" }.to_owned();
+        let command = if uses_systemd { "sudo phalanx init --systemd" } else { "phalanx init" };
+        self.appended_to(command) + " --join " + token
+    }
+
+    /// Returns `command` with the flags that allow the same.
+    pub(crate) fn appended_to(&self, command: &str) -> String {
+        let mut line = command.to_owned();
         if !self.allow_programs.is_empty() {
             line += &format!(" --allow-programs {}", shell_word(&self.allow_programs.join(",")));
         }
         if self.allow_uploads {
             line += " --allow-uploads";
         }
-        format!("{line} --join {token}")
+        if self.allow_python {
+            line += " --allow-python";
+        }
+        line
     }
 
     /// Returns the text that goes with a join line.
     pub(crate) fn explain_line(&self, within: TimeSpan, count: Option<NonZeroU32>) -> String {
         let workers = count.map_or("any number of workers".to_owned(), |count| plural(count, "worker"));
-        let allowed = match self.allow_programs.is_empty() {
+        let allowed = match self.allow_programs.is_empty() && !self.allow_python {
             true => "They will run no programs unless you add --allow-programs NAME,NAME.".to_owned(),
             false => format!("They will run {}.", self.describe()),
         };
@@ -67,8 +81,8 @@ mod tests {
         assert_eq!(Allowance::default().join_line("T", false), "phalanx init --join T");
         let allow_programs = vec!["gzip".to_owned(), "/opt/it's $HOME".to_owned()];
         assert_eq!(
-            Allowance { allow_programs, allow_uploads: true }.join_line("T", true),
-            r"sudo phalanx init --systemd --allow-programs 'gzip,/opt/it'\''s $HOME' --allow-uploads --join T"
+            Allowance { allow_programs, allow_uploads: true, allow_python: true }.join_line("T", true),
+            r"sudo phalanx init --systemd --allow-programs 'gzip,/opt/it'\''s $HOME' --allow-uploads --allow-python --join T"
         );
     }
 }

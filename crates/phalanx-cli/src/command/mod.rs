@@ -22,6 +22,7 @@ pub(crate) mod doctor;
 pub(crate) mod events;
 #[cfg(feature = "process")]
 pub(crate) mod exec;
+mod hosts;
 pub(crate) mod init;
 mod input;
 mod interrupts;
@@ -54,3 +55,4 @@ pub(crate) mod topic;
 pub(crate) mod ui;
 pub(crate) mod vault;
 pub(crate) mod version;
+pub(crate) mod worker;

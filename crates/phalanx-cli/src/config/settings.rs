@@ -51,6 +51,8 @@ pub(crate) struct Settings {
     pub(crate) data_dir: Option<PathBuf>,
     /// Whether the data directory lasts only for one command. No key sets this.
     pub(crate) is_scratch: bool,
+    /// When a temporary worker started, and when it must stop. No key sets this.
+    pub(crate) period: Option<std::ops::Range<tokio::time::Instant>>,
     pub(crate) strict_state: bool,
     pub(crate) state_quota: Option<u64>,
     pub(crate) store_files: Option<u64>,
@@ -198,6 +200,7 @@ impl Settings {
             invitation_file: reader.one("invitation-file"),
             refuses_shared_key: reader.one_or("worker-key", SharedKey { is_refused: false }).is_refused,
             is_scratch: false,
+            period: None,
             strict_state: reader.one_or("strict-state", false),
             state_quota: read_state_quota(&mut reader),
             store_files: read_store_files(&mut reader, role),

@@ -53,6 +53,12 @@ impl StopSignal {
         self.0.is_requested.load(SeqCst)
     }
 
+    /// Returns whether the attempt has a listener, and thus a running program.
+    #[must_use]
+    pub fn has_listener(&self) -> bool {
+        self.0.listeners.load(SeqCst) > 0
+    }
+
     /// Returns a listener, which also sees an earlier request.
     #[must_use]
     pub fn listen(&self) -> StopListener {

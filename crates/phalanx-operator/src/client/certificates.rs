@@ -82,6 +82,20 @@ impl Client {
         self.exchange(CertificateRequest::Join { name, key: key.public() }, token, key).await
     }
 
+    /// Like [`redeem_join_token`](Self::redeem_join_token), but returns the login of a temporary worker.
+    ///
+    /// # Errors
+    /// Returns an [`AskError`] if the request fails, for example because the name is taken.
+    #[doc(hidden)]
+    pub async fn join_temporarily(
+        &mut self,
+        token: &Login,
+        name: NodeId,
+        key: CertificateKey,
+    ) -> Result<Login, AskError> {
+        self.exchange(CertificateRequest::JoinTemporarily { name, key: key.public() }, token, key).await
+    }
+
     /// Exchanges the invitation that this client connected with for a certificate. The private key is
     /// generated locally and never leaves this machine.
     ///

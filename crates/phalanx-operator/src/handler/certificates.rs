@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx::{Control, NodeId, SignedCertificate};
+use phalanx::{Certificate, Control, NodeId, SignedCertificate};
 
 use super::status::members;
 use crate::Liveness;
@@ -31,7 +31,9 @@ impl Service {
                 ("invite", Some(format!("{name} worker")), ADMIN)
             }
             CertificateRequest::InviteWorkers { .. } => ("invite", Some("workers".to_owned()), ADMIN),
-            CertificateRequest::Join { name, .. } => ("invite", Some(format!("{name} worker")), Invitation),
+            CertificateRequest::Join { name, .. } | CertificateRequest::JoinTemporarily { name, .. } => {
+                ("invite", Some(format!("{name} worker")), Invitation)
+            }
             CertificateRequest::Enrol { .. } => ("login", Some(String::new()), Invitation),
             CertificateRequest::Revoke(name) => ("revoke", Some(name.to_string()), ADMIN),
             CertificateRequest::List { .. } => ("passports", None, ADMIN),
@@ -61,7 +63,16 @@ impl Service {
                 let signed = certificates.issue_join_token(key, life, count, caller.who()).await;
                 Ok(invitation_reply(control, &signed?))
             }
-            CertificateRequest::Join { name, key } => join(control, caller, &name, key).await,
+            CertificateRequest::Join { name, key } => {
+                let signed =
+                    certificates.redeem_join_token(join_token(control, caller, &name)?, &name, key).await;
+                Ok(CertificateReply::Enrolled(signed?.as_bytes().to_vec()))
+            }
+            CertificateRequest::JoinTemporarily { name, key } => {
+                let signed =
+                    certificates.admit_temporary(join_token(control, caller, &name)?, &name, key).await;
+                Ok(CertificateReply::Enrolled(signed?.as_bytes().to_vec()))
+            }
             CertificateRequest::Enrol { key } => {
                 let Some(invitation) = caller.certificate() else {
                     return Err(ApiError::failed(
@@ -86,13 +97,8 @@ impl Service {
     }
 }
 
-/// Exchanges the caller's join token for the invitation of a new worker.
-async fn join(
-    control: &Control,
-    caller: &Caller,
-    name: &NodeId,
-    key: [u8; 32],
-) -> Result<CertificateReply, ApiError> {
+/// Returns the caller's join token, unless a node has the name that it requests.
+fn join_token<'a>(control: &Control, caller: &'a Caller, name: &NodeId) -> Result<&'a Certificate, ApiError> {
     let token =
         caller.certificate().ok_or_else(|| ApiError::failed("the caller did not present a join token"))?;
     // Control nodes, and workers that use the shared key, have no certificate record to protect their names.
@@ -102,8 +108,7 @@ async fn join(
             "the name {name} is taken by another node; choose another with --node"
         )));
     }
-    let signed = control.certificates().redeem_join_token(token, name, key).await;
-    Ok(CertificateReply::Enrolled(signed?.as_bytes().to_vec()))
+    Ok(token)
 }
 
 fn invitation_reply(control: &Control, signed: &SignedCertificate) -> CertificateReply {

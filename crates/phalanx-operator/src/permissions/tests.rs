@@ -60,7 +60,9 @@ fn v2_requirement(request: &RequestV2) -> Requirement {
             | MqttRequest::Revoke(_) => ADMIN,
         },
         RequestV2::Passports(request) => match request {
-            CertificateRequest::Enrol { .. } | CertificateRequest::Join { .. } => Requirement::Invitation,
+            CertificateRequest::Enrol { .. }
+            | CertificateRequest::Join { .. }
+            | CertificateRequest::JoinTemporarily { .. } => Requirement::Invitation,
             CertificateRequest::Invite { .. }
             | CertificateRequest::InviteWorker { .. }
             | CertificateRequest::InviteWorkers { .. }
@@ -152,7 +154,8 @@ fn after_certificates(last: Option<&CertificateRequest>) -> Option<CertificateRe
             CertificateRequest::InviteWorkers { key, lifetime_ms: 1, count: None }
         }
         Some(CertificateRequest::InviteWorkers { .. }) => CertificateRequest::Join { name, key },
-        Some(CertificateRequest::Join { .. }) => return None,
+        Some(CertificateRequest::Join { .. }) => CertificateRequest::JoinTemporarily { name, key },
+        Some(CertificateRequest::JoinTemporarily { .. }) => return None,
     })
 }
 
@@ -284,7 +287,8 @@ async fn join_token_is_refused_everything_but_a_new_worker() {
         admin.request_certificates(request).await.unwrap().into_invitation(key).unwrap()
     };
     let is_join = |request: &AnyRequest| {
-        matches!(request, AnyRequest::V2(RequestV2::Passports(CertificateRequest::Join { .. })))
+        use CertificateRequest::{Join, JoinTemporarily};
+        matches!(request, AnyRequest::V2(RequestV2::Passports(Join { .. } | JoinTemporarily { .. })))
     };
     for request in all().into_iter().filter(|request| !is_join(request)) {
         let (mut client, text) = (Client::connect_as(&token, &[]).await.unwrap(), format!("{request:?}"));

@@ -149,6 +149,9 @@ impl ControlBuilder {
         let log = EventLog::new(node.boot.generation, node.environment.wall_clock.clone());
         let mut cx = ControlContext::new(node, self.options, log.sink())?;
         services::start_on_control(&mut cx, log, self.mqtt_limits);
-        Ok(Control { node: cx.run().await })
+        let changes = phalanx_node::internal::HostedChanges::new(cx.control.service.clone());
+        let control = Control { node: cx.run().await };
+        super::temporary_workers::start(&control, changes);
+        Ok(control)
     }
 }

@@ -5,6 +5,7 @@
 //! `builder` starts a control node.
 
 mod builder;
+mod temporary_workers;
 
 use std::borrow::Borrow;
 use std::net::SocketAddr;
@@ -319,7 +320,15 @@ impl Control {
     ///
     /// If the future is dropped, the node stays partly shut down. Call this again to finish.
     pub async fn shutdown(&self) {
+        self.runner().begin_shutdown().await;
         self.node.shutdown().await;
+    }
+
+    /// Returns the runner of this node's batch items.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn runner(&self) -> &phalanx_batch::internal::RunnerHandle {
+        self.node.service()
     }
 
     /// Waits until the node stops. Cancellation safe.
@@ -494,7 +503,7 @@ impl Control {
     /// Drops the state that all control nodes keep for a permanently lost worker, so that calls to it fail
     /// immediately. A connected worker is not affected, and a forgotten one may still reconnect. Labels from
     /// [`set_labels`](Self::set_labels) and an operator's drain are removed too, if the cluster state has a
-    /// quorum and it is certain that no control node hosts the worker.
+    /// quorum and it is certain that no control node hosts the worker. So is a temporary worker's certificate.
     ///
     /// Returns whether the worker was connected, dropped or unknown in the cluster as a whole. The other
     /// control nodes drop their state shortly afterwards. If the future is dropped, the worker may or may not
@@ -512,8 +521,12 @@ impl Control {
         }
         let was_missing = self.node.service::<Missing>().forget(worker).await;
         self.node.news.forget(worker.clone());
-        let mut was_drained = false;
+        let (mut was_drained, mut was_temporary) = (false, false);
         if matches!(host, Err(Reason::NotConnected | Reason::NotFound)) {
+            match self.certificates().forget_temporary(worker).await {
+                Ok(had_certificate) => was_temporary = had_certificate,
+                Err(error) => tracing::warn!(%worker, %error, "a forgotten worker keeps its certificate"),
+            }
             match self.node.service::<LabelTable>().forget(worker).await {
                 Ok(had_drain) => was_drained = had_drain,
                 Err(error) => {
@@ -521,7 +534,7 @@ impl Control {
                 }
             }
         }
-        let was_known = was_missing || was_drained || host == Err(Reason::NotConnected);
+        let was_known = was_missing || was_drained || was_temporary || host == Err(Reason::NotConnected);
         if was_known { Forgotten::Dropped } else { here }
     }
 }

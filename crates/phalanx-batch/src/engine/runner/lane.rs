@@ -12,6 +12,7 @@ use phalanx_jobs::items::{BatchId, Item, ItemEnd, ItemWarning};
 use tokio::time::Instant;
 
 use super::needs::{RaiseState, weight};
+use super::permit::Permit;
 use crate::engine::protocol::{
     Condition, Finished, Holding, MemoryCapacity, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX, Report, Stopping,
     Ticket, optional_field, size, worker_fault,
@@ -53,6 +54,8 @@ pub(super) struct Running {
     /// Whether a stop of the worker ends the attempt. The item is returned only after its grace period, so that the
     /// next attempt does not overlap this one.
     pub(super) is_interrupted: bool,
+    /// Whether the attempt is being killed without a grace period.
+    pub(super) is_aborted: bool,
     pub(super) _reservation: Option<Reservation>,
 }
 
@@ -127,6 +130,9 @@ pub(super) struct Lane {
     /// The least and the greatest index of the attempts that a stop of the worker has killed.
     interrupted: Option<(u64, u64)>,
     results: VecDeque<Unrecorded>,
+    /// The results that a stop of the worker still discards, and until when. Their items are reported as running.
+    delayed: VecDeque<(Instant, Unrecorded)>,
+    pub(super) permit: Option<Permit>,
     pub(super) result_bytes: usize,
     grants: u64,
     item_bytes: usize,
@@ -174,6 +180,8 @@ impl Lane {
             held: BTreeSet::new(),
             interrupted: None,
             results: VecDeque::new(),
+            delayed: VecDeque::new(),
+            permit: None,
             result_bytes: 0,
             grants: 0,
             item_bytes: 1,
@@ -197,7 +205,7 @@ impl Lane {
     }
 
     pub(super) fn unrecorded(&self) -> usize {
-        self.results.len()
+        self.results.len() + self.delayed.len()
     }
 
     pub(super) fn enqueue(&mut self, now: Instant, ticket: Ticket, items: &Items, memory: Option<u64>) {
@@ -215,16 +223,41 @@ impl Lane {
         self.samples = 0;
     }
 
-    /// Notes that the running attempts are returned, so that the scheduler does not take them for unstarted.
+    /// Notes that the running attempts and the delayed results are returned.
     pub(super) fn note_interruption(&mut self) {
-        for Running { index, is_stopped, is_interrupted, .. } in self.running.values_mut() {
-            *is_interrupted |= !*is_stopped;
-            let (least, greatest) = self.interrupted.unwrap_or((*index, *index));
-            self.interrupted = Some((least.min(*index), greatest.max(*index)));
+        for run in self.running.values_mut() {
+            run.is_interrupted |= !run.is_stopped;
+            widen(&mut self.interrupted, run.index);
         }
+        self.discard_delayed(|_| true);
     }
 
-    pub(super) fn finish(&mut self, now: Instant, serial: u64, run: Running, end: ItemEnd) {
+    pub(super) fn discard_delayed(&mut self, is_discarded: impl Fn(u64) -> bool) {
+        for (_, result) in self.delayed.iter().filter(|(_, result)| is_discarded(result.index)) {
+            self.result_bytes -= result.bytes;
+            widen(&mut self.interrupted, result.index);
+        }
+        self.delayed.retain(|(_, result)| !is_discarded(result.index));
+    }
+
+    pub(super) fn discard_results(&mut self) {
+        self.discard_delayed(|_| true);
+        self.results.iter().for_each(|result| widen(&mut self.interrupted, result.index));
+        self.drop_recorded(u64::MAX);
+    }
+
+    /// Lets reports have the delayed results that are due. Returns whether there were any.
+    pub(super) fn release_results(&mut self, now: Instant) -> bool {
+        let count = self.delayed.partition_point(|(due, _)| *due <= now);
+        self.results.extend(self.delayed.drain(..count).map(|(_, result)| result));
+        count > 0
+    }
+
+    pub(super) fn next_release(&self) -> Option<Instant> {
+        self.delayed.front().map(|(due, _)| *due)
+    }
+
+    pub(super) fn finish(&mut self, now: Instant, serial: u64, run: Running, end: ItemEnd, delay: Duration) {
         let duration = now - run.started_at;
         (self.samples, self.finished_at) = (self.samples + 1, now);
         let weight = self.samples.min(16) as u32;
@@ -235,7 +268,11 @@ impl Lane {
         let Running { grant, index, started_at, .. } = run;
         let bytes = size(&end) + RESULT_OVERHEAD;
         self.result_bytes += bytes;
-        self.results.push_back(Unrecorded { serial, grant, index, started_at, duration, end, bytes });
+        let result = Unrecorded { serial, grant, index, started_at, duration, end, bytes };
+        match delay.is_zero() {
+            true => self.results.push_back(result),
+            false => self.delayed.push_back((now + delay, result)),
+        }
     }
 
     pub(super) fn drop_recorded(&mut self, recorded: u64) {
@@ -255,13 +292,16 @@ impl Lane {
         limit.saturating_sub(self.queue.len())
     }
 
-    fn report_fields(&self, holdings: &mut Holdings) -> Fields<Report> {
+    fn report_fields(&self, now: Instant, holdings: &mut Holdings) -> Fields<Report> {
         let mut fields = optional_field(self.running.is_empty().then_some(self.condition));
         if let Some(check) = self.pool.as_ref().and_then(PoolState::report) {
             fields.set(&check).expect("a small field fits");
         }
         if let Some(bytes) = self.raise.capacity {
             fields.set(&MemoryCapacity(bytes)).expect("a small field fits");
+        }
+        if let Some(permit) = &self.permit {
+            fields.set(&permit.clock(now)).expect("a small field fits");
         }
         let mut stopping = Stopping::default();
         for run in self.running.values().filter(|run| run.is_stopped && !run.is_interrupted) {
@@ -287,6 +327,9 @@ impl Lane {
         for queued in &self.queue {
             push(&mut holdings.of(&queued.grant).1.queued, queued.index);
         }
+        for (_, result) in &self.delayed {
+            push(&mut holdings.of(&result.grant).1.running, result.index);
+        }
         for run in self.running.values().filter(|run| !run.is_stopped || run.is_interrupted) {
             push(&mut holdings.of(&run.grant).1.running, run.index);
         }
@@ -308,7 +351,7 @@ impl Lane {
                 end: result.end.clone(),
             });
         }
-        let fields = self.report_fields(&mut holdings);
+        let fields = self.report_fields(now, &mut holdings);
         Report {
             batch,
             epoch: self.epoch,
@@ -342,6 +385,12 @@ impl Holdings {
         });
         (position, &mut self.list[position])
     }
+}
+
+/// Adds an item to the bounds of the interrupted ones, so that the scheduler does not take it for unstarted.
+fn widen(bounds: &mut Option<(u64, u64)>, index: u64) {
+    let (least, greatest) = bounds.unwrap_or((index, index));
+    *bounds = Some((least.min(index), greatest.max(index)));
 }
 
 fn push(ranges: &mut Vec<Range<u64>>, index: u64) {

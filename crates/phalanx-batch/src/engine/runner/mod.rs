@@ -4,8 +4,10 @@
 //! The runner decides which batch gets a free slot, and only then asks that batch's scheduler for an item.
 //! Only short items are requested in advance.
 
+mod allocation;
 mod lane;
 mod needs;
+mod permit;
 mod sharing;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,6 +19,7 @@ use phalanx_jobs::internal::{Ledger, Reservation, SecretValues};
 use phalanx_jobs::items::{BatchId, Item, ItemEnd, ItemWarning};
 use tokio::time::Instant;
 
+pub use self::allocation::Allocation;
 use self::lane::{Lane, Queued, Running};
 use super::protocol::{
     Condition, EXCHANGE_TIMEOUT, Exchange, FAILURES_IN_A_ROW, HOLD, MESSAGE_BYTES, Order, QUEUED_MAX,
@@ -73,6 +76,8 @@ pub(super) enum Action<R> {
     /// Ends with [`Runner::handle_end`], even if the attempt is killed.
     Start(Start),
     Kill(u64),
+    /// Kills an attempt without a grace period.
+    Abort(u64),
     Reply(R, Option<Reply>),
     /// Ends with [`Runner::handle_pool_check`].
     CheckPool(BatchId, Arc<Spec>),
@@ -95,6 +100,9 @@ pub(super) struct Runner<R> {
     generation: Generation,
     ledger: Ledger,
     mode: Mode,
+    pub(super) allocation: Allocation,
+    /// An interrupted attempt that started before this time has had the whole allocation.
+    outlasted_before: Option<Instant>,
     lanes: BTreeMap<BatchId, Lane>,
     callers: BTreeMap<Boot, Caller<R>>,
     ended: VecDeque<(BatchId, u64)>,
@@ -119,6 +127,8 @@ impl<R> Runner<R> {
             generation,
             ledger,
             mode: Mode::Ready,
+            allocation: Allocation::default(),
+            outlasted_before: None,
             lanes,
             callers,
             ended,
@@ -171,6 +181,14 @@ impl<R> Runner<R> {
             |lane: &Lane| self.callers.get(&lane.scheduler).is_none_or(|caller| caller.seen >= lane.version);
         let is_checking = self.lanes.values().flat_map(|lane| &lane.pool).any(|pool| pool.is_checking);
         self.items() == 0 && !is_checking && self.lanes.values().all(is_seen)
+    }
+
+    /// Begins the worker's shutdown.
+    pub(super) fn leave(&mut self, now: Instant) {
+        if !self.is_stopped() {
+            self.outlasted_before = self.allocation.outlasted_before(now);
+        }
+        self.handle_mode(Mode::Leaving);
     }
 
     pub(super) fn handle_mode(&mut self, mode: Mode) {
@@ -274,6 +292,7 @@ impl<R> Runner<R> {
             (order.received, order.has_demand && is_accepting, now);
         lane.version = next(&mut self.version);
         lane.drop_recorded(order.recorded);
+        lane.renew_permit(now, &order);
         if is_accepting {
             if !order.secrets.0.is_empty() {
                 lane.secrets = Arc::new(order.secrets);
@@ -293,6 +312,7 @@ impl<R> Runner<R> {
         if !order.stop.is_empty() {
             let stopped: Ranges = order.stop.into_iter().collect();
             lane.queue.retain(|queued| !stopped.contains(queued.index));
+            lane.discard_delayed(|index| stopped.contains(index));
             lane.running.values_mut().for_each(|run| run.is_interrupted &= !stopped.contains(run.index));
             stop(lane, &mut self.actions, |index| stopped.contains(index));
         }
@@ -305,7 +325,7 @@ impl<R> Runner<R> {
             let Some(lane) = self.lanes.get_mut(batch).filter(|lane| lane.epoch <= *epoch) else { continue };
             (lane.epoch, lane.has_demand) = (ENDED, false);
             lane.return_queue();
-            lane.drop_recorded(u64::MAX);
+            lane.discard_results();
             stop(lane, &mut self.actions, |_| true);
             self.ended.truncate(ENDED_MAX - 1);
             self.ended.push_front((*batch, *epoch));
@@ -327,7 +347,9 @@ impl<R> Runner<R> {
         lane.version = next(&mut self.version);
         if !run.is_stopped {
             self.failures = if end.failure.is_some() { self.failures + 1 } else { 0 };
-            lane.finish(now, lane.version, run, bounded(end));
+            lane.finish(now, lane.version, run, bounded(end), self.allocation.result_delay);
+        } else if run.is_interrupted && Some(run.started_at) <= self.outlasted_before {
+            lane.finish(now, lane.version, run, allocation::outlasted(), Duration::ZERO);
         }
     }
 
@@ -362,6 +384,7 @@ impl<R> Runner<R> {
             self.actions.extend(is_gone.then(|| Action::Release(*batch, lane.spec.clone())));
             !is_gone
         });
+        let (expiry, release) = (self.expire_permits(now), self.apply_allocation(now));
         self.update_capacities();
         self.fill(now);
         self.check_pools(now);
@@ -379,7 +402,8 @@ impl<R> Runner<R> {
         for (_, boot) in deadlines.iter().filter(|(due, _)| *due <= now) {
             self.reply(now, boot, &is_waiting);
         }
-        deadlines.into_iter().map(|(due, _)| due).filter(|due| *due > now).chain(self.next_tick).min()
+        let timers = [self.next_tick, expiry, release].into_iter().flatten();
+        deadlines.into_iter().map(|(due, _)| due).filter(|due| *due > now).chain(timers).min()
     }
 
     pub(super) fn poll_action(&mut self) -> Option<Action<R>> {
@@ -495,6 +519,7 @@ impl<R> Runner<R> {
                     weight: lane.weight,
                     is_stopped: false,
                     is_interrupted: false,
+                    is_aborted: false,
                     _reservation: reservation,
                 },
             );
@@ -529,7 +554,9 @@ impl<R> Runner<R> {
         let mut bytes = 0;
         for (batch, lane) in changed {
             let mut report = lane.report(now, *batch, accepts_results, prefetch_max);
-            report.is_leaving = self.mode == Mode::Leaving;
+            // The next scheduler would not wait for the attempts of a worker that has left.
+            report.is_leaving =
+                self.mode == Mode::Leaving && (lane.permit.is_none() || lane.running.is_empty());
             if self.mode != Mode::Ready {
                 report.refusal.get_or_insert_with(|| "the worker is draining or stopped".to_owned());
             }

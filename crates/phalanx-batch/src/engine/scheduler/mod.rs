@@ -24,6 +24,7 @@ use super::protocol::{Exchange, MESSAGE_BYTES, Reply, can_decode, size};
 use super::ranges::Ranges;
 use crate::catalog::{Commit, Header, Progress};
 use crate::model::{Activity, Items, Spec};
+use crate::options::KillWhenLost;
 
 /// The size of a batch's unrecorded results at which its scheduler grants nothing.
 const BACKLOG_BYTES: usize = 4 << 20;
@@ -97,6 +98,8 @@ struct Silence {
 #[derive(Default)]
 pub(super) struct Scheduler {
     batches: BTreeMap<BatchId, Batch>,
+    /// The batches with [`KillWhenLost`].
+    exclusive: BTreeSet<BatchId>,
     links: BTreeMap<NodeId, Link>,
     silent: BTreeMap<NodeId, Silence>,
     candidates: BTreeMap<NodeId, Candidate>,
@@ -133,6 +136,7 @@ impl Scheduler {
         state: (Checkpoint, Progress),
     ) {
         self.remove(id);
+        self.exclusive.extend(header.spec.has::<KillWhenLost>().then_some(id));
         let mut batch = Batch::new(now, id, epoch, header, state);
         match_workers(&mut batch, &self.candidates);
         self.batches.insert(id, batch);
@@ -141,9 +145,21 @@ impl Scheduler {
 
     /// Stops scheduling a batch. Its items run on, and the runners keep the unrecorded results.
     pub(super) fn remove(&mut self, id: BatchId) {
+        self.exclusive.remove(&id);
         for worker in self.batches.remove(&id).iter().flat_map(Batch::workers) {
             self.unlink(worker, id);
         }
+    }
+
+    /// Returns whether any batch needs [`confirm_claims`](Self::confirm_claims) about once a second.
+    pub(super) fn needs_confirmation(&self) -> bool {
+        !self.exclusive.is_empty()
+    }
+
+    /// Notes that a quorum has confirmed the claims as of `at`. Remove the deposed batches before polling for actions.
+    pub(super) fn confirm_claims(&mut self, at: Instant) {
+        let confirm = |id: &&BatchId| self.batches.get_mut(id).is_some_and(|batch| batch.confirm_claim(at));
+        self.stirred.extend(self.exclusive.iter().filter(confirm));
     }
 
     fn unlink(&mut self, worker: &NodeId, id: BatchId) {
@@ -338,7 +354,7 @@ impl Scheduler {
             silence.since = if may_replace { silence.since } else { now.at };
             self.ready.insert(worker.clone());
             for id in self.links.get(worker).iter().flat_map(|link| &link.batches).filter(|_| may_replace) {
-                let limit = self.batches.get(id).and_then(|batch| batch.lost_after(worker));
+                let limit = self.batches.get(id).and_then(|batch| batch.lost_after(worker, silence.since));
                 if limit.is_none_or(|limit| now.at - silence.since >= limit.max(least)) {
                     lost.push((worker.clone(), *id));
                 }
@@ -350,9 +366,10 @@ impl Scheduler {
         self.next_tick = (!self.silent.is_empty()).then_some(now.at + TICK);
     }
 
-    /// Takes back the items of a worker that an operator has declared gone.
+    /// Takes back the items of a worker that an operator has declared gone. It may still run them, so
+    /// [`KillWhenLost`] waits for `lost-after` anyway.
     pub(super) fn handle_forgotten(&mut self, now: Now, worker: &NodeId) {
-        for id in self.links.get(worker).map(|link| link.batches.clone()).unwrap_or_default() {
+        for id in self.links.get(worker).map(|link| &link.batches - &self.exclusive).unwrap_or_default() {
             self.lose(now, worker.clone(), id);
         }
     }

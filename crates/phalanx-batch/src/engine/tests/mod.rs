@@ -1,5 +1,6 @@
 //! Tests of the scheduler and runner cores together.
 
+mod allocations;
 mod locality;
 mod queues;
 mod retries;

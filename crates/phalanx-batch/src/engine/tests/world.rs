@@ -81,6 +81,8 @@ pub(super) struct Worker {
     pub(super) cores: f64,
     pub(super) ledger: Ledger,
     pub(super) is_cut: bool,
+    /// The first scheduler that gets no replies from the worker.
+    pub(super) mute_from: usize,
     /// The batch and the cores of each running attempt.
     pub(super) running: BTreeMap<u64, (BatchId, f64)>,
     wake_at: Option<Instant>,
@@ -130,7 +132,16 @@ fn new_worker(number: usize, generation: u64, cores: f64) -> Worker {
     let boot = boot(&format!("w{number}"), generation);
     let ledger = Ledger::new(Resources::new().cores(cores).memory(4 + 2 * number as u64));
     let core = Runner::new(boot.generation, ledger.clone());
-    Worker { boot, core, cores, ledger, is_cut: false, running: BTreeMap::new(), wake_at: None }
+    Worker {
+        boot,
+        core,
+        cores,
+        ledger,
+        is_cut: false,
+        mute_from: usize::MAX,
+        running: BTreeMap::new(),
+        wake_at: None,
+    }
 }
 
 impl World {
@@ -341,6 +352,9 @@ impl World {
                     .collect();
                 (0..self.schedulers.len())
                     .for_each(|at| self.with_scheduler(at, |core, _| core.handle_candidates(list.clone())));
+                if self.has_quorum {
+                    self.with_scheduler(self.schedulers.len() - 1, |core, now| core.confirm_claims(now.at));
+                }
                 self.after(ms(1_000), Event::List);
             }
             Event::Response(..) | Event::Timeout(_) | Event::End(..) | Event::Crash(..) => {}
@@ -405,6 +419,13 @@ impl World {
         while let Some(action) = self.workers[number].core.poll_action() {
             match action {
                 runner::Action::Start(start) => self.start(number, &start),
+                runner::Action::Abort(run) => {
+                    let (batch, _) = self.workers[number].running[&run];
+                    self.after(
+                        Duration::ZERO,
+                        Event::End(number, generation, batch, run, ItemEnd::default()),
+                    );
+                }
                 runner::Action::Kill(run) => {
                     let (batch, _) = self.workers[number].running[&run];
                     self.after(
@@ -412,6 +433,7 @@ impl World {
                         Event::End(number, generation, batch, run, failure(Cause::Aborted, "")),
                     );
                 }
+                runner::Action::Reply(call, _) if call.0 >= self.workers[number].mute_from => {}
                 runner::Action::Reply(call, mut reply) => {
                     assert!(size(&reply) < 1 << 20);
                     reply.iter_mut().for_each(|reply| (self.tamper)(number, reply));

@@ -48,6 +48,12 @@ pub(super) struct ProgramArguments {
     /// Run each item in a container of this image
     #[arg(long, conflicts_with = "pool")]
     image: Option<String>,
+    /// Run in a Python environment with this package, or those of a requirements.txt, lock file or PEP 723 script
+    #[arg(long, value_name = "FILE|PACKAGE", conflicts_with = "image")]
+    requirements: Vec<String>,
+    /// Send this directory of wheels, and install the requirements from it instead of an index
+    #[arg(long, value_name = "DIRECTORY", requires = "requirements", conflicts_with = "cwd")]
+    wheels: Option<PathBuf>,
     /// Start the program once for many items, which it reads from standard input
     #[arg(long, value_enum, value_name = "FRAMING")]
     pool: Option<Framing>,
@@ -88,6 +94,9 @@ pub(super) struct SchedulingArguments {
     /// How long a worker may be unreachable before its items run elsewhere [default: 30s]
     #[arg(long, value_name = "DURATION")]
     lost_after: Option<TimeSpan>,
+    /// Make an unreachable worker kill its items before they run elsewhere, as a shared file system needs
+    #[arg(long)]
+    kill_when_lost: bool,
     /// How long to keep the finished batch, and each result of an open queue [default: 7d, and no limit while open]
     #[arg(long, value_name = "DURATION")]
     retention: Option<TimeSpan>,
@@ -167,7 +176,9 @@ impl ProgramArguments {
                 Framing::Frames => PoolFraming::Frames,
             }),
             image: self.image.clone(),
+            requirements: self.requirements.clone(),
             local: LocalFiles {
+                wheels: self.wheels.clone(),
                 upload: self.upload.clone(),
                 file_columns: self.file_columns.clone(),
                 share: self.share.clone(),
@@ -193,6 +204,7 @@ impl SchedulingArguments {
             priority: Some(self.priority),
             retention: self.retention.map(Text),
             lost_after: self.lost_after.map(Text),
+            kill_when_lost: self.kill_when_lost,
             data_set: self.data.clone(),
             ..form
         })

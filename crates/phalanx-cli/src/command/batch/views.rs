@@ -194,6 +194,7 @@ fn settings(batch: &BatchView) -> Vec<(&'static str, Option<String>)> {
         ("expired", (batch.expired > 0).then(|| plural(batch.expired, "result"))),
         ("max failures", batch.max_failures.map(|count| count.to_string())),
         ("priority", (batch.priority != 0).then(|| batch.priority.to_string())),
+        ("when lost", batch.kill_when_lost.then(|| format!("killed within {}", batch.lost_after))),
         ("strict", batch.strict.then(|| "yes".to_owned())),
         (
             "revision",

@@ -113,7 +113,7 @@ pub(super) async fn rejoin(kept: Login, token: &Login, file: &Path, socket: &Pat
     StagedFile::new(file, text.as_bytes(), PRIVATE)?.replace()
 }
 
-fn explain(error: ConnectError) -> Failure {
+pub(crate) fn explain(error: ConnectError) -> Failure {
     if let ConnectError::Network(OperatorError::Connect(phalanx::ConnectError::Dial {
         error: DialError::WrongSecret,
         ..

@@ -4,10 +4,11 @@
 //! is used. The command can therefore be repeated after any failure.
 
 mod creation;
-mod enrolment;
+pub(super) mod enrolment;
 mod file;
 mod readiness;
 mod service;
+mod slurm;
 mod template;
 
 use std::collections::BTreeSet;
@@ -66,6 +67,8 @@ pub(crate) struct Arguments {
     systemd: bool,
     #[command(flatten)]
     allowance: Allowance,
+    #[command(flatten)]
+    slurm: slurm::SlurmArguments,
     /// Make the worker a storage worker, which offers this much disk space for the files of batches
     #[arg(long, value_name = "SIZE", requires = "join")]
     store_files: Option<Size>,
@@ -110,7 +113,9 @@ impl Arguments {
         };
         let allowance = allowance_of(&settings);
         self.report(&paths, &settings, &allowance);
+        slurm::report(&settings);
         let offer = (is_new_cluster || creation.is_pending()).then_some(&allowance);
+        let offer = offer.filter(|_| !self.slurm.is_given());
         if self.systemd {
             service::install(&paths, settings.drivers.process.is_some())?;
             let announced = self.announce(paths.role, &paths.socket, &creation, offer).await;
@@ -155,6 +160,7 @@ impl Arguments {
                 worker.display()
             )));
         }
+        self.slurm.check(&paths.config).await?;
         let secrets = self.secrets(paths)?;
         let cluster = self.cluster.as_deref().unwrap_or(CLUSTER_DEFAULT);
         let (mut settings, mut staged) = self.configure(paths, cluster, &self.name()?)?;
@@ -276,7 +282,10 @@ impl Arguments {
         cluster: &str,
         node: &NodeId,
     ) -> Result<(Settings, Option<StagedFile>), Failure> {
+        let needs_uv = self.allowance.allow_python && !paths.config.exists();
+        let uv = needs_uv.then(|| service::uv(paths)).transpose()?;
         let text = Template {
+            uv: uv.as_deref(),
             paths,
             cluster,
             node,
@@ -289,6 +298,7 @@ impl Arguments {
             runs_as_root: paths.is_system && !self.systemd,
         }
         .render();
+        let text = text + &self.slurm.render();
         let is_new = !paths.config.exists();
         let staged = is_new.then(|| StagedFile::new(&paths.config, text.as_bytes(), PUBLIC)).transpose()?;
         let source = staged.as_ref().map_or(&paths.config, |staged| &staged.temporary);
@@ -343,9 +353,10 @@ impl Arguments {
                 "programs",
                 given.allow_programs.is_empty() || programs(given) == programs(&kept),
             ),
+            ("--allow-python", "uv", !given.allow_python || kept.allow_python),
             ("--allow-uploads", "run-uploads", !given.allow_uploads || kept.allow_uploads),
         ];
-        let differing = flags.iter().filter(|(_, _, agrees)| !agrees);
+        let differing = flags.into_iter().chain(self.slurm.compare(settings)).filter(|flag| !flag.2);
         let lines: Vec<_> = differing
             .map(|(flag, key, _)| format!("{flag} differs from `{key}` in {}", file.display()))
             .collect();
@@ -430,6 +441,7 @@ fn allowance_of(settings: &Settings) -> Allowance {
     let process = settings.drivers.process.as_ref();
     Allowance {
         allow_programs: process.map(|process| process.programs.clone()).unwrap_or_default(),
+        allow_python: process.is_some_and(|process| process.uv.is_some()),
         allow_uploads: process.is_some_and(|process| process.runs_uploads),
     }
 }

@@ -298,7 +298,7 @@ impl Certificates {
             Ok(()) if uses_left == Some(0) => CredentialState::Used,
             Ok(()) => CredentialState::Valid,
             Err(InvalidReason::Used) => CredentialState::Used,
-            Err(InvalidReason::Expired) => CredentialState::Expired,
+            Err(InvalidReason::Expired | InvalidReason::Forgotten) => CredentialState::Expired,
             Err(InvalidReason::Revoked | InvalidReason::Replaced) => CredentialState::Revoked,
         };
         let (name, issued_unix_ms, until_unix_ms) = claims.common();

@@ -18,6 +18,7 @@ use phalanx_transport::{Certificate, CertificateKind};
 use tokio::time::{Instant, sleep};
 
 use super::record::{InvalidReason, Origin, Record};
+use super::temporary::{self, is_temporary};
 use super::{CertificateChangeError, Certificates, PASSPORTS, until};
 use crate::link::certificate::{CertificateClass, CertificateRequest, CertificateResponse};
 use crate::runtime::timer;
@@ -118,6 +119,10 @@ impl Certificates {
             {
                 return Err(InvalidReason::Revoked.into_error(presented));
             }
+            if former.is_none() && is_temporary(presented) {
+                self.registry.close_links(presented, InvalidReason::Forgotten);
+                return Err(InvalidReason::Forgotten.into_error(presented));
+            }
             let is_new = |former: &Record| is_invitation && presented.issued_unix_ms > former.since_unix_ms;
             if !former.as_ref().is_none_or(is_new) {
                 return Ok((Write::new(), ()));
@@ -155,6 +160,7 @@ impl Certificates {
                     self.registry.close_links(presented, InvalidReason::Used);
                     return Err(InvalidReason::Used.into_error(presented));
                 }
+                None if is_temporary(presented) => return Err(InvalidReason::Forgotten.into_error(presented)),
                 _ => Record::new(certificate.clone()),
             };
             let origin = former.filter(|former| !former.is_revoked).map(|former| former.origin);
@@ -186,7 +192,8 @@ impl Certificates {
         }
         let issued = Record::next_after(former.as_ref(), now).max(presented.issued_unix_ms.saturating_add(1));
         let certificate = Certificate::of_worker(CertificateKind::Passport, name.clone(), key);
-        let certificate = certificate.issued(issued, until(issued, CERTIFICATE_LIFETIME));
+        let lifetime = if is_temporary(presented) { temporary::LIFETIME } else { CERTIFICATE_LIFETIME };
+        let certificate = certificate.issued(issued, until(issued, lifetime));
         let signed = self.credential.issue(&self.cluster, &certificate).map_err(|error| error.to_string())?;
         let (signer, certificate_bytes) = (self.credential.present_public(), signed.as_bytes().to_vec());
         let request = match self.registry.secret_of(presented).filter(|known| *known != signer) {

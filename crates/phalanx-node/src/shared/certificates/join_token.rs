@@ -1,7 +1,8 @@
 //! Join tokens, each of which admits several workers.
 //!
 //! A join token authenticates like an operator's invitation, under a name of its own. Its holder can only
-//! exchange it for the single-use invitation of a worker, so the worker itself joins like any invited one.
+//! exchange it for the single-use invitation of a worker, so the worker itself joins like any invited one, or for
+//! the certificate of a temporary worker.
 
 use std::time::Duration;
 
@@ -10,8 +11,11 @@ use phalanx_transport::{Certificate, CertificateKind, OperatorRole, Permissions,
 
 use super::issued::{Claims, encode};
 use super::record::{InvalidReason, Origin, Record};
-use super::{CREDENTIALS, CertificateChangeError, Certificates, PASSPORTS, REVOCATIONS};
+use super::{CREDENTIALS, CertificateChangeError, Certificates, PASSPORTS, REVOCATIONS, temporary, until};
 use crate::shared::records::Write;
+
+/// The time by which a token may outlast its requested lifetime, because its two dates are separate clock readings.
+const SIGNING_SLACK: Duration = Duration::from_secs(60);
 
 impl Certificates {
     /// Signs and records a join token for the public key `key`. The token admits at most `count` workers, or
@@ -54,6 +58,37 @@ impl Certificates {
         name: &NodeId,
         key: [u8; 32],
     ) -> Result<SignedCertificate, CertificateChangeError> {
+        if token.until_unix_ms > until(token.issued_unix_ms, Self::INVITATION_LIFE_MAX + SIGNING_SLACK) {
+            let message =
+                "a join token that lasts over 24h admits only temporary workers: use `phalanx worker`";
+            return Err(CertificateChangeError::Void(message.to_owned()));
+        }
+        let blank = Certificate::of_worker(CertificateKind::Invitation, name.clone(), key);
+        self.redeem(token, blank, Self::INVITATION_LIFE_MAX).await
+    }
+
+    /// Like [`redeem_join_token`](Self::redeem_join_token), but returns the certificate of a temporary worker.
+    ///
+    /// # Errors
+    /// Returns [`CertificateChangeError`] in the same cases.
+    #[doc(hidden)]
+    pub async fn admit_temporary(
+        &self,
+        token: &Certificate,
+        name: &NodeId,
+        key: [u8; 32],
+    ) -> Result<SignedCertificate, CertificateChangeError> {
+        let blank = Certificate::of_worker(CertificateKind::Passport, name.clone(), key);
+        self.redeem(token, blank, temporary::LIFETIME).await
+    }
+
+    async fn redeem(
+        &self,
+        token: &Certificate,
+        blank: Certificate,
+        life: Duration,
+    ) -> Result<SignedCertificate, CertificateChangeError> {
+        let name = &blank.name;
         if token.kind != CertificateKind::JoinToken {
             let message = "this invitation is not a join token: create one with `phalanx invite workers`";
             return Err(CertificateChangeError::Void(message.to_owned()));
@@ -63,11 +98,11 @@ impl Certificates {
         let signer = known.as_ref().unwrap_or(&self.credential);
         let write = || {
             self.validate_invitation(token).map_err(|reason| reason.into_error(token))?;
-            if let Some(invitation) = self.check_unused(name, &key)? {
+            if let Some(invitation) = self.check_unused(&blank)? {
                 return Ok((Write::new(), signer.issue(&self.cluster, &invitation)?));
             }
-            let invitation = Certificate::of_worker(CertificateKind::Invitation, name.clone(), key)
-                .issued(self.registry.time().0, self.until(Self::INVITATION_LIFE_MAX));
+            let (now, _) = self.registry.time();
+            let invitation = blank.clone().issued(now, until(now, life));
             let signed = signer.issue(&self.cluster, &invitation)?;
             let origin = self.origin_of(&invitation, signer.present_public());
             let origin = Origin { issuer: Some(token.name.to_string()), ..origin };
@@ -79,14 +114,13 @@ impl Certificates {
         self.records.update(write).await
     }
 
-    /// Fails if `name` has a credential or was revoked. Returns the invitation that an earlier attempt of the
+    /// Fails if the name has a credential or was revoked. Returns the invitation that an earlier attempt of the
     /// same request has recorded, if there is one.
     fn check_unused(
         &self,
-        name: &NodeId,
-        key: &[u8; 32],
+        Certificate { name, kind, key, .. }: &Certificate,
     ) -> Result<Option<Certificate>, CertificateChangeError> {
-        let is_repeated = |it: &Certificate| it.kind == CertificateKind::Invitation && it.key == *key;
+        let is_repeated = |it: &Certificate| it.kind == *kind && it.key == *key;
         let problem = match self.current(name.as_str()).0 {
             None if self.latest_issue(name) == 0 => return Ok(None),
             Some(record) if record.is_revoked => "was revoked",

@@ -12,6 +12,7 @@ mod join_token;
 mod record;
 mod registry;
 mod revocations;
+mod temporary;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -213,7 +214,9 @@ impl Certificates {
             );
             return Err(CertificateChangeError::NotWritten(message));
         }
-        let invitation = invitation.issued(issued, self.until(life.min(Self::INVITATION_LIFE_MAX)));
+        let is_join_token = invitation.kind == CertificateKind::JoinToken;
+        let life_max = if is_join_token { Self::TOKEN_LIFE_MAX } else { Self::INVITATION_LIFE_MAX };
+        let invitation = invitation.issued(issued, self.until(life.min(life_max)));
         let signed = self.credential.issue(&self.cluster, &invitation)?;
         Ok((invitation, signed))
     }

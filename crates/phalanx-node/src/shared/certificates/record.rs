@@ -5,6 +5,7 @@ use phalanx_base::{NodeId, Role};
 use phalanx_transport::{Certificate, CertificateKind};
 use serde::{Deserialize, Serialize};
 
+use super::temporary::is_temporary;
 use crate::compat::{JOIN_TOKEN, REVOKED, invite_command};
 
 /// The format version of a stored record. A released format never changes; a new one gets a new number.
@@ -77,6 +78,8 @@ pub(crate) enum InvalidReason {
     Replaced,
     #[error("has expired")]
     Expired,
+    #[error("was forgotten")]
+    Forgotten,
 }
 
 impl InvalidReason {
@@ -85,6 +88,12 @@ impl InvalidReason {
         if certificate.kind == CertificateKind::JoinToken {
             return format!(
                 "{JOIN_TOKEN}{self}; ask an operator with the admin role to run `phalanx invite workers`"
+            );
+        }
+        if is_temporary(certificate) {
+            return format!(
+                "the certificate of the temporary worker {} {self}; start another",
+                certificate.name
             );
         }
         let (name, kind, role) = (&certificate.name, kind(certificate), certificate.role);
@@ -221,7 +230,11 @@ pub(super) fn validate(
     if now.is_some_and(|now| certificate.until_unix_ms.saturating_add(grace) <= now) {
         return Err(InvalidReason::Expired);
     }
-    let Some(record) = record else { return Ok(()) };
+    let is_settled =
+        now.is_some_and(|now| now > certificate.issued_unix_ms.saturating_add(REPLICATION_GRACE_MS));
+    let Some(record) = record else {
+        return if is_settled && is_temporary(certificate) { Err(InvalidReason::Forgotten) } else { Ok(()) };
+    };
     if record.revokes(certificate) {
         return Err(InvalidReason::Revoked);
     }
@@ -234,8 +247,6 @@ pub(super) fn validate(
     // Reject a certificate that the record does not list, once the record has had time to replicate. Such a
     // certificate exists if two control nodes accepted the same invitation at once, or if one accepted it
     // while another revoked the name.
-    let is_settled =
-        now.is_some_and(|now| now > certificate.issued_unix_ms.saturating_add(REPLICATION_GRACE_MS));
     // A worker stores its first certificate before that is recorded. Until then, the record has its invitation.
     let is_pending = !record.is_revoked
         && record.certificate.as_ref().is_some_and(|latest| latest.kind == CertificateKind::Invitation);

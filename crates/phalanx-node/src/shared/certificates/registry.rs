@@ -50,6 +50,8 @@ pub struct CertificateRegistry {
     wake: Notify,
     /// Signalled when a table may lack a revocation.
     wake_reconciler: Notify,
+    /// The names of the temporary workers.
+    pub(super) temporary: watch::Sender<BTreeSet<NodeId>>,
 }
 
 #[derive(Default)]
@@ -122,6 +124,7 @@ impl CertificateRegistry {
             state: Mutex::default(),
             wake: Notify::new(),
             wake_reconciler: Notify::new(),
+            temporary: watch::Sender::default(),
         })
     }
 
@@ -379,7 +382,10 @@ impl CertificateRegistry {
                         Err(why @ (InvalidReason::Revoked | InvalidReason::Replaced)) => {
                             Some(why.explain(certificate))
                         }
-                        Ok(()) | Err(InvalidReason::Used | InvalidReason::Expired) => None,
+                        Ok(())
+                        | Err(InvalidReason::Used | InvalidReason::Expired | InvalidReason::Forgotten) => {
+                            None
+                        }
                     },
                     None => record.and_then(shared_key_refused).map(|why| format!("{name} {why}")),
                 };
@@ -404,7 +410,16 @@ impl RecordObserver for CertificateRegistry {
         // Data imported from 0.1.12 has a revocation only in the certificate record.
         let revoked = record.as_ref().filter(|record| record.is_revoked && **record != Record::unreadable());
         let key = revoked.map(|record| key_of_name(name, record.since_unix_ms));
+        let is_temporary = record.as_ref().is_some_and(Record::is_temporary);
         self.state().set(name, record);
+        if let Ok(name) = NodeId::new(name)
+            && self
+                .temporary
+                .send_if_modified(|all| if is_temporary { all.insert(name) } else { all.remove(&name) })
+        {
+            // The issuer closes the link of a worker that has reconnected while it was being forgotten.
+            self.wake.notify_one();
+        }
         if let Some(key) = key {
             self.learn(&key);
         } else if self.record(name).is_some_and(|record| record.is_revoked) {

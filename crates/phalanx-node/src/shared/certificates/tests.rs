@@ -123,6 +123,26 @@ async fn join_token_admits_only_unused_names_up_to_its_count() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn long_token_admits_only_temporary_workers_whose_certificates_end_with_their_records() {
+    let (node, certificates, clock) = start().await;
+    let read = |signed| certificates.credential.read_passport("media", &signed).unwrap();
+    let token = read(certificates.issue_join_token([1; 32], 240 * HOUR, None, "root").await.unwrap());
+    let daily = read(certificates.issue_join_token([2; 32], 24 * HOUR, None, "root").await.unwrap());
+    certificates.redeem_join_token(&daily, &name("lasting"), [3; 32]).await.unwrap();
+    assert!(!certificates.forget_temporary(&name("lasting")).await.unwrap());
+    clock.0.store(5, Ordering::Relaxed);
+    assert!(certificates.redeem_join_token(&token, &name("w"), [4; 32]).await.is_err());
+    let certificate = read(certificates.admit_temporary(&token, &name("w"), [4; 32]).await.unwrap());
+    assert_eq!(read(certificates.admit_temporary(&token, &name("w"), [4; 32]).await.unwrap()), certificate);
+    clock.0.store(6, Ordering::Relaxed);
+    assert!(certificates.registry.check(&certificate).is_ok());
+    assert!(certificates.forget_temporary(&name("w")).await.unwrap());
+    assert!(certificates.registry.check(&certificate).is_err());
+    assert!(certificates.list().iter().all(|status| status.name != name("w")));
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn revoked_or_expired_join_token_admits_no_one_and_its_workers_stay() {
     let (node, certificates, clock) = start().await;
     let redeem = async |token, worker| {

@@ -77,6 +77,18 @@ pub fn invitation_lifetime(within: Option<Text<TimeSpan>>) -> Result<Duration, A
     Ok(*within)
 }
 
+/// Validates the lifetime of a join token for temporary workers.
+///
+/// # Errors
+/// Returns a usage error that starts with the parameter's name.
+pub fn join_token_lifetime(within: Option<Text<TimeSpan>>) -> Result<Duration, ApiError> {
+    let within = within.map_or(INVITATION_LIFETIME_DEFAULT, |within| within.0);
+    if within.is_zero() || *within > Certificates::TOKEN_LIFE_MAX {
+        return Err(ApiError::usage(format!("within {within}: must be between 1s and 30d")));
+    }
+    Ok(*within)
+}
+
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct InvitationView {
     /// The contents of the invitation file, which include a private key.
@@ -93,12 +105,12 @@ impl InvitationView {
     /// Generates a key, and has it signed. `request` takes the public key and the lifetime in milliseconds.
     async fn issue(
         cx: &Context,
-        within: Option<Text<TimeSpan>>,
+        lifetime: Duration,
         reach: Vec<Text<Address>>,
         request: impl FnOnce([u8; 32], u64) -> CertificateRequest,
     ) -> Result<Self, ApiError> {
         let key = CertificateKey::generate(&SystemEntropy::new());
-        let request = request(key.public(), milliseconds(invitation_lifetime(within)?));
+        let request = request(key.public(), milliseconds(lifetime));
         let mut invitation = cx.request_certificates(request).await?.into_invitation(key)?;
         if !reach.is_empty() {
             invitation = invitation.reached_at(reach.into_iter().map(|address| address.0).collect());
@@ -110,6 +122,13 @@ impl InvitationView {
             ));
         }
         let certificate = invitation.passport();
+        let granted =
+            Duration::from_millis(certificate.until_unix_ms.saturating_sub(certificate.issued_unix_ms));
+        if lifetime > Certificates::INVITATION_LIFE_MAX && granted < lifetime {
+            return Err(ApiError::failed(
+                "the control node is too old for a token that lasts over 24h; upgrade it",
+            ));
+        }
         let rights = certificate.rights.as_ref().filter(|_| certificate.kind != CertificateKind::JoinToken);
         let (may, classes) = role_and_classes(rights);
         let (name, until) = (certificate.name.to_string(), time(certificate.until_unix_ms));
@@ -149,7 +168,7 @@ impl ApiOperation for InviteOperator {
     async fn run(self, cx: &Context) -> Result<InvitationView, ApiError> {
         let (name, permissions) = (self.name.0, permissions(*self.role, &self.classes)?);
         let request = |key, lifetime_ms| CertificateRequest::Invite { name, permissions, key, lifetime_ms };
-        InvitationView::issue(cx, self.within, self.reach, request).await
+        InvitationView::issue(cx, invitation_lifetime(self.within)?, self.reach, request).await
     }
 }
 
@@ -173,7 +192,7 @@ impl ApiOperation for InviteWorker {
     async fn run(self, cx: &Context) -> Result<InvitationView, ApiError> {
         let request =
             |key, lifetime_ms| CertificateRequest::InviteWorker { name: self.name.0, key, lifetime_ms };
-        InvitationView::issue(cx, self.within, self.reach, request).await
+        InvitationView::issue(cx, invitation_lifetime(self.within)?, self.reach, request).await
     }
 }
 
@@ -181,7 +200,7 @@ impl ApiOperation for InviteWorker {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InviteWorkers {
-    /// The time until the token expires. Defaults to 15m, and is at most 24h.
+    /// The time until the token expires. Defaults to 15m, and is at most 30d. Above 24h, it admits only temporary workers.
     pub within: Option<Text<TimeSpan>>,
     /// The maximum number of workers that the token admits. By default, there is no limit.
     pub count: Option<NonZeroU32>,
@@ -197,7 +216,7 @@ impl ApiOperation for InviteWorkers {
     async fn run(self, cx: &Context) -> Result<InvitationView, ApiError> {
         let count = self.count.map(NonZeroU32::get);
         let request = |key, lifetime_ms| CertificateRequest::InviteWorkers { key, lifetime_ms, count };
-        InvitationView::issue(cx, self.within, self.reach, request).await
+        InvitationView::issue(cx, join_token_lifetime(self.within)?, self.reach, request).await
     }
 }
 

@@ -79,6 +79,7 @@ fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
         columns: section.all("columns"),
         open: section.one("open").unwrap_or(false),
         image: section.one("image"),
+        requirements: section.all("requirements"),
         pool: section.one("pool"),
         env: section.named("env").into_iter().collect(),
         secrets: section.named("secrets").into_iter().collect(),
@@ -95,6 +96,7 @@ fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
         priority: section.one("priority"),
         retention: section.one("retention").map(Text),
         lost_after: section.one("lost-after").map(Text),
+        kill_when_lost: section.one("kill-when-lost").unwrap_or(false),
         data_set: section.one("data"),
         cache: section.one("cache"),
         strict: section.one("strict").unwrap_or(false),
@@ -131,6 +133,7 @@ fn local_files(section: &mut Section, each: Option<String>) -> LocalFiles {
         jsonl: section.one("jsonl"),
         upload: section.all("upload"),
         share: section.all("share"),
+        wheels: section.one("wheels"),
         out: section.one("out"),
     }
 }

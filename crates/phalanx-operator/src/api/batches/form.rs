@@ -6,10 +6,10 @@ use std::fmt::{self, Display};
 use std::path::PathBuf;
 
 use phalanx_batch::internal::{
-    ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Retention, RetryPolicy, Spec, Strict, ThreadLimit,
+    ITEM_BYTES_MAX, Items, KillWhenLost, PAGE_BYTES_MAX, Requirements, Retention, RetryPolicy, Spec, Strict, ThreadLimit,
 };
 use phalanx_jobs::internal::SecretRef;
-use phalanx_jobs::items::{Command, Item, Piece, Pool};
+use phalanx_jobs::items::{Command, Item, Piece, Pool, Word};
 use phalanx_jobs::wire::ClassId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -60,6 +60,8 @@ pub struct BatchForm {
     pub open: bool,
     /// Run each item in a container of this image.
     pub image: Option<String>,
+    /// Run the program in a Python environment with these lines of a requirements.txt. Pin all versions.
+    pub requirements: Vec<String>,
     /// Start the program once for many items, which it reads from standard input.
     pub pool: Option<PoolFraming>,
     /// Additional environment variables. Their values may have placeholders.
@@ -93,6 +95,8 @@ pub struct BatchForm {
     pub priority: Option<i32>,
     /// How long a worker may be unreachable before its items run elsewhere. Defaults to 30s.
     pub lost_after: Option<Text<TimeSpan>>,
+    /// Make an unreachable worker kill its items before they run elsewhere.
+    pub kill_when_lost: bool,
     /// How long to keep the finished batch, and each result of an open queue. Defaults to 7d, and no limit while open.
     pub retention: Option<Text<TimeSpan>>,
     /// The data set that stores the outputs. By default, the control nodes store them.
@@ -147,6 +151,7 @@ pub struct LocalFiles {
     pub jsonl: Option<PathBuf>,
     pub upload: Vec<PathBuf>,
     pub share: Vec<PathBuf>,
+    pub wheels: Option<PathBuf>,
     pub out: Option<PathBuf>,
 }
 
@@ -258,6 +263,10 @@ impl BatchForm {
             ..Command::default()
         };
         self.add_script(&mut command, values).map_err(|error| FormError::new("script", error))?;
+        if !self.requirements.is_empty() {
+            let text = Piece::Text(self.requirements.join("\n").into());
+            command.environment.insert(Command::REQUIREMENTS.to_owned(), Word(vec![text]));
+        }
         let is_path = |piece: &Piece| !matches!(piece, Piece::Text(_) | Piece::Value(..) | Piece::Number);
         // Without values, there is only one item.
         let is_shared =
@@ -314,6 +323,12 @@ impl BatchForm {
             .map_err(|error| FormError::new("retry-delay", error))?;
         if let Some(salt) = self.cache_salt() {
             spec.fields.set(&salt).map_err(|error| FormError::new("cache", error))?;
+        }
+        if command.environment.contains_key(Command::REQUIREMENTS) {
+            spec.fields.set(&Requirements).map_err(|error| FormError::new("requirements", error))?;
+        }
+        if self.kill_when_lost {
+            spec.fields.set(&KillWhenLost).map_err(|error| FormError::new("kill-when-lost", error))?;
         }
         if self.strict {
             spec.fields.set(&Strict).map_err(|error| FormError::new("strict", error))?;

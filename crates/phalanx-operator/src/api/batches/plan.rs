@@ -170,6 +170,10 @@ impl BatchForm {
         refuse([("cwd", uploads)], "uploads need a fresh directory: remove `cwd` or `upload`")?;
         let shares = self.dir.is_some() && !local.share.is_empty();
         refuse([("cwd", shares)], "shared files need a fresh directory: remove `cwd` or `share`")?;
+        let has_requirements = !self.requirements.is_empty();
+        refuse([("requirements", has_requirements && self.image.is_some())], "cannot be combined with `image`")?;
+        let has_stray_wheels = local.wheels.is_some() && (!has_requirements || self.dir.is_some());
+        refuse([("wheels", has_stray_wheels)], "needs `requirements`, and cannot be combined with `cwd`")?;
         let unpooled = [
             ("image", self.image.is_some()),
             ("stdout", self.stdout.is_some()),
@@ -216,6 +220,12 @@ impl BatchForm {
         step.secrets = self.secrets.clone().into_iter().chain(step.secrets).collect();
         step.needs = self.needs.clone().into_iter().chain(step.needs).collect();
         step.local.upload.extend_from_slice(&self.local.upload);
+        if step.requirements.is_empty() && step.image.is_none() {
+            step.requirements.clone_from(&self.requirements);
+        }
+        if step.local.wheels.is_none() && !step.requirements.is_empty() {
+            step.local.wheels.clone_from(&self.local.wheels);
+        }
         step.local.share.extend_from_slice(&self.local.share);
         Self {
             image: step.image.or_else(|| self.image.clone()),
@@ -230,6 +240,7 @@ impl BatchForm {
             priority: step.priority.or(self.priority),
             retention: step.retention.or(self.retention),
             lost_after: step.lost_after.or(self.lost_after),
+            kill_when_lost: step.kill_when_lost || self.kill_when_lost,
             data_set: step.data_set.or_else(|| self.data_set.clone()),
             cache: CacheSetting::inherit(self.cache.as_ref(), step.cache),
             strict: step.strict || self.strict,

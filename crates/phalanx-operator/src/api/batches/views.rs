@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::TryStreamExt;
 use phalanx::BatchState;
 use phalanx_batch::internal::{
-    FailureGroup, ItemResult, RunningItem, RunningItems, Spec, Status, Strict, WarningGroup,
+    FailureGroup, ItemResult, KillWhenLost, RunningItem, RunningItems, Spec, Status, Strict, WarningGroup,
 };
 use phalanx_jobs::items::{ChunkStore, Command, Content, ContentError, Item, NamedFile, WarningKind};
 use schemars::JsonSchema;
@@ -120,6 +120,9 @@ pub struct BatchView {
     pub max_failures: Option<u64>,
     pub priority: i32,
     pub lost_after: String,
+    /// Whether an unreachable worker kills its items before they run elsewhere.
+    #[serde(default)]
+    pub kill_when_lost: bool,
     /// How long results are kept, or null for the default.
     pub retention: Option<String>,
     /// The number of items whose results have outlived the retention. The other counts include them.
@@ -356,6 +359,7 @@ impl BatchView {
             retention: spec.retention().map(|period| TimeSpan(period).to_string()),
             expired: super::parts(status).iter().map(|part| part.totals.expired().results).sum(),
             lost_after: TimeSpan(spec.lost_after).to_string(),
+            kill_when_lost: spec.has::<KillWhenLost>(),
             data_set: spec.data_set.clone(),
             pipeline: step.map(|step| step.pipeline.clone()),
             step: step.map(|step| step.name.clone()),

@@ -9,9 +9,11 @@ mod conclusion;
 mod estimate;
 mod health;
 mod locality;
+mod permits;
 mod retries;
 mod reuse;
 mod tickets;
+mod unfit;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -27,6 +29,7 @@ pub(in crate::engine) use self::activity::{Placement, WorkerPlacement};
 use self::conclusion::Unchecked;
 use self::estimate::RunTimes;
 use self::health::Outcomes;
+use self::permits::Permits;
 pub(in crate::engine) use self::reuse::Lookup;
 use self::reuse::Reuse;
 use self::tickets::Verdict;
@@ -36,11 +39,12 @@ use super::pool::{Pages, Pool, backoff};
 use crate::catalog::{Commit, Header, Phase, Progress};
 use crate::engine::protocol::{
     Cached, Condition, EarlierWork, Finished, MemoryCapacity, Order, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX,
-    RUNNING_MAX, RaisedMemory, Report, Standing, Stopping, Ticket, bounded, failure, optional_field,
-    shortened, size, worker_fault,
+    RUNNING_MAX, RaisedMemory, Report, RunnerClock, Standing, Stopping, Ticket, bounded, failure,
+    optional_field, shortened, size, worker_fault,
 };
 use crate::engine::ranges::{Ranges, clip, single};
 use crate::model::{ItemResult, Items, Spec};
+use crate::options::KillWhenLost;
 
 /// The number of lost workers at which an item fails.
 const LOSSES_MAX: u32 = 3;
@@ -88,7 +92,10 @@ struct Post {
     /// The run of the worker that has reported, if any.
     generation: Option<Generation>,
     refusal: Option<String>,
+    unfitness: Option<unfit::Unfitness>,
     condition: Option<Condition>,
+    /// The time of the last report on both clocks, if the batch has [`Permits`].
+    clock: Option<(RunnerClock, Instant)>,
     cached: Cached,
     has_earlier_work: bool,
     /// Until when the worker is offered nothing, so that it gives its free slot to an earlier step.
@@ -133,6 +140,10 @@ impl Post {
         self.is_eligible && !self.is_silent && !self.has_left && self.refusal.is_none()
     }
 
+    fn is_fit(&self) -> bool {
+        self.is_usable() && self.unfitness.is_none()
+    }
+
     /// Returns the post of a worker that a checkpoint lists.
     fn enlisted(was_eligible: bool, spec: &Spec) -> Self {
         let is_unmatched = spec.revision() > 0;
@@ -153,7 +164,8 @@ impl Post {
         })
     }
 
-    fn read_fields(&mut self, Report { fields, .. }: &Report) {
+    fn read_fields(&mut self, now: Instant, Report { fields, .. }: &Report) {
+        self.clock = fields.get().ok().flatten().map(|clock| (clock, now));
         self.pool_check = fields.get().ok().flatten();
         self.condition = fields.get().ok().flatten();
         self.cached = fields.get().ok().flatten().unwrap_or(std::mem::take(&mut self.cached));
@@ -186,6 +198,9 @@ pub(super) struct Batch {
     pub(super) pages: Pages,
     pool: Pool,
     reuse: Option<Reuse>,
+    permits: Option<Permits>,
+    /// The items that have outlasted one allocation. After a takeover, only the limit on losses bounds them.
+    outlasted: Ranges,
     run_times: RunTimes,
     posts: BTreeMap<NodeId, Post>,
     /// The number of items that workers hold.
@@ -217,6 +232,8 @@ pub(super) struct Batch {
     surplus: BTreeSet<NodeId>,
     /// The workers whose items succeed or still run.
     healthy: BTreeSet<NodeId>,
+    /// The unfit workers that no result has named yet.
+    unannounced: BTreeSet<NodeId>,
     /// The workers on which each item that awaits a retry has failed. The checkpoint has only the last one.
     failed_on: BTreeMap<u64, Vec<NodeId>>,
     raises: BTreeMap<u64, retries::Raise>,
@@ -232,9 +249,8 @@ impl Batch {
         id: BatchId,
         epoch: u64,
         header: Arc<Header>,
-        state: (Checkpoint, Progress),
+        (checkpoint, progress): (Checkpoint, Progress),
     ) -> Self {
-        let (checkpoint, progress) = state;
         let (workers, is_reopened) = (checkpoint.workers.clone(), progress.round < header.round);
         let run_times = RunTimes::new(&progress.totals, header.round);
         let journal = Journal::new(now, checkpoint, progress, &header);
@@ -248,6 +264,8 @@ impl Batch {
             id,
             epoch,
             reuse: Reuse::new(id, epoch, &header),
+            permits: header.spec.has::<KillWhenLost>().then(|| Permits::new(now)),
+            outlasted: Ranges::default(),
             verifying: BTreeSet::new(),
             is_pooled: header.spec.command().is_some_and(|command| command.pool.is_some()),
             unchecked: Unchecked::new(&journal.progress.totals),
@@ -279,6 +297,7 @@ impl Batch {
             idle: BTreeSet::new(),
             surplus: BTreeSet::new(),
             healthy: BTreeSet::new(),
+            unannounced: BTreeSet::new(),
             failed_on: BTreeMap::new(),
             rivals: BTreeSet::new(),
             deferred: BTreeMap::new(),
@@ -369,6 +388,9 @@ impl Batch {
         if !post.raised.0.is_empty() {
             fields.set(&std::mem::take(&mut post.raised)).expect("two numbers for each grant fit");
         }
+        if let Some(renewal) = self.permits.as_ref().and_then(|permits| permits.renewal(post)) {
+            fields.set(&renewal).expect("a small field fits");
+        }
         Some(Order {
             batch: self.id,
             epoch: self.epoch,
@@ -418,7 +440,7 @@ impl Batch {
             (post.has_left, post.is_enlisted, self.journal.needs_checkpoint) =
                 (report.is_leaving, false, true);
         }
-        post.read_fields(&report);
+        post.read_fields(now.at, &report);
         post.needs_spec &= !is_confirmed;
         let is_surplus = self.note_reservation(worker, report.is_reserving);
         self.note_pool_check(worker, &post);
@@ -550,6 +572,9 @@ impl Batch {
         if live.done.contains(index) || (end.failure.is_some() && is_counted) {
             return;
         }
+        if self.note_fitness(now.at, worker, post, &end) {
+            return;
+        }
         let fault = worker_fault(&end);
         let is_short = fault == Some(Cause::Shortage);
         let can_move = fault.is_some() && self.has_healthy_worker_besides(worker);
@@ -560,14 +585,15 @@ impl Batch {
             post.backoff_until = Some(now.at + backoff(post.faults + 1 - FAULTS_MAX).min(FAULT_BACKOFF_MAX));
             post.fault = end.failure.as_ref().map(|failure| failure.message.clone()).unwrap_or_default();
         }
-        // Without a result, the item returns to the pool.
-        if is_short && now.at - *post.short_since.get_or_insert(now.at) < SHORTAGE_WAIT {
+        // Without a result, the item returns to the pool. A client that holds its input may sleep for its whole lease.
+        let wait = SHORTAGE_WAIT.max(self.header.spec.lease.unwrap_or_default());
+        if is_short && now.at - *post.short_since.get_or_insert(now.at) < wait {
             return;
         }
         post.short_since = None;
         let retries = self.header.spec.retries.saturating_add(can_move.into());
         let is_raised = self.raise_memory(post, index, &mut end);
-        let is_final = !is_raised && self.settle(now.at, (index, ticket.attempt), &end, retries);
+        let is_final = !is_raised && self.settle(now.at, (index, ticket.attempt), &mut end, retries);
         if !is_raised {
             post.outcomes.add(now.at, &end, Duration::from_micros(finished.duration_us));
         }
@@ -577,6 +603,7 @@ impl Batch {
         }
         if is_final {
             self.reuse.iter_mut().for_each(|reuse| reuse.note_result(index, ticket, &end));
+            self.announce_unfit(&mut end);
             self.failed_on.remove(&index);
         } else {
             let workers = self.failed_on.entry(index).or_default();
@@ -594,12 +621,16 @@ impl Batch {
         });
     }
 
-    /// Returns how long a worker may be silent before it is lost, or `None` if it has no part in the batch.
-    pub(super) fn lost_after(&self, worker: &NodeId) -> Option<Duration> {
+    /// Returns how long a silence that began at `since` may last before the worker is lost, or `None` if the worker has
+    /// no part in the batch.
+    pub(super) fn lost_after(&self, worker: &NodeId, since: Instant) -> Option<Duration> {
         let is_outdated = self.is_reopened && self.awaited.contains(worker);
         let limit = if is_outdated { EARLIER_ROUND_WAIT } else { Duration::MAX };
         let post = self.posts.get(worker).filter(|post| !post.has_left || !post.held.is_empty());
-        post.map(|_| self.header.spec.lost_after.min(limit))
+        post.map(|_| match &self.permits {
+            Some(permits) => self.header.spec.lost_after + (permits.claimed_at - since),
+            None => self.header.spec.lost_after.min(limit),
+        })
     }
 
     /// Takes back the items of a worker that is lost or has restarted.
@@ -647,7 +678,7 @@ impl Batch {
     }
 
     fn has_healthy_worker_besides(&self, worker: &NodeId) -> bool {
-        self.posts.iter().any(|(other, post)| other != worker && post.is_usable() && post.faults < FAULTS_MAX)
+        self.posts.iter().any(|(other, post)| other != worker && post.is_fit() && post.faults < FAULTS_MAX)
     }
 
     fn is_active(&self) -> bool {
@@ -735,7 +766,9 @@ impl Batch {
     fn grant(&mut self, now: Instant, worker: &NodeId) -> Option<()> {
         let post = self.posts.get(worker).filter(|post| post.is_enlisted && post.wanted > 0)?;
         let space = PAYLOAD_BYTES.checked_sub(post.grant_bytes).filter(|_| post.grants.len() < GRANTS_MAX)?;
-        let offer = self.offer(now, worker, post)?;
+        let may_start =
+            self.permits.as_ref().is_none_or(|it| it.allows_grants(now, self.header.spec.lost_after));
+        let offer = self.offer(now, worker, post).filter(|_| may_start)?;
         let is_trial = post.backoff_until.is_some() || self.suspicion(now, post).is_some();
         let wanted = if is_trial { u64::from(post.held.is_empty()) } else { post.wanted };
         let Range { start, end } = self.localize(now, worker, offer)?;

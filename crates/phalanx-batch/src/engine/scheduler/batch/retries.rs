@@ -12,6 +12,8 @@ use tokio::time::Instant;
 
 use super::health::OTHER_WORKER_WAIT;
 use super::{Batch, LOSSES_MAX, Post};
+use crate::engine::protocol::{Outlasted, failure};
+use crate::engine::ranges::single;
 use crate::engine::scheduler::journal::Tally;
 use crate::engine::scheduler::pool::Pool;
 use crate::model::Spec;
@@ -52,7 +54,7 @@ impl Post {
     fn memory_bound(&self) -> u64 {
         let takes_items = (self.is_eligible || self.is_unmatched) && !self.has_left && self.refusal.is_none();
         let unknown = if self.is_silent { 0 } else { u64::MAX };
-        if takes_items { self.memory.unwrap_or(unknown) } else { 0 }
+        if takes_items && self.unfitness.is_none() { self.memory.unwrap_or(unknown) } else { 0 }
     }
 }
 
@@ -83,13 +85,19 @@ impl Batch {
         &mut self,
         now: Instant,
         (index, attempt): (u64, u32),
-        end: &ItemEnd,
+        end: &mut ItemEnd,
         retries: u32,
     ) -> bool {
         let losses = self.journal.live.retries.get(&index).map_or(0, |retry| retry.losses);
         let raises = self.raises.get(&index).map_or(0, |raise| raise.count);
+        let has_outlasted = matches!(end.fields.get(), Ok(Some(Outlasted)));
         let is_final = match end.failure.as_ref().map(|failure| failure.cause) {
             None => true,
+            Some(_) if has_outlasted && self.outlasted.contains(index) => {
+                let message = "the item outlasted two whole allocations; raise the workers' time limit";
+                *end = failure(Cause::Timeout, message);
+                true
+            }
             Some(Cause::WorkerLost) => losses + 1 >= LOSSES_MAX,
             // A new process could succeed with the extra line as its result.
             Some(_) if end.warning().is_some_and(|warning| warning.kind == WarningKind::ExtraLine) => true,
@@ -99,6 +107,7 @@ impl Batch {
                 false
             }
         };
+        self.outlasted.extend(has_outlasted.then(|| single(index)));
         if is_final {
             self.raises.remove(&index);
         }
