@@ -1,5 +1,5 @@
-//! `cargo xtask python`: checks the Python package as users get it. Packs a wheel around the debug executable,
-//! installs it in a virtual environment, and runs ruff, mypy and pytest there.
+//! `cargo xtask python`: checks the Python package as users get it. Installs it with the debug executable
+//! in a virtual environment, and runs ruff, mypy and pytest there.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,9 @@ use std::process::{Command, ExitCode};
 
 use crate::Workspace;
 use crate::cargo::{BUILD_PROGRAM, cargo, run as execute};
-use crate::release::{PYTHON_PACKAGE, pack_test_wheel};
+
+/// The directory of the Python package, relative to the workspace root.
+const PYTHON_PACKAGE: &str = "crates/phalanx-python";
 
 /// The packages that the checks need, relative to the Python package.
 const REQUIREMENTS: &str = "tests/requirements.txt";
@@ -87,9 +89,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         return Err(format!("{} is missing: run `cargo xtask python`, which builds it", missing.display()));
     }
     prepare(&workspace)?;
-    let wheel = pack_test_wheel(&workspace, &program, &environment.python())?;
-    execute(environment.pip_install().args(["--no-deps", "--force-reinstall"]).arg(&wheel))?;
-    fs::remove_file(&wheel).map_err(|error| format!("cannot remove {}: {error}", wheel.display()))?;
+    // Compressing the debug executable would take long, so the wheel has a placeholder.
+    let mut install = environment.pip_install();
+    install.args(["--no-deps", "--force-reinstall", "--no-build-isolation"]).arg(&workspace.root);
+    execute(install.env("PHALANX_WHEEL_PROGRAM", "/bin/sh"))?;
+    let installed = environment.directory.join("bin/phalanx");
+    let replaced = fs::remove_file(&installed).and_then(|()| fs::copy(&program, &installed));
+    replaced.map_err(|error| format!("cannot replace {}: {error}", installed.display()))?;
     execute(environment.module("pip check --disable-pip-version-check").current_dir(&package))?;
     execute(environment.module("ruff check --no-cache").current_dir(&package))?;
     let cache = environment.directory.join("mypy-cache");

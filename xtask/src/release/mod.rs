@@ -14,7 +14,6 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-pub(crate) use self::wheel::{PYTHON_PACKAGE, pack_test_wheel};
 use crate::Workspace;
 use crate::cargo::{self, cargo};
 
@@ -48,7 +47,7 @@ const PACKING_TOOLS: [Tool; 6] = [
     ("objdump --version", "apt-get install binutils"),
     ("dpkg-deb --version", "apt-get install dpkg"),
     ("dpkg-shlibdeps --version", "apt-get install dpkg-dev"),
-    ("python3 -m wheel version", "apt-get install python3-wheel"),
+    ("python3 -m pip --version", "apt-get install python3-pip"),
 ];
 
 #[derive(Debug, Default, PartialEq)]
@@ -210,8 +209,8 @@ impl Release {
         for name in [LICENCES[0], LICENCES[1], "README.md", "deploy"] {
             files::copy(&self.workspace.root.join(name), &self.tree.join(name))?;
         }
-        // Keep the deployment files, but not the templates of the other packages.
-        ["deploy/debian", "deploy/wheel"].iter().try_for_each(|path| files::remove(&self.tree.join(path)))
+        // Keep the deployment files, but not the templates of the Debian package.
+        files::remove(&self.tree.join("deploy/debian"))
     }
 
     /// Packs the tree, and returns the tarball's name.

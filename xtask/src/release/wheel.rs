@@ -1,20 +1,8 @@
-//! Packs the release as a Python wheel, which holds the executable and the pure Python package.
-//!
-//! pip copies the files of a wheel's `scripts` directory to `bin` unchanged. No Python launcher is involved,
-//! so signals reach the executable directly, and it can re-execute itself to supervise programs.
+//! Builds the release's Python wheel with the backend of `pyproject.toml`, around the executable of the other packages.
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{LICENCES, PROGRAM, Release, files, stdout_of};
-use crate::Workspace;
-
-/// The directory of the Python package, relative to the workspace root.
-pub(crate) const PYTHON_PACKAGE: &str = "crates/phalanx-python";
-
-/// Does what `wheel pack` does, but without compression, which takes long for a debug executable.
-const PACK_UNCOMPRESSED: &str = "import sys, wheel.wheelfile, zipfile
-with wheel.wheelfile.WheelFile(sys.argv[1], 'w', zipfile.ZIP_STORED) as file: file.write_files(sys.argv[2])";
 
 /// The libraries that the executable may need. Every manylinux platform has them.
 const LIBRARIES: [&str; 7] =
@@ -27,59 +15,16 @@ const OLDEST_GLIBC: u32 = 17;
 pub(super) fn pack(release: &Release, sbom: &str) -> Result<String, String> {
     let program = release.tree.join(PROGRAM);
     let headers = stdout_of(Command::new("objdump").arg("-p").arg(&program).env("LC_ALL", "C"))?;
-    let tag = format!("py3-none-manylinux_2_{}_{}", glibc(&headers)?, architecture(&release.target)?);
-    let version = python_version(&release.version);
-    let root = release.scratch.join("wheel");
-    let info = assemble(&release.workspace, &program, &version, &tag, &root)?;
-    for name in LICENCES {
-        files::copy(&release.tree.join(name), &info.join("licenses").join(name))?;
-    }
+    let platform = format!("manylinux_2_{}_{}", glibc(&headers)?, architecture(&release.target)?);
+    let info = release.scratch.join("wheel");
+    files::copy(&release.tree.join(LICENCES[2]), &info.join("licenses").join(LICENCES[2]))?;
     files::copy(&release.output.join(sbom), &info.join("sboms").join(sbom))?;
-    files::normalize(&root, &release.time)?;
     let mut command = Command::new("python3");
-    command.args(["-m", "wheel", "pack", "--dest-dir"]).arg(&release.output).arg(&root);
-    stdout_of(command.env("SOURCE_DATE_EPOCH", &release.time))?;
-    Ok(format!("{PROGRAM}-{version}-{tag}.whl"))
-}
-
-/// Builds a wheel around `program` that is only for tests on this machine, and returns its path. `python` must
-/// have the `wheel` package.
-pub(crate) fn pack_test_wheel(
-    workspace: &Workspace,
-    program: &Path,
-    python: &Path,
-) -> Result<PathBuf, String> {
-    let (version, tag) = (python_version(env!("CARGO_PKG_VERSION")), "py3-none-any");
-    let root = workspace.target.join("test-wheel");
-    let wheel = workspace.target.join(format!("{PROGRAM}-{version}-{tag}.whl"));
-    files::recreate(&root)?;
-    assemble(workspace, program, &version, tag, &root)?;
-    stdout_of(Command::new(python).args(["-c", PACK_UNCOMPRESSED]).arg(&wheel).arg(&root))?;
-    files::remove(&root)?;
-    Ok(wheel)
-}
-
-/// Puts the executable, the Python source and the metadata in `root`, and returns the `dist-info` directory.
-fn assemble(
-    workspace: &Workspace,
-    program: &Path,
-    version: &str,
-    tag: &str,
-    root: &Path,
-) -> Result<PathBuf, String> {
-    files::copy(program, &root.join(format!("{PROGRAM}-{version}.data/scripts/{PROGRAM}")))?;
-    let source = workspace.root.join(PYTHON_PACKAGE).join("src");
-    for path in files::list(&source)? {
-        if path.extension().is_some_and(|extension| extension == "py" || extension == "typed") {
-            files::copy(&source.join(&path), &root.join(&path))?;
-        }
-    }
-    let info = root.join(format!("{PROGRAM}-{version}.dist-info"));
-    for name in ["METADATA", "WHEEL"] {
-        let text = files::read(&workspace.root.join("deploy/wheel").join(name))?;
-        files::write(&info.join(name), &text.replace("@VERSION@", version).replace("@TAG@", tag))?;
-    }
-    Ok(info)
+    command.args(["-m", "pip", "wheel", "--no-deps", "--wheel-dir"]).arg(&release.output);
+    command.arg(&release.workspace.root).env("SOURCE_DATE_EPOCH", &release.time);
+    command.env("PHALANX_WHEEL_PROGRAM", program).env("PHALANX_WHEEL_PLATFORM", &platform);
+    stdout_of(command.env("PHALANX_WHEEL_METADATA", info))?;
+    Ok(format!("{PROGRAM}-{}-py3-none-{platform}.whl", python_version(&release.version)))
 }
 
 /// Returns the architecture part of the platform tag for a target triple.

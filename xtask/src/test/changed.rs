@@ -68,7 +68,7 @@ fn containing<'a>(workspace: &'a Workspace, files: &[String]) -> Vec<Change<'a>>
         if file.starts_with("docs/") || file.ends_with(".md") && !file.contains('/') {
             return Some(Change::Manual);
         }
-        if file.starts_with("crates/phalanx-python/") {
+        if file.starts_with("crates/phalanx-python/") || file == "pyproject.toml" {
             return Some(Change::Python);
         }
         let is_in = |package: &&Package| Path::new(file).starts_with(workspace.directory(package));
