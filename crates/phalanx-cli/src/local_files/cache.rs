@@ -56,12 +56,19 @@ fn environment_of(command: &Command) -> Option<Vec<u8>> {
 pub(crate) struct LocalCache {
     files: Arc<LocalFiles>,
     directory: Arc<CacheDirectory>,
+    /// Whether other machines run the items. Their programs may differ, so their results have other keys.
+    is_remote: bool,
 }
 
 impl LocalCache {
     /// Returns `None` unless the run has a cache.
     pub(crate) fn of(files: &Arc<LocalFiles>) -> Option<Self> {
-        Some(Self { directory: files.cache.clone()?, files: files.clone() })
+        Some(Self { directory: files.cache.clone()?, files: files.clone(), is_remote: false })
+    }
+
+    /// Returns the cache of a run on other machines, all of whose files pass through the node's store.
+    pub(crate) fn remote(directory: CacheDirectory) -> Option<Self> {
+        Some(Self { is_remote: true, ..Self::of(&Arc::new(LocalFiles::hashing(Some(directory))))? })
     }
 
     /// Like [`WholeFiles::keep`]. Returns `None` if the cache cannot take the output. Blocks.
@@ -186,7 +193,11 @@ impl ChunkStore for LocalCache {
 impl ResultStore for LocalCache {
     fn context<'a>(&'a self, spec: &'a Spec) -> BoxFuture<'a, Option<Vec<u8>>> {
         let command = spec.command().filter(|command| command.image.is_none());
-        self.unblocked(move |_| command.as_ref().map_or(Some(Vec::new()), environment_of)).boxed()
+        Box::pin(self.unblocked(move |this| {
+            let mut context = command.as_ref().map_or(Some(Vec::new()), environment_of)?;
+            context.extend(this.is_remote.then_some(1));
+            Some(context)
+        }))
     }
 
     fn read<'a>(

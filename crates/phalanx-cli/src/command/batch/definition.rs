@@ -28,6 +28,8 @@ pub(crate) struct Definition {
     pub(crate) form: BatchForm,
     /// The directory to which the paths in the form are relative.
     pub(super) directory: PathBuf,
+    /// Whether the command starts its own workers, which isolate cached items as a local run does.
+    pub(super) has_hosts: bool,
     origin: Origin,
 }
 
@@ -99,11 +101,11 @@ impl Definition {
         };
         read.map_err(|error| Failure::usage(unreadable(path, &error)))?;
         let (form, file) = BatchFile::parse(&name, &bytes, &params)?;
-        Ok(Self { form, directory: path.parent().unwrap_or(path).to_owned(), origin: Origin::File(file) })
+        Ok(Self { form, directory: path.parent().unwrap_or(path).to_owned(), has_hosts: false, origin: Origin::File(file) })
     }
 
     pub(super) fn of_flags(form: BatchForm, words: Vec<OsString>, source: SourceArguments) -> Self {
-        Self { form, directory: PathBuf::new(), origin: Origin::Flags(words, source) }
+        Self { form, directory: PathBuf::new(), has_hosts: false, origin: Origin::Flags(words, source) }
     }
 
     /// Returns the usage error, with the line of the file or the name of the flag.
@@ -128,6 +130,8 @@ impl Definition {
         let mut parts: Vec<Part> = Vec::new();
         for (step, form) in &steps {
             let upstream = steps.iter().zip(&parts).find(|((name, _), _)| form.each.as_ref() == Some(name));
+            let pinned = super::requirements::pin(&self.directory, form);
+            let form = &pinned.map_err(|error| self.locate(&error.in_step(step)))?;
             let part = self.part((form, upstream.map(|(_, part)| &part.spec)), name, id, out, store).await;
             parts.push(part.map_err(|error| self.locate(&error.in_step(step)))?);
         }
@@ -211,7 +215,7 @@ impl Definition {
         spec.cache_conflict().map_or(Ok(()), |problem| Err(FormError::new("cache", problem)))?;
         let uploads = UploadPlan::new(&self.directory, out, form, (&mut spec, &command), store).await?;
         let part = Part { id, spec, command, uploads, source, is_local };
-        let texts = missing_inputs::warnings(&self.form, form, &part, store.whole_files().is_some());
+        let texts = missing_inputs::warnings(&self.form, form, &part, self.has_hosts || store.whole_files().is_some());
         texts.iter().try_for_each(|text| warnings.input(text)).map_err(|it| FormError::new("", it))?;
         Ok(part)
     }

@@ -1,12 +1,14 @@
-//! `phalanx batch run --local`: runs a batch on a cluster inside this process.
+//! `phalanx batch run --local`, `--ssh` and `--slurm`: runs a batch on a cluster inside this process.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::Args;
 use futures_util::future::BoxFuture;
-use phalanx_batch::internal::Status;
+use phalanx_batch::internal::{Change, Request, Status};
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, STOP_GRACE, WholeFiles};
 use rustix::process::{Signal, getpid, kill_process};
 use rustix::stdio::{dup2_stderr, dup2_stdout};
@@ -15,10 +17,12 @@ use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
 use super::content::Discard;
+use super::submit::Part;
 use crate::agent::{Embedded, docker_socket};
+use crate::command::hosts::{Host, SshArguments, Workers, allocated_nodes};
 use crate::command::interrupts::Interrupts;
 use crate::exit::{Exit, Failure};
-use crate::local_files::{CacheDirectory, LocalFiles, is_disk_full, space_hint};
+use crate::local_files::{CacheDirectory, LocalCache, LocalFiles, is_disk_full, space_hint};
 use crate::target::Target;
 
 /// The interval between checks of the temporary directory's free space.
@@ -46,9 +50,61 @@ pub(super) struct Options<'a> {
     pub(super) has_cache: bool,
 }
 
+impl Options<'_> {
+    /// Refuses the options that contradict the flag `mode`.
+    fn check(&self, target: &Target, mode: &str) -> Result<(), Failure> {
+        if let Some((flag, _)) = self.lasting.iter().find(|(_, is_given)| *is_given) {
+            let dev = if mode == "--ssh" { "dev --ssh HOSTS" } else { "dev" };
+            return Err(Failure::usage(format!(
+                "{flag} needs a cluster that outlives this command: start one with `phalanx {dev}`, and remove {mode}"
+            )));
+        }
+        target.flag().map_or(Ok(()), |flag| {
+            Err(Failure::usage(format!(
+                "{mode} runs the batch in this process, but {flag} selects a cluster: remove one of them"
+            )))
+        })
+    }
+}
+
+#[derive(Debug, Args)]
+pub(super) struct HostArguments {
+    #[command(flatten)]
+    ssh: SshArguments,
+    /// Run the batch without a cluster on all nodes of the current Slurm allocation
+    #[arg(long, conflicts_with = "ssh")]
+    slurm: bool,
+}
+
+impl HostArguments {
+    pub(super) fn is_given(&self) -> bool {
+        self.slurm || self.ssh.is_given()
+    }
+
+    /// Like [`Local::prepare`], but the items run on these hosts, if there are any.
+    pub(super) fn prepare(&self, target: &mut Target, options: &Options<'_>) -> Result<Local, Failure> {
+        if !self.is_given() {
+            return Local::prepare(target, options);
+        }
+        options.check(target, if self.slurm { "--slurm" } else { "--ssh" })?;
+        let (hosts, listen) = match self.slurm {
+            true => (allocated_nodes()?, Ipv4Addr::UNSPECIFIED),
+            false => (self.ssh.hosts()?, Ipv4Addr::LOCALHOST),
+        };
+        let cache = options.has_cache.then(CacheDirectory::open).transpose()?.and_then(LocalCache::remote);
+        let cluster = Arc::new(Embedded::for_workers(listen, cache));
+        target.embed(cluster.clone());
+        Ok(Local { cluster, hosts, ..Local::default() })
+    }
+}
+
 /// The cluster of one local run.
+#[derive(Default)]
 pub(super) struct Local {
     cluster: Arc<Embedded>,
+    /// The machines that run the items, unless this process does.
+    hosts: Vec<Host>,
+    workers: OnceCell<Workers>,
     /// Whether the command follows its batch, and so handles the first signal itself.
     pub(super) is_attached: Cell<bool>,
 }
@@ -56,14 +112,7 @@ pub(super) struct Local {
 impl Local {
     /// Points `target` at a new embedded cluster.
     pub(super) fn prepare(target: &mut Target, options: &Options<'_>) -> Result<Self, Failure> {
-        if let Some((flag, _)) = options.lasting.iter().find(|(_, is_given)| *is_given) {
-            return Err(needs_cluster(flag));
-        }
-        if let Some(flag) = target.flag() {
-            return Err(Failure::usage(format!(
-                "--local runs the batch in this process, but {flag} selects a cluster: remove one of them"
-            )));
-        }
+        options.check(target, "--local")?;
         let docker = options.has_image.then(docker_socket).transpose();
         let docker = docker.map_err(|why| Failure::usage(format!("cannot run the image: {why}")))?;
         let files = match options.has_cache {
@@ -76,7 +125,47 @@ impl Local {
             options.has_files.then(|| Arc::new(files)),
         ));
         target.embed(cluster.clone());
-        Ok(Self { cluster, is_attached: Cell::new(false) })
+        Ok(Self { cluster, ..Self::default() })
+    }
+
+    /// Starts the workers of the hosts, and waits until the batch can be submitted.
+    pub(super) async fn start_workers(&self, target: &Target, parts: &[Part]) -> Result<(), Failure> {
+        if self.hosts.is_empty() {
+            return Ok(());
+        }
+        let connection = Connection::open(target).await?;
+        let lost_after = parts.iter().map(|part| part.spec.lost_after).max();
+        let has_cache = parts.iter().any(|part| part.spec.is_cached());
+        let workers = Workers::start(self.hosts.clone(), target.clone(), lost_after, has_cache)?;
+        let workers = self.workers.get_or_init(|| workers);
+        workers.ready().await?;
+        for part in parts {
+            // A slower host may be the only one that fits.
+            if connection.call(Request::Check(Box::new(part.spec.clone()))).await.is_err() {
+                workers.all_tried().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `following`, which reads the results of a batch. If all hosts are lost, it still gets the recorded ones.
+    pub(super) async fn follow(
+        &self,
+        connection: &Connection,
+        id: BatchId,
+        mut following: impl Future<Output = Result<(), Failure>> + Unpin,
+    ) -> Result<(), Failure> {
+        self.is_attached.set(true);
+        let Some(workers) = self.workers.get() else { return following.await };
+        let failure = tokio::select! {
+            biased;
+            result = &mut following => return result,
+            failure = workers.lost() => failure,
+        };
+        match tokio::try_join!(biased; connection.call(Request::Change(id, Change::Cancel)), following) {
+            Ok(_) => Ok(()),
+            Err(_) => Err(failure),
+        }
     }
 
     /// Runs the command until it ends or a signal arrives, and then removes the cluster.
@@ -98,18 +187,26 @@ impl Local {
                 () = warn_when_full(), if self.cluster.files.is_none() => interrupts.next().await,
             };
             if self.is_attached.get() {
+                let effect = if self.hosts.is_empty() { "kill them" } else { "stop waiting" };
                 errln!(
-                    "phalanx: the batch was interrupted; stopping its items (press Ctrl-C again to kill them)"
+                    "phalanx: the batch was interrupted; stopping its items (press Ctrl-C again to {effect})"
                 );
                 sleep(REPEAT_INTERVAL).await;
                 Interrupts::listen()?.next().await;
             }
             let exit = Exit::Program(128 + (signal & 0x7f) as u8);
-            Err(Failure::new(exit, "the batch was interrupted, and its running items were killed"))
+            let items = if self.hosts.is_empty() {
+                "its running items were killed"
+            } else {
+                "its workers are stopping"
+            };
+            Err(Failure::new(exit, format!("the batch was interrupted, and {items}")))
         };
         let command = async {
             let result = command.await;
-            if result.is_err() {
+            if let Some(workers) = self.workers.get() {
+                workers.stop(result.is_err()).await;
+            } else if result.is_err() {
                 let _ = timeout(STOP_GRACE, self.cluster.items_ended()).await;
             }
             result
@@ -123,6 +220,9 @@ impl Local {
                 _ => failure,
             }),
         };
+        if let Some(workers) = self.workers.get() {
+            workers.disconnect().await;
+        }
         self.cluster.stop().await;
         result
     }
@@ -200,11 +300,4 @@ impl ChunkStore for PlanningStore {
     fn whole_files(&self) -> Option<Arc<dyn WholeFiles>> {
         Some(self.0.clone()?)
     }
-}
-
-/// Returns the error for an option that needs a cluster that outlives the command.
-fn needs_cluster(option: &str) -> Failure {
-    Failure::usage(format!(
-        "{option} needs a cluster that outlives this command: start one with `phalanx dev`, and remove --local"
-    ))
 }

@@ -3,30 +3,36 @@
 mod add;
 mod bridge;
 mod cache;
+mod call_output;
 mod connection;
 mod content;
 mod definition;
 mod directory;
 mod dry_run;
+mod earlier_batches;
 mod file_columns;
 mod flags;
 mod follow;
 mod forecast;
 mod held_items;
+mod interpreters;
 mod items;
 pub(super) mod lines;
 mod live;
 mod local;
 mod meter;
 mod missing_inputs;
+mod name_list;
 mod order;
 mod pattern;
 mod printer;
 mod progress;
 mod records;
+mod requirements;
 mod results;
 mod retry;
 mod run;
+mod single_command;
 mod source;
 mod submit;
 mod table;
@@ -39,14 +45,14 @@ mod walk;
 mod warnings;
 
 use clap::{Args, Subcommand};
-use phalanx_operator::api::ApiOperation;
 use phalanx_operator::api::batches::{
-    BatchView, CancelBatch, CancelBatchItems, DescribeBatch, ListBatches, PauseBatch, RemoveBatch,
-    ResumeBatch,
+    CancelBatch, CancelBatchItems, DescribeBatch, ListBatches, PauseBatch, RemoveBatch, ResumeBatch,
 };
 
 pub(crate) use self::definition::Definition;
 pub(crate) use self::flags::ScheduleArguments;
+use self::name_list::NameList;
+pub(crate) use self::single_command::Submit;
 pub(crate) use self::template::apply_schedule;
 pub(crate) use self::views::{command_line, dependencies, rounded, usage_cells};
 pub(crate) use self::warnings::Warnings;
@@ -61,7 +67,7 @@ pub(crate) enum Command {
     /// Show a batch's progress until it has finished; exit with 1 unless all items succeeded
     Wait(results::Wait),
     /// List batches, and pipelines with their steps
-    Ls(Common),
+    Ls(List),
     /// Show a batch's settings, its failures by cause, and why its items wait
     Describe(Named),
     /// List a batch's items with their values, state, worker, run time, CPU time and memory
@@ -75,21 +81,24 @@ pub(crate) enum Command {
     /// Change a batch's priority, concurrency or other settings; running items are not affected
     Set(Box<retry::Set>),
     /// Start no further items; running items finish
-    Pause(Named),
-    /// Continue a paused batch
-    Resume(Named),
+    Pause(NameList),
+    /// Continue paused batches
+    Resume(NameList),
     /// Stop the running items and start no further ones; results are kept
     Cancel(Selection),
     /// Add items to a batch that was started with --open, or close it
     Add(add::Add),
-    /// Remove a finished batch, with its results and files
-    Rm(Named),
+    /// Remove finished batches, with their results and files
+    Rm(NameList),
     /// Show or clear the results that `batch run --cache` reuses
     #[command(subcommand)]
     Cache(cache::Command),
     /// Serve the Python package, which starts this command
     #[command(hide = true)]
     Bridge(bridge::Arguments),
+    /// Print pinned requirements, for the Python package
+    #[command(hide = true)]
+    Pin(requirements::PinArguments),
 }
 
 #[derive(Debug, Args)]
@@ -98,6 +107,15 @@ pub(crate) struct Common {
     target: Target,
     #[command(flatten)]
     format: FormatArguments,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct List {
+    /// Only those whose names start with this text
+    #[arg(long)]
+    prefix: Option<String>,
+    #[command(flatten)]
+    common: Common,
 }
 
 #[derive(Debug, Args)]
@@ -114,20 +132,14 @@ pub(crate) struct Selection {
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
     item: Vec<u64>,
     #[command(flatten)]
-    named: Named,
-}
-
-impl Named {
-    async fn change<O>(self, operation: impl FnOnce(String) -> O) -> Result<(), Failure>
-    where
-        O: ApiOperation<Response = BatchView>,
-    {
-        let batch = self.common.target.invoke(operation(self.batch)).await?;
-        self.common.format.print(&batch, |batch| print(&format!("{}\n", views::headline(batch))))
-    }
+    names: NameList,
 }
 
 impl Command {
+    pub(crate) fn has_hosts(&self) -> bool {
+        matches!(self, Self::Run(run) if run.has_hosts())
+    }
+
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
             Self::Run(run) => Box::pin(run.run()).await,
@@ -137,9 +149,10 @@ impl Command {
             Self::Get(get) => Box::pin(get.run()).await,
             Self::Add(add) => Box::pin(add.run()).await,
             Self::Cache(cache) => Box::pin(cache.run()).await,
+            Self::Pin(pin) => pin.run(),
             Self::Bridge(bridge) => Box::pin(bridge.run()).await,
-            Self::Ls(Common { target, format }) => {
-                let batches = target.invoke(ListBatches::default()).await?;
+            Self::Ls(List { prefix, common: Common { target, format } }) => {
+                let batches = target.invoke(ListBatches { prefix, ..ListBatches::default() }).await?;
                 format.print(&batches, |batches| print_table(&views::table(batches)))
             }
             Self::Describe(Named { batch, common }) => {
@@ -154,15 +167,14 @@ impl Command {
             }
             Self::Retry(retry) => Box::pin(retry.run()).await,
             Self::Set(set) => Box::pin(set.run(None)).await,
-            Self::Pause(named) => named.change(|name| PauseBatch { name }).await,
-            Self::Resume(named) => named.change(|name| ResumeBatch { name }).await,
-            Self::Cancel(Selection { item, named }) if !item.is_empty() => {
-                named.change(|name| CancelBatchItems { name, item }).await
-            }
-            Self::Cancel(Selection { named, .. }) => named.change(|name| CancelBatch { name }).await,
-            Self::Rm(Named { batch, common }) => {
-                common.format.done(&common.target.invoke(RemoveBatch { name: batch }).await?)
-            }
+            Self::Pause(names) => names.change(|name| PauseBatch { name }).await,
+            Self::Resume(names) => names.change(|name| ResumeBatch { name }).await,
+            Self::Cancel(Selection { item, names }) => match (item.is_empty(), names.batches.len()) {
+                (true, _) => names.change(|name| CancelBatch { name }).await,
+                (false, 1) => names.change(|name| CancelBatchItems { name, item: item.clone() }).await,
+                (false, _) => Err(Failure::usage("--item selects the items of one batch: name only one")),
+            },
+            Self::Rm(names) => names.invoke(|name| RemoveBatch { name }, |_| Ok(())).await,
         }
     }
 }

@@ -21,7 +21,7 @@ use super::dry_run;
 use super::flags::{ProgramArguments, ResourceArguments, ScheduleArguments, SchedulingArguments};
 use super::follow::{Reader, is_final};
 use super::live::LiveReader;
-use super::local::{Local, Options, PlanningStore, stalled};
+use super::local::{HostArguments, Local, Options, PlanningStore, stalled};
 use super::printer::Printer;
 use super::progress::Progress;
 use super::results::{check_downloads, replacement_warning, report_earlier_files, report_files, summarize};
@@ -73,8 +73,10 @@ pub(crate) struct Run {
     #[arg(short, long)]
     detach: bool,
     /// Run the batch on this machine without a cluster, in the current directory and environment
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["ssh", "slurm"])]
     local: bool,
+    #[command(flatten)]
+    hosts: HostArguments,
     /// Reuse the results of items whose command, values and input files are unchanged; false turns that off
     #[arg(long, value_name = "SALT", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     cache: Option<CacheSetting>,
@@ -120,8 +122,13 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    pub(crate) fn has_hosts(&self) -> bool {
+        self.hosts.is_given()
+    }
+
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let definition = self.definition()?;
+        self.local |= self.has_hosts();
         if !self.local {
             return Box::pin(self.execute(&definition, None)).await;
         }
@@ -138,7 +145,7 @@ impl Run {
             has_cache: form.uses_cache(),
             has_image: form.steps.values().chain([form]).any(|step| step.image.is_some()),
         };
-        let local = Local::prepare(&mut self.target, &options)?;
+        let local = self.hosts.prepare(&mut self.target, &options)?;
         local.run(Box::pin(self.execute(&definition, Some(&local)))).await
     }
 
@@ -157,6 +164,7 @@ impl Run {
                 Definition::of_flags(form, take(&mut self.command), take(&mut self.source))
             }
         };
+        definition.has_hosts = self.has_hosts();
         let form = &mut definition.form;
         form.name = self.name.clone().or(form.name.take());
         form.strict |= self.warnings.strict;
@@ -194,6 +202,9 @@ impl Run {
         if schedule.is_some() {
             errln!("phalanx: this is a single run; `phalanx schedule apply` creates the file's schedule");
         }
+        if let Some(local) = local {
+            Box::pin(local.start_workers(&self.target, &parts)).await?;
+        }
         if self.dry_run {
             return dry_run::run(&self.target, parts, form.open, self.format.output).await;
         }
@@ -204,8 +215,11 @@ impl Run {
         let items =
             submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;
         if !self.detach {
-            local.inspect(|local| local.is_attached.set(true));
-            return self.attach(&connection, (id, &name), form, directory.as_ref(), &mut interrupts).await;
+            let following = Box::pin(self.attach(&connection, (id, &name), form, directory.as_ref(), &mut interrupts));
+            return match local {
+                Some(local) => local.follow(&connection, id, following).await,
+                None => following.await,
+            };
         }
         self.format.print(&json!({"name": name, "id": id.to_string(), "items": items}), |_| {
             let (what, noun) = match form.steps.len() {
@@ -314,7 +328,7 @@ impl Run {
 
 /// Reads results until the batch ends, or returns the number of a signal. A local batch does not outlive the command,
 /// so it is then cancelled, and its recorded results are still read.
-async fn follow_until_signal(
+pub(super) async fn follow_until_signal(
     reader: &mut Reader<'_>,
     interrupts: &mut Interrupts,
 ) -> Result<Result<Status, Failure>, i32> {
@@ -336,7 +350,12 @@ async fn follow_until_signal(
 }
 
 /// Cancels a batch unless another signal arrives first, and returns the message for the user.
-async fn cancel(connection: &Connection, id: BatchId, name: &str, interrupts: &mut Interrupts) -> String {
+pub(super) async fn cancel(
+    connection: &Connection,
+    id: BatchId,
+    name: &str,
+    interrupts: &mut Interrupts,
+) -> String {
     let is_cancelled = tokio::select! {
         biased;
         response = timeout(CLEANUP_TIMEOUT, connection.call(Request::Change(id, Change::Cancel))) => {

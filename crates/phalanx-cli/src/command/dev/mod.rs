@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use self::data::{DataDirectory, Size};
 use self::nodes::Nodes;
+use super::hosts::{SshArguments, Workers};
 use super::interrupts::Interrupts;
 use super::ui::Dashboard;
 use crate::agent::{current_directory, docker_socket};
@@ -40,10 +41,11 @@ with the environment variables of this command. Other commands find it without f
 resumes its batches and jobs.
 Examples: phalanx dev
           phalanx dev --fresh --controls 3 --workers 2
+          phalanx dev --ssh @hosts.txt --workers 0
           phalanx dev & phalanx status --cluster local-dev --wait 30s")]
 pub(crate) struct Arguments {
-    /// Number of workers [default: as in the last run, or 1]
-    #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(1..=32))]
+    /// Number of workers on this machine [default: as in the last run, or 1]
+    #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(0..=32))]
     workers: Option<u8>,
     /// Number of control nodes; three survive the loss of one [default: as in the last run, or 1]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(1..=7))]
@@ -57,6 +59,8 @@ pub(crate) struct Arguments {
     /// Local port of the dashboard [default: any free port]
     #[arg(long, value_name = "PORT", default_value = "0", hide_default_value = true)]
     port: u16,
+    #[command(flatten)]
+    ssh: SshArguments,
     /// Stop the running development cluster, and wait until it has exited
     #[arg(long, exclusive = true)]
     stop: bool,
@@ -104,6 +108,9 @@ impl Arguments {
     }
 
     async fn serve(self, data: &DataDirectory, sockets: &DevSockets) -> Result<(), Failure> {
+        let (hosts, mut remote) = (self.ssh.hosts()?, None);
+        // Report invalid flags before --fresh deletes anything.
+        self.size(None)?;
         let dashboard = Dashboard::bind(self.port).await?;
         let lock = data.lock().await?;
         data.set_owner(sockets)?;
@@ -121,6 +128,10 @@ impl Arguments {
                 let logs = data.path("*.log");
                 Failure::failed(format!("the cluster did not become ready: see {}", logs.display()))
             })??;
+            if !hosts.is_empty() {
+                let control = Target::at_socket(sockets.socket(&nodes.all[0].name));
+                remote.insert(Workers::start(hosts, control, None, false)?).ready().await?;
+            }
             let banner = banner(&nodes, data, last.is_some(), &link_text(&dashboard, sockets)?)?;
             print(&banner)?;
             nodes.link()?;
@@ -136,11 +147,16 @@ impl Arguments {
             _ = interrupts.next() => Ok(()),
             result = Box::pin(serve) => result,
         };
+        let stop = async {
+            if let Some(remote) = &remote {
+                remote.stop(true).await;
+            }
+            timeout(STOP_TIMEOUT, nodes.stop()).await
+        };
         tokio::select! {
             biased;
             _ = interrupts.next() => errln!("killing the nodes"),
-            () = sleep(STOP_TIMEOUT) => errln!("killing the nodes, which did not stop in time"),
-            () = nodes.stop() => {}
+            stopped = stop => stopped.unwrap_or_else(|_| errln!("killing the nodes, which did not stop in time")),
         }
         result
             .inspect(|()| errln!("the cluster has stopped, and its state is kept for the next `phalanx dev`"))
@@ -155,7 +171,19 @@ impl Arguments {
                 last.controls
             )));
         }
-        Ok(Size { controls, workers: self.workers.or(last.map(|last| last.workers)).unwrap_or(1) })
+        let has_hosts = self.ssh.is_given();
+        let last_workers = last.map(|last| last.workers).filter(|workers| has_hosts || *workers > 0);
+        match self.workers.or(last_workers).unwrap_or(1) {
+            0 if !has_hosts => {
+                Err(Failure::usage("--workers 0 needs --ssh, or no worker would run anything"))
+            }
+            // A control node would redirect a worker to another one, to which the host has no tunnel.
+            _ if has_hosts && controls > 1 => Err(Failure::usage(format!(
+                "--ssh needs a single control node, but the cluster has {controls}: omit --controls, and use a new \
+                 --data-dir if an earlier run had several"
+            ))),
+            workers => Ok(Size { controls, workers }),
+        }
     }
 }
 

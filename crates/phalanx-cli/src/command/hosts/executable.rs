@@ -1,0 +1,43 @@
+//! The executable of this process, which the hosts run as their worker.
+
+use std::fs::File;
+use std::io;
+use std::process::Command;
+
+use crate::command::join_line::shell_word;
+
+/// This path stays valid if an upgrade replaces the executable.
+pub(super) const PATH: &str = "/proc/self/exe";
+
+pub(super) struct Executable {
+    /// The operating system and the architecture, as `uname -sm` prints them.
+    system: String,
+    hash: blake3::Hash,
+    size: u64,
+}
+
+impl Executable {
+    pub(super) fn read() -> io::Result<Self> {
+        let system = Command::new("/bin/sh").args(["-c", "command -p uname -sm"]).output()?.stdout;
+        let mut hasher = blake3::Hasher::new();
+        hasher.update_reader(File::open(PATH)?)?;
+        let system = String::from_utf8_lossy(&system).trim().to_owned();
+        Ok(Self { system, hash: hasher.finalize(), size: hasher.count() })
+    }
+
+    /// Returns the script that runs the executable with `arguments`. With `is_shared`, the host may see this
+    /// machine's files.
+    pub(super) fn script(&self, arguments: &[String], is_shared: bool) -> String {
+        let shared = std::env::current_exe().ok().filter(|_| is_shared).unwrap_or_default();
+        // A startup file of the login shell may consume a line.
+        format!(
+            "\n\n\n{{\nsystem={} hash={:.32} size={} shared={}\nset -- {}\n{}}}\n",
+            shell_word(&self.system),
+            self.hash.to_hex(),
+            self.size,
+            shell_word(&shared.to_string_lossy()),
+            arguments.iter().map(|it| shell_word(it)).collect::<Vec<_>>().join(" "),
+            include_str!("launch.sh"),
+        )
+    }
+}
