@@ -211,6 +211,12 @@ fn run_one(step: &Step, cpu: &CpuLog, workspace: &Workspace) -> Outcome {
         Action::Api => one(crate::api::check(workspace)),
         Action::Run(command) => one(process::run(command, step.lane, cpu, workspace).0),
         Action::Tests(command) => process::evaluate(process::run(command, step.lane, cpu, workspace)),
+        Action::Script(command) => match process::run(command, step.lane, cpu, workspace) {
+            (Ok(()), Tally { passed: 0, .. }) => {
+                return Outcome::Skipped("needs root and real servers".to_owned());
+            }
+            ran => process::evaluate(ran),
+        },
     };
     match result {
         Ok(tally) => Outcome::Passed(tally),
@@ -232,7 +238,7 @@ impl Finished<'_> {
         let cpu = self.cpu.map_or(String::new(), |seconds| format!("{seconds:.1} s CPU"));
         let time = format!("{:>6.1} s {cpu:>13}", self.time.as_secs_f64());
         let count = match &self.step.action {
-            Action::Tests(_) => format!("  {}", self.tally()),
+            Action::Tests(_) | Action::Script(_) => format!("  {}", self.tally()),
             _ => String::new(),
         };
         match &self.outcome {

@@ -78,6 +78,7 @@ pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
         step(Foreground, "nemesis", nemesis(workspace, tools, "--seed 8 --seconds 20")),
         step(Foreground, "nemesis batch", nemesis(workspace, tools, "--workload batch --items 200")),
         step(Foreground, "lab", with_program(workspace, tools.lab_skip_reason, "lab check")),
+        step(Foreground, "machines", machines(workspace, "--ci")),
         step(Foreground, "python", python(tools, "--no-build")),
         // The doctests come first because they release cargo's lock at once, which `test` needs to start.
         step(Background, "doctest", Action::Tests(doctests)),
@@ -125,6 +126,7 @@ pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     steps.push(step(Foreground, "nemesis registers", registers));
     steps.push(step(Foreground, "nemesis batch long", nemesis(workspace, tools, "--workload batch")));
     steps.push(step(Foreground, "lab queue", with_program(workspace, tools.lab_skip_reason, "lab queue")));
+    steps.push(step(Foreground, "machines all", machines(workspace, "")));
     let models = MODELS.map(|name| format!("package({name})")).join(" or ");
     let [.., latest] = RELEASED;
     steps.extend([
@@ -220,6 +222,16 @@ fn with_program(workspace: &Workspace, skip_reason: Option<&str>, task: &str) ->
     let mut command = Command::cargo(&format!("xtask {task} --program"));
     command.arguments.push(workspace.target.join("debug/phalanx").to_string_lossy().into_owned());
     Action::Run(command)
+}
+
+/// Returns the action that tests the executable of the `build` step with real servers, such as Slurm.
+fn machines(workspace: &Workspace, selection: &str) -> Action {
+    let arguments = ["sh", "tests/machines/run.sh"].into_iter().chain(selection.split_whitespace());
+    let path = |name| workspace.target.join(name).display().to_string();
+    Action::Script(Command {
+        arguments: arguments.map(str::to_owned).collect(),
+        env: vec![("PROGRAM", path("debug/phalanx")), ("TOOLS", path("machines"))],
+    })
 }
 
 /// Returns the action that checks the Python package.
@@ -328,7 +340,8 @@ pub(super) mod tests {
     fn cheap_steps_come_first() {
         let names: Vec<String> =
             listed(&ALL).iter().map(|line| line[..line.find(':').unwrap_or(0)].to_owned()).collect();
-        let expected = "fmt,tidy,deny,build,test,nemesis,nemesis batch,lab,python,doctest,clippy,doc,api";
+        let expected =
+            "fmt,tidy,deny,build,test,nemesis,nemesis batch,lab,machines,python,doctest,clippy,doc,api";
         assert_eq!(names.join(","), expected);
     }
 
@@ -387,6 +400,7 @@ pub(super) mod tests {
                 "nemesis",
                 "nemesis",
                 "lab",
+                "machines",
                 "ignored",
                 "ignored",
                 "compat",

@@ -37,6 +37,7 @@ fn process(command: &Command, lane: Lane, cpu: &CpuLog, workspace: &Workspace) -
     let (program, arguments) = match command.arguments.split_first() {
         // `cargo xtask` would wait for the other lane's build, which locks the target directory.
         Some((first, rest)) if first == "xtask" => (workspace.target.join("debug/xtask").into(), rest),
+        Some((first, rest)) if first == "sh" => (first.into(), rest),
         _ => (cargo_program(), &command.arguments[..]),
     };
     let mut process = Process::new(&program);

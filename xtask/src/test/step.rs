@@ -32,11 +32,13 @@ pub(super) enum Action {
     Run(Command),
     /// Runs a command that must succeed, and counts its tests. Running no test is a failure.
     Tests(Command),
+    /// Runs a test script, which skips the tests whose servers it cannot install.
+    Script(Command),
     /// Skips the step for the given reason, such as a missing tool.
     Skip(String),
 }
 
-/// A cargo invocation in the workspace root.
+/// A cargo invocation in the workspace root, or a shell script if the first argument is `sh`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Command {
     pub(super) arguments: Vec<String>,
@@ -64,7 +66,7 @@ impl fmt::Display for Step {
         write!(f, "{}: ", self.name)?;
         match &self.action {
             Action::Api => f.write_str("compare the output of `doc` with the released API"),
-            Action::Run(command) | Action::Tests(command) => command.fmt(f),
+            Action::Run(command) | Action::Tests(command) | Action::Script(command) => command.fmt(f),
             Action::Skip(reason) => write!(f, "SKIP, {reason}"),
         }
     }
@@ -76,7 +78,8 @@ impl fmt::Display for Command {
         for (name, value) in &self.env {
             write!(f, "{name}={value:?} ")?;
         }
-        write!(f, "cargo {}", self.arguments.join(" "))
+        let cargo = if self.arguments.first().is_some_and(|first| first == "sh") { "" } else { "cargo " };
+        write!(f, "{cargo}{}", self.arguments.join(" "))
     }
 }
 

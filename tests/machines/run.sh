@@ -1,0 +1,77 @@
+#!/bin/sh
+# Runs the tests with real servers: run.sh [--ci | PART_OF_A_NAME...]. ../README.md describes how to write one.
+HERE=$(dirname "$(readlink -f "$0")")
+REPOSITORY=$(readlink -f "$HERE/../..")
+PROGRAM=$(readlink -f "${PROGRAM:-$REPOSITORY/target/debug/phalanx}")
+TOOLS=${TOOLS:-$REPOSITORY/target/machines}
+export HERE REPOSITORY TOOLS
+ISOLATE='unshare --net --mount --uts --pid --fork --kill-child --mount-proc'
+[ -x "$PROGRAM" ] || { echo "the executable is missing: build phalanx, or set PROGRAM"; exit 1; }
+
+header() { sed -n "s/^# $1: //p" "$test"; }
+
+is_selected() {
+    [ $# = 0 ] && return
+    [ "$1" = --ci ] && { [ "$(header ci)" = yes ]; return; }
+    for part; do case $name in *"$part"*) return 0 ;; esac; done
+    return 1
+}
+
+# RUNLEVEL keeps the packages from starting their services.
+apt() { DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 apt-get --yes --quiet --no-install-recommends "$@"; }
+install_apt() {
+    dpkg-query -W -f '${Status}' "$1" | grep -q 'ok installed' || apt install "$1" || { apt update && apt install "$1"; }
+}
+install_conda() {
+    ls "$TOOLS/conda/conda-meta/$1"-[0-9]* && return
+    [ -d "$TOOLS/conda" ] && verb=install || verb=create
+    micromamba $verb --yes --prefix "$TOOLS/conda" --channel conda-forge "$1"
+}
+install_pip() {
+    [ -d "$TOOLS/venv" ] || python3 -m venv "$TOOLS/venv"
+    "$TOOLS/venv/bin/python" -m pip install --quiet --disable-pip-version-check "$1"
+}
+
+# Installs the test's packages. Prints the reason if the test cannot run.
+prepare() {
+    $ISOLATE true 2> /dev/null || { echo "cannot create namespaces (run as root)"; return; }
+    for source in apt conda pip; do
+        for package in $(header $source) $([ $source = apt ] && echo iproute2 jq); do
+            install_$source "$package" > /dev/null 2>&1 || { echo "cannot install $package with $source"; return; }
+        done
+    done
+}
+
+run() (
+    # The user `tester` may be unable to reach the executable where it was built.
+    cd "$directory" && mkdir bin && touch bin/phalanx || exit
+    for variable in $(env | sed -nE 's/^((PHALANX|SLURM|SBATCH|XDG)_\w*)=.*/\1/p'); do unset "$variable"; done
+    [ -z "$(header conda)" ] || PATH=$TOOLS/conda/bin:$PATH
+    [ -z "$(header pip)" ] || PATH=$TOOLS/venv/bin:$PATH
+    PATH=$directory/bin:$PATH:/usr/sbin:/sbin timeout --signal KILL 1200 $ISOLATE \
+        sh -c 'mount --bind "$1" bin/phalanx && . "$HERE/servers/common.sh" && . "$0"' "$test" "$PROGRAM"
+)
+
+passed=0 failed=0 skipped=0
+for test in "$HERE"/*_*.sh; do
+    name=$(basename "$test" .sh)
+    is_selected "$@" || continue
+    reason=$(prepare < /dev/null)
+    if [ -n "$reason" ]; then
+        echo "SKIPPED $name: $reason"
+        skipped=$((skipped + 1))
+        continue
+    fi
+    directory=$(mktemp -d "${TMPDIR:-/tmp}/px.XXXXXX") start=$(date +%s)
+    if run < /dev/null; then
+        echo "passed $name in $(($(date +%s) - start)) s"
+        passed=$((passed + 1))
+    else
+        tail -v -n 20 "$directory"/*.log 2> /dev/null
+        echo "FAILED $name"
+        failed=$((failed + 1))
+    fi
+    if [ -n "$KEEP" ]; then echo "kept $directory"; else rm -rf "$directory"; fi
+done
+echo "test result: done. $passed passed; $failed failed; $skipped ignored"
+[ $failed = 0 ] && [ $((passed + skipped)) != 0 ]
