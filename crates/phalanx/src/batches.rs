@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use phalanx_batch::internal::{Backend, BatchService, Principal, ResultStore, Spec};
+use phalanx_batch::internal::{Backend, BatchService, Principal, ResultStore, Spec, Supply};
 use phalanx_batch::{BatchBuilder, Batches};
 use phalanx_jobs::JobClass;
 
@@ -54,7 +54,13 @@ impl Control {
     }
 
     #[doc(hidden)]
-    pub async fn batch_demand(&self) -> Vec<(Spec, u64)> {
+    #[must_use]
+    pub fn batch_supply(&self) -> Supply {
+        self.node.service::<BatchService>().supply()
+    }
+
+    #[doc(hidden)]
+    pub async fn batch_demand(&self) -> Vec<(Spec, Option<u64>)> {
         self.node.service::<BatchService>().demand().await
     }
 }

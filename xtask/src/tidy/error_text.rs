@@ -27,6 +27,7 @@ type Foreign = (&'static str, &'static [&'static str], &'static str);
 
 /// Text from other programs, which offer no code in its place.
 const FOREIGN: &[Foreign] = &[
+    ("phalanx-cli/src/agent/provision/slurm/shape.rs", &["sbatch: ", "processors", "in partition"], "Slurm"),
     ("phalanx-cli/src/command/man.rs", &[".SH EXTRA"], "clap_mangen"),
     ("phalanx-cli/src/command/topic/transfer.rs", &[" at line "], "serde_json"),
     ("phalanx-discovery/src/etcd/gateway.rs", &["message.", "(sign)", "404 page"], "etcd and rustls"),

@@ -22,7 +22,7 @@ use crate::artifact::{Artifacts, JobTables};
 use crate::backend::{Backend, Identity, Principal, Request, Response};
 use crate::catalog::Catalog;
 use crate::client::Batches;
-use crate::engine::{Schedulers, start_runner};
+use crate::engine::{Schedulers, Supply, start_runner};
 use crate::error::BatchError;
 use crate::files::{Courier, Files, Peers};
 use crate::model::{BatchState, Spec};
@@ -95,19 +95,25 @@ impl BatchService {
         Arc::new(LocalBackend { session, spawn: self.0.spawn.clone() })
     }
 
-    /// Returns the number of items that wait for resources, for each batch of the cluster that has any. Leaves out
-    /// batches whose scheduler does not respond, because their items may be running.
-    pub async fn demand(&self) -> Vec<(Spec, u64)> {
+    /// Returns the handle through which a provisioner describes its workers.
+    #[must_use]
+    pub fn supply(&self) -> Supply {
+        self.0.parts.schedulers.supply.clone()
+    }
+
+    /// Returns the number of items that wait for resources, for each batch of the cluster that has any. The number is
+    /// unknown if the batch's scheduler does not respond.
+    pub async fn demand(&self) -> Vec<(Spec, Option<u64>)> {
         let Parts { catalog, schedulers, .. } = &self.0.parts;
         let batches = catalog.select(|entry| entry.state() == BatchState::Running && entry.unfinished() > 0);
         let mut queries = Vec::new();
         for (id, stored) in batches {
             queries.push(async move {
-                let activity = schedulers.activity(id).await.filter(|it| !it.is_held())?;
-                let running: u64 = activity.running.into_values().map(u64::from).sum();
                 let (spec, unfinished) = (&stored.entry.header.spec, stored.entry.unfinished());
+                let Some(activity) = schedulers.activity(id).await else { return Some((spec.clone(), None)) };
+                let running: u64 = activity.running.values().copied().map(u64::from).sum();
                 let wanted = unfinished.min(spec.max_running.map_or(u64::MAX, u64::from));
-                (wanted > running).then(|| (spec.clone(), wanted - running))
+                (wanted > running && !activity.is_held()).then(|| (spec.clone(), Some(wanted - running)))
             });
         }
         stream::iter(queries).buffered(QUERIES).collect::<Vec<_>>().await.into_iter().flatten().collect()

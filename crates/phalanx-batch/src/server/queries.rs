@@ -89,7 +89,10 @@ impl Session {
             BatchState::Waiting | BatchState::Paused if stored.entry.gate.is_waiting => {
                 Some(self.parts.schedulers.idle_activity(wait_reason(&spec)))
             }
-            BatchState::Running | BatchState::Paused => self.parts.schedulers.activity(id).await,
+            BatchState::Running | BatchState::Paused => {
+                let schedulers = &self.parts.schedulers;
+                schedulers.activity(id).await.map(|activity| schedulers.supply.explain(&spec, activity))
+            }
             _ => None,
         };
         Status {

@@ -46,7 +46,10 @@ pub(crate) use key::KEYS;
 pub(crate) use layers::Layers;
 pub(crate) use log::Log;
 pub(crate) use mqtt::{Mqtt as MqttSettings, MqttTls as MqttTlsSettings};
-pub(crate) use provision::{Limits as ProvisionLimits, Provision};
+pub(crate) use provision::{
+    Limits as ProvisionLimits, Programs as ProvisionPrograms, ProviderSettings, Provision, SlurmOptions,
+    SlurmSettings,
+};
 pub(crate) use settings::ServiceSettings;
 pub(crate) use settings::{Preset, Settings};
 pub(crate) use source::Source;

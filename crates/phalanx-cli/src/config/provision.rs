@@ -1,7 +1,7 @@
-//! The autoscaling settings: the programs with which a control node starts and stops workers, and the limits
-//! on their number.
+//! The autoscaling settings: how a control node starts and stops workers, and the limits on their number.
 
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 use phalanx::{NodeId, Role};
@@ -11,13 +11,68 @@ use super::settings::Reader;
 /// Settings for provisioning workers on demand.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Provision {
+    pub(crate) provider: ProviderSettings,
+    /// The name prefix of provisioned workers.
+    pub(crate) prefix: String,
+    pub(crate) limits: Limits,
+    /// Whether `advertise` is set.
+    pub(crate) is_advertised: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ProviderSettings {
+    Programs(Programs),
+    Slurm(SlurmSettings),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Programs {
     /// The program that starts the worker named in `PHALANX_NODE`.
     pub(crate) start: PathBuf,
     /// The program that stops the worker named in `PHALANX_NODE`.
     pub(crate) stop: PathBuf,
-    /// The name prefix of provisioned workers.
-    pub(crate) prefix: String,
-    pub(crate) limits: Limits,
+    /// The program that lists the machines.
+    pub(crate) status: Option<PathBuf>,
+    /// Whether `start` runs `phalanx worker`, and needs a join token.
+    pub(crate) is_temporary: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SlurmSettings {
+    pub(crate) options: SlurmOptions,
+    /// The absolute path of the directory for the join token and the logs.
+    pub(crate) directory: PathBuf,
+}
+
+/// The options for `sbatch`. White space separates words unless it is in quotes, and nothing is expanded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SlurmOptions {
+    pub(crate) text: String,
+    pub(crate) words: Vec<String>,
+}
+
+impl FromStr for SlurmOptions {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+        for character in text.chars().chain([' ']) {
+            match (quote, character) {
+                (None, '\'' | '"') => (quote, word) = (Some(character), word.or(Some(String::new()))),
+                (None, _) if character.is_whitespace() => words.extend(word.take()),
+                _ if quote == Some(character) => quote = None,
+                _ => word.get_or_insert_default().push(character),
+            }
+        }
+        let submits_nothing = ["--test-only", "--help", "-h", "--usage", "--version", "-V"];
+        if quote.is_some() {
+            Err("a quote is not closed")
+        } else if words.is_empty() || words.iter().any(|word| submits_nothing.contains(&word.as_str())) {
+            Err("give the sbatch options of a job, such as '--time 4:00:00 -c 32'")
+        } else {
+            Ok(Self { text: text.to_owned(), words })
+        }
+    }
 }
 
 /// The minimum and maximum number of provisioned workers, and how long one may be idle before it is stopped.
@@ -32,36 +87,25 @@ pub(crate) struct Limits {
 /// check that the full names are not too long.
 const SAMPLE_SUFFIX: &str = "-00000000";
 
-/// Reads the provisioning settings. Returns `None` if neither program is set, which is the default.
+const OPTIONS: &str = "provision.slurm.options";
+const DIRECTORY: &str = "provision.slurm.directory";
+
+/// Reads the provisioning settings. Returns `None` if no provider is set, which is the default.
 pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Option<Provision> {
-    let [start, stop]: [Option<PathBuf>; 2] =
-        ["provision.start", "provision.stop"].map(|key| reader.one(key));
     let (min, max) = (reader.one_or("provision.min", 0), reader.one_or("provision.max", 0));
     let idle = reader.duration("provision.idle");
     let prefix = reader.one_or("provision.prefix", String::new());
-    let (start, stop) = match (start, stop) {
-        (None, None) => return None,
-        (Some(start), Some(stop)) => (start, stop),
-        (start, _) => {
-            let (given, missing) = if start.is_some() {
-                ("provision.start", "provision.stop")
-            } else {
-                ("provision.stop", "provision.start")
-            };
-            reader.add_error(
-                given,
-                format!(
-                    "{given}: requires {missing}, because provisioned workers must be both started and \
-                     stopped"
-                ),
-            );
+    let (key, provider) = match (read_programs(reader), read_slurm(reader)) {
+        (Some(_), Some(_)) => {
+            reader.add_error(OPTIONS, format!("{OPTIONS}: conflicts with provision.start; remove one"));
             return None;
         }
+        (Some(programs), None) => ("provision.start", ProviderSettings::Programs(programs)),
+        (None, slurm) => (OPTIONS, ProviderSettings::Slurm(slurm?)),
     };
     if role != Role::Control {
-        let message =
-            "provision.start: only control nodes provision workers: set it on a control node".to_owned();
-        reader.add_error("provision.start", message);
+        reader
+            .add_error(key, format!("{key}: only control nodes provision workers: set it on a control node"));
     }
     if min > max {
         reader.add_error("provision.min", format!("provision.min: {min} is more than provision.max ({max})"));
@@ -72,7 +116,39 @@ pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Option<Provision> {
         );
         reader.add_error("provision.prefix", message);
     }
-    Some(Provision { start, stop, prefix, limits: Limits { min, max, idle } })
+    let is_advertised = reader.layers.given("advertise").is_some_and(|given| !given.values.is_empty());
+    Some(Provision { provider, prefix, limits: Limits { min, max, idle }, is_advertised })
+}
+
+fn read_programs(reader: &mut Reader<'_>) -> Option<Programs> {
+    let [start, stop, status]: [Option<PathBuf>; 3] =
+        ["provision.start", "provision.stop", "provision.status"].map(|key| reader.one(key));
+    let is_temporary = reader.one_or("provision.temporary", false);
+    let (given, missing) = match (start, stop) {
+        (Some(start), Some(stop)) => return Some(Programs { start, stop, status, is_temporary }),
+        (Some(_), None) => ("provision.start", "provision.stop"),
+        (None, Some(_)) => ("provision.stop", "provision.start"),
+        (None, None) if status.is_some() => ("provision.status", "provision.start and provision.stop"),
+        (None, None) if is_temporary => ("provision.temporary", "provision.start and provision.stop"),
+        (None, None) => return None,
+    };
+    let reason = "because provisioned workers must be both started and stopped";
+    reader.add_error(given, format!("{given}: requires {missing}, {reason}"));
+    None
+}
+
+fn read_slurm(reader: &mut Reader<'_>) -> Option<SlurmSettings> {
+    let directory: Option<PathBuf> = reader.one(DIRECTORY);
+    if directory.is_some() && reader.layers.given(OPTIONS).is_none() {
+        reader.add_error(DIRECTORY, format!("{DIRECTORY}: requires {OPTIONS}"));
+    }
+    let options = reader.one(OPTIONS)?;
+    let directory = directory.or_else(|| Some(reader.one::<PathBuf>("data-dir")?.join("slurm")));
+    let directory = directory.and_then(|directory| std::path::absolute(directory).ok());
+    if directory.is_none() {
+        reader.add_error(OPTIONS, format!("{OPTIONS}: requires data-dir or {DIRECTORY}"));
+    }
+    Some(SlurmSettings { options, directory: directory? })
 }
 
 #[cfg(test)]
@@ -91,6 +167,14 @@ mod tests {
         }
         let settings = Settings::read(&layers, Some(Path::new("/run")));
         settings.map(|settings| settings.provision).map_err(|errors| errors[0].to_string())
+    }
+
+    #[test]
+    fn slurm_options_are_split_without_expansion() {
+        let options: SlurmOptions = r#" -c 2 --comment="it's $(id)" -C 'a|b' '' "#.parse().unwrap();
+        assert_eq!(options.words, ["-c", "2", "--comment=it's $(id)", "-C", "a|b", ""]);
+        assert!(read(&[(OPTIONS, "-C 'a")]).unwrap_err().contains("not closed"));
+        assert!(read(&[(OPTIONS, "-c 2")]).unwrap_err().contains("requires data-dir"));
     }
 
     #[test]

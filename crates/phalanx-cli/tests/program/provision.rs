@@ -116,6 +116,25 @@ fn scale_down_moves_replicas_first_and_ignores_per_node_jobs() {
 }
 
 #[test]
+fn a_batch_that_only_a_future_worker_fits_waits_with_the_reason_of_the_provider() {
+    let env = TestEnv::new();
+    let status = env.path("status");
+    fs::write(&status, "#!/bin/sh\ncat \"${0%/*}\"/machines\n").unwrap();
+    fs::set_permissions(&status, fs::Permissions::from_mode(0o755)).unwrap();
+    let start = "#!/bin/sh\necho $PHALANX_NODE pending sold out >> 'PLACE'/machines\n";
+    let root = env.path("");
+    let small = ["--drivers.process.programs", "echo", "--drivers.process.roots", root.to_str().unwrap()];
+    let flags = ["--resources", "cores=1", "--provision.status", status.to_str().unwrap()];
+    let control = control(&env, [start, STOP], &[small, flags].concat());
+    control
+        .cli(&["batch", "run", "-d", "--name=b", "--cores=8", "--range=1..2", "--", "echo", "{}"])
+        .exits_with(0);
+    within(PROVISION_TIMEOUT, "the reason is shown", || {
+        control.cli(&["batch", "describe", "b"]).out.contains("sold out").then_some(())
+    });
+}
+
+#[test]
 fn the_output_of_a_failed_start_is_shown_and_the_machine_is_cleaned_up() {
     let env = TestEnv::new();
     let start = "#!/bin/sh\nyes noise | head -c 300000\nprintf 'the \\033quota is used up\\n' >&2\nexit 7\n";

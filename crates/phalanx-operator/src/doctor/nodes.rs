@@ -33,7 +33,7 @@ pub(super) fn notices(facts: &Facts) -> Vec<Finding> {
                  latest changes will be lost."
             }
             "provisioning" => {
-                "Fix the programs in `provision.start` and `provision.stop`; they are retried. To \
+                "Fix the programs or the Slurm options in `[provision]`; failures are retried. To \
                  abandon a disconnected machine, run `phalanx node forget`."
             }
             "name-twice" => "Give each node a unique name.",

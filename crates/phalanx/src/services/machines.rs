@@ -13,6 +13,9 @@ pub(super) const TABLE: RecordTable = RecordTable::new("machines");
 /// name.
 const LAST_ADDITION: &str = "#";
 
+/// A record with which the provisioner reports to the other control nodes why it has no further workers.
+const DELAY: &str = "#delay";
+
 /// A handle to the recorded machines.
 pub struct MachineTable(Records);
 
@@ -45,6 +48,19 @@ impl MachineTable {
             ))
         };
         self.0.update(prepare).await
+    }
+
+    /// Returns this node's copy of the provisioner's report, which is empty if there is none.
+    pub fn delay(&self) -> Bytes {
+        self.0.get(TABLE, DELAY).map(|record| record.value).unwrap_or_default()
+    }
+
+    /// Replaces the provisioner's report, if it has changed.
+    pub async fn set_delay(&self, report: Bytes) -> Result<(), RecordError> {
+        if report == self.delay() {
+            return Ok(());
+        }
+        self.0.commit(Write::new().put(TABLE, DELAY, report)).await.map(drop)
     }
 
     /// Removes the record of a machine that no longer exists.

@@ -7,12 +7,17 @@
 
 mod plan;
 mod program;
+mod provider;
+mod slurm;
 mod survey;
+mod token;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use phalanx::{Control, Entropy, NodeId, NodeSummary, OperatorRole, Permissions, SystemEntropy};
+use phalanx_batch::internal::FutureWorkers;
+use phalanx_operator::api::Context;
 use phalanx_operator::forms::ApiError;
 use phalanx_operator::forms::leaving::{DrainKind, Leaving};
 use phalanx_operator::{Door, Visitor};
@@ -20,12 +25,23 @@ use serde_json::json;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::config::Provision;
-use plan::{Order, Plan};
+use crate::config::{ProviderSettings, Provision};
+use plan::{Order, Plan, Snapshot, Traits};
 use program::FailureKind;
+use provider::Provider;
+pub(crate) use slurm::Shape as SlurmShape;
+use slurm::Slurm;
+use token::Tokens;
 
 /// Interval between surveys, in which the provisioner reads the state of the cluster's workers and jobs.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The interval and the maximum number of the extra surveys that look for a batch which was just admitted.
+const EAGER_INTERVAL: Duration = Duration::from_millis(100);
+const EAGER_SURVEYS: u32 = 20;
+
+/// Interval between queries of the provider, while the same workers are absent.
+const STATUS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The timeout for draining an idle worker. During the drain, the worker refuses tasks while its replicas
 /// move to other workers. Unfinished transfers continue after the timeout, so that a later drain succeeds.
@@ -36,8 +52,18 @@ const EVENT: &str = "phalanx.provision";
 
 struct Provisioner {
     control: Control,
-    provision: Provision,
-    cluster: String,
+    provider: Provider,
+    traits: Traits,
+    tokens: Tokens,
+    future: FutureWorkers,
+    max: usize,
+    /// When the provider was last queried, and about which workers.
+    queried: Option<(Instant, BTreeSet<NodeId>)>,
+    query_error: Option<String>,
+    /// When to check the Slurm options next, and why the last check has failed.
+    check_at: Instant,
+    check_error: Option<String>,
+    eager_surveys: u32,
     plan: Plan,
     is_acting: bool,
     drains: JoinSet<(NodeId, Result<(), ApiError>)>,
@@ -51,10 +77,9 @@ pub(super) async fn run(control: Control, provision: Provision, cluster: String)
     let mut forgotten = control.subscribe_forgotten();
     let mut surveys = interval(SURVEY_INTERVAL);
     surveys.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (plan, drains, draining) = (Plan::new(provision.limits), JoinSet::new(), BTreeMap::new());
-    let gone = BTreeSet::new();
-    let mut this =
-        Provisioner { control, provision, cluster, plan, is_acting: false, drains, draining, gone };
+    let supply = control.batch_supply();
+    let mut this = Provisioner::new(control, provision, cluster);
+    this.publish();
     loop {
         tokio::select! {
             biased;
@@ -64,9 +89,20 @@ pub(super) async fn run(control: Control, provision: Provision, cluster: String)
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 Err(_) => {}
             },
-            _ = surveys.tick() => this.run_survey().await,
+            _ = surveys.tick() => {
+                this.check_options().await;
+                Box::pin(this.run_survey()).await;
+                if this.eager_surveys > 0 {
+                    this.eager_surveys -= 1;
+                    surveys.reset_after(EAGER_INTERVAL);
+                }
+            }
+            () = supply.wanted() => if this.eager_surveys == 0 && !this.plan.has_batches() {
+                this.eager_surveys = EAGER_SURVEYS;
+                surveys.reset_after(EAGER_INTERVAL);
+            },
         }
-        this.control.set_provisioning_notice(this.plan.problems().filter(|_| this.is_acting));
+        this.publish();
     }
 }
 
@@ -75,6 +111,92 @@ fn now() -> std::time::Instant {
 }
 
 impl Provisioner {
+    fn new(control: Control, provision: Provision, cluster: String) -> Self {
+        let Provision { provider, prefix, limits, is_advertised } = provision;
+        let (has_status, is_temporary, provider) = match provider {
+            ProviderSettings::Programs(programs) => {
+                (programs.status.is_some(), programs.is_temporary, Provider::Programs { programs, cluster })
+            }
+            ProviderSettings::Slurm(slurm) => {
+                (true, true, Provider::Slurm(Box::new(Slurm::new(slurm, limits))))
+            }
+        };
+        let traits = Traits { has_status, is_temporary };
+        Self {
+            tokens: Tokens { control: control.clone(), is_advertised },
+            control,
+            provider,
+            traits,
+            future: FutureWorkers { prefix, ..FutureWorkers::default() },
+            max: limits.max,
+            queried: None,
+            query_error: None,
+            check_at: Instant::now(),
+            check_error: None,
+            eager_surveys: 0,
+            plan: Plan::new(limits, traits),
+            is_acting: false,
+            drains: JoinSet::new(),
+            draining: BTreeMap::new(),
+            gone: BTreeSet::new(),
+        }
+    }
+
+    /// Updates the node's notice, and what its batch service knows about future workers.
+    fn publish(&mut self) {
+        let problems = self.plan.problems().or(self.query_error.clone()).filter(|_| self.is_acting);
+        self.control.set_provisioning_notice(problems.or(self.check_error.clone()));
+        self.future.delay = serde_json::from_slice(&self.control.machines().delay()).ok();
+        if self.max > 0 {
+            self.control.batch_supply().set(self.future.clone());
+        }
+    }
+
+    /// Learns the size of a worker from Slurm. Every control node needs it, because each admits batches.
+    async fn check_options(&mut self) {
+        let Provider::Slurm(slurm) = &mut self.provider else { return };
+        if slurm.shape.is_some() || self.check_at <= Instant::now() {
+            let shape = slurm.check().await;
+            self.check_at = Instant::now() + STATUS_INTERVAL;
+            self.check_error = shape.as_ref().err().map(ToString::to_string);
+            if let Ok(shape) = shape {
+                (self.future.time_limit, self.future.size) = (shape.time_for_items(), shape.size);
+            }
+            self.publish();
+        }
+    }
+
+    /// Adds the provider's status of the machines whose workers are not connected, if a query is due.
+    async fn query_provider(&mut self, seen: &mut Snapshot) {
+        let absent: BTreeSet<_> =
+            seen.recorded.iter().filter(|it| !seen.workers.contains_key(*it)).cloned().collect();
+        if absent.is_empty() {
+            (self.queried, self.query_error) = (None, None);
+            return;
+        }
+        if let Some((at, workers)) = &mut self.queried {
+            workers.retain(|worker| absent.contains(worker));
+            if at.elapsed() < STATUS_INTERVAL && *workers == absent {
+                return;
+            }
+        }
+        let status = self.provider.status(&absent, &self.tokens).await;
+        let error = status.as_ref().err().map(|error| format!("cannot query the machines: {error}"));
+        if let (Some(error), None) = (&error, &self.query_error) {
+            tracing::warn!("{error}");
+        }
+        (self.queried, self.query_error) = (Some((Instant::now(), absent)), error);
+        seen.status = status.unwrap_or_default();
+    }
+
+    /// Records why further workers are delayed, so that every control node can explain a batch's wait.
+    async fn record_delay(&self) {
+        let report = self.plan.delay(now()).and_then(|delay| serde_json::to_vec(&delay).ok());
+        if let Err(error) = self.control.machines().set_delay(report.unwrap_or_default().into()).await {
+            tracing::debug!(%error, "cannot record why workers are delayed");
+        }
+    }
+
     /// Returns whether this control node is responsible for starting and stopping worker machines. It must be
     /// ready, be in the majority, and be the node chosen for this work.
     fn is_responsible(&self) -> bool {
@@ -127,9 +249,16 @@ impl Provisioner {
         if !is_recorded || !self.catch_up().await {
             return;
         }
-        let prefix = &self.provision.prefix;
-        let Some((seen, nodes)) = survey::survey(&self.control, prefix).await else { return };
-        let orders = self.plan.handle_snapshot(now(), &seen, || new_name(prefix));
+        let Some((mut seen, nodes)) = survey::survey(&self.control, &self.future).await else { return };
+        if !seen.batches.is_empty() || seen.waiting > 0 {
+            self.eager_surveys = 0;
+        }
+        self.query_provider(&mut seen).await;
+        let known = self.plan.problems();
+        let orders = self.plan.handle_snapshot(now(), &seen, || new_name(&self.future.prefix));
+        if let Some(problems) = self.plan.problems().filter(|problems| Some(problems) != known.as_ref()) {
+            tracing::warn!("{problems}");
+        }
         let cancelled = self.draining.extract_if(.., |worker, _| !self.plan.is_draining(worker));
         cancelled.for_each(|(_, drain)| drain.abort());
         for order in orders {
@@ -143,12 +272,13 @@ impl Provisioner {
                 Order::Forget(worker) => drop(self.control.forget(&worker).await),
             }
         }
+        self.record_delay().await;
     }
 
     /// Records a machine, and then starts it.
     async fn start(&mut self, worker: &NodeId) {
-        let (machines, Provision { prefix, limits, .. }) = (self.control.machines(), &self.provision);
-        match machines.add(worker, limits.max, |other| survey::is_ours(other, prefix)).await {
+        let added = self.control.machines().add(worker, self.max, |other| self.future.includes(other)).await;
+        match added {
             Ok(true) => self.run_start(worker).await,
             // Another control node has just started a machine.
             Ok(false) => return self.plan.handle_removed(worker),
@@ -164,18 +294,20 @@ impl Provisioner {
     }
 
     async fn run_start(&mut self, worker: &NodeId) {
-        let outcome = program::run(&self.provision.start, worker, &self.cluster).await;
+        let outcome = self.provider.start(worker, &self.tokens).await;
         self.report(worker, "start", &outcome);
         let Err(failure) = outcome else { return };
+        let mut may_exist = failure.kind == FailureKind::Unknown;
         if failure.kind == FailureKind::Exited {
             // Run `stop` to clean up, because `start` may have created the machine before it failed. Usually
             // no machine exists, and `stop` fails too.
-            if let Err(error) = program::run(&self.provision.stop, worker, &self.cluster).await {
+            if let Err(error) = self.provider.stop(worker).await {
                 tracing::debug!(%worker, %error, "cannot clean up after a failed start");
+                may_exist = self.traits.has_status;
             }
         }
         self.plan.handle_start_failed(now(), worker, &failure.to_string());
-        if failure.kind != FailureKind::Unknown {
+        if !may_exist {
             self.plan.handle_removed(worker);
         }
     }
@@ -233,6 +365,10 @@ impl Provisioner {
             .all(|node| node.node != *worker || !node.status.runs_requests())
         {
             self.stop(worker).await;
+            // This removes the worker's credential, and lets its items run again at once.
+            if self.traits.is_temporary && self.plan.has_ended(worker) {
+                self.control.forget(worker).await;
+            }
         }
     }
 
@@ -245,7 +381,7 @@ impl Provisioner {
             }
             return;
         }
-        let outcome = program::run(&self.provision.stop, worker, &self.cluster).await;
+        let outcome = self.provider.stop(worker).await;
         self.report(worker, "end", &outcome);
         match outcome {
             Ok(()) => self.plan.handle_stopped(now(), worker),
@@ -272,8 +408,11 @@ impl Provisioner {
 /// Creates the operation that drains a worker. `phalanx node drain` uses the same operation, so the same
 /// safety checks apply.
 async fn drain_operation(control: &Control, worker: &NodeId) -> Result<Leaving, ApiError> {
-    let cx = Door::new(control).context(&Visitor::new("provision", Permissions::new(OperatorRole::Admin)));
-    Ok(Leaving::new(cx, worker).await?.with_kind(DrainKind::ScaleDown))
+    Ok(Leaving::new(context(control), worker).await?.with_kind(DrainKind::ScaleDown))
+}
+
+fn context(control: &Control) -> Context {
+    Door::new(control).context(&Visitor::new("provision", Permissions::new(OperatorRole::Admin)))
 }
 
 /// Generates a random name for a new worker.

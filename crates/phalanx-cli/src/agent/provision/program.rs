@@ -1,12 +1,12 @@
-//! Runs the operator's `start` and `stop` programs, and captures the end of their output.
+//! Runs a provider's programs, and captures the end of their output.
 
+use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{fmt, io};
 
-use phalanx::NodeId;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{Instant, interval};
 
@@ -14,10 +14,16 @@ use tokio::time::{Instant, interval};
 /// it.
 const RUN_MAX: Duration = Duration::from_secs(60);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Number of bytes kept from the end of a program's output.
-const OUTPUT_MAX: usize = 1_024;
+/// How long to wait for the end of the output, which a background process may keep open.
+const OUTPUT_WAIT: Duration = Duration::from_millis(100);
+
+/// Number of bytes that an error shows from the end of a program's output.
+pub(super) const OUTPUT_MAX: usize = 1_024;
+
+/// Number of bytes kept from the end of each output stream.
+const STREAM_MAX: usize = 1 << 20;
 
 /// The failure of a provisioning program.
 #[derive(Debug)]
@@ -39,6 +45,13 @@ pub(super) enum FailureKind {
     Unknown,
 }
 
+impl Failure {
+    /// Returns a failure that has changed no machine.
+    pub(super) fn not_run(summary: String) -> Self {
+        Self { kind: FailureKind::NotRun, summary, output: String::new() }
+    }
+}
+
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.output.as_str() {
@@ -48,47 +61,75 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Runs a provisioning program for a worker. The agent's own `PHALANX_*` environment variables are withheld,
-/// because they may include the secret.
-pub(super) async fn run(program: &Path, worker: &NodeId, cluster: &str) -> Result<(), Failure> {
-    let mut command = Command::new(program);
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PHALANX_")) {
-        command.env_remove(name);
+/// The output of a program that has succeeded.
+pub(super) struct Printed {
+    stdout: String,
+    pub(super) stderr: String,
+}
+
+impl Printed {
+    pub(super) fn complete_stdout(&self) -> Result<&str, Failure> {
+        match self.stdout.len() < STREAM_MAX {
+            true => Ok(&self.stdout),
+            false => Err(Failure::not_run(format!("the program printed {STREAM_MAX} bytes or more"))),
+        }
     }
-    command
-        .env("PHALANX_NODE", worker.as_str())
-        .env("PHALANX_CLUSTER", cluster)
-        .env("PHALANX_ROLE", "worker");
+}
+
+/// Returns a command without the agent's own `PHALANX_*` environment variables, which may include the secret.
+pub(super) fn command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    withhold(&mut command, &["PHALANX_"]);
     // In its own process group the program survives a hangup of the agent's terminal.
-    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).process_group(0);
-    // `command` holds the pipe's write end, so it must be dropped before the end of the output can be seen.
-    let spawn = move || {
-        let (reader, writer) = io::pipe()?;
-        let output = Output { pipe: Some(Receiver::from_owned_fd(reader.into())?), tail: Vec::new() };
-        let mut command = command;
-        io::Result::Ok((command.stdout(writer.try_clone()?).stderr(writer).spawn()?, output))
-    };
-    let (mut child, mut output) = spawn().map_err(|error| Failure {
-        kind: FailureKind::NotRun,
-        summary: match std::env::current_dir() {
+    command.env_remove("NOTIFY_SOCKET").process_group(0);
+    command
+}
+
+/// Removes the inherited environment variables that have one of the `prefixes`.
+pub(super) fn withhold(command: &mut Command, prefixes: &[&str]) {
+    for (name, _) in std::env::vars_os() {
+        if prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+}
+
+pub(super) fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ").split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Consumes `command`, because it holds the pipes' write ends, which would hide the end of the output.
+fn spawn(mut command: Command, input: &str) -> io::Result<(Child, Output, Output)> {
+    let (stdin, mut writer) = io::pipe()?;
+    writer.write_all(input.as_bytes())?;
+    let ((stdout, out), (stderr, err)) = (Output::new()?, Output::new()?);
+    Ok((command.stdin(stdin).stdout(out).stderr(err).spawn()?, stdout, stderr))
+}
+
+/// Runs a program. Its `input` must fit into a pipe.
+pub(super) async fn run(command: Command, input: &str) -> Result<Printed, Failure> {
+    let program = Path::new(command.get_program()).to_owned();
+    let (mut child, mut stdout, mut stderr) = spawn(command, input).map_err(|error| {
+        Failure::not_run(match std::env::current_dir() {
             Ok(base) if program.is_relative() && program.components().count() > 1 => {
                 format!("cannot run {}, which is relative to {}: {error}", program.display(), base.display())
             }
             _ => format!("cannot run {}: {error}", program.display()),
-        },
-        output: String::new(),
+        })
     })?;
+    let name = program.file_name().unwrap_or_default().to_string_lossy();
     let (deadline, mut polls) = (Instant::now() + RUN_MAX, interval(POLL_INTERVAL));
     let outcome = loop {
         tokio::select! {
             biased;
             _ = polls.tick() => {}
-            () = output.read() => continue,
+            () = stdout.read() => continue,
+            () = stderr.read() => continue,
         }
         match child.try_wait() {
             Ok(Some(status)) if status.success() => break Ok(()),
             Ok(Some(status)) => {
-                break Err((FailureKind::Exited, format!("the program failed with {status}")));
+                break Err((FailureKind::Exited, format!("the program {name} failed with {status}")));
             }
             Ok(None) if Instant::now() < deadline => {}
             Ok(None) => {
@@ -97,17 +138,20 @@ pub(super) async fn run(program: &Path, worker: &NodeId, cluster: &str) -> Resul
                 let _ = child.wait();
                 break Err((
                     FailureKind::Unknown,
-                    format!("the program did not exit within {} seconds", RUN_MAX.as_secs()),
+                    format!("the program {name} did not exit within {} seconds", RUN_MAX.as_secs()),
                 ));
             }
             Err(error) => break Err((FailureKind::Unknown, error.to_string())),
         }
     };
-    let output = output.finish().await;
-    outcome.map_err(|(kind, summary)| Failure { kind, summary, output })
+    let (stdout, stderr) = (stdout.finish().await, stderr.finish().await);
+    let Err((kind, summary)) = outcome else { return Ok(Printed { stdout, stderr }) };
+    let output = format!("{stdout} {stderr}").into_bytes();
+    let output = one_line(&String::from_utf8_lossy(&output[output.len().saturating_sub(OUTPUT_MAX)..]));
+    Err(Failure { kind, summary, output })
 }
 
-/// Collects the last `OUTPUT_MAX` bytes of a program's output.
+/// Collects the last `STREAM_MAX` bytes of an output stream.
 struct Output {
     /// The read end of the output pipe, or `None` once every writer has closed it.
     pipe: Option<Receiver>,
@@ -115,16 +159,21 @@ struct Output {
 }
 
 impl Output {
+    fn new() -> io::Result<(Self, io::PipeWriter)> {
+        let (reader, writer) = io::pipe()?;
+        Ok((Self { pipe: Some(Receiver::from_owned_fd(reader.into())?), tail: Vec::new() }, writer))
+    }
+
     /// Reads one chunk of output. Stays pending forever after the end of the output. Cancellation safe.
     async fn read(&mut self) {
         use tokio::io::AsyncReadExt;
         let Some(pipe) = &mut self.pipe else { return std::future::pending().await };
-        let mut buffer = [0; 4_096];
+        let mut buffer = vec![0; 1 << 16];
         match pipe.read(&mut buffer).await {
             Ok(0) | Err(_) => self.pipe = None,
             Ok(count) => {
                 self.tail.extend(&buffer[..count]);
-                self.tail.drain(..self.tail.len().saturating_sub(OUTPUT_MAX));
+                self.tail.drain(..self.tail.len().saturating_sub(STREAM_MAX));
             }
         }
     }
@@ -136,13 +185,12 @@ impl Output {
                 self.read().await;
             }
         };
-        let _ = tokio::time::timeout(POLL_INTERVAL, rest).await;
+        let _ = tokio::time::timeout(OUTPUT_WAIT, rest).await;
         if let Some(Err(error)) = self.pipe.map(discard) {
             tracing::warn!(%error, "cannot run `cat`: background processes of a provisioning program can no longer write \
                  to their output");
         }
-        let text = String::from_utf8_lossy(&self.tail).replace(char::is_control, " ");
-        text.split_whitespace().collect::<Vec<_>>().join(" ")
+        String::from_utf8_lossy(&self.tail).into_owned()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Reads the cluster state that the provisioner needs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
 use phalanx::{Control, Count, InstanceRecord, InstanceState, Job, NodeId, NodeStatus, NodeSummary};
+use phalanx_batch::internal::FutureWorkers;
 use phalanx_data::SetName;
 use phalanx_operator::forms::leaving::{DrainKind, is_per_node, stores_replicas};
 
@@ -14,7 +15,10 @@ const QUERIES_MAX: usize = 32;
 
 /// Surveys the cluster, and returns a snapshot and the list of all workers. Returns `None` if a live control
 /// node does not respond, because its workers would appear lost.
-pub(super) async fn survey(control: &Control, prefix: &str) -> Option<(Snapshot, Vec<NodeSummary>)> {
+pub(super) async fn survey(
+    control: &Control,
+    future: &FutureWorkers,
+) -> Option<(Snapshot, Vec<NodeSummary>)> {
     let nodes = control.nodes().await;
     if nodes.silent.iter().any(|unreachable| control.cluster().borrow().is_alive(unreachable)) {
         return None;
@@ -24,7 +28,7 @@ pub(super) async fn survey(control: &Control, prefix: &str) -> Option<(Snapshot,
     let ours = nodes
         .nodes
         .iter()
-        .filter(|node| is_ours(&node.node, prefix) && node.status != NodeStatus::NotConnected);
+        .filter(|node| future.includes(&node.node) && node.status != NodeStatus::NotConnected);
     let retrying: BTreeSet<&NodeId> = jobs.iter().flat_map(pending).filter_map(failed_on).collect();
     let ours: Vec<_> = ours
         .map(|node| worker_snapshot(control, node, per_node_jobs, retrying.contains(&node.node)))
@@ -32,17 +36,21 @@ pub(super) async fn survey(control: &Control, prefix: &str) -> Option<(Snapshot,
     let ready = nodes.nodes.iter().filter(|node| node.status == NodeStatus::Ready);
     let ready: BTreeSet<&NodeId> = ready.map(|node| &node.node).collect();
     let workers = stream::iter(ours).buffer_unordered(QUERIES_MAX).collect().await;
-    let missing = control.missing().into_iter().filter(|worker| is_ours(&worker.node, prefix));
+    let missing = control.missing().into_iter().filter(|worker| future.includes(&worker.node));
     // The classes of a missing worker may be unknown.
     let missing = missing
         .map(|worker| (worker.node.clone(), worker.classes.is_empty() || stores_replicas(&worker.classes)));
-    let batches = control.batch_demand().await.into_iter().filter(|(_, items)| *items > 0);
+    let mut demand = control.batch_demand().await;
+    demand.retain(|(spec, _)| future.misfit(spec).is_none());
     let snapshot = Snapshot {
         workers,
         missing: missing.collect(),
-        recorded: control.machines().list().into_iter().filter(|worker| is_ours(worker, prefix)).collect(),
+        recorded: control.machines().list().into_iter().filter(|worker| future.includes(worker)).collect(),
         waiting: jobs.iter().map(|job| waiting(job, &ready)).sum(),
-        batches: batches.map(|(spec, items)| (spec.name, items)).collect(),
+        batches: demand.iter().filter_map(|(spec, items)| Some((spec.name.clone(), (*items)?))).collect(),
+        slots: demand.iter().filter_map(|(spec, _)| Some((spec.name.clone(), future.slots(spec)?))).collect(),
+        has_unknown_demand: demand.iter().any(|(_, items)| items.is_none()),
+        status: BTreeMap::new(),
         has_sets: !control.data_sets().list().is_empty(),
     };
     Some((snapshot, nodes.nodes))
@@ -115,8 +123,4 @@ fn failed_on(instance: &InstanceRecord) -> Option<&NodeId> {
 fn waiting(job: &Job, ready: &BTreeSet<&NodeId>) -> usize {
     let waits = pending(job).filter(|instance| failed_on(instance).is_none_or(|node| !ready.contains(node)));
     waits.count() + (demand(job).unwrap_or(0) as usize).saturating_sub(job.instances.len())
-}
-
-pub(super) fn is_ours(worker: &NodeId, prefix: &str) -> bool {
-    worker.as_str().strip_prefix(prefix).is_some_and(|rest| rest.starts_with('-'))
 }

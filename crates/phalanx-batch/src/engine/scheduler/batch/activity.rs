@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::{Batch, Post};
 use crate::catalog::Phase;
 use crate::engine::ranges::Ranges;
+use crate::engine::supply::no_worker;
 use crate::model::{Activity, WaitReason};
 use crate::options::AwaitedWorkers;
 
@@ -158,13 +159,7 @@ impl Batch {
         if unplaced > 0 && self.are_workers_full() {
             reasons.push(normal(format!("{}; each item needs {}.", self.shortage(now), spec.needs)));
         } else if unplaced > 0 && self.has_worker_list && !self.posts.values().any(is_connected) {
-            let selector = if spec.selector.is_empty() {
-                String::new()
-            } else {
-                format!(" and matches {}", spec.selector)
-            };
-            let kind = if spec.fields.has_critical() { "upgraded" } else { "connected" };
-            reasons.push(stalled(format!("No {kind} worker has the class {}{selector}.", spec.class.name)));
+            reasons.push(no_worker(spec));
         }
         reasons
     }
@@ -191,6 +186,8 @@ impl Batch {
                 continue;
             } else if let Some(refusal) = &post.refusal {
                 format!("Workers refuse the items: {refusal}")
+            } else if let Some(unfitness) = &post.unfitness {
+                format!("Workers lack the Python environment: {}", unfitness.reason)
             } else if post.backoff_until.is_some() {
                 format!("Workers get few items after repeated errors: {}", post.fault)
             } else {

@@ -1,5 +1,6 @@
 //! Decides which machines to start, drain and stop. This module has no clock and does no I/O.
 
+mod queue;
 #[cfg(test)]
 mod tests;
 
@@ -9,9 +10,10 @@ use std::time::{Duration, Instant};
 use phalanx::NodeId;
 
 use crate::config::ProvisionLimits as Limits;
+pub(super) use queue::Status;
 
 /// Maximum number of machines started in one round of provisioning. This limits what a misconfigured job can
-/// cost before an operator notices it.
+/// cost before an operator notices it. It also limits the machines in a provider's queue.
 const STARTS_MAX: usize = 4;
 
 /// Maximum number of workers that are drained concurrently.
@@ -36,6 +38,18 @@ const PINNED_RETRY: Duration = Duration::from_secs(30);
 /// assumes that those instances cannot use this kind of worker, and starts no more workers for them.
 const USED_WITHIN: Duration = Duration::from_secs(60);
 
+/// How long a batch gets no further temporary worker after it has not used one, which may have been on a faulty host.
+const UNUSED_RETRY: Duration = Duration::from_secs(30 * 60);
+
+/// The properties of a provider.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Traits {
+    /// Whether the provider reports the [`Status`] of its machines.
+    pub(super) has_status: bool,
+    /// Whether the workers store no data, and may have a time limit.
+    pub(super) is_temporary: bool,
+}
+
 /// A snapshot of the cluster state that provisioning decisions are based on.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Snapshot {
@@ -49,6 +63,12 @@ pub(super) struct Snapshot {
     pub(super) waiting: usize,
     /// The number of items that are waiting for resources, by the name of each batch that has any.
     pub(super) batches: BTreeMap<String, u64>,
+    /// The number of each batch's items that a new worker takes, if that is known.
+    pub(super) slots: BTreeMap<String, u64>,
+    /// Whether the scheduler of a batch has not responded.
+    pub(super) has_unknown_demand: bool,
+    /// What the provider has just reported. The status of all other machines is unknown.
+    pub(super) status: BTreeMap<NodeId, Status>,
     /// Whether the cluster has any data set.
     pub(super) has_sets: bool,
 }
@@ -84,20 +104,33 @@ pub(super) enum Order {
 #[derive(Debug)]
 pub(super) struct Plan {
     limits: Limits,
+    traits: Traits,
+    /// Since when it is certain that nothing waits for a worker.
+    unneeded_since: Option<Instant>,
     machines: BTreeMap<NodeId, Machine>,
     start_backoff: Backoff,
     /// The error of the last failed start. Cleared when a new worker connects or no more workers are needed.
     start_error: Option<String>,
     /// The number of waiting instances that more workers would not help.
     unplaceable: usize,
-    /// Since when each batch has had waiting items, or `None` if more workers would not help it.
+    /// Since when each batch has had waiting items, or `None` if more workers would not help it. A time in the
+    /// future postpones the batch.
     batches: BTreeMap<String, Option<Instant>>,
 }
 
 impl Plan {
-    pub(super) fn new(limits: Limits) -> Self {
+    pub(super) fn new(limits: Limits, traits: Traits) -> Self {
         let (machines, batches, start_backoff) = Default::default();
-        Self { limits, machines, start_backoff, start_error: None, unplaceable: 0, batches }
+        Self {
+            limits,
+            traits,
+            unneeded_since: None,
+            machines,
+            start_backoff,
+            start_error: None,
+            unplaceable: 0,
+            batches,
+        }
     }
 
     pub(super) fn is_draining(&self, worker: &NodeId) -> bool {
@@ -123,6 +156,7 @@ impl Plan {
     /// Discards what this control node knew before it took over provisioning, because another node may have
     /// stopped machines since. The next snapshot lists the machines again, with new timeouts.
     pub(super) fn handle_takeover(&mut self) {
+        self.unneeded_since = None;
         self.machines.retain(|_, machine| matches!(machine.state, State::Stopped { .. }));
     }
 
@@ -138,14 +172,20 @@ impl Plan {
             && !matches!(machine.state, State::Stopped { .. })
         {
             (machine.is_forgotten, machine.backoff) = (true, Backoff::default());
-            if matches!(machine.state, State::Starting { .. } | State::Lost { .. }) {
+            if machine.state.is_expected() || matches!(machine.state, State::Lost { .. }) {
                 machine.state = State::Lost { stop_at: now };
             }
         }
     }
 
     pub(super) fn handle_start_failed(&mut self, now: Instant, worker: &NodeId, error: &str) {
-        self.start_backoff.fail(now);
+        // The failures of one round count once.
+        if self.start_backoff.is_over(now) {
+            self.start_backoff.fail(now);
+        }
+        if let Some(machine) = self.machines.get_mut(worker) {
+            machine.is_unproven = false;
+        }
         self.start_error = Some(format!("cannot start the worker {worker}: {error}"));
     }
 
@@ -196,35 +236,51 @@ impl Plan {
         new_name: impl FnMut() -> NodeId,
     ) -> Vec<Order> {
         self.update(now, snapshot);
-        let mut orders = self.maintain(now, snapshot);
+        self.apply_status(now, snapshot);
         let is_unused = |since: Instant| now.saturating_duration_since(since) >= USED_WITHIN;
         let has_unused = self.usable().filter_map(Machine::idle_since).any(is_unused);
         self.unplaceable = if has_unused { snapshot.waiting } else { self.unplaceable.min(snapshot.waiting) };
         let needed = snapshot.waiting - self.unplaceable + self.needed_by_batches(now, snapshot);
+        self.cancel_queued(now, needed > 0 || snapshot.has_unknown_demand);
+        let mut orders = self.maintain(now, snapshot);
         orders.extend(self.scale_up(now, needed, new_name));
-        if needed == 0 {
-            orders.extend(self.scale_down(now));
-        }
+        orders.extend(if needed == 0 { self.scale_down(now) } else { self.retire_unused(now) });
         orders
     }
 
-    /// Returns the number of free workers to provide for batches. A machine may take one item or hundreds, so
-    /// each round at most doubles the busy machines.
+    /// Returns the number of free workers to provide for batches. A machine of unknown size may take one item or
+    /// hundreds, and items may be short, so each round at most doubles the busy machines.
     fn needed_by_batches(&mut self, now: Instant, snapshot: &Snapshot) -> usize {
-        let idle_since = self.usable().filter_map(Machine::idle_since).min();
-        let may_help = |waits_since: &Instant| {
-            idle_since
-                .is_none_or(|since| now.saturating_duration_since(since.max(*waits_since)) < USED_WITHIN)
-        };
         self.batches.retain(|batch, _| snapshot.batches.contains_key(batch));
-        let mut items = 0_u64;
+        let (mut workers, mut first_round, is_temporary) = (0.0, 1, self.traits.is_temporary);
         for (batch, waiting) in &snapshot.batches {
-            let since = self.batches.entry(batch.clone()).or_insert(Some(now));
-            *since = since.filter(may_help);
-            items = items.saturating_add(since.map_or(0, |_| *waiting));
+            let Some(since) = *self.batches.entry(batch.clone()).or_insert(Some(now)) else { continue };
+            // An older temporary worker proves nothing, because it may have too little time left for an item.
+            let is_new = |it: &Machine| it.connected_at >= Some(since) && it.connected_at == it.idle_since();
+            if self.usable().any(|it| it.is_unused(now, since) && (!is_temporary || is_new(it))) {
+                self.batches.insert(batch.clone(), is_temporary.then(|| now + UNUSED_RETRY));
+            } else if since <= now {
+                let slots = snapshot.slots.get(batch);
+                first_round = slots.map_or(first_round, |_| STARTS_MAX);
+                workers += *waiting as f64 / slots.map_or(1.0, |slots| *slots as f64);
+            }
         }
         let busy = self.count(|state| state == State::Serving { idle_since: None });
-        items.min(busy.max(1) as u64) as usize
+        (workers.ceil() as usize).min(busy.max(first_round))
+    }
+
+    /// Drains the temporary workers that waiting batches do not use, so that new ones replace them.
+    fn retire_unused(&mut self, now: Instant) -> Vec<Order> {
+        let since = self.batches.values().flatten().min().filter(|_| self.traits.is_temporary);
+        let is_due = |it: &Machine| {
+            since.is_some_and(|since| it.is_unused(now, *since)) && !it.is_cordoned && it.backoff.is_over(now)
+        };
+        self.machines.iter_mut().filter(|(_, machine)| is_due(machine)).take(DRAINS_MAX).map(drain).collect()
+    }
+
+    /// Returns the state of a machine that has just been requested.
+    fn requested(&self, since: Instant) -> State {
+        if self.traits.has_status { State::Queued { since } } else { State::Starting { since } }
     }
 
     fn count(&self, is_counted: impl Fn(State) -> bool) -> usize {
@@ -238,7 +294,7 @@ impl Plan {
 
     /// Counts the machines that accept tasks or are starting.
     fn available(&self) -> usize {
-        self.count(|state| matches!(state, State::Starting { .. } | State::Serving { .. }))
+        self.count(|state| state.is_expected() || matches!(state, State::Serving { .. }))
     }
 
     /// Updates the state of each machine from a survey.
@@ -249,17 +305,21 @@ impl Plan {
             self.machines.entry(worker.clone()).or_insert(Machine::new(lost, *has_data));
         }
         // Another control node started these machines, and they may have received replicas since.
+        let requested = self.requested(now);
         for worker in &seen.recorded {
-            self.machines.entry(worker.clone()).or_insert(Machine::new(State::Starting { since: now }, true));
+            self.machines.entry(worker.clone()).or_insert(Machine::new(requested, true));
         }
         let mut late = None;
         for (name, machine) in &mut self.machines {
             let worker = seen.workers.get(name);
             if let Some(worker) = worker {
                 (machine.has_data, machine.is_forgotten) = (worker.has_data, false);
-                machine.is_cordoned = worker.is_cordoned;
+                (machine.is_cordoned, machine.has_ended) = (worker.is_cordoned, false);
+                (machine.connected_at, machine.is_unproven) = (machine.connected_at.or(Some(now)), false);
                 match machine.state {
-                    State::Starting { .. } => (self.start_backoff, self.start_error) = Default::default(),
+                    state if state.is_expected() => {
+                        (self.start_backoff, self.start_error) = Default::default()
+                    }
                     State::Lost { .. } => machine.error = None,
                     State::Serving { .. } if !worker.is_idle => machine.error = None,
                     _ => {}
@@ -276,11 +336,11 @@ impl Plan {
                     State::Lost { stop_at: now }
                 }
                 // The worker connected and died between two surveys.
-                (State::Starting { .. }, None) if seen.missing.contains_key(name) => {
+                (state, None) if state.is_expected() && seen.missing.contains_key(name) => {
                     machine.has_data |= seen.missing[name];
                     lost
                 }
-                (state @ (State::Starting { .. } | State::Lost { .. }), None) => state,
+                (state @ (State::Queued { .. } | State::Starting { .. } | State::Lost { .. }), None) => state,
                 (_, None) if machine.is_forgotten => State::Lost { stop_at: now },
                 (_, None) => lost,
             };
@@ -294,7 +354,7 @@ impl Plan {
     /// Returns the actions that individual machines need regardless of the demand for workers, such as
     /// stopping a lost machine. Also forgets machines that are gone.
     fn maintain(&mut self, now: Instant, seen: &Snapshot) -> Vec<Order> {
-        let mut orders = Vec::new();
+        let (mut orders, may_lose_data) = (Vec::new(), seen.has_sets && !self.traits.is_temporary);
         self.machines.retain(|worker, machine| {
             let is_overdue = |since| now.saturating_duration_since(since) >= STOP_MAX;
             match machine.state {
@@ -302,7 +362,7 @@ impl Plan {
                     orders.push(Order::Resume(worker.clone()));
                 }
                 State::Lost { stop_at } if stop_at <= now && machine.backoff.is_over(now) => {
-                    if machine.has_data && seen.has_sets && !machine.is_forgotten {
+                    if machine.has_data && may_lose_data && !machine.is_forgotten {
                         machine.error = Some(format!(
                             "the worker {worker} is not connected and may hold the only replica of some data: bring it back, or run `phalanx node forget {worker}` to stop its machine"
                         ));
@@ -327,10 +387,10 @@ impl Plan {
     fn scale_up(&mut self, now: Instant, needed: usize, mut new_name: impl FnMut() -> NodeId) -> Vec<Order> {
         // Assume that each starting or idle worker will take one of the waiting instances.
         let is_free =
-            |state| matches!(state, State::Starting { .. } | State::Serving { idle_since: Some(_) });
+            |state: State| state.is_expected() || matches!(state, State::Serving { idle_since: Some(_) });
         let free = self.usable().filter(|machine| is_free(machine.state)).count();
         let mut wanted = needed.saturating_sub(free).max(self.limits.min.saturating_sub(self.available()));
-        if wanted == 0 && self.count(|state| matches!(state, State::Starting { .. })) == 0 {
+        if wanted == 0 && self.count(State::is_expected) == 0 {
             self.start_error = None;
         }
         // Cancelling a drain is cheaper than starting a machine.
@@ -344,12 +404,18 @@ impl Plan {
             return Vec::new();
         }
         let existing = self.count(|state| !matches!(state, State::Stopped { is_connected: false, .. }));
+        let queued = self.count(|state| matches!(state, State::Queued { .. }));
+        let count =
+            wanted.min(self.limits.max.saturating_sub(existing)).min(STARTS_MAX.saturating_sub(queued));
         let start = |_| {
             let name = new_name();
-            self.machines.insert(name.clone(), Machine::new(State::Starting { since: now }, false));
+            self.machines.insert(
+                name.clone(),
+                Machine { is_unproven: true, ..Machine::new(self.requested(now), false) },
+            );
             Order::Start(name)
         };
-        (0..wanted.min(self.limits.max.saturating_sub(existing)).min(STARTS_MAX)).map(start).collect()
+        (0..count).map(start).collect()
     }
 
     /// Drains the workers that have been idle longest.
@@ -361,12 +427,13 @@ impl Plan {
             |machine: &Machine| machine.idle_since().is_some_and(is_expired) && machine.backoff.is_over(now);
         let mut due: Vec<_> = self.machines.iter_mut().filter(|(_, machine)| is_due(machine)).collect();
         due.sort_by_key(|(_, machine)| machine.idle_since());
-        let drain = |(worker, machine): (&NodeId, &mut Machine)| {
-            machine.state = State::Draining;
-            Order::Drain(worker.clone())
-        };
         due.into_iter().take(count).map(drain).collect()
     }
+}
+
+fn drain((worker, machine): (&NodeId, &mut Machine)) -> Order {
+    machine.state = State::Draining;
+    Order::Drain(worker.clone())
 }
 
 // The lifecycle of one provisioned machine.
@@ -377,6 +444,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
+    /// The provider has not reported yet that the machine runs. This state has no timeout.
+    Queued { since: Instant },
     /// The provisioner's `start` program has run, and the worker has not connected yet.
     Starting { since: Instant },
     /// The worker takes tasks.
@@ -390,9 +459,24 @@ enum State {
     Stopped { since: Instant, is_connected: bool },
 }
 
+impl State {
+    /// Returns whether the worker has yet to connect.
+    fn is_expected(self) -> bool {
+        matches!(self, Self::Queued { .. } | Self::Starting { .. })
+    }
+}
+
 #[derive(Debug)]
 struct Machine {
     state: State,
+    /// When this node first saw the worker connected.
+    connected_at: Option<Instant>,
+    /// Whether the worker is known to have never connected, so that the machine's end is a failed start.
+    is_unproven: bool,
+    /// Whether the provider has reported the machine's end.
+    has_ended: bool,
+    /// The provider's reason, once it has reported the machine as pending.
+    pending_reason: Option<String>,
     /// Whether the machine's disk may hold replicas.
     has_data: bool,
     /// Whether an operator has run `node forget` on the worker since it was last connected.
@@ -411,6 +495,10 @@ impl Machine {
     fn new(state: State, has_data: bool) -> Self {
         Self {
             state,
+            connected_at: None,
+            is_unproven: false,
+            has_ended: false,
+            pending_reason: None,
             has_data,
             is_forgotten: false,
             is_cordoned: false,
@@ -418,6 +506,12 @@ impl Machine {
             backoff: Backoff::default(),
             error: None,
         }
+    }
+
+    /// Returns whether the worker has stayed idle although work has waited since `waits_since`.
+    fn is_unused(&self, now: Instant, waits_since: Instant) -> bool {
+        self.idle_since()
+            .is_some_and(|since| now.saturating_duration_since(since.max(waits_since)) >= USED_WITHIN)
     }
 
     fn idle_since(&self) -> Option<Instant> {

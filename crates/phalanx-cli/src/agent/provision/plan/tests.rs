@@ -34,7 +34,7 @@ struct World {
 impl World {
     fn new(min: usize, max: usize) -> Self {
         Self {
-            plan: Plan::new(Limits { min, max, idle: 10 * MINUTE }),
+            plan: Plan::new(Limits { min, max, idle: 10 * MINUTE }, Traits::default()),
             now: Instant::now(),
             snapshot: Snapshot::default(),
             machines: BTreeSet::new(),
@@ -46,6 +46,22 @@ impl World {
             drains_end: true,
             stop_works: true,
         }
+    }
+
+    /// Returns a provider of temporary workers with a queue, in which `items` of the batch `sweep` wait.
+    fn with_queue(max: usize, items: u64) -> Self {
+        let mut world = Self { connects: false, ..Self::new(0, max) };
+        world.plan.traits = Traits { has_status: true, is_temporary: true };
+        world.snapshot.batches.insert("sweep".to_owned(), items);
+        world.snapshot.slots.insert("sweep".to_owned(), ITEMS_PER_WORKER);
+        world
+    }
+
+    /// Reports the same status for all machines during one survey.
+    fn report(&mut self, status: &Status) {
+        self.snapshot.status = self.machines.iter().map(|it| (it.clone(), status.clone())).collect();
+        self.run(SURVEY);
+        self.snapshot.status.clear();
     }
 
     fn survey(&mut self) -> Vec<Order> {
@@ -311,7 +327,7 @@ fn drain_is_cancelled_by_new_work_failure_or_failover() {
     let interruptions: [fn(&mut World); 3] = [
         |world| world.snapshot.waiting = 1,
         |world| world.plan.handle_drain_failed(world.now, &worker(1)),
-        |world| world.plan = Plan::new(world.plan.limits),
+        |world| world.plan = Plan::new(world.plan.limits, Traits::default()),
     ];
     for interrupt in interruptions {
         let mut world = World { drains_end: false, ..World::new(0, 5) };
@@ -358,4 +374,76 @@ fn a_worker_that_an_operator_has_drained_does_not_count_as_capacity() {
     (drained.is_idle, drained.is_cordoned, world.snapshot.waiting) = (true, true, 1);
     world.run(2 * MINUTE);
     assert_eq!((world.started, world.snapshot.waiting), (2, 0));
+}
+
+#[test]
+fn four_machines_stay_pending_until_it_is_certain_that_nothing_waits() {
+    let (mut world, pending) = (World::with_queue(20, 1_000), Status::Pending("Priority".to_owned()));
+    world.snapshot.has_sets = true;
+    world.run(60 * MINUTE);
+    world.plan.handle_takeover();
+    world.report(&pending);
+    world.run(60 * MINUTE);
+    assert!(world.plan.delay(world.now).is_some_and(|it| it.text.contains("Priority") && !it.is_stalled));
+    world.end_work();
+    world.snapshot.has_unknown_demand = true;
+    world.run(60 * MINUTE);
+    assert_eq!((world.started, world.stops), (4, 0));
+    world.snapshot.has_unknown_demand = false;
+    world.run(MINUTE);
+    assert_eq!((world.machines.len(), world.plan.problems()), (0, None));
+}
+
+#[test]
+fn known_size_limits_the_requests() {
+    let mut world = World::with_queue(20, ITEMS_PER_WORKER + 1);
+    world.run(MINUTE);
+    assert_eq!(world.started, 2);
+}
+
+#[test]
+fn time_to_connect_counts_from_the_end_of_the_queue() {
+    let mut world = World::with_queue(1, 1);
+    world.run(60 * MINUTE);
+    world.report(&Status::Running);
+    world.run(9 * MINUTE);
+    assert_eq!(world.stops, 0);
+    world.run(2 * MINUTE);
+    assert!(world.stops == 1 && world.problems().contains("did not connect"));
+}
+
+#[test]
+fn ended_machine_is_replaced_at_once_unless_its_worker_is_connected() {
+    let mut world = World { connects: true, ..World::with_queue(1, 1_000) };
+    world.run(MINUTE);
+    world.report(&Status::Unlisted);
+    assert_eq!(world.stops, 0);
+    world.kill(&worker(1));
+    world.report(&Status::Unlisted);
+    world.run(SURVEY);
+    assert_eq!((world.plan.problems(), world.machines), (None, [worker(2)].into()));
+}
+
+#[test]
+fn early_end_backs_off_but_preemption_does_not() {
+    for (status, starts) in [(Status::Ended("no disk".to_owned()), 8..=13), (Status::Preempted, 360..=360)] {
+        let mut world = World::with_queue(1, 1);
+        (0..60 * 60 / 5).for_each(|_| world.report(&status));
+        assert!(starts.contains(&world.started), "{}", world.started);
+        assert_eq!(world.problems().contains("no disk"), status != Status::Preempted);
+    }
+}
+
+#[test]
+fn unused_temporary_worker_is_replaced_and_the_batch_is_never_abandoned() {
+    let mut world = World { connects: true, ..World::with_queue(1, 1) };
+    world.run(MINUTE);
+    world.end_work();
+    world.snapshot.batches.insert("long".to_owned(), 1);
+    world.run(2 * MINUTE);
+    assert_eq!(world.machines, [worker(2)].into());
+    world.run(25 * MINUTE);
+    assert_eq!((world.started, world.machines.len()), (2, 0));
+    world.run(10 * MINUTE);
+    assert_eq!(world.started, 3);
 }

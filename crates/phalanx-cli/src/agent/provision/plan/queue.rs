@@ -1,0 +1,107 @@
+//! Follows machines through the queue of a provider that reports their status.
+
+use std::time::{Duration, Instant};
+
+use phalanx::NodeId;
+use phalanx_batch::internal::WaitReason;
+
+use super::{LOST_MAX, Machine, Plan, Snapshot, State, UNUSED_RETRY};
+
+/// How long a provider may take to list a new machine.
+const LISTED_WITHIN: Duration = Duration::from_secs(30);
+
+/// How long pending machines keep their place in the queue while nothing waits, as between two steps of a workflow.
+const CANCEL_AFTER: Duration = Duration::from_secs(10);
+
+/// A provider's report on a machine. The texts are its reasons, and may be empty.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::agent::provision) enum Status {
+    Pending(String),
+    Running,
+    Ended(String),
+    /// The machine was taken away, which says nothing about the next one.
+    Preempted,
+    Unlisted,
+}
+
+impl Machine {
+    fn is_pending(&self) -> bool {
+        matches!(self.state, State::Queued { .. }) && self.pending_reason.is_some()
+    }
+}
+
+impl Plan {
+    pub(super) fn apply_status(&mut self, now: Instant, seen: &Snapshot) {
+        for (worker, status) in &seen.status {
+            let Some(machine) = self.machines.get_mut(worker) else { continue };
+            match (machine.state, status) {
+                (State::Serving { .. } | State::Draining | State::Stopped { .. }, _) => {}
+                (State::Queued { .. }, Status::Running) => machine.state = State::Starting { since: now },
+                // The provider has suspended the machine.
+                (State::Lost { stop_at }, Status::Pending(_)) if now < stop_at => {
+                    machine.state = State::Lost { stop_at: now + LOST_MAX };
+                }
+                (State::Queued { since } | State::Starting { since }, Status::Pending(reason)) => {
+                    (machine.state, machine.is_unproven) = (State::Queued { since }, true);
+                    machine.pending_reason = Some(reason.clone());
+                }
+                (_, Status::Running | Status::Pending(_)) => {}
+                (State::Queued { since }, Status::Unlisted) if now < since + LISTED_WITHIN => {}
+                (_, Status::Ended(_) | Status::Preempted | Status::Unlisted) => {
+                    let has_failed = machine.is_unproven && machine.state.is_expected();
+                    (machine.state, machine.has_ended) = (State::Lost { stop_at: now }, true);
+                    let error = match status {
+                        Status::Ended(why) if !why.is_empty() => {
+                            format!("it ended before it connected: {why}")
+                        }
+                        _ => "it ended before it connected".to_owned(),
+                    };
+                    if has_failed && *status != Status::Preempted {
+                        self.handle_start_failed(now, worker, &error);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Cancels the pending machines above the minimum, once nothing has waited for a while.
+    pub(super) fn cancel_queued(&mut self, now: Instant, may_be_needed: bool) {
+        self.unneeded_since = (!may_be_needed).then(|| self.unneeded_since.unwrap_or(now));
+        if self.unneeded_since.is_some_and(|since| since + CANCEL_AFTER <= now) {
+            let spare = self.available().saturating_sub(self.limits.min);
+            for machine in self.machines.values_mut().filter(|it| it.is_pending()).take(spare) {
+                machine.state = State::Lost { stop_at: now };
+            }
+        }
+    }
+
+    pub(in crate::agent::provision) fn has_ended(&self, worker: &NodeId) -> bool {
+        self.machines.get(worker).is_some_and(|machine| machine.has_ended)
+    }
+
+    /// Returns whether the last snapshot had a batch that waits.
+    pub(in crate::agent::provision) fn has_batches(&self) -> bool {
+        !self.batches.is_empty()
+    }
+
+    /// Explains why waiting batches have no further workers yet.
+    pub(in crate::agent::provision) fn delay(&self, now: Instant) -> Option<WaitReason> {
+        let reason =
+            self.machines.values().filter(|it| it.is_pending()).find_map(|it| it.pending_reason.as_ref());
+        let reason = reason.filter(|it| !it.is_empty()).map(|it| format!(" ({it})")).unwrap_or_default();
+        let is_postponed = self.has_batches() && self.batches.values().all(|since| *since > Some(now));
+        let (text, is_stalled) = match (&self.start_error, self.count(State::is_expected)) {
+            (Some(error), _) => (format!("The provisioner {}.", error.trim_end_matches('.')), true),
+            (None, 0) if is_postponed => {
+                let minutes = UNUSED_RETRY.as_secs() / 60;
+                (
+                    format!("A new worker has taken no item, so the next starts within {minutes} minutes."),
+                    true,
+                )
+            }
+            (None, 0) => return None,
+            (None, count) => (format!("Requested workers have not started yet: {count}{reason}."), false),
+        };
+        Some(WaitReason { text, is_stalled })
+    }
+}
