@@ -21,7 +21,7 @@ from phalanx._program import find_program
 
 @dataclass
 class DevCluster:
-    """A running `phalanx dev`. Its workers run this interpreter, and cannot import the tests' modules."""
+    """A running `phalanx dev`. Its workers run this interpreter, and use no package index."""
 
     directory: Path
     """The directory in which tasks start. It is outside the checkout."""
@@ -62,6 +62,7 @@ def private_environment(root: Path) -> dict[str, str]:
         "PHALANX_CLUSTER": "local-dev",
         "PHALANX_PROGRAM": find_program(),
         "PHALANX_PYTHON": sys.executable,
+        "UV_OFFLINE": "1",
     }
 
 

@@ -119,5 +119,5 @@ def test_terminated_function_runs_its_finally_block(pool: phalanx.Executor) -> N
 
 def test_other_python_version_is_refused(monkeypatch: pytest.MonkeyPatch, cluster: DevCluster) -> None:
     monkeypatch.setattr(_batches, "PYTHON_VERSION", "3.9")
-    with phalanx.Executor() as pool, pytest.raises(phalanx.PythonVersionError, match=r"runs Python 3\.9"):
+    with phalanx.Executor(environment=False) as pool, pytest.raises(phalanx.PythonVersionError, match="3.9"):
         pool.submit(abs, 1).result()

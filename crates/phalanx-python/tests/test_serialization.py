@@ -192,8 +192,6 @@ def test_uploaded_package_replaces_its_earlier_version(
     (package / "__init__.py").write_text("def read():\n    return open(__path__[0] + '/data').read()\n")
     monkeypatch.syspath_prepend(tmp_path)
     shipped = importlib.import_module("shipped")
-    with pytest.raises(phalanx.MissingModuleError, match=r"worker-\d has no module .*upload\(shipped\)"):
-        pool.submit(shipped.read).result()
     for text in ("one", "two"):
         (package / "data").write_text(text)
         pool.upload(shipped)

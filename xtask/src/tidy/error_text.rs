@@ -35,6 +35,7 @@ const FOREIGN: &[Foreign] = &[
     ("phalanx-discovery/src/http/mod.rs", &["not valid for any names"], "rustls"),
     ("phalanx-discovery/src/http/tls.rs", &["BEGIN CERTIFICATE"], "a PEM encoder"),
     ("phalanx-discovery/src/kubernetes/error.rs", &["peer certificate"], "rustls"),
+    ("phalanx-drivers/src/process/items/python/environments.rs", &["# python: "], "a requirements.txt"),
     ("phalanx-drivers/src/docker/archive.rs", &["LOADED"], "Docker"),
     (
         "phalanx-drivers/src/docker/daemon.rs",

@@ -35,13 +35,18 @@ impl Session {
         let is_eligible = |Entry { header, .. }: &Entry| {
             header.owner == self.principal.name()
                 && header.spec.data_set.is_none()
-                && header.spec.lease.is_none()
                 && self.may_read_output(&header.spec).is_ok()
         };
         let holder = stored.entry.header.spec.group_id(id);
-        let sources = link_sources(&self.parts.catalog.entries().borrow(), is_eligible);
+        let spec = &stored.entry.header.spec;
+        // The client of a leased batch waits, so it searches only its own class.
+        let is_source = |entry: &Entry| {
+            let other = &entry.header.spec;
+            is_eligible(entry) && (spec.lease.is_none() || other.class == spec.class)
+        };
+        let sources = link_sources(&self.parts.catalog.entries().borrow(), is_source);
         let is_first = sources == [holder] && !stored.entry.header.is_open;
-        if is_first || !is_eligible(&stored.entry) || !self.parts.files.is_upgraded() {
+        if is_first || sources.is_empty() || !is_eligible(&stored.entry) || !self.parts.files.is_upgraded() {
             return Ok(Response::Done);
         }
         Ok(Response::Hashes(self.parts.files.link(holder, sources, hashes).await))

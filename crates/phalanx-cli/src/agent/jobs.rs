@@ -47,7 +47,7 @@ impl Handlers {
             Some(allowed) => {
                 let programs = process(allowed)?;
                 let python = Box::pin(python(allowed, &programs)).await?;
-                (Some(programs).filter(|_| !allowed.programs.is_empty()), python)
+                (Some(programs).filter(|_| !allowed.programs.is_empty() || allowed.uv.is_some()), python)
             }
             None => (None, None),
         };
@@ -79,7 +79,7 @@ impl Handlers {
     /// Adds the labels that describe the drivers to the configured ones.
     pub(super) fn labels(&self, settings: &Settings) -> Result<phalanx::Labels, Failure> {
         #[cfg(feature = "process")]
-        if let Some(python) = &self.python {
+        if let Some(python) = self.python.as_ref().filter(|it| !it.version().is_empty()) {
             let label =
                 phalanx_base::Item::new("python").and_then(|it| it.with_value("python", python.version()));
             let mut labels = settings.labels.clone();
@@ -164,9 +164,14 @@ async fn python(
     allowed: &crate::config::ProcessSettings,
     programs: &drivers::process::Programs,
 ) -> Result<Option<drivers::process::Interpreters>, Failure> {
-    let Some(interpreter) = &allowed.python else { return Ok(None) };
+    // With uv, an empty name selects `python3` if that is usable.
+    let fallback = (allowed.uv.is_some() && allowed.shell.is_none()).then_some("");
+    let Some(interpreter) = allowed.python.as_deref().or(fallback) else { return Ok(None) };
     match programs.python(interpreter, allowed.python_idle_timeout).await {
         Ok(python) => Ok(Some(python)),
+        Err(_) if allowed.shell.is_some() && allowed.uv.is_some() => {
+            Ok(programs.python("", allowed.python_idle_timeout).await.ok())
+        }
         // A personal node has only guessed the interpreter, and is useful without one.
         Err(error) if allowed.shell.is_some() => {
             tracing::warn!(%error, "Python functions cannot run: set PHALANX_PYTHON to an interpreter");
@@ -229,6 +234,10 @@ fn process_policy(allowed: &crate::config::ProcessSettings) -> Result<drivers::p
             variables.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let text = text.filter(|(name, _)| (shell.inherits)(name));
         policy = policy.like_shell(shell.directory.clone(), text.collect(), shell.hosts_items);
+    }
+    if let Some(uv) = &allowed.uv {
+        uv.metadata().map_err(|it| Failure::usage(format!("drivers.python.uv: {}: {it}", uv.display())))?;
+        policy = policy.allow_python_environments(uv.display().to_string(), allowed.python_cache_bytes_max);
     }
     if allowed.keeps {
         policy = policy.allow_keeping();

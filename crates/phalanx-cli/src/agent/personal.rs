@@ -47,6 +47,9 @@ impl Personal {
         self.set("drivers.process.programs", "sh").set("drivers.process.programs-max", PROGRAMS_MAX);
         self.set("drivers.process.logs-bytes-max", "8GiB");
         self.set("drivers.process.roots", items.display()).set("drivers.process.roots", "/");
+        if let Ok(uv) = crate::uv::find() {
+            self.set("drivers.python.uv", uv.display());
+        }
         // Only the Python package submits functions to a node that lives inside one command.
         let python = std::env::var("PHALANX_PYTHON").ok().filter(|python| !python.is_empty());
         if let Some(python) = python.or_else(|| (!hosts_items).then(default_python)) {

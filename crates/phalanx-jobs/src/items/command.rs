@@ -31,6 +31,10 @@ pub struct Command {
 }
 
 impl Command {
+    /// The entry of [`environment`](Self::environment) that holds the text of a `requirements.txt`. A worker removes
+    /// it, and runs the program in a Python environment with those packages.
+    pub const REQUIREMENTS: &str = "PHALANX_REQUIREMENTS";
+
     /// Returns whether an argument or an environment variable has [`Piece::Inputs`]. Only then are those files shipped.
     #[must_use]
     pub fn reads_inputs(&self) -> bool {

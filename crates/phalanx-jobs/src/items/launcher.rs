@@ -44,6 +44,7 @@ pub trait Launcher: Send + Sync {
 }
 
 /// One attempt of an item.
+#[derive(Clone)]
 pub struct ItemRun {
     /// The item's batch.
     pub batch: BatchId,

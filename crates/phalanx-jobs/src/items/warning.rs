@@ -104,7 +104,27 @@ impl Extension for Provisional {
     const IS_CRITICAL: bool = false;
 }
 
+#[derive(Serialize, Deserialize)]
+struct Unfit;
+
+impl Extension for Unfit {
+    const TAG: u16 = 8;
+    const IS_CRITICAL: bool = false;
+}
+
 impl ItemEnd {
+    /// Returns whether the attempt failed because its worker cannot provide the batch's Python environment.
+    #[must_use]
+    pub fn is_unfit(&self) -> bool {
+        matches!(self.fields.get(), Ok(Some(Unfit)))
+    }
+
+    /// Blames the failure on an [unfit](Self::is_unfit) worker.
+    pub fn set_unfit(&mut self) {
+        // Without the mark, the attempt counts like any other failure.
+        let _ = self.fields.set(&Unfit);
+    }
+
     /// Returns whether only a later check of the pooled process can show that this line was the item's result.
     #[must_use]
     pub fn is_provisional(&self) -> bool {

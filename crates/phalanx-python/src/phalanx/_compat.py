@@ -12,6 +12,6 @@ def refusal_error(message: str) -> PythonVersionError | None:
     if found := re.search(r"runs Python (\S+), but the client runs Python ([\d.]*\d)", message):
         return PythonVersionError(
             f"{message}. Pickled functions work only in the same minor version: use Python {found[1]} here, "
-            f"or set drivers.python.interpreter to Python {found[2]} on the workers"
+            f"or give the workers Python {found[2]} with drivers.python.uv or drivers.python.interpreter"
         )
     return None

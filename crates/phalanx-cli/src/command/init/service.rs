@@ -22,6 +22,9 @@ const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 /// The path of the executable in the units.
 const PROGRAM: &str = "/usr/local/bin/phalanx";
 
+/// The path of the copy of uv.
+const UV: &str = "/usr/local/lib/phalanx/uv";
+
 /// Fails unless a unit can be installed on this machine.
 pub(super) fn check(paths: &Installation) -> Result<(), Failure> {
     let foreground = "omit --systemd to run the node in the foreground";
@@ -112,6 +115,19 @@ fn program() -> Result<PathBuf, Failure> {
         )));
     }
     Ok(copy.to_owned())
+}
+
+/// Returns a path of uv that the node's programs can run. Those of a system installation cannot read home directories.
+pub(super) fn uv(paths: &Installation) -> Result<PathBuf, Failure> {
+    let found = crate::uv::find()?;
+    let real = found.canonicalize()?;
+    if !paths.is_system {
+        Ok(found)
+    } else if real.starts_with("/usr") || real.starts_with("/opt") {
+        Ok(real)
+    } else {
+        create_once(UV.as_ref(), File::open(real)?, EXECUTABLE).map(|_| UV.into())
+    }
 }
 
 fn systemctl(arguments: &[&str]) -> Result<(), Failure> {

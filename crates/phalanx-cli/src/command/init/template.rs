@@ -20,6 +20,7 @@ pub(super) struct Template<'a> {
     pub(super) store_files: Option<Size>,
     pub(super) is_strict: bool,
     pub(super) allowance: &'a Allowance,
+    pub(super) uv: Option<&'a Path>,
     /// Whether the agent runs as root, which its programs must not.
     pub(super) runs_as_root: bool,
 }
@@ -96,7 +97,11 @@ impl Template<'_> {
     }
 
     fn drivers(&self) -> String {
-        let Allowance { allow_programs, allow_uploads } = self.allowance;
+        let Allowance { allow_programs, allow_uploads, .. } = self.allowance;
+        let uv = match self.uv {
+            Some(path) => format!("uv = {}", quoted_path(path)),
+            None => "# uv = \"/usr/local/bin/uv\"".to_owned(),
+        };
         let programs = match &allow_programs[..] {
             [] => "# programs = [\"gzip\", \"/opt/tools/bin/convert\"]".to_owned(),
             programs => format!("programs = {}", list(programs)),
@@ -109,7 +114,10 @@ impl Template<'_> {
             false => "",
         };
         format!(
-            "[drivers.process]\n\
+            "[drivers.python]\n\
+             # With this key, the cluster may run any Python code here, in environments that uv builds.\n\
+             {uv}\n\n\
+             [drivers.process]\n\
              # The programs that the cluster may run here. Without this key, it may run none. Callers choose the\n\
              # arguments, so a shell or an interpreter allows every program.\n\
              {programs}\n\

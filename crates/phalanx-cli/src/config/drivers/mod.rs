@@ -101,6 +101,8 @@ pub(crate) struct Process {
     pub(crate) cgroup: Option<PathBuf>,
     /// The interpreter of the Python class, which may be enabled without any `programs`.
     pub(crate) python: Option<String>,
+    pub(crate) uv: Option<PathBuf>,
+    pub(crate) python_cache_bytes_max: u64,
     pub(crate) python_idle_timeout: std::time::Duration,
     /// Set if the node runs any program for its own user. No configuration key enables this.
     pub(crate) shell: Option<Shell>,
@@ -317,6 +319,8 @@ fn process(reader: &mut Reader<'_>, data_dir: Option<&Path>, cores: u32) -> Opti
         environment_allowed: reader.all("drivers.process.environment-allowed"),
         cgroup: reader.one("drivers.process.cgroup"),
         python: reader.one("drivers.python.interpreter"),
+        uv: reader.one::<AbsolutePath>("drivers.python.uv").map(|path| path.0),
+        python_cache_bytes_max: size(reader, "drivers.python.cache-bytes-max").unwrap_or_default(),
         python_idle_timeout: reader.duration("drivers.python.idle-timeout"),
         shell: None,
         logs: logs.clone().unwrap_or_default(),
@@ -324,7 +328,7 @@ fn process(reader: &mut Reader<'_>, data_dir: Option<&Path>, cores: u32) -> Opti
         roots,
     };
     let key = match (&process.programs[..], &process.python) {
-        ([], None) => return None,
+        ([], None) => process.uv.as_ref().map(|_| "drivers.python.uv")?,
         ([], Some(_)) => "drivers.python.interpreter",
         _ => "drivers.process.programs",
     };

@@ -35,7 +35,9 @@ use tokio::time::{Instant, sleep};
 use self::activity::Activity;
 use self::background::{OpenFile, Straggler};
 use self::directory::as_path;
+use self::environments::{Environments, Recipe, blame_worker};
 use self::pool::{Exchange, stray_output};
+pub(super) use self::python::environments;
 pub use self::python::{Interpreters, Python};
 use self::site::Site;
 use self::slot::{Attempt, Outcome, Slot};
@@ -69,6 +71,8 @@ impl std::fmt::Debug for ProcessLauncher {
 
 struct Batch {
     template: Template,
+    /// The batch's Python environment, and the launcher whose policy has activated it.
+    python: Option<(Recipe, tokio::sync::OnceCell<ProcessLauncher>)>,
     idle: Mutex<Vec<IdleSlot>>,
     /// Whether a pooled process that cannot be seen to wait for input has been tested by ending its input.
     is_tested: AtomicBool,
@@ -192,7 +196,9 @@ impl ProcessLauncher {
         let mut template = self.decode(&run.template)?;
         template.files.trees.clone_from(&run.uploads);
         let doubt = batches.get(&run.batch).map(|outdated| outdated.doubt.clone()).unwrap_or_default();
-        let batch = Arc::new(Batch { template, idle: Mutex::default(), is_tested: false.into(), doubt });
+        let python = Recipe::take(&mut template.command).map(|recipe| (recipe, Default::default()));
+        let batch =
+            Arc::new(Batch { template, python, idle: Mutex::default(), is_tested: false.into(), doubt });
         tokio::spawn(Batch::end_idle_slots(Arc::downgrade(&batch)));
         // The slots with earlier uploads get no further item.
         if let Some(outdated) = batches.insert(run.batch, batch.clone()) {
@@ -398,11 +404,26 @@ impl ProcessLauncher {
         }
     }
 
+    /// Returns the launcher for a batch's Python environment, or this one if the batch has none.
+    async fn activated<'a>(&'a self, batch: &'a Batch, run: &ItemRun) -> Result<&'a Self, ItemFailure> {
+        let Some((recipe, launcher)) = &batch.python else { return Ok(self) };
+        let activate = || async {
+            let environment = Environments::provide(&self.policy, (recipe, &batch.template), run).await?;
+            let policy = self.policy.within(environment);
+            Ok(Self { policy, cache: self.cache.clone(), batches: Mutex::default() })
+        };
+        Box::pin(launcher.get_or_try_init(activate)).await
+    }
+
     async fn attempt(&self, run: &ItemRun) -> Result<ItemEnd, ItemFailure> {
         let batch = self.batch(run).map_err(not_started)?;
+        let launcher = match self.activated(&batch, run).await {
+            Ok(launcher) => launcher,
+            Err(failure) => return Ok(blame_worker(failure.into())),
+        };
         match batch.template.command.pool {
-            Some(pool) => self.run_pooled(&batch, run, pool).await,
-            None => Box::pin(self.run_process(&batch, run)).await,
+            Some(pool) => launcher.run_pooled(&batch, run, pool).await,
+            None => Box::pin(launcher.run_process(&batch, run)).await,
         }
     }
 }
@@ -452,6 +473,7 @@ fn add_default_variables(environment: &mut BTreeMap<String, Vec<u8>>, policy: &P
         environment.entry(name.clone()).or_insert_with(|| value.clone().into());
     }
     environment.entry("PATH".to_owned()).or_insert_with(|| SEARCH.join(":").into());
+    policy.activated.iter().for_each(|python| python.activate(environment));
     environment.entry("HOME".to_owned()).or_insert_with(|| site.path.as_os_str().as_bytes().to_vec());
 }
 
@@ -474,7 +496,11 @@ fn cause(exit: Exit) -> Cause {
 
 impl Launcher for ProcessLauncher {
     fn check(&self, template: &Bytes) -> Result<(), String> {
-        let template = self.decode(template)?;
+        let mut template = self.decode(template)?;
+        if Recipe::take(&mut template.command).is_some() {
+            // The environment may install the program.
+            return Ok(Environments::of(&self.policy).map(drop)?);
+        }
         let mut program = template.command.words.iter().take(1).flat_map(|word| &word.0);
         if !program.all(|piece| matches!(piece, Piece::Text(_))) {
             // Each item names its own program.

@@ -5,6 +5,7 @@ mod shell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use self::shell::Shell;
 use super::cgroup::Cgroups;
@@ -12,6 +13,7 @@ use super::class::{
     ARGUMENT_BYTES_MAX, ARGUMENTS_BYTES_MAX, ARGUMENTS_MAX, Limits, ProcessError, Run, WhenAgentEnds,
 };
 use super::environment::injects_code;
+use super::items::environments::{Entry, Environments};
 use super::log::LOG_BYTES_MIN;
 use super::parent::ParentCgroup;
 use super::protocol::Resources;
@@ -76,6 +78,9 @@ pub struct Policy {
     cgroup: Option<PathBuf>,
     /// The resolved `cgroup` path, set when the policy is validated.
     pub(super) parent: Option<ParentCgroup>,
+    pub(super) environments: Option<Arc<Environments>>,
+    /// The Python environment of the batch to which this copy of the policy belongs. Its programs are allowed.
+    pub(super) activated: Option<Arc<Entry>>,
 }
 
 /// An error in a process [`Policy`].
@@ -168,6 +173,8 @@ impl Policy {
             shell: None,
             cgroup: None,
             parent: None,
+            environments: None,
+            activated: None,
         }
     }
 
@@ -247,6 +254,25 @@ impl Policy {
     pub fn allow_running_uploads(mut self) -> Self {
         self.runs_uploads = true;
         self
+    }
+
+    /// Allows batches to install Python packages with the program `uv`, and thus to run any code. Unused
+    /// environments are removed while all take more than `bytes_max`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn allow_python_environments(mut self, uv: String, bytes_max: u64) -> Self {
+        self.environments = Some(Arc::new(Environments::new(uv, bytes_max)));
+        self
+    }
+
+    /// Returns the policy for the items that run in a Python environment.
+    pub(super) fn within(&self, environment: Arc<Entry>) -> Arc<Self> {
+        // A package can run any code, so refusing uploads and scripts would protect nothing.
+        let mut policy = self.clone().allow_running_uploads().allow_program("bash").allow_program("sh");
+        if let Some(shell) = &mut policy.shell {
+            shell.environment.retain(|name, _| name != "PYTHONPATH" && name != "PYTHONHOME");
+        }
+        Arc::new(Self { activated: Some(environment), ..policy })
     }
 
     /// Sets how many bytes the directory and the output of one batch item may use. Default: 64 GiB.
@@ -408,6 +434,7 @@ impl Policy {
     /// Checks a run whose program is the uploaded file `upload`, if any.
     pub(super) fn check_program(&self, run: &Run, upload: Option<PathBuf>) -> Result<Permit, ProcessError> {
         check_strings(run)?;
+        let upload = upload.or_else(|| self.activated.as_ref()?.program(&run.program));
         if run.when_agent_ends == WhenAgentEnds::Keep && !self.keeps {
             return Err(ProcessError::KeepNotAllowed);
         }

@@ -80,7 +80,7 @@ enum Risk {
 impl Post {
     /// Returns whether the worker is known to have resources for an item, now or once other items end.
     fn has_capacity(&self) -> bool {
-        self.is_usable() && (!self.held.is_empty() || self.condition.is_some_and(|it| !it.is_full_of_tasks))
+        self.is_fit() && (!self.held.is_empty() || self.condition.is_some_and(|it| !it.is_full_of_tasks))
     }
 
     /// Returns whether the worker's items succeed or still run.
@@ -110,6 +110,7 @@ impl Batch {
     pub(super) fn is_throttled(&self, now: Instant, post: &Post) -> bool {
         let must_wait = |it: &Streak| !post.held.is_empty() || now < it.failed_at + backoff(it.trials + 1);
         post.backoff_until.is_some_and(|until| now < until)
+            || self.is_barred(now, post)
             || self.suspicion(now, post).is_some_and(must_wait)
     }
 
@@ -137,7 +138,7 @@ impl Batch {
             };
             (risk, was_last(worker) && waited < OTHER_WORKER_WAIT)
         };
-        let could_run = |post: &Post| post.has_capacity() || (post.is_usable() && waited < OTHER_WORKER_WAIT);
+        let could_run = |post: &Post| post.has_capacity() || (post.is_fit() && waited < OTHER_WORKER_WAIT);
         let own = risk(here);
         own.0 > Risk::Low && self.posts.iter().any(|other| could_run(other.1) && risk(other) < own)
     }

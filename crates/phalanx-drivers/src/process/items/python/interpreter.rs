@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,12 +12,15 @@ use phalanx_jobs::items::{BatchId, Cause, ItemFailure, ItemRun, NamedFile, Pool}
 use tokio::time::sleep;
 
 use super::deliveries::{Deliveries, held_len};
+use super::shared_values;
+use super::environments::Entry;
 use crate::items::{Capture, Invocation, Spool, Template, before_start, blocking};
 use crate::process::items::directory::Owner;
 use crate::process::items::pool::Exchange;
 use crate::process::items::slot::{Attempt, Outcome, Slot};
 use crate::process::items::supervision::Request;
 use crate::process::items::{cause, files};
+use crate::process::policy::Policy;
 use crate::process::usage::children;
 
 /// The files through which the interpreter gets a large item, returns a large result, and reports which call of
@@ -42,6 +46,8 @@ pub(super) enum Response {
 /// Dropping an interpreter kills it.
 pub(super) struct Interpreter {
     pub(super) slot: Box<Slot>,
+    /// The environment, unless the process uses the installed packages.
+    pub(super) environment: Option<Arc<Entry>>,
     /// The open [`PROGRESS`] file, which the supervisor unlinks when the process exits.
     progress: File,
     owner: Owner,
@@ -53,8 +59,9 @@ impl Interpreter {
     pub(super) async fn start(
         mut slot: Box<Slot>,
         request: &Request,
-        owner: Owner,
+        policy: &Policy,
     ) -> Result<Self, ItemFailure> {
+        let (owner, environment) = (policy.user, policy.activated.clone());
         let directory = slot.site.directory.clone();
         let progress = blocking(move || {
             directory.create(PROGRESS.as_ref(), false, owner)?.write_all(&[0; 8])?;
@@ -62,7 +69,7 @@ impl Interpreter {
         });
         let progress = progress.await.map_err(before_start)?;
         slot.send(request).await;
-        Ok(Self { slot, progress, owner, batch: None })
+        Ok(Self { slot, environment, progress, owner, batch: None })
     }
 
     /// Runs an item, except for the calls in `crashes`. `function` has the upload that the batch's items share.
@@ -93,8 +100,7 @@ impl Interpreter {
         let item = run.item.values.first().filter(|_| !is_in_file).cloned().unwrap_or_default();
         let flags = Bytes::from(vec![is_new_batch.into(), is_in_file.into()]);
         let mut exchange = Exchange::with_values(Pool::Frames, run, &[&[flags, item], crashes].concat())?;
-        let attempt = Attempt { capture, exchange: Some(&mut exchange), run };
-        let outcome = watch_with_memory_limit(&mut self.slot, attempt, run).await;
+        let outcome = self.exchange(&mut exchange, run, function, capture).await;
         let slot = &mut self.slot;
         slot.is_spent |= !matches!(outcome, Ok(Outcome::Responded));
         Ok(match outcome {
@@ -117,6 +123,30 @@ impl Interpreter {
             Err(failure @ ItemFailure { cause: Cause::OutOfMemory, .. }) => self.crash(failure),
             Err(failure) => Response::Failed(failure),
         })
+    }
+
+    /// Sends an item, and provides the blobs that the interpreter requests until it has a result or exits.
+    async fn exchange(
+        &mut self,
+        exchange: &mut Exchange,
+        run: &ItemRun,
+        template: &Template,
+        capture: &mut Capture,
+    ) -> Result<Outcome, ItemFailure> {
+        loop {
+            let attempt = Attempt { capture, exchange: Some(exchange), run };
+            let outcome = watch_with_memory_limit(&mut self.slot, attempt, run).await?;
+            let requested = shared_values::requested(exchange.result().0).filter(|_| exchange.is_complete);
+            let Some(blob) = requested else { return Ok(outcome) };
+            Box::pin(shared_values::stage(&self.slot.site, template, blob, run)).await.map_err(before_start)?;
+            *exchange = Exchange::with_values(Pool::Frames, run, &[])?;
+        }
+    }
+
+    /// Returns whether the last item has failed for lack of a module that another worker may have.
+    pub(super) fn lacks_module(&self) -> bool {
+        let mut position = [0; 4];
+        self.progress.read_exact_at(&mut position, 0).is_ok() && position == [0xff; 4]
     }
 
     /// Blames the call that was running, if the item has several.

@@ -2,28 +2,40 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::Resources;
+use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::{
     BatchId, Cause, Content, Item, ItemEnd, ItemFailure, ItemRun, Launcher, NamedFile, Pool, Word,
 };
 use tokio::time::{Instant, sleep};
 
 use super::deliveries::Deliveries;
+use super::environments::{Environments, Recipe, blame_worker, prepend_path};
 use super::interpreter::{Interpreter, Response};
+use super::shared_values;
 use crate::items::{Cache, Capture, THREAD_VARIABLES, Template, not_started, threads};
 use crate::output::Stream;
 use crate::process::items::supervision::{Request, Spawn};
 use crate::process::items::{IDLE_TIMEOUT, add_default_variables, lock, start_slot};
 use crate::process::policy::{Permit, Policy};
+use crate::secrets::SecretStore;
 
 /// The upload that an interpreter executes, and the one with the function that a batch's items call.
 const RUNTIME: &str = "runtime.zip";
 const FUNCTION: &str = "function";
+
+/// The uploads from which an environment is built.
+const REQUIREMENTS: &str = "requirements.txt";
+const WHEELS: &[u8] = b"wheels/";
+
+/// The exit of an interpreter whose installed packages differ from the client's.
+const OTHER_PACKAGES: Cause = Cause::Exit(78);
 
 /// The size up to which an output is part of the item's result, which saves the synced write of a chunk.
 const INLINE_OUTPUT_BYTES_MAX: usize = 32 << 10;
@@ -55,6 +67,11 @@ impl std::fmt::Debug for PythonLauncher {
 struct Batch {
     runtime: Template,
     function: Template,
+    wheels: Template,
+    /// The client's environment, if this worker builds environments.
+    recipe: Option<Recipe>,
+    /// Whether the installed interpreter is known to differ from that environment.
+    needs_environment: AtomicBool,
 }
 
 /// Everything that an item must have in common with an interpreter's earlier items.
@@ -64,6 +81,7 @@ struct Key {
     uploads: Vec<NamedFile>,
     /// The batch's environment variables, and those of the devices.
     environment: BTreeMap<String, Vec<u8>>,
+    secrets: Arc<SecretValues>,
     needs: Arc<Resources>,
     /// The variable's name and the ID of each device.
     devices: BTreeSet<(String, String)>,
@@ -87,6 +105,7 @@ impl Key {
             owner: run.owner.clone(),
             uploads: batch.runtime.command.uploads.clone(),
             environment,
+            secrets: run.secrets.clone(),
             needs: run.needs.clone(),
             devices: devices.collect(),
         })
@@ -115,13 +134,14 @@ impl PythonLauncher {
     }
 
     fn decode(&self, template: &[u8]) -> Result<Batch, String> {
-        let part = |is_function: bool| {
+        let part = |is_kept: fn(&Bytes) -> bool| {
             let mut part = Template::decode(template, self.policy.item_bytes_max, &self.cache)?;
-            part.command.uploads.retain(|upload| (upload.path == FUNCTION) == is_function);
+            part.command.uploads.retain(|upload| is_kept(&upload.path));
             part.command.pool = Some(Pool::Frames);
             Ok::<_, String>(part)
         };
-        let (runtime, function) = (part(false)?, part(true)?);
+        let runtime = part(|path| path != FUNCTION && !path.starts_with(WHEELS))?;
+        let (function, wheels) = (part(|path| path == FUNCTION)?, part(|path| path.starts_with(WHEELS))?);
         if !runtime.command.uploads.iter().any(|upload| upload.path == RUNTIME) {
             return Err("a batch of the class `python` must be submitted by the Python package".to_owned());
         }
@@ -129,10 +149,18 @@ impl PythonLauncher {
             String::from_utf8_lossy(&word.expand(0, &Item::default(), &Default::default(), b"")).into_owned()
         };
         let (own, wanted) = (&self.version, runtime.command.words.first().map(text).unwrap_or_default());
-        if wanted != *own {
+        let requirements = runtime.command.uploads.iter().find(|upload| upload.path == REQUIREMENTS);
+        let recipe = requirements.filter(|_| self.policy.environments.is_some()).map(|upload| Recipe {
+            requirements: upload.content.clone(),
+            python: if wanted == *own { self.permit.program.display().to_string() } else { wanted.clone() },
+            has_wheels: !wheels.command.uploads.is_empty(),
+        });
+        if recipe.is_none() && own.is_empty() {
+            return Err("the worker has no Python installed, and the client sends no environment".to_owned());
+        } else if recipe.is_none() && wanted != *own {
             return Err(format!("the worker runs Python {own}, but the client runs Python {wanted:.16}"));
         }
-        Ok(Batch { runtime, function })
+        Ok(Batch { needs_environment: (wanted != *own).into(), recipe, wheels, runtime, function })
     }
 
     fn batch(&self, run: &ItemRun) -> Result<Arc<Batch>, String> {
@@ -174,6 +202,12 @@ impl PythonLauncher {
         }
     }
 
+    /// Ends the idle interpreters whose [`RUNTIME`] has this token.
+    pub(super) fn dismiss(&self, token: u128) {
+        let has_token = |upload: &NamedFile| upload.path == RUNTIME && upload.content.token() == token;
+        lock(&self.idle).entries.retain(|entry| !entry.0.uploads.iter().any(has_token));
+    }
+
     /// Ends idle interpreters until none is left.
     async fn expire(this: Weak<Self>) {
         loop {
@@ -188,15 +222,37 @@ impl PythonLauncher {
         }
     }
 
-    async fn start(&self, batch: &Batch, key: &Key, run: &ItemRun) -> Result<Interpreter, ItemFailure> {
+    /// Returns the policy of a new interpreter, and the value of its `PHALANX_PACKAGES`. Unless the environment is
+    /// cached, the installed interpreter first checks whether it has the same packages.
+    async fn activate(&self, batch: &Batch, run: &ItemRun) -> Result<(Arc<Policy>, &str), ItemFailure> {
         let policy = &self.policy;
-        let slot = start_slot(policy, self.permit.limits, &batch.runtime, run).await?;
+        let Some(recipe) = &batch.recipe else { return Ok((policy.clone(), "installed")) };
+        let environment = match batch.needs_environment.load(Ordering::Relaxed) {
+            true => Some(Environments::provide(policy, (recipe, &batch.wheels), run).await?),
+            false => Environments::cached(policy, (recipe, &batch.wheels), run).await,
+        };
+        Ok(environment.map_or((policy.clone(), "replaceable"), |it| (policy.within(it), "built")))
+    }
+
+    async fn start(&self, batch: &Batch, key: &Key, run: &ItemRun) -> Result<Interpreter, ItemFailure> {
+        let (ref policy, packages) = self.activate(batch, run).await?;
+        let mut slot = start_slot(policy, self.permit.limits, &batch.runtime, run).await?;
         let mut environment = key.environment.clone();
+        let files =
+            SecretStore::new(&policy.logs).write("", &key.secrets, policy.user).map_err(not_started)?;
+        environment.extend(files.variables(&key.secrets).into_iter().map(|(name, text)| (name, text.into())));
+        slot.site.secrets = (key.secrets.clone(), files);
+        environment.insert(shared_values::VARIABLE.to_owned(), "1".into());
         add_default_variables(&mut environment, policy, &slot.site);
         for name in THREAD_VARIABLES {
             environment.entry(name.to_owned()).or_insert_with(|| threads(run).to_string().into());
         }
-        let program = self.permit.program.as_os_str().as_bytes().to_vec();
+        environment.insert("PHALANX_PACKAGES".to_owned(), packages.into());
+        let built = policy.activated.as_ref().map(|it| it.path.join("bin/python"));
+        if let (None, Some(directory)) = (&built, self.permit.program.parent()) {
+            prepend_path(&mut environment, directory);
+        }
+        let program = built.as_ref().unwrap_or(&self.permit.program).as_os_str().as_bytes().to_vec();
         let runtime = slot.site.path.join(RUNTIME).as_os_str().as_bytes().to_vec();
         let directory = if policy.runs_items_in_place() { &self.permit.directory } else { &slot.site.path };
         let request = Request::Start(Spawn {
@@ -208,7 +264,7 @@ impl PythonLauncher {
             inputs: Vec::new(),
             has_private_frames: true,
         });
-        Interpreter::start(slot, &request, policy.user).await
+        Interpreter::start(slot, &request, policy).await
     }
 
     /// Returns an interpreter, and whether it is warm.
@@ -233,6 +289,12 @@ impl PythonLauncher {
                     return Box::pin(self.finish(key, interpreter, capture, (output, failure), run)).await;
                 }
                 Response::Unread(_) if is_warm => {}
+                Response::Unread(ItemFailure { cause: OTHER_PACKAGES, message, .. }) => {
+                    if batch.recipe.is_none() || interpreter.environment.is_some() {
+                        return Err(ItemFailure::new(Cause::NotStarted, &message));
+                    }
+                    batch.needs_environment.store(true, Ordering::Relaxed);
+                }
                 Response::Unread(ItemFailure { cause, message, .. }) => {
                     let message = format!("Python ended at startup ({cause}): {message}");
                     break ItemFailure::new(Cause::NotStarted, &message);
@@ -268,6 +330,8 @@ impl PythonLauncher {
             None | Some(b'\n') => Some(interpreter.take_result(self.policy.item_bytes_max).await?),
             Some(_) => None,
         };
+        // Another worker would build the same environment.
+        let is_unfit = failure.is_some() && interpreter.environment.is_none() && interpreter.lacks_module();
         self.put(key, interpreter);
         // An executor has no summary, but shows the output of its calls.
         if let Some(warning) = &capture.warning {
@@ -280,6 +344,9 @@ impl PythonLauncher {
             None if output.len() <= INLINE_OUTPUT_BYTES_MAX => Content::Inline(output),
             None => Content::write(&*run.store, &output).await?,
         };
+        if is_unfit {
+            end.set_unfit();
+        }
         Ok(end)
     }
 }
@@ -289,12 +356,16 @@ impl Launcher for PythonLauncher {
         self.decode(template).map(drop)
     }
 
+    fn takes_secrets(&self) -> bool {
+        true
+    }
+
     fn items_max(&self) -> Option<usize> {
         Some(self.policy.programs_max as usize)
     }
 
     fn run(self: Arc<Self>, run: ItemRun) -> BoxFuture<'static, ItemEnd> {
-        Box::pin(async move { self.attempt(&run).await.unwrap_or_else(ItemEnd::from) })
+        Box::pin(async move { blame_worker(self.attempt(&run).await.unwrap_or_else(ItemEnd::from)) })
     }
 
     fn release(&self, batch: BatchId) {

@@ -4,8 +4,10 @@
 //! templates and frames is described in `docs/design/python.md`.
 
 mod deliveries;
+pub(in crate::process) mod environments;
 mod interpreter;
 mod launcher;
+mod shared_values;
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -20,7 +22,7 @@ use tokio::time::timeout;
 use self::launcher::PythonLauncher;
 use crate::items::{Cache, last_line};
 use crate::process::class::{ProcessError, Run};
-use crate::process::policy::Policy;
+use crate::process::policy::{Permit, Policy};
 
 /// How long an interpreter may take to print its version.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,7 +32,7 @@ const MINOR_MIN: u32 = 10;
 
 job_class! {
     /// The job class of the Python package's `Executor`. It runs code only in batch items. Its tasks receive
-    /// their large arguments.
+    /// their large arguments, and end the interpreters of a closed executor.
     #[derive(Debug)]
     pub struct Python = "python", version 1 { task: u128 => () }
 }
@@ -48,15 +50,18 @@ impl Interpreters {
         interpreter: &str,
         idle_timeout: Duration,
     ) -> Result<Self, ProcessError> {
-        let policy = policy.allow_program(interpreter);
-        let permit = policy.check(&Run::new(interpreter))?;
-        let version = probe(&permit.program, &policy).await.map_err(|why| {
-            ProcessError::CannotStart(format!("{} is not a usable Python: {why}", permit.program.display()))
-        })?;
+        let (permit, version) = match policy.environments.as_ref().filter(|_| interpreter.is_empty()) {
+            None => find(&policy, interpreter).await?,
+            // uv can download Python.
+            Some(environments) => match find(&policy, "python3").await {
+                Ok(installed) => installed,
+                Err(_) => (permit(&policy, &environments.uv)?, String::new()),
+            },
+        };
         Ok(Self(Arc::new(PythonLauncher::new(policy, cache, permit, version, idle_timeout))))
     }
 
-    /// Returns the interpreter's major and minor version, such as `3.12`.
+    /// Returns the interpreter's major and minor version, such as `3.12`, or nothing if only uv provides Python.
     #[must_use]
     pub fn version(&self) -> &str {
         &self.0.version
@@ -65,6 +70,7 @@ impl Interpreters {
 
 impl JobHandler<Python> for Interpreters {
     async fn task(&self, cx: TaskContext<Python>, token: u128) -> Result<(), Nothing> {
+        self.0.dismiss(token);
         self.0.deliveries.accept(&cx, token).await;
         Ok(())
     }
@@ -72,6 +78,19 @@ impl JobHandler<Python> for Interpreters {
     fn launcher(&self) -> Option<Arc<dyn Launcher>> {
         Some(self.0.clone())
     }
+}
+
+fn permit(policy: &Policy, program: &str) -> Result<Permit, ProcessError> {
+    policy.clone().allow_program(program).check(&Run::new(program))
+}
+
+/// Returns the permit and the version of an installed interpreter.
+async fn find(policy: &Policy, interpreter: &str) -> Result<(Permit, String), ProcessError> {
+    let permit = permit(policy, interpreter)?;
+    let version = probe(&permit.program, policy).await.map_err(|why| {
+        ProcessError::CannotStart(format!("{} is not a usable Python: {why}", permit.program.display()))
+    })?;
+    Ok((permit, version))
 }
 
 /// Returns the version of the interpreter at `program`.

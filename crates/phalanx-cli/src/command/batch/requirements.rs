@@ -1,0 +1,265 @@
+//! Pins Python requirements on the client, so that all workers install the same versions.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+
+use clap::Args;
+use phalanx_operator::api::batches::{BatchForm, FormError};
+use toml::{Table, Value};
+
+use super::source::unreadable;
+use super::upload_paths::Root;
+use super::warnings::Warnings;
+use crate::exit::Failure;
+use crate::output::print;
+
+/// The minor versions of Python 3 that are tried, in order, as the oldest that a command's packages support.
+const MINORS: std::ops::RangeInclusive<u32> = 10..=16;
+
+/// The size of the requirements from which a command, whose size is limited, omits their hashes.
+const HASHED_BYTES_MAX: usize = 128 << 10;
+
+/// The package that workers never install. The name may belong to another project on an index.
+const OWN_PACKAGE: &str = "phalanx";
+
+#[derive(Debug, Args)]
+pub(crate) struct PinArguments {
+    /// Requirements, or files that list them
+    sources: Vec<String>,
+    /// Interpreter to resolve for. If its packages suffice, the first line is `# installed`, and nothing is pinned
+    #[arg(long, value_name = "PATH")]
+    python: String,
+    /// Do not resolve, because a directory of wheels decides the versions
+    #[arg(long)]
+    wheels: bool,
+}
+
+impl PinArguments {
+    pub(super) fn run(&self) -> Result<(), Failure> {
+        let mut list = Requirements::read(Path::new("."), &self.sources)?;
+        if !list.is_locked() {
+            if list.are_installed(&self.python) {
+                list.lines.insert(0, "# installed".to_owned());
+            } else if !self.wheels {
+                list.lines = lines(&stdout(list.compile(["--python", &self.python])?)?);
+            }
+        }
+        print(&list.lines.join("\n"))
+    }
+}
+
+/// Replaces the requirements of a batch or step by pinned ones, and shares its wheels.
+pub(super) fn pin(directory: &Path, form: &BatchForm) -> Result<BatchForm, FormError> {
+    let (mut form, invalid) = (form.clone(), |error| FormError::new("requirements", error));
+    if form.requirements.is_empty() {
+        return Ok(form);
+    }
+    let mut list =
+        Requirements::read(&Path::new(".").join(directory), &form.requirements).map_err(invalid)?;
+    if let Some(wheels) = &form.local.wheels {
+        let root = Root::new(directory, wheels, true).map_err(|error| FormError::new("wheels", error))?;
+        // A worker reads the requirements from `in/`.
+        list.lines.extend(["--no-index".to_owned(), format!("--find-links ../{}", root.name.display())]);
+        form.local.share.push(wheels.clone());
+    } else if !list.is_locked() {
+        list.resolve().map_err(invalid)?;
+    }
+    if list.lines.iter().map(String::len).sum::<usize>() > HASHED_BYTES_MAX {
+        let warning = "the lock file has too many hashes, so workers check only the versions";
+        Warnings { strict: form.strict }
+            .input(warning)
+            .map_err(|error| FormError::new("requirements", error))?;
+        list.lines.iter_mut().for_each(|line| line.truncate(line.find("--hash=").unwrap_or(line.len())));
+    }
+    let python = if list.python.is_empty() { "3".to_owned() } else { list.python.join(",") };
+    form.requirements = [format!("# python: {python}")].into_iter().chain(list.lines).collect();
+    Ok(form)
+}
+
+#[derive(Default)]
+struct Requirements {
+    /// The lines of a `requirements.txt`.
+    lines: Vec<String>,
+    /// How many of them come from lock files.
+    locked: usize,
+    /// The constraints on the version of Python.
+    python: Vec<String>,
+    /// The directory in which uv finds its settings and included files.
+    directory: PathBuf,
+}
+
+impl Requirements {
+    fn read(directory: &Path, sources: &[String]) -> Result<Self, Failure> {
+        let mut this = Self { directory: directory.to_owned(), ..Self::default() };
+        for source in sources {
+            let path = directory.join(source);
+            match path.extension().and_then(|it| it.to_str()).filter(|_| !source.contains("://")) {
+                Some(kind @ ("txt" | "in" | "py" | "toml" | "lock")) => this.read_file(&path, kind)?,
+                _ => this.lines.extend(lines(source)),
+            }
+        }
+        Ok(this)
+    }
+
+    fn read_file(&mut self, path: &Path, kind: &str) -> Result<(), Failure> {
+        let invalid = |why: &str| Failure::usage(format!("{} {why}", path.display()));
+        let mut text =
+            std::fs::read_to_string(path).map_err(|error| Failure::usage(unreadable(path, &error)))?;
+        self.directory = path.parent().unwrap_or(path).to_owned();
+        if kind == "py" {
+            let advice = "has no `# /// script` block: add one with `uv add --script`";
+            text = script_metadata(&text).ok_or_else(|| invalid(advice))?;
+        } else if let "txt" | "in" = kind {
+            self.add(&text, text.contains("--hash="));
+            return Ok(());
+        }
+        let file =
+            Value::from(text.parse::<Table>().map_err(|it| invalid(&format!("has invalid TOML: {it}")))?);
+        let table = file.get("project").unwrap_or(&file);
+        self.python.extend(table.get("requires-python").and_then(Value::as_str).map(str::to_owned));
+        let list = |key| table.get(key).and_then(Value::as_array).into_iter().flatten();
+        if path.ends_with("uv.lock") {
+            let export = "export --frozen --no-emit-local --prune";
+            self.add(&stdout(self.uv(export, &[OWN_PACKAGE])?)?, true);
+        } else if table.get("lock-version").is_some() {
+            let pins = list("packages").filter(|it| it.get("directory").is_none()).map(locked_package);
+            let pins = pins.collect::<Option<String>>();
+            self.add(
+                &pins.ok_or_else(|| invalid("has a package from a URL: export a requirements.txt"))?,
+                true,
+            );
+        } else if kind == "py" || table.get("dependencies").is_some() {
+            list("dependencies").filter_map(Value::as_str).for_each(|line| self.add(line, false));
+        } else {
+            return Err(invalid("lists no dependencies: use a uv.lock, pylock.toml or requirements.txt"));
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, text: &str, is_locked: bool) {
+        let lines = lines(text);
+        self.locked += if is_locked { lines.len() } else { 0 };
+        self.lines.extend(lines);
+    }
+
+    fn is_locked(&self) -> bool {
+        self.locked == self.lines.len()
+    }
+
+    fn are_installed(&self, python: &str) -> bool {
+        let check = "pip install --dry-run --offline --no-index --break-system-packages -r - --python";
+        self.lines.iter().all(|line| line.starts_with(char::is_alphanumeric) && !line.contains('/'))
+            && self.uv(check, &[python]).is_ok_and(|output| output.status.success())
+    }
+
+    /// Pins the requirements for as many versions of Python as possible, because those of the workers are unknown.
+    fn resolve(&mut self) -> Result<(), Failure> {
+        for minor in MINORS {
+            let output = self.compile(["--python-version", &format!("3.{minor}")])?;
+            // uv exits with 1 if there is no solution, and with 2 after other errors.
+            if output.status.code() != Some(1) || minor == *MINORS.end() {
+                self.lines = lines(&stdout(output)?);
+                self.python.push(format!(">=3.{minor}"));
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn compile(&self, python: [&str; 2]) -> Result<Output, Failure> {
+        // The client's own index may be unreachable for workers, and its URL may have a password.
+        let names_index = self.lines.iter().any(|line| line.starts_with("-i") || line.contains("index-url"));
+        let index = if names_index { " --emit-index-url" } else { "" };
+        self.uv(&format!("pip compile --universal --no-python-downloads -{index}"), &python)
+    }
+
+    /// Runs uv with the requirements as its input.
+    fn uv(&self, words: &str, arguments: &[&str]) -> Result<Output, Failure> {
+        let mut command = Command::new(crate::uv::find()?);
+        command
+            .args(["--color=never", "--quiet"])
+            .args(words.split(' '))
+            .args(arguments)
+            .current_dir(&self.directory);
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        // If uv does not read its input, its exit status has the reason.
+        let _ = child.stdin.take().map(|mut input| input.write_all(self.lines.join("\n").as_bytes()));
+        Ok(child.wait_with_output()?)
+    }
+}
+
+fn stdout(output: Output) -> Result<String, Failure> {
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        false => {
+            Err(Failure::usage(format!("uv failed: {}", String::from_utf8_lossy(&output.stderr).trim())))
+        }
+    }
+}
+
+/// Returns the logical lines of a `requirements.txt`, without comments and [`OWN_PACKAGE`].
+fn lines(text: &str) -> Vec<String> {
+    let is_kept = |line: &&str| {
+        let name = line.split(|it: char| !it.is_alphanumeric() && !"._-".contains(it)).next();
+        !line.is_empty()
+            && !line.starts_with('#')
+            && !name.is_some_and(|it| it.eq_ignore_ascii_case(OWN_PACKAGE))
+    };
+    let text = text.replace('\r', "").replace("\\\n", " ");
+    text.lines()
+        .filter_map(|line| line.split(" #").next())
+        .map(str::trim)
+        .filter(is_kept)
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Returns the TOML of a script's PEP 723 block.
+fn script_metadata(script: &str) -> Option<String> {
+    let mut lines = script.lines();
+    lines.find(|line| *line == "# /// script")?;
+    let block = lines.take_while(|line| *line != "# ///").map(|line| line.strip_prefix('#'));
+    Some(block.collect::<Option<Vec<_>>>()?.join("\n"))
+}
+
+/// Returns the line for a package of a `pylock.toml` that comes from an index.
+fn locked_package(package: &Value) -> Option<String> {
+    let text = |key| package.get(key).and_then(Value::as_str);
+    package
+        .get("wheels")
+        .or(package.get("sdist"))
+        .or(package.get("name").filter(|it| it.as_str() == Some(OWN_PACKAGE)))?;
+    let marker = text("marker").map(|marker| format!(" ; {marker}")).unwrap_or_default();
+    Some(format!("{}=={}{marker}\n", text("name")?, text("version").unwrap_or("0")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_of_file_gives_its_requirements_without_phalanx() {
+        let directory = tempfile::tempdir().unwrap();
+        let read = |name: &str, text| {
+            std::fs::write(directory.path().join(name), text).unwrap();
+            let list = Requirements::read(directory.path(), &[name.to_owned()]).ok()?;
+            Some((list.lines.join("|"), list.is_locked()))
+        };
+        for (name, text, lines, is_locked) in [
+            (
+                "a.py",
+                "# /// script\n# dependencies = ['Phalanx>0', 'phalanx-x']\n# ///\n",
+                "phalanx-x",
+                false,
+            ),
+            ("a.txt", "# b\na==1\\\n--hash=x # via b\nphalanx @ git+x\n", "a==1 --hash=x", true),
+            ("pyproject.toml", "project.dependencies = ['a', 'b']", "a|b", false),
+            ("pylock.toml", "lock-version='1'\npackages=[{name='a',version='1',wheels=[]}]", "a==1", true),
+        ] {
+            assert_eq!(read(name, text), Some((lines.to_owned(), is_locked)));
+        }
+        assert_eq!([read("b.py", "import a"), read("poetry.lock", "package = []")], [None, None]);
+    }
+}

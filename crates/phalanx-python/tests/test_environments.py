@@ -1,0 +1,121 @@
+"""Workers that lack the client's packages and modules. No test uses a package index."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import textwrap
+import venv
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest  # type: ignore[import-not-found, unused-ignore]
+from conftest import DevCluster
+
+from phalanx._program import find_program
+from phalanx._wheels import repack
+
+
+def install(site: Path, name: str, version: str, metadata: str = "") -> Path:
+    """Installs a package with one module and one script, and returns its metadata directory."""
+    info = f"{name}-{version}.dist-info"
+    files = {
+        f"{name}.py": f"version = {version}\ndef main():\n    print(version)\n",
+        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{metadata}",
+        f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+        f"{info}/entry_points.txt": f"[console_scripts]\n{name} = {name}:main\n",
+    }
+    (site / info).mkdir(parents=True)
+    for path, text in {**files, f"{info}/RECORD": "".join(f"{path},,\n" for path in files)}.items():
+        (site / path).write_text(text)
+    return site / info
+
+
+def run(directory: Path, script: str) -> subprocess.CompletedProcess[str]:
+    """Runs a client whose packages are in `directory`."""
+    (directory / "client.py").write_text(textwrap.dedent(script))
+    done = subprocess.run(
+        [sys.executable, "-B", "client.py"], cwd=directory, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+@contextmanager
+def worker(cluster: DevCluster, name: str, *flags: str) -> Iterator[Path]:
+    """Adds a worker, and yields its root."""
+    root, program = cluster.directory / name, find_program()
+    root.mkdir()
+    socket = f"--socket={root}/socket"
+    command = [program, "agent", "--role=worker", "--cluster=local-dev", f"--node={name}", socket, *flags]
+    command += [f"--worker-credential-file={cluster.credential}", f"--discover={cluster.address()}"]
+    command += [f"--data-dir={root}/data", f"--drivers.process.roots={root}", "--listen=127.0.0.1:0"]
+    with subprocess.Popen([*command, f"--labels=added={name}"], env={"UV_OFFLINE": "1"}) as process:
+        try:
+            subprocess.run([program, "status", socket, "--wait=60s"], env={}, check=True)
+            yield root
+        finally:
+            process.terminate()
+
+
+@pytest.fixture
+def uv() -> str:
+    return shutil.which("uv") or pytest.skip("uv is not installed")
+
+
+def test_imported_packages_and_own_modules_follow(cluster: DevCluster, tmp_path: Path, uv: str) -> None:
+    install(tmp_path, "outer", "1.0", "Requires-Dist: inner\nRequires-Dist: absent; extra == 'more'\n")
+    install(tmp_path, "inner", "2.0")
+    (tmp_path / "own.py").write_text(
+        "import phalanx\ndef work():\n    import outer\n    return outer.version\n"
+    )
+    script = """
+        import importlib, pathlib, subprocess, phalanx, own
+        pool = phalanx.Executor(wheels=True)
+        print(pool.submit(own.work).result(), pool.submit(subprocess.getoutput, "inner").result())
+        pathlib.Path("own.py").write_text("def work(): return 'edited'")
+        print(pool.submit(own.work).result(), pool.submit(importlib.reload(own).work).result())
+        print(phalanx.Executor().submit(lambda: exec("import outer")).exception())
+    """
+    assert run(tmp_path, script).stdout.startswith("1.0 2.0\n1.0 edited\nthe worker worker-")
+
+
+def test_unfit_workers_are_named_and_fail_no_call(own_cluster: DevCluster, tmp_path: Path, uv: str) -> None:
+    install(tmp_path, "needed", "2.0")
+    venv.create(tmp_path / "fit", symlinks=True)
+    install(next(tmp_path.glob("fit/lib/*/site-packages")), "needed", "2.0")
+    script = """
+        import logging, phalanx, needed
+        notes = []
+        logging.getLogger("phalanx").addFilter(lambda record: notes.append(record.getMessage()))
+        pool = phalanx.Executor()
+        while not all(name in str(notes) for name in ("bare", "worker-1", "worker-2")):
+            futures = [pool.submit(lambda: needed.version) for _ in range(20)]
+            assert {future.result() for future in futures} == {2.0}
+        print(pool.options(selector="!added").submit(needed.main).exception())
+        print(pool.options(selector="added=bare").submit(needed.main).exception())
+    """
+    with (
+        worker(own_cluster, "fit", f"--drivers.python.interpreter={tmp_path}/fit/bin/python"),
+        worker(own_cluster, "bare", f"--drivers.python.interpreter={sys.executable}"),
+    ):
+        unbuilt, missing = run(tmp_path, script).stdout.splitlines()
+    assert "uv cannot build" in unbuilt and "bare has no module named 'needed'" in missing
+
+
+def test_commands_get_their_environment_and_evict_others(
+    own_cluster: DevCluster, tmp_path: Path, uv: str
+) -> None:
+    for version in ("1.0", "2.0"):
+        wheel = repack(install(tmp_path / version, "tool", version))
+        (tmp_path / "wheels").mkdir(exist_ok=True)
+        (tmp_path / "wheels" / wheel.name).write_bytes(wheel.content)
+    flags = f"--drivers.python.uv={os.path.abspath(uv)}", "--drivers.python.cache-bytes-max=1KiB"
+    with worker(own_cluster, "small", *flags) as root:
+        for requirement, output in (("tool<2", b"1.0\n"), ("tool", b"2.0\n")):
+            words = f"batch run --where added --range 1..2 --requirements {requirement} --wheels wheels tool"
+            assert subprocess.check_output([find_program(), *words.split()], cwd=tmp_path) == output * 2
+        assert len(list(root.glob(".phalanx-python-*/env-*/bin"))) == 1
