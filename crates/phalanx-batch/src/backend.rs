@@ -197,6 +197,8 @@ pub enum Request {
     Route(Option<(BatchId, bool)>),
     /// Changes the settings of a batch, or of steps of a pipeline. Returns `Warnings`.
     Amend(BatchId, Box<Amendment>),
+    /// Returns a `Route` for answering a worker's input request with this token, or `Done` if it accepts no peers.
+    InputRoute(BatchId, NodeId, u128),
 }
 
 /// The end of a batch's submission.

@@ -112,6 +112,7 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
         | Request::Output { .. }
         | Request::Stopped(..)
         | Request::InputRequests(_)
+        | Request::InputRoute(..)
         | Request::List(_)
         | Request::Find(_)
         | Request::Status { .. }

@@ -67,7 +67,7 @@ class Cluster:
             role = (
                 f"secret-file = 'secret'\nexpected-controls = {len(self.controls)}"
                 if node in self.controls
-                else f"role = 'worker'\nworker-credential-file = 'credential'\n"
+                else f"role = 'worker'\nworker-credential-file = 'credential'\npeer-transfers = true\n"
                 f"resources = {{ cores = {SLOTS // len(WORKERS)} }}\n[drivers.process]\n"
                 f"programs = ['true', 'cat', 'echo', 'sleep', 'sh']\nroots = ['{self.directory / node}']\n"
                 f"[drivers.python]\ninterpreter = '{sys.executable}'"

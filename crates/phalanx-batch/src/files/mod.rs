@@ -83,7 +83,7 @@ pub(crate) use self::courier::Courier;
 use self::courier::{CourierClass, Relay};
 use self::direct::Issuer;
 pub(crate) use self::direct::Peers;
-pub use self::direct::with_direct_transfers;
+pub use self::direct::{send_input, with_direct_transfers};
 use self::director::Director;
 use self::disk::Disk;
 use self::holder::Record;
@@ -110,6 +110,9 @@ const OBJECT_TRANSFERS_MAX: usize = 96;
 
 /// The last resort for a transfer, which normally fails as soon as it makes no progress.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// The same for one message to a replica. The replica keeps its reply for this long, in case of a retry.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The time limit of a client's query, and of each step of a worker's transfer.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -562,7 +565,7 @@ pub(crate) fn link_sources(
 ) -> Vec<BatchId> {
     let (mut sources, mut seen) = (Vec::new(), BTreeSet::new());
     for (id, Entry { header, .. }) in entries.iter().filter(|(_, entry)| selected(entry)) {
-        if header.spec.data_set.is_none() && header.spec.lease.is_none() {
+        if header.spec.data_set.is_none() && header.spec.has_synced_chunks() {
             sources.push((Reverse(header.created_ms), header.spec.group_id(*id)));
         }
     }
@@ -643,7 +646,7 @@ impl Network for ControlNodes {
 
     fn call(&self, node: &NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, NoReply>> {
         let options =
-            CallOptions { deadline: TRANSFER_TIMEOUT, patience: Duration::from_secs(1), idempotent: true };
+            CallOptions { deadline: MESSAGE_TIMEOUT, patience: Duration::from_secs(1), idempotent: true };
         let node = self.service.worker(node.clone()).with(options);
         Box::pin(async move {
             node.request::<ChunksClass>(request).await.map_err(|error| match error.reason() {

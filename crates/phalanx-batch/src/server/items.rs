@@ -129,6 +129,18 @@ impl Session {
         Ok(Response::Stopped(attempts))
     }
 
+    /// Needs the same permission as [`input_requests`](Self::input_requests).
+    pub(super) async fn input_route(
+        &self,
+        id: BatchId,
+        worker: &NodeId,
+        token: u128,
+    ) -> Result<Response, BatchError> {
+        self.may_change(&*self.batch(id, |_| true).await?)?;
+        let route = self.parts.files.input_route(self.principal.name(), worker, id, token).await;
+        Ok(route.map_or(Response::Done, Response::Route))
+    }
+
     /// Needs the permission to change the batch, because a request's token lets its reader choose the item's input.
     pub(super) async fn input_requests(&self, id: BatchId) -> Result<Response, BatchError> {
         self.may_change(&*self.batch(id, |_| true).await?)?;

@@ -82,6 +82,7 @@ impl Session {
             }
             Request::Running(id) => self.running(id).await,
             Request::InputRequests(id) => self.input_requests(id).await,
+            Request::InputRoute(id, worker, token) => self.input_route(id, &worker, token).await,
             Request::RunningItems(id, indexes) => self.running_items(id, indexes).await,
             Request::WorkerItems(worker) => Ok(self.worker_items(worker).await),
             Request::Output { id, worker, run, offsets } => self.output(id, worker, run, offsets).await,
@@ -290,7 +291,7 @@ impl Session {
     async fn put_chunk(&self, id: BatchId, chunk: Bytes) -> Result<Response, BatchError> {
         let stored = self.writable(id).await?;
         let spec = &stored.entry.header.spec;
-        if spec.lease.is_some() && spec.data_set.is_none() {
+        if !spec.has_synced_chunks() && spec.data_set.is_none() {
             self.parts.files.put_unsynced(id, chunk).await?;
         } else {
             self.parts.files.put_file(spec.group_id(id), spec.data_set.as_deref(), chunk).await?;

@@ -60,6 +60,12 @@ pub trait ChunkStore: Send + Sync {
         Box::pin(async { Err(ContentError("the item's input is on a client that cannot be asked".into())) })
     }
 
+    /// Waits until the client answers the request with `token` over a direct connection, which may never happen. The
+    /// stream also ends if the connection breaks. Poll this before sending the request.
+    fn receive_input(&self, _token: u128) -> BoxFuture<'_, BoxStream<'static, Bytes>> {
+        Box::pin(std::future::pending())
+    }
+
     /// Returns the files that bypass the chunks, if the batch runs inside its client.
     fn whole_files(&self) -> Option<std::sync::Arc<dyn super::WholeFiles>> {
         None
@@ -95,6 +101,16 @@ impl Content {
             Self::Inline(bytes) => bytes.len() as u64,
             Self::Stored { len, .. } => *len,
         }
+    }
+
+    /// Returns the first half of the content's hash.
+    #[must_use]
+    pub fn token(&self) -> u128 {
+        let hash: ChunkHash = match self {
+            Self::Inline(bytes) => blake3::hash(bytes).into(),
+            Self::Stored { hash, .. } => *hash,
+        };
+        u128::from_le_bytes(std::array::from_fn(|at| hash[at]))
     }
 
     /// Returns the hash of the stored content whose pieces of [`CHUNK_BYTES`] have these hashes.

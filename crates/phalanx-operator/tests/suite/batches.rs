@@ -68,6 +68,7 @@ async fn only_the_submitter_or_an_admin_changes_a_batch() {
     owner.attach::<Repeat>("queue").await.unwrap().retry_with(settings).await.unwrap();
     assert_denied(other.call(Request::Renew(id)).await);
     assert_denied(other.call(Request::InputRequests(id)).await);
+    assert_denied(other.call(Request::InputRoute(id, "w1".parse().unwrap(), 0)).await);
     assert_denied(other.call(Request::CancelItems { id, indexes: vec![0], kills: true, cursor: 0 }).await);
 
     // The owner is the operator, whichever way they authenticate.

@@ -23,10 +23,10 @@ use crate::pipe::{Pipe, PipeError};
 
 /// How long requests wait for the first TCP connection to a worker. If another worker is reachable, a busy link is
 /// likelier than a firewall, so they also wait for one retransmission.
-const FIREWALL_WAIT: Duration = Duration::from_millis(300);
+pub(super) const FIREWALL_WAIT: Duration = Duration::from_millis(300);
 const RETRANSMISSION_WAIT: Duration = Duration::from_millis(1_200);
 
-const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the outcome of a dial is remembered.
 const MEMORY: Duration = Duration::from_secs(600);

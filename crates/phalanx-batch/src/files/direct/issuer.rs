@@ -95,6 +95,18 @@ impl Files {
         )))
     }
 
+    /// Returns the target of an input for an operator whom the caller has authorized, if the worker accepts peers.
+    pub(crate) async fn input_route(
+        &self,
+        operator: &str,
+        worker: &NodeId,
+        id: BatchId,
+        token: u128,
+    ) -> Option<Bytes> {
+        let listing = self.describe_peer(worker).await?;
+        Some(encode(&listing.issue(&Peer::Operator(operator.to_owned()), Access::Input(id, token))))
+    }
+
     /// Sends a route to a worker that holds a grant, and then keeps the route fresh while `relay` runs.
     pub(in crate::files) fn with_route(
         &self,

@@ -70,7 +70,11 @@ pub(super) async fn listen(worker: Arc<Peers>, mut listener: TicketListener, spa
                 let response = session.respond(&request).unwrap_or_else(|| ready(None).boxed());
                 (!matches!(access, Access::Write(..)), response.map(Option::unwrap_or_default))
             };
-            let _ = timeout(lifetime, Pipe::serve(frames(io), respond)).await;
+            match access {
+                // An input on a slow link may outlast its ticket. The attempt ends a transfer that stalls.
+                Access::Input(batch, token) => _ = session.worker.inputs.serve(batch, token, io).await,
+                _ => _ = timeout(lifetime, Pipe::serve(frames(io), respond)).await,
+            }
             drop(permits);
         }));
     }

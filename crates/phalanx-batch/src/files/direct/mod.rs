@@ -7,6 +7,7 @@
 mod client;
 mod connections;
 mod frames;
+mod inputs;
 mod issuer;
 mod listener;
 mod memo;
@@ -20,6 +21,7 @@ mod worker;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use self::client::with_direct_transfers;
+pub use self::inputs::send_input;
 pub(super) use self::issuer::Issuer;
 pub(crate) use self::worker::Peers;
 

@@ -77,6 +77,8 @@ pub(super) enum Access {
     Write(BatchId, Option<u64>),
     /// Reading a batch's uploads while the worker downloads them.
     Uploads(BatchId),
+    /// Sending the input that an attempt of a batch has requested with this token.
+    Input(BatchId, u128),
 }
 
 #[derive(Serialize, Deserialize)]

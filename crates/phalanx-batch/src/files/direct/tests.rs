@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::{FutureExt, join_all, pending, ready};
 use phalanx_base::{Boot, Generation, NodeId, Role};
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, ChunkStore};
@@ -13,6 +14,7 @@ use phalanx_node::MemoryStore;
 use phalanx_transport::{AdmitAll, Endpoint, EndpointConfig, LocalNode, Seams, Secret, TicketDialler};
 
 use super::connections::{Connections, STRAGGLER_BYTES_MAX};
+use super::inputs::send_input;
 use super::issuer::{Chains, route};
 use super::listener::listen;
 use super::protocol::{Access, Listing, Peer, Purpose, Request, Route, TICKET_LIFETIME, Target};
@@ -108,6 +110,20 @@ async fn waiting_put_takes_the_route_when_it_arrives_and_is_forwarded() {
     workers[0].set_route(Purpose::Items(BATCH), route(&listings[1..], &ANN, &[READ, WRITE]));
     put.await.unwrap();
     assert_eq!((copies(&workers).await, store.get(hash()).await), (3, Ok(CHUNK)));
+}
+
+#[tokio::test]
+async fn input_reaches_only_the_attempt_that_its_ticket_names_and_only_once() {
+    let ((workers, listings), input) = (start(1), vec![7; 3 * CHUNK_BYTES]);
+    let ticket = |batch, token| encode(&listings[0].1.issue(&ANN, Access::Input(batch, token)));
+    let mut received = workers[0].inputs.receive(BATCH, 1).boxed();
+    assert!((&mut received).now_or_never().is_none());
+    for (batch, token, is_accepted) in
+        [(OTHER, 1, false), (BATCH, 2, false), (BATCH, 1, true), (BATCH, 1, false)]
+    {
+        assert_eq!(send_input(&ticket(batch, token), &input).await.is_some(), is_accepted);
+    }
+    assert_eq!(received.await.collect::<Vec<_>>().await.concat(), input);
 }
 
 #[tokio::test]

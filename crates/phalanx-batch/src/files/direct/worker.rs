@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use phalanx_base::Spawn;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, InputRequest};
 use phalanx_jobs::{JobHandler, Nothing, RequestContext};
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::connections::Connections;
+use super::inputs::Inputs;
 use super::listener::listen;
 use super::protocol::{CONNECTION_LIFETIME, Call, Listing, PeersClass, Purpose, ROUTE_LIFETIME, Route};
 use super::recent::Recent;
@@ -38,6 +40,7 @@ pub(crate) struct Peers {
     pub(super) started: Instant,
     pub(super) storage: Storage,
     pub(super) recent: Recent,
+    pub(super) inputs: Inputs,
     /// The routes, each after its expiry.
     routes: watch::Sender<BTreeMap<Purpose, (Instant, Arc<HeldRoute>)>>,
 }
@@ -67,6 +70,7 @@ impl Peers {
             started: Instant::now(),
             storage,
             recent: Recent::default(),
+            inputs: Inputs::default(),
             routes: Default::default(),
         })
     }
@@ -214,5 +218,9 @@ impl ChunkStore for ItemStore {
 
     fn request_input(&self, request: InputRequest) -> BoxFuture<'_, Result<(), ContentError>> {
         self.relay.request_input(request)
+    }
+
+    fn receive_input(&self, token: u128) -> BoxFuture<'_, BoxStream<'static, Bytes>> {
+        Box::pin(self.peers.inputs.receive(self.batch, token))
     }
 }

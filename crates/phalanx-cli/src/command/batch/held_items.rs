@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 use phalanx::NodeId;
-use phalanx_batch::internal::{Request, Response};
+use phalanx_batch::internal::{Request, Response, send_input};
 use phalanx_jobs::items::{BatchId, InputRequest, Item};
 use phalanx_jobs::job_class;
 use phalanx_jobs::wire::CHUNK_BYTES_MAX;
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::connection::Connection;
 
@@ -37,8 +37,12 @@ const FAILURES_WARNED: u32 = 10;
 /// The delay after a batch's requests could not be fetched.
 const BACKOFF: Duration = Duration::from_secs(1);
 
+/// How long the items for a worker are relayed after a direct transfer to it has failed.
+const RELAY_PERIOD: Duration = Duration::from_secs(60);
+
 job_class! {
-    /// The Python driver's class, which only Linux builds contain. A task receives the item for a request's token.
+    /// The Python driver's class, which only Linux builds contain. A task receives the item for a request's token,
+    /// or ends the idle interpreters for a runtime's token.
     pub(super) struct Python = "python", version 1 { task: u128 => () }
 }
 
@@ -60,6 +64,8 @@ struct State {
     /// The tokens of the transfers that wait or run. Workers repeat their requests meanwhile.
     tokens: BTreeSet<u128>,
     failures: u32,
+    /// The time of each worker's last failed direct transfer.
+    relayed: BTreeMap<NodeId, Instant>,
 }
 
 impl State {
@@ -156,7 +162,10 @@ impl HeldItems {
         let is_requested = |held: &&Held| (held.batch, held.index) == (batch, Some(request.index));
         let bytes = self.state().items.values().find(is_requested).map(|held| held.bytes.clone());
         let sent = match bytes {
-            Some(bytes) => Box::pin(self.send(&worker, request.token, bytes)).await,
+            Some(bytes) if Box::pin(self.send_directly(batch, &worker, request.token, &bytes)).await => {
+                Ok(())
+            }
+            Some(bytes) => Box::pin(self.relay(&worker, request.token, bytes)).await,
             None => Ok(()),
         };
         let mut state = self.state();
@@ -167,7 +176,21 @@ impl HeldItems {
         }
     }
 
-    async fn send(&self, worker: &NodeId, token: u128, bytes: Bytes) -> Result<(), String> {
+    /// Returns whether the worker has received the item over a direct connection.
+    async fn send_directly(&self, batch: BatchId, worker: &NodeId, token: u128, bytes: &[u8]) -> bool {
+        self.state().relayed.retain(|_, failed| failed.elapsed() < RELAY_PERIOD);
+        if self.state().relayed.contains_key(worker) {
+            return false;
+        }
+        let is_sent = match self.connection.call(Request::InputRoute(batch, worker.clone(), token)).await {
+            Ok(Response::Route(route)) => send_input(&route, bytes).await.is_some(),
+            _ => false,
+        };
+        self.state().relayed.extend((!is_sent).then(|| (worker.clone(), Instant::now())));
+        is_sent
+    }
+
+    async fn relay(&self, worker: &NodeId, token: u128, bytes: Bytes) -> Result<(), String> {
         let calls = self.connection.cx.after_failover().await.calls().await.map_err(|error| error.message)?;
         let task = calls.worker(worker).start::<Python>(token).await.map_err(|error| error.to_string())?;
         // A transfer hashes each piece before it sends any of it.

@@ -1,16 +1,18 @@
 //! Receives the large items that clients keep in memory instead of storing them.
 //!
-//! An attempt requests its item through the batch's scheduler. The client then starts a task of this class with the
-//! request's token, and sends the item to that task in one transfer.
+//! An attempt requests its item through the batch's scheduler. The client sends it over a direct connection. Failing
+//! that, it starts a task of this class with the request's token, and sends the item to that task in one transfer.
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use phalanx_jobs::TaskContext;
 use phalanx_jobs::items::{Cause, InputRequest, ItemFailure, ItemRun};
-use phalanx_jobs::{TaskContext, Transfer};
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -28,8 +30,11 @@ const REQUESTS_MAX: u32 = 30;
 /// The time without data after which a transfer is replaced.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A transfer, and the sender whose drop ends its task.
-type Delivery = (Transfer, oneshot::Sender<()>);
+/// The number of received pieces that are written in one go.
+const WRITE_PIECES_MAX: usize = 8;
+
+/// The pieces of an item. `None` reports a failed transfer.
+type Delivery = BoxStream<'static, Option<Bytes>>;
 
 /// The attempts that wait for their items, by token.
 #[derive(Default)]
@@ -49,8 +54,11 @@ impl Deliveries {
             () = attempt.closed() => None,
             transfer = cx.transfer() => transfer,
         };
-        let (guard, ended) = oneshot::channel();
-        if transfer.is_some_and(|transfer| attempt.try_send((transfer, guard)).is_ok()) {
+        let Some(transfer) = transfer else { return };
+        let (guard, ended) = oneshot::channel::<()>();
+        let pieces = stream::unfold(transfer, |mut it| async move { Some((it.next().await?.ok(), it)) });
+        // The task must last as long as the stream.
+        if attempt.try_send(pieces.inspect(move |_| _ = guard.is_closed()).boxed()).is_ok() {
             drop(attempt);
             let _ = ended.await;
         }
@@ -66,7 +74,7 @@ impl Deliveries {
     ) -> Result<(), ItemFailure> {
         files::check_capacity(site, len)?;
         let mut requests = 0..REQUESTS_MAX;
-        while let Some((transfer, _task)) = self.request(run, &mut requests).await? {
+        while let Some(transfer) = self.request(run, &mut requests).await? {
             if write(files::create(site, path, false, owner).await?, transfer, len).await? {
                 return Ok(());
             }
@@ -100,6 +108,7 @@ impl Deliveries {
         tokio::select! {
             biased;
             delivery = deliveries.recv() => Ok(delivery),
+            pieces = run.store.receive_input(token) => Ok(Some(pieces.map(Some).boxed())),
             ended = repeat => ended,
         }
     }
@@ -115,21 +124,23 @@ impl Drop for Registration<'_> {
 }
 
 /// Writes a transfer to a file, and returns whether it was complete and had `len` bytes.
-async fn write(file: File, mut transfer: Transfer, len: u64) -> Result<bool, ItemFailure> {
+async fn write(file: File, transfer: Delivery, len: u64) -> Result<bool, ItemFailure> {
     // Writes to allocated blocks take a third less time. If this fails for lack of space, they do too.
     let mut file = blocking(move || {
         let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, len);
         Ok(file)
     })
     .await?;
-    let mut written = 0;
-    loop {
-        match timeout(STALL_TIMEOUT, transfer.next()).await {
-            Ok(Some(Ok(piece))) if written + piece.len() as u64 <= len => {
-                written += piece.len() as u64;
-                file = files::append(file, piece).await?;
-            }
-            end => return Ok(matches!(end, Ok(None)) && written == len),
+    let (mut groups, mut written) = (transfer.ready_chunks(WRITE_PIECES_MAX), 0);
+    while let Ok(group) = timeout(STALL_TIMEOUT, groups.next()).await {
+        let Some(group) = group else { return Ok(written == len) };
+        let Some(pieces) = group.into_iter().collect::<Option<Vec<_>>>() else { break };
+        written += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+        if written > len {
+            break;
         }
+        file = blocking(move || pieces.iter().try_for_each(|piece| file.write_all(piece)).map(|()| file))
+            .await?;
     }
+    Ok(false)
 }
