@@ -206,8 +206,6 @@ def test_invalid_options_are_refused(pool: phalanx.Executor) -> None:
     text: Any = "5s"
     with pytest.raises(TypeError, match="timeout must be a number"):
         pool.options(timeout=text)
-    with pytest.raises(phalanx.SerializationError, match=r"pass future\.result"):
-        pool.submit(str, pool.submit(int)).result()
 
 
 def test_calls_that_no_worker_can_run_fail(cluster: DevCluster, monkeypatch: pytest.MonkeyPatch) -> None:

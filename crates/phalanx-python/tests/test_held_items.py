@@ -76,7 +76,7 @@ def test_item_is_sent_again_after_a_crash_and_for_a_retry(cluster: DevCluster, s
     with phalanx.Executor() as pool:
         crash, checksum = pool.map(check, [b"", DATA], chunksize=2, return_exceptions=True)
         assert isinstance(crash, phalanx.InterpreterCrashError) and checksum == zlib.crc32(DATA)
-        assert pool.options(retries=1).submit(fail_once, DATA).result() == zlib.crc32(DATA)
+        assert pool.options(retries=1).submit(fail_once, DATA[1:]).result() == zlib.crc32(DATA[1:])
     assert held(stores) == [True, True]
 
 

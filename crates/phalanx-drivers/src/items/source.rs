@@ -167,6 +167,47 @@ impl Source {
         Ok(spool)
     }
 
+    /// Makes `path` a hard link to the verified, read-only blob of `content`. Returns false if it cannot be cached.
+    #[cfg(all(feature = "process", target_os = "linux"))]
+    pub(crate) async fn link(
+        &self,
+        content: &Content,
+        directory: &Arc<Directory>,
+        path: &'static Path,
+    ) -> Result<bool, ItemFailure> {
+        use std::fs::Permissions;
+        use std::os::unix::fs::PermissionsExt;
+
+        use futures_util::TryStreamExt;
+
+        let Some(key) = self.key(content) else { return Ok(false) };
+        let (cache, directory) = (self.cache.clone(), directory.clone());
+        let link = move |file: &File| {
+            // A shared tree may have made the blob executable.
+            file.set_permissions(Permissions::from_mode(
+                file.metadata()?.permissions().mode() & 0o111 | 0o444,
+            ))?;
+            io::Result::Ok(cache.link(key, &directory, path).is_ok())
+        };
+        let link_cached = link.clone();
+        let read = move |_, file| verify(&file, key, None)?.then(|| link_cached(&file)).transpose();
+        let (cache, claim) = match self.lookup(content, read).await? {
+            Lookup::Found(is_linked) => return Ok(is_linked),
+            Lookup::Missing(claim) => (self.cache.clone(), claim),
+        };
+        let create = move || {
+            Ok(claim.filter(|_| cache.make_space(key.len)).and_then(|it| it.create().ok().zip(Some(it))))
+        };
+        let Some((mut file, claim)) = self.blocking(create).await? else { return Ok(false) };
+        let mut pieces = content.stream(&*self.store);
+        while let Some(piece) = pieces.try_next().await? {
+            file = self.blocking(move || file.write_all(&piece).map(|()| file)).await?;
+        }
+        let is_linked = self.blocking(move || link(&file)).await?;
+        claim.commit(key.len, self.holders.clone());
+        Ok(is_linked)
+    }
+
     /// Moves a large output that has been stored as `content` into the cache, because a later step may read it.
     pub(crate) async fn adopt(&self, content: &Content, directory: &Arc<Directory>, path: &Path) {
         if let Some(key) = self.key(content).filter(|_| !self.lease.is_tight.load(Ordering::Relaxed)) {

@@ -54,7 +54,7 @@ impl Template {
     }
 
     /// Checks the paths and the sizes of uploads.
-    pub(super) fn check_uploads<'a>(
+    pub(crate) fn check_uploads<'a>(
         &self,
         uploads: impl Iterator<Item = (&'a [u8], u64)>,
     ) -> Result<(), String> {

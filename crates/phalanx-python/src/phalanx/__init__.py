@@ -31,6 +31,7 @@ from ._executor import Executor
 from ._joblib import joblib_backend
 from ._named import NamedMap, batch
 from ._queue import Future
+from ._sharing import SharedValue
 
 __all__ = [
     "BrokenExecutorError",
@@ -51,6 +52,7 @@ __all__ = [
     "PythonVersionError",
     "RemoteTraceback",
     "SerializationError",
+    "SharedValue",
     "UnreachableError",
     "UnschedulableError",
     "UntrustedResultError",

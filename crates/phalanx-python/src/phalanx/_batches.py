@@ -3,16 +3,28 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
+import secrets
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError, TimeoutError
 from contextlib import suppress
 from dataclasses import dataclass
+from types import FunctionType
 from typing import Any
 
+import cloudpickle  # type: ignore[import-not-found, import-untyped, unused-ignore]
+
+from . import _unpickler, _wire
 from ._bridge import Bridge, Reply, duration, logger
 from ._cluster_errors import ClusterError
-from ._serialization import PYTHON_VERSION, decode_result, forward_output
+from ._fingerprint import Fingerprint
+from ._holders import Holder
+from ._identity import Identity, installed_packages
+from ._live import LiveOutput, Printed, print_rest
+from ._runtime import PYTHON_VERSION, Archive
+from ._serialization import decode_result
+from ._sharing import Blob
 
 Outcome = tuple[bool, Any]
 """`(True, value)` or `(False, exception)` for one call."""
@@ -36,10 +48,7 @@ def _await(reply: Reply, timeout: float | None = None) -> tuple[Any, bytearray]:
         for _ in range(_SLOW_REPLY_WAITS):
             with suppress(TimeoutError):
                 return reply.result(_SLOW_REPLY_TIME / _SLOW_REPLY_WAITS)
-        logger.warning(
-            "phalanx: the cluster is slow or unreachable; retrying for up to five minutes, but unnamed "
-            "work is cancelled after one minute without contact"
-        )
+        logger.warning("phalanx: the cluster is slow or unreachable; still trying, and submitted calls go on")
         timeout = None if timeout is None else timeout - _SLOW_REPLY_TIME
     return reply.result(timeout)
 
@@ -55,6 +64,14 @@ class Options:
     priority: int = 0
     max_running: int | None = None
     data_set: str | None = None
+    name: str | None = None
+    cache: bool | str = False
+    env: tuple[tuple[str, str], ...] = ()
+    secrets: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def is_cached(self) -> bool:
+        return self.cache is not False
 
     @property
     def needs_text(self) -> str:
@@ -66,16 +83,57 @@ class Template:
     """Everything that the items of a batch have in common."""
 
     options: Options
-    runtime: bytes
+    runtime: Archive
     function: bytes | None = None
+    blobs: tuple[Blob, ...] = dataclasses.field(default=(), compare=False)
+    """The blobs to which the function and the initializer refer."""
+
+    @functools.cached_property
+    def identity(self) -> Identity:
+        return Identity(self)
+
+    def _salt(self, bridge: Bridge) -> str:
+        """Returns the salt for the result cache, which also covers the packages that only workers have."""
+        # The query takes no slot, but runs on the same kind of worker as the calls.
+        needs = tuple((name, "0" if name in ("cores", "memory") else it) for name, it in self.options.needs)
+        options = dataclasses.replace(self.options, needs=needs, timeout=None, name=None, cache=False)
+        query = dataclasses.replace(self, options=options, function=None)
+        if (key := (query.identity.hex, needs)) not in bridge.worker_packages:
+            function = FunctionType(installed_packages.__code__, {})
+            call = _wire.pack(_wire.CALL, [_wire.dump((function, (), {}), cloudpickle.Pickler)])
+            bridge.worker_packages[key] = Fingerprint(query._run(bridge, b"".join(call))).hex()
+        bridge.has_cached_work = True
+        return self.identity.hex + bridge.worker_packages[key]
+
+    def _run(self, bridge: Bridge, call: bytes) -> Any:
+        """Runs one call in a batch of its own."""
+        reader = ResultReader(bridge, batch := secrets.randbits(64))
+        try:
+            self.create(bridge, batch)
+            add_page(bridge, batch, 0, [call])
+            while not reader.is_end:
+                for result in reader.poll(1):
+                    result.download(bridge, batch)
+                    return next(unwrap(result.decode(1, False), False))
+            raise ClusterError(f"the batch python-{batch:016x} was cancelled by an operator")
+        finally:
+            bridge.end_batch(batch)
 
     def create(
-        self, bridge: Bridge, batch: int, name: str | None = None, columns: Sequence[str] = ()
+        self,
+        bridge: Bridge,
+        batch: int,
+        name: str | None = None,
+        columns: Sequence[str] = (),
+        identity: str | None = None,
+        files: Mapping[str, bytes] | None = None,
+        is_anchor: bool = False,
     ) -> None:
         """Creates a batch. Without a name, it is an open queue that ends with the bridge."""
-        uploads = {"runtime.zip": self.runtime}
+        uploads = {**self.runtime.uploads, "runtime.zip": self.runtime}
         if self.function is not None:
             uploads["function"] = self.function
+        uploads.update(files or {})
         timeout = self.options.timeout
         settings = dataclasses.asdict(self.options) | {
             "id": batch,
@@ -84,12 +142,16 @@ class Template:
             "python": PYTHON_VERSION,
             "uploads": [(path, len(content)) for path, content in uploads.items()],
             "columns": columns,
+            "is_anchor": is_anchor,
+            "identity": identity,
+            "salt": self._salt(bridge) if self.options.is_cached else None,
             "needs": self.options.needs_text,
             "timeout": None if timeout is None else duration(timeout),
         }
         response, _ = _await(bridge.send({"Create": settings}, list(uploads.values())))
         for warning in response["Warnings"]:
             logger.warning("phalanx: %s", warning)
+        Holder(batch).add(bridge, self, self.blobs)
 
 
 def unwrap(outcomes: list[Outcome], return_exceptions: bool) -> Iterator[Any]:
@@ -102,15 +164,17 @@ def unwrap(outcomes: list[Outcome], return_exceptions: bool) -> Iterator[Any]:
 
 
 def page_bytes(item: Item) -> int:
-    """Returns an upper bound on the space that an item takes in a page."""
-    return len(item) + 8 if isinstance(item, bytes) else 64
+    """Returns an upper bound on the space that an item and its key take in a page."""
+    return 80 + (len(item) if isinstance(item, bytes) else 56)
 
 
-def add_page(bridge: Bridge, batch: int, first: int, items: Sequence[Item]) -> None:
-    """Adds items, of which the first must get the index `first`."""
+def add_page(bridge: Bridge, batch: int, first: int, items: Sequence[Item], keys: Sequence[str] = ()) -> None:
+    """Adds items, of which the first must get the index `first`. Those of a cached batch need keys."""
     parts = [len(item) if isinstance(item, bytes) else item.result()[0] for item in items]
     payload = b"".join(item for item in items if isinstance(item, bytes))
-    index, _ = bridge.send({"Add": {"id": batch, "first": first, "items": parts}}, [payload]).result()
+    index, _ = bridge.send(
+        {"Add": {"id": batch, "first": first, "items": parts, "keys": keys}}, [payload]
+    ).result()
     if index != first:
         raise ClusterError(f"another client has added items to batch {batch:016x}; submit the calls again")
 
@@ -124,6 +188,7 @@ class Result:
     message: str | None
     worker: str
     contents: list[bytearray | dict[str, Any] | Reply]
+    printed: Printed
 
     @property
     def is_cancelled(self) -> bool:
@@ -135,15 +200,18 @@ class Result:
             if isinstance(content, dict):
                 self.contents[position] = bridge.send({"Get": [batch, content]})
 
-    def decode(self, count: int, trust_workers: bool) -> list[Outcome]:
+    def decode(
+        self, count: int | None, trust_workers: bool, classes: _unpickler.Classes | None = None
+    ) -> list[Outcome]:
         """Prints the item's output, and returns the outcome of each of its calls."""
         if self.is_cancelled:
-            return [(False, CancelledError())] * count
+            return [(False, CancelledError())] * (count or 1)
         contents: list[Any] = self.contents
         self.contents = []
         output, log = (each if isinstance(each, bytearray) else each.result()[1] for each in contents)
         if log:
-            forward_output(bytes(log))
+            print_rest(bytes(log), self.printed)
+        _unpickler.classes.set(classes)
         return decode_result(
             output,
             count=count,
@@ -163,6 +231,7 @@ class ResultReader:
         self.batch = batch
         self.cursor = 0
         self.is_end = False
+        self._live = LiveOutput(bridge, batch)
         self._request: Reply | None = None
         self._quiet_since: float | None = None
         self._reported: set[str] = set()
@@ -171,10 +240,11 @@ class ResultReader:
         """Returns further results, or none after `wait` seconds. `timeout` also bounds an outage."""
         self._report_stall()
         request = {"Results": {"id": self.batch, "cursor": self.cursor, "wait": duration(wait)}}
-        (rows, self.cursor, self.is_end), payload = _await(self.bridge.send(request), timeout)
+        self._live.follow(reply := self.bridge.send(request), wait)
+        (rows, self.cursor, self.is_end), payload = _await(reply, timeout)
         if rows:
             self._quiet_since = None
-        return list(_parse(rows, payload))
+        return list(_parse(rows, payload, self._live))
 
     def _report_stall(self) -> None:
         now = time.monotonic()
@@ -199,11 +269,11 @@ class ResultReader:
         self._reported = reasons
 
 
-def _parse(rows: list[list[Any]], payload: bytearray) -> Iterator[Result]:
+def _parse(rows: list[list[Any]], payload: bytearray, live: LiveOutput) -> Iterator[Result]:
     offset = 0
     for index, cause, message, worker, *contents in rows:
         for position, content in enumerate(contents):
             if isinstance(content, int):
                 contents[position] = payload[offset : offset + content]
                 offset += content
-        yield Result(index, cause, message, worker, contents)
+        yield Result(index, cause, message, worker, contents, live.end(index))

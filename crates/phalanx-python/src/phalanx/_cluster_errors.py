@@ -32,7 +32,7 @@ class UnschedulableError(ClusterError):
 
 
 class BrokenExecutorError(ClusterError, BrokenExecutor):
-    """The process that connects an executor to its cluster has ended. Create another executor."""
+    """The process that connects an executor to its cluster has ended, or its initializer has failed."""
 
 
 def exit_error(code: int, message: str) -> ClusterError:

@@ -3,6 +3,13 @@
 from __future__ import annotations
 
 import pickle
+from collections.abc import Callable
+from typing import Any
+
+NESTED_SUBMIT = (
+    "a call cannot submit further calls, because it would keep the slot that they wait for: submit them from "
+    "the client, and pass their futures as arguments"
+)
 
 
 class PhalanxError(Exception):
@@ -14,7 +21,24 @@ class SerializationError(PhalanxError, pickle.PicklingError):
 
 
 class UntrustedResultError(SerializationError):
-    """A result has a type that is unpickled only with `trust_workers=True`."""
+    """A result has a type that is unpickled only if the workers are trusted."""
+
+    batch: str | None = None
+    """The name by which `phalanx.batch` finds the result in any process, if the cluster keeps it."""
+    _load: Callable[[], Any] | None = None
+
+    def load_trusted(self) -> Any:
+        """Returns the refused result. This lets its worker run code in this process."""
+        if self._load is None:
+            raise SerializationError("only the process that has refused a result can load it from the error")
+        return self._load()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), self.args, {"batch": self.batch}
+
+    def __str__(self) -> str:
+        later = f", and with trust so does phalanx.batch({self.batch!r}).results()" if self.batch else ""
+        return super().__str__() + later
 
 
 class MissingModuleError(PhalanxError, ModuleNotFoundError):

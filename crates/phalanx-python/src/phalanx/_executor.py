@@ -14,21 +14,23 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
 from types import ModuleType, TracebackType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, TypeVar
 
-from ._batches import Options, Outcome, Template, unwrap
+from ._batches import Options, Outcome, unwrap
 from ._bridge import Bridge
 from ._cluster_errors import ClusterError
-from ._errors import SerializationError
+from ._encoder import Encoder, pack_call
+from ._environment import Declaration, Environment
+from ._errors import NESTED_SUBMIT, SerializationError
 from ._named import NamedMap, submit_named
 from ._program import StrPath, connection_flags
 from ._progress import Progress
 from ._queue import Future
-from ._serialization import capture_calls, encode_call, encode_chunk, encode_function
 from ._session import Lane, Owner, Session, cancel_all
+from ._sharing import Capture, SharedValue, Sharing
+from ._unpickler import SHIPPED_PACKAGE
 from ._wire import Entry
 
-P = ParamSpec("P")
 T = TypeVar("T")
 
 # An automatic chunk size leaves at least this many items, so that slow calls still spread evenly.
@@ -45,7 +47,13 @@ class Executor(concurrent.futures.Executor):
 
     Without arguments, the cluster is the one that the `phalanx` command would use. The arguments match that
     command's flags. Results may contain built-in types, NumPy, pandas and your own classes. `trust_workers`
-    allows all others, and thereby lets a worker run code in this process.
+    allows all others, and thereby lets a worker run code in this process. Its default is the login's setting.
+
+    Workers with uv install the packages of `environment`: a lock file, a script or a list of requirements.
+    The default is the script's PEP 723 block, `uv.lock` or the imported packages. `False` sends neither these
+    nor your own modules. For workers without an index, `wheels` sends a directory or the installed packages.
+
+    Each interpreter runs `initializer(*initargs)` before its first call, and keeps the globals that it sets.
 
     Unnamed work ends with this process. Leaving a `with` block waits for it, and Ctrl-C there kills it.
     """
@@ -57,21 +65,45 @@ class Executor(concurrent.futures.Executor):
         address: str | Sequence[str] | None = None,
         socket: StrPath | None = None,
         secret_file: StrPath | None = None,
-        trust_workers: bool = False,
+        trust_workers: bool | None = None,
+        environment: Declaration = None,
+        wheels: bool | StrPath = False,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[Any] = (),
     ) -> None:
+        if f"{SHIPPED_PACKAGE}._worker" in sys.modules:
+            raise RuntimeError(NESTED_SUBMIT)
         if not isinstance(cluster, str | None):
             raise TypeError("the first argument is a cluster's name; for N processes, use Executor.local(N)")
         flags = connection_flags(cluster, address, socket, secret_file)
+        packages = Environment(environment, wheels)
         self._attach(Bridge(flags), flags, trust_workers)
+        self._session.runtime.environment = packages
+        self._set_initializer(initializer, initargs)
 
-    def _attach(self, bridge: Bridge, flags: list[str] | None, trust_workers: bool) -> None:
+    def _attach(self, bridge: Bridge, flags: list[str] | None, trust_workers: bool | None) -> None:
         self._flags = flags
         self._options = Options()
         self._session = Session(bridge, trust_workers)
         self._owner = Owner(self._session)
 
+    def _set_initializer(self, initializer: Callable[..., object] | None, initargs: Iterable[Any]) -> None:
+        if initializer is None:
+            return
+        if not callable(initializer):
+            raise TypeError("initializer must be a callable")
+        self._session.set_initializer(
+            pack_call(self._session.eager_encoder.call(initializer, [*initargs], {}))
+        )
+
     @classmethod
-    def local(cls, max_workers: int | None = None) -> Executor:
+    def local(
+        cls,
+        max_workers: int | None = None,
+        *,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[Any] = (),
+    ) -> Executor:
         """Returns an executor with a temporary cluster on this machine, which needs no login.
 
         It runs `max_workers` calls at once, by default one per core, with this interpreter and `sys.path`.
@@ -85,6 +117,7 @@ class Executor(concurrent.futures.Executor):
         flags = ["--local"] if max_workers is None else ["--local", f"--cores={max_workers}"]
         executor = cls.__new__(cls)
         executor._attach(Bridge(flags, environment), None, trust_workers=True)
+        executor._set_initializer(initializer, initargs)
         if max_workers is None:
             return executor
         # The cluster has at least the machine's cores, which the calls share.
@@ -104,6 +137,10 @@ class Executor(concurrent.futures.Executor):
         priority: int | None = None,
         max_running: int | None = None,
         data_set: str | None = None,
+        env: Mapping[str, str] | None = None,
+        secrets: Mapping[str, str] | None = None,
+        cache: bool | str | None = None,
+        name: str | None = None,
     ) -> Executor:
         """Returns a view of this executor with other settings. Shutting down either shuts down both.
 
@@ -118,7 +155,14 @@ class Executor(concurrent.futures.Executor):
             priority: Calls with a higher priority get free resources first.
             max_running: The limit on running calls, for each `map` and for all `submit` calls together.
             data_set: The data set that stores large values, instead of the control nodes.
+            env: Further environment variables.
+            secrets: Environment variables from the vault, as in `{"TOKEN": "NAME", "KEY": "file:NAME"}`.
+            cache: Reuses the result of an equal call, also of an earlier process. A string is a salt.
+            name: The name of one `submit` or `map`. See the argument of `map`.
         """
+        if not isinstance(cache, bool | str | None):
+            raise TypeError(f"cache must be True, False or a string, not {cache!r}")
+        self._check_name(name)
         _check_count("retries", retries, least=0)
         _check_count("max_running", max_running)
         _check_count("priority", priority, least=-_INTEGER_MAX)
@@ -140,6 +184,10 @@ class Executor(concurrent.futures.Executor):
             "priority": priority,
             "max_running": max_running,
             "data_set": data_set,
+            "env": _add_variables("env", self._options.env, env),
+            "secrets": _add_variables("secrets", self._options.secrets, secrets),
+            "cache": cache,
+            "name": name,
         }
         view = object.__new__(type(self))
         vars(view).update(vars(self))
@@ -148,8 +196,14 @@ class Executor(concurrent.futures.Executor):
         )
         return view
 
+    def _check_name(self, name: object) -> None:
+        if not isinstance(name, str | None):
+            raise TypeError(f"name must be a string or None, not {name!r}")
+        if name is not None and self._flags is None:
+            raise ValueError("named work needs a lasting cluster, such as `phalanx dev`; use cache=True here")
+
     def upload(self, *modules: ModuleType | StrPath) -> None:
-        """Makes modules, packages or source files importable in later calls. Repeat it after an edit."""
+        """Sends the current files of modules or packages. Those that your code imports follow without it."""
         self._session.runtime.upload(*modules)
 
     def capacity(self) -> int:
@@ -159,27 +213,50 @@ class Executor(concurrent.futures.Executor):
         slots: int = self._session.bridge.send({"Capacity": request}).result()[0]
         return min(slots, self._options.max_running or slots)
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Schedules `fn(*args, **kwargs)`. Later changes to the arguments do not affect the call."""
-        session = self._session
+    @property
+    def _max_workers(self) -> int:
+        """Dask submits this many tasks at a time. A cluster without workers may start some for them."""
+        return self.capacity() or os.cpu_count() or 1
+
+    def put(self, value: object) -> SharedValue:
+        """Copies a value that many calls use, so that it is pickled once and sent to each worker once.
+
+        Pass the result anywhere in the arguments, or refer to it in the function. Each call gets its own copy
+        of the value in its place. Large arrays share their memory until a call writes to them.
+        """
+        self._session.check()
+        return self._session.eager_encoder.put(value)
+
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        """Schedules `fn(*args, **kwargs)`. Later changes to the arguments do not affect the call.
+
+        A future anywhere in the arguments is replaced by its result. If it fails, so does the call.
+        """
+        session, options = self._session, self._options
         session.check()
         future: Future[T] = Future()
+
+        def send() -> None:
+            session.add(session.lane(session.template(options)), future, pack_call(call))
+
         try:
-            buffers = encode_call(fn, args, kwargs)
+            call = session.encoder(options).call(fn, args, kwargs)
         except SerializationError as error:
             future.set_exception(error)
         else:
-            session.add(session.lane(Template(self._options, session.runtime.archive)), future, buffers)
+            session.when_ready(future, call, send)
         return future
 
     def _bind(self, fn: Callable[..., T]) -> Callable[..., Future[T]]:
         """Returns a function that submits `fn(*args)`. Consecutive calls share one copy of `fn`."""
-        template = Template(self._options, self._session.runtime.archive, b"".join(encode_function(fn)))
+        session, encoder = self._session, self._session.encoder(self._options)
+        function = encoder.function(fn)
 
         def submit(*args: Any) -> Future[T]:
-            self._session.check()
+            session.check()
             future: Future[T] = Future()
-            self._session.add(self._session.lane(template), future, encode_chunk([*capture_calls([args])]))
+            message = encoder.chunk([*encoder.calls([args])])
+            session.add(session.lane(session.template(self._options, function)), future, message)
             return future
 
         return submit
@@ -207,6 +284,7 @@ class Executor(concurrent.futures.Executor):
             buffersize: The number of chunks that are submitted ahead of the results that you have taken.
                 Without it, the whole input is submitted before `map` returns.
             name: Makes the map outlive its iterator, the executor and this process. See `phalanx.batch`.
+                An equal map with the same name continues it, and retries its failures.
             progress: Shows the number of finished calls on standard error.
             return_exceptions: Yields a failed call's exception instead of raising it.
         """
@@ -215,27 +293,30 @@ class Executor(concurrent.futures.Executor):
         _check_seconds(timeout)
         session, options = self._session, self._options
         session.check()
-        if not isinstance(name, str | None):
-            raise TypeError(f"name must be a string or None, not {name!r}")
-        if name is not None and self._flags is None:
-            raise ValueError("a named map needs a cluster that outlives this process, such as `phalanx dev`")
+        self._check_name(name := options.name if name is None else name)
+        # A call must have the same key wherever it stands in the input.
+        chunksize = chunksize or (1 if options.is_cached else None)
         if name is not None and buffersize is not None:
             raise ValueError("a named map submits its whole input at once: remove buffersize")
         deadline = None if timeout is None else time.monotonic() + timeout
-        template = Template(options, session.runtime.archive, b"".join(encode_function(fn)))
-        calls, total = capture_calls(zip(*iterables, strict=False)), None
+        function = session.eager_encoder.function(fn)
+        # A named map keeps its blobs in memory until its input ends, so it shares only what it repeats.
+        encoder = session.encoder(options) if name is None else Encoder(Sharing(session.bridge), False)
+        calls, total = encoder.calls(zip(*iterables, strict=False)), None
         if buffersize is None:
             head, is_all = _read_ahead(calls)
             lengths = (len(each) for each in iterables if isinstance(each, Sized))
             total = len(head) if is_all else min(lengths, default=None)
             chunksize = chunksize or min(len(head) // _CHUNKS_MIN, _CHUNKSIZE_MAX)
             calls = itertools.chain(head, calls)
+        template = session.template(options, function)
         # The cluster retries and times whole items.
         size = 1 if options.retries or options.timeout is not None else chunksize or 1
         chunks = iter(lambda: list(itertools.islice(calls, size)), [])
         if name is not None and self._flags is not None:
-            batch, total = submit_named(session.bridge, template, name, chunks, size)
-            named = NamedMap(name, batch, (total, size), self._flags, session.trust_workers)
+            items = ((len(chunk), encoder.chunk(chunk)) for chunk in chunks)
+            batch, shape, classes = submit_named(session.bridge, template, name, items, size)
+            named = NamedMap(name, batch, shape, self._flags, session.trust_workers, classes)
             return named._read(deadline, return_exceptions, progress)
         running = _Map(self, Lane(template), chunks, Progress(total) if progress else None)
         try:
@@ -262,7 +343,7 @@ class Executor(concurrent.futures.Executor):
         self._session.abort() if isinstance(error, KeyboardInterrupt) else self.shutdown()
 
     def __reduce__(self) -> str:
-        raise TypeError("an executor cannot be sent to a worker; check what the function refers to")
+        raise SerializationError(f"an executor cannot be sent to a worker, and {NESTED_SUBMIT}")
 
 
 class _Map:
@@ -275,7 +356,8 @@ class _Map:
         # The session must stay open while there is input.
         self._owner: Owner | None = executor._owner
         self._lane = lane
-        self._chunks = chunks
+        self._encoder = executor._session.encoder(lane.template.options)
+        self._chunks = itertools.chain.from_iterable(map(_split_if_dependent, chunks))
         self._progress = progress
         self._futures: deque[Future[list[Outcome]]] = deque()
 
@@ -288,9 +370,12 @@ class _Map:
                 return
             future: Future[list[Outcome]] = Future(len(chunk))
             self._futures.append(future)
-            self._session.add(self._lane, future, encode_chunk(chunk))
+            self._session.when_ready(future, chunk[0], partial(self._send, future, chunk))
             if self._progress is not None:
                 future.add_done_callback(partial(_advance, self._progress, len(chunk)))
+
+    def _send(self, future: Future[list[Outcome]], chunk: list[Entry]) -> None:
+        self._session.add(self._lane, future, self._encoder.chunk(chunk))
 
     def results(self, deadline: float | None, return_exceptions: bool) -> Iterator[Any]:
         try:
@@ -318,6 +403,28 @@ class _Map:
     def abandon(self, error: BaseException) -> None:
         self._session.defer(self._lane.close)
         self._session.defer(partial(cancel_all, self._futures, kills=isinstance(error, KeyboardInterrupt)))
+
+
+def _split_if_dependent(chunk: list[Entry]) -> list[list[Entry]]:
+    """Gives each call its own item if one waits for a future, so that it delays and fails no other."""
+    is_dependent = any(type(call) is Capture and call.dependencies for call in chunk)
+    return [[call] for call in chunk] if is_dependent else [chunk]
+
+
+def _add_variables(
+    option: str, known: tuple[tuple[str, str], ...], added: Mapping[str, str] | None
+) -> tuple[tuple[str, str], ...]:
+    variables = {**dict(known), **(added or {})}
+    for name, value in variables.items():
+        if not isinstance(name, str) or not isinstance(value, str):
+            raise TypeError(
+                f"the names and values in {option} must be strings, but {name!r} has another type"
+            )
+        if not name or "=" in name or "\0" in name + value or name.startswith("PHALANX_"):
+            raise ValueError(
+                f"{option} cannot set {name!r}: avoid '=' and 'PHALANX_' in names, and zero bytes"
+            )
+    return tuple(sorted(variables.items()))
 
 
 def _read_ahead(calls: Iterator[Entry]) -> tuple[list[Entry], bool]:

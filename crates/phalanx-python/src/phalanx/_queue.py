@@ -9,6 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 from ._batches import (
@@ -23,7 +24,14 @@ from ._batches import (
 )
 from ._bridge import Bridge, Reply, size_of
 from ._cluster_errors import ClusterError, NotFoundError
+from ._duplicates import POLL_INTERVAL, Duplicates
+from ._errors import UntrustedResultError
+from ._event_loops import Backlog, is_in_event_loop
+from ._holders import Holder
+from ._named import submit_named
 from ._serialization import Buffer
+from ._sharing import Blob, Message
+from ._unpickler import Classes
 
 T = TypeVar("T")
 
@@ -59,12 +67,14 @@ class Future(concurrent.futures.Future[T]):
         self._queue: Queue | None = None
         self._index = _UNSENT
         self._has_notified = False
+        self._key = ""
+        self._classes: Classes | None = None
 
     def cancel(self) -> bool:
         """Cancels the call unless it has started, and returns whether it is cancelled.
 
         This asks the cluster, and returns false if that does not confirm within ten seconds. The request may
-        then still take effect.
+        then still take effect. In an event loop, it does not wait for the confirmation.
         """
         return self._cancel(kills=False)
 
@@ -102,9 +112,18 @@ class Future(concurrent.futures.Future[T]):
 
     def _cancel(self, kills: bool) -> bool:
         self._check_process()
-        if (queue := self._queue) is not None:
+        if (queue := self._cancel_if_waiting()) is not None:
             queue.cancel([self], kills)
         return self.cancelled()
+
+    def _cancel_if_waiting(self) -> Queue | None:
+        """Cancels a call that still waits for other futures, or else returns its queue."""
+        with self._condition:
+            if (queue := self._queue) is not None or self.done():
+                return queue
+            self._index = _WITHDRAWN
+        self._set_cancelled()
+        return None
 
     def _set_cancelled(self) -> None:
         if super().cancel():
@@ -129,7 +148,7 @@ class Queue:
         self,
         bridge: Bridge,
         template: Template,
-        trust_workers: bool,
+        trust_workers: bool | None,
         poll_time: Callable[[], float],
         on_end: Callable[[Queue], None],
     ) -> None:
@@ -137,6 +156,7 @@ class Queue:
         self.removal: Reply | None = None
         self.receiver: threading.Thread | None = None
         self._id = secrets.randbits(64)
+        self._name = template.options.name or f"python-{self._id:016x}"
         self._template = template
         self._trust_workers = trust_workers
         self._poll_time = poll_time
@@ -155,11 +175,23 @@ class Queue:
         self._state_bytes = 0
         self._file_bytes = 0
         self._running: tuple[float, list[dict[str, int]]] = (0.0, [])
+        self._holder = Holder(self._id)
+        # The futures that event loops cancel, and those that they terminate.
+        self._cancellations = Backlog[Future[Any]](), Backlog[Future[Any]]()
         self._successor: Queue | None = None
+        self._duplicates: Duplicates | None = None
+        self._is_named = False
         self._has_turn = False
         self._is_closed = False
         self._is_ending = False
         self._error: BaseException | None = None
+
+    def submit_named(self, name: str, future: Future[Any], buffers: Sequence[Buffer]) -> None:
+        """Makes a new queue read the result of one named call, whose batch outlives it."""
+        self._id, _, future._classes = submit_named(self.bridge, self._template, name, [(1, buffers)], 1)
+        future._queue, future._index, self._pending[0], self._acknowledged = self, 0, future, 1
+        self._is_named = self._is_closed = True
+        self._created.set()
 
     def start(self, after: Queue | None) -> None:
         """Starts the queue, as the successor of the closed queue `after`."""
@@ -175,16 +207,19 @@ class Queue:
             self.end(ClusterError(f"cannot start a thread: {error!r}"))
             raise
 
-    def add(self, future: Future[Any], buffers: Sequence[Buffer]) -> bool:
+    def add(self, future: Future[Any], buffers: Message) -> bool:
         """Adds an item and copies its buffers. Returns false if the queue is closed."""
-        size = size_of(buffers)
+        size, blobs = size_of(buffers), self._holder.missing(buffers.blobs)
+        if self._template.options.is_cached and not future._key:
+            future._key, future._classes = self._template.identity.key(buffers)
         with self._changed:
             if self._is_closed:
                 return False
-            future._queue = self
+            with future._condition:
+                future._queue = self
             self._items += 1
-            self._is_closed = self._items >= _ITEMS_MAX
-            if size <= INLINE_BYTES_MAX:
+            self._is_closed = self._items >= _ITEMS_MAX or bool(blobs and self._holder.is_mostly_garbage())
+            if size <= INLINE_BYTES_MAX and not blobs:
                 self._unsent.append((future, b"".join(buffers)))
                 self._account(size + 8, 0)
                 return True
@@ -192,7 +227,7 @@ class Queue:
             self._account(64, 0)
         try:
             self._created.wait()
-            item = b"" if self._is_ending else self._store(buffers, size)
+            item = b"" if self._is_ending else self._store(buffers, size, blobs)
             with self._changed:
                 if not self._is_ending:
                     self._unsent.append((future, item))
@@ -204,12 +239,21 @@ class Queue:
         self._fail([future])
         return True
 
-    def _store(self, buffers: Sequence[Buffer], size: int) -> Reply:
+    def _store(self, buffers: Sequence[Buffer], size: int, blobs: list[Blob]) -> Item:
         def account(reply: Reply) -> None:
             # The bridge frees an item that it holds as soon as that has a result.
             if reply.exception() is not None or "held" not in reply.result()[0]:
                 self._account(0, size)
 
+        try:
+            self._holder.add(self.bridge, self._template, blobs)
+        except ClusterError as error:
+            failure: Reply = concurrent.futures.Future()
+            failure.set_exception(error)
+            return failure
+        if size <= INLINE_BYTES_MAX:
+            self._account(size, 0)
+            return b"".join(buffers)
         reply = self.bridge.store(self._id, buffers)
         reply.add_done_callback(account)
         return reply
@@ -234,6 +278,8 @@ class Queue:
         for future in withdrawn:
             future._set_cancelled()
         sent = sorted((future for future in futures if future._index >= 0), key=lambda future: future._index)
+        if sent and is_in_event_loop():
+            return self._cancellations[kills].add(sent, partial(self.cancel, kills=kills))
         with suppress(ClusterError, concurrent.futures.TimeoutError):
             for start in range(0, len(sent), _CANCELLED_ITEMS_MAX):
                 group = sent[start : start + _CANCELLED_ITEMS_MAX]
@@ -275,7 +321,7 @@ class Queue:
             self._changed.notify_all()
         try:
             self._created.set()
-            self.removal = self.bridge.send({"Call": {"Change": [self._id, "Remove"]}})
+            self.removal = None if self._is_named else self.bridge.end_batch(self._id)
             self._fail(futures)
         finally:
             self._pass_turn()
@@ -300,7 +346,7 @@ class Queue:
         try:
             loop()
         except NotFoundError:
-            reason = "it was removed, or this process was suspended or offline for more than a minute"
+            reason = "it was removed, or this process was suspended or offline for more than a day"
             self.end(NotFoundError(f"the calls' batch is gone: {reason}; use map(name=...) for lasting work"))
         except Exception as error:  # noqa: BLE001
             self.end(error.with_traceback(None))
@@ -325,12 +371,17 @@ class Queue:
     def _send(self) -> None:
         with self._changed:
             self._changed.wait_for(lambda: self._has_turn or self._storing or self._is_ending)
-            if self._is_ending:
+            if self._is_ending or self._is_named:
                 return
         self._template.create(self.bridge, self._id)
         self._created.set()
         with self._changed:
             self._changed.wait_for(lambda: self._has_turn or self._is_ending)
+        if self._is_ending:
+            # The removal may have overtaken the creation.
+            self.bridge.end_batch(self._id)
+        elif self._template.options.is_cached:
+            self._duplicates = Duplicates(self.bridge, self._id)
         while True:
             self._pass_turn()
             with self._changed:
@@ -340,7 +391,21 @@ class Queue:
                     continue
                 if self._is_sent():
                     return
+            self._postpone_duplicates()
             self._send_page()
+
+    def _is_duplicate(self, future: Future[Any]) -> bool:
+        return bool(self._duplicates and future._index != _WITHDRAWN and future._key in self._duplicates.keys)
+
+    def _postpone_duplicates(self) -> None:
+        """Moves the calls that another process has submitted to the end, and waits if there are no others."""
+        with self._changed:
+            if not (self._duplicates and self._unsent and self._is_duplicate(self._unsent[0][0])):
+                return
+            self._unsent = deque(sorted(self._unsent, key=lambda entry: self._is_duplicate(entry[0])))
+            if self._is_duplicate(self._unsent[0][0]):
+                self._changed.wait(POLL_INTERVAL)
+        self._duplicates.update()
 
     def _send_page(self) -> None:
         with self._changed:
@@ -350,6 +415,7 @@ class Queue:
                 head[0]._index = _WITHDRAWN
             head[0]._settle(False, error)
         items: list[Item] = []
+        keys: list[str] = []
         with self._changed:
             first, size = self._assigned, 0
             while self._unsent:
@@ -357,16 +423,18 @@ class Queue:
                 if future._index != _WITHDRAWN:
                     size += page_bytes(item)
                     is_stored = isinstance(item, bytes) or (item.done() and item.exception() is None)
-                    if size > PAGE_BYTES_MAX or not is_stored:
+                    if size > PAGE_BYTES_MAX or not is_stored or self._is_duplicate(future):
                         break
                     future._index = self._assigned
                     self._pending[self._assigned] = future
                     self._assigned += 1
                     items.append(item)
+                    if future._key:
+                        keys.append(future._key)
                 self._unsent.popleft()
             self._changed.notify_all()
         if items:
-            add_page(self.bridge, self._id, first, items)
+            add_page(self.bridge, self._id, first, items, keys)
             with self._changed:
                 self._acknowledged = first + len(items)
                 self._changed.notify_all()
@@ -384,7 +452,7 @@ class Queue:
                 self._cursor = reader.cursor
             self._pass_turn()
             if reader.is_end:
-                raise ClusterError(f"the batch python-{self._id:016x} was cancelled or closed by an operator")
+                raise ClusterError(f"the batch {self._name} was cancelled or closed by an operator")
         # A removal that overtook the creation would leave the batch behind.
         self._created.wait()
         self.end()
@@ -412,7 +480,12 @@ class Queue:
         if result.is_cancelled:
             return future._set_cancelled()
         try:
-            outcomes = result.decode(future._count or 1, self._trust_workers)
+            outcomes = result.decode(
+                future._count or 1, self.bridge.trusts(self._trust_workers), future._classes
+            )
         except ClusterError as error:
             return future._settle(False, error)
+        for _, value in outcomes:
+            if type(value) is UntrustedResultError and (self._is_named or self.bridge.keep(self._id)):
+                value.batch = self._name
         future._settle(*(outcomes[0] if future._count is None else (True, outcomes)))

@@ -7,15 +7,19 @@ import concurrent.futures
 import sys
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
-from ._batches import Template
+from ._batches import Options, Template
 from ._bridge import Bridge
+from ._dependencies import WaitingCalls
+from ._encoder import Encoder
 from ._queue import Future, Queue
-from ._serialization import Buffer, Runtime
+from ._runtime import Runtime
+from ._sharing import Blob, Capture, Message, Sharing
+from ._wheelhouse import keep_wheels
 
 # A bridge has 16 connections for requests that wait. Further queues take turns.
 _LONG_POLLS_MAX = 14
@@ -36,7 +40,7 @@ def cancel_all(futures: Iterable[Future[Any]], kills: bool) -> None:
     """Cancels futures with one request for many."""
     by_queue = defaultdict(list)
     for future in futures:
-        if (queue := future._queue) is not None:
+        if (queue := future._cancel_if_waiting()) is not None:
             by_queue[queue].append(future)
     # Cancelling a queue's items would start its successor.
     for queue, group in reversed(by_queue.items()):
@@ -56,10 +60,14 @@ class Lane:
 
 
 class Session:
-    def __init__(self, bridge: Bridge, trust_workers: bool) -> None:
+    def __init__(self, bridge: Bridge, trust_workers: bool | None) -> None:
         self.bridge = bridge
         self.trust_workers = trust_workers
-        self.runtime = Runtime()
+        self.runtime = Runtime(partial(keep_wheels, bridge))
+        self._sharing = Sharing(bridge)
+        self._encoder, self.eager_encoder = Encoder(self._sharing, False), Encoder(self._sharing, True)
+        self._initializer_blobs: tuple[Blob, ...] = ()
+        self._waiting = WaitingCalls(self.defer, self._close_if_shut_down)
         self._lock = threading.RLock()
         self._lanes: dict[Template, Lane] = {}
         self._queues: dict[Queue, None] = {}
@@ -80,16 +88,45 @@ class Session:
         if not self.bridge.is_inherited:
             self._chores.put(chore)
 
+    def encoder(self, options: Options) -> Encoder:
+        """Returns the encoder for arguments. Cached and named calls are recognized by their encoding."""
+        return self.eager_encoder if options.is_cached or options.name is not None else self._encoder
+
+    def set_initializer(self, call: Message) -> None:
+        self.runtime.add("initializer.pickle", b"".join(call))
+        self._initializer_blobs = call.blobs
+
+    def template(self, options: Options, function: Message | None = None) -> Template:
+        """Returns a template whose archive has the modules of everything that has been pickled."""
+        if function is None:
+            return Template(options, self.runtime.archive, None, self._initializer_blobs)
+        return Template(
+            options, self.runtime.archive, function.joined, self._initializer_blobs + function.blobs
+        )
+
     def lane(self, template: Template) -> Lane:
         """Returns the lane that all `submit` calls with this template share."""
         with self._lock:
             return self._lanes.setdefault(template, Lane(template))
 
-    def add(self, lane: Lane, future: Future[Any], buffers: Sequence[Buffer]) -> None:
+    def when_ready(self, future: Future[Any], call: object, send: Callable[[], object]) -> None:
+        """Calls `send` as soon as the futures among the call's arguments have succeeded."""
+        if type(call) is not Capture or not call.dependencies:
+            send()
+            return
+        call.detach()
+        with self._lock:
+            self.check()
+            self._waiting.add(future, call, send)
+
+    def add(self, lane: Lane, future: Future[Any], buffers: Message) -> None:
+        if (name := lane.template.options.name) is not None:
+            return self._add_named(lane, name, future, buffers)
         queue = lane.queue
         while queue is None or not queue.add(future, buffers):
             with self._lock:
-                self.check()
+                # A call that has waited for futures was accepted before any shutdown.
+                self.bridge.check() if future is self._waiting.sending else self.check()
                 if lane.queue is queue:
                     fresh = Queue(
                         self.bridge, lane.template, self.trust_workers, self._poll_time, self._on_end
@@ -98,6 +135,13 @@ class Session:
                     lane.queue = fresh
                     fresh.start(after=queue)
                 queue = lane.queue
+
+    def _add_named(self, lane: Lane, name: str, future: Future[Any], buffers: Message) -> None:
+        queue = Queue(self.bridge, lane.template, self.trust_workers, self._poll_time, self._on_end)
+        queue.submit_named(name, future, buffers)
+        with self._lock:
+            self._queues[queue], lane.queue = None, queue
+            queue.start(after=None)
 
     def terminate(self) -> None:
         if self.bridge.is_inherited:
@@ -118,13 +162,13 @@ class Session:
             return
         with self._lock:
             self._is_shut_down = True
-        queues = self._open_queues()
-        for queue in queues:
-            queue.close()
-        self._on_end(None)
+        self._close_if_shut_down()
         try:
             if cancel_futures:
-                cancel_all((future for queue in queues for future in queue.futures()), kills=False)
+                cancel_all(self._waiting.futures(), kills=False)
+                cancel_all(
+                    (future for queue in self._open_queues() for future in queue.futures()), kills=False
+                )
             # A future's callback would wait for itself.
             if wait and threading.current_thread().name not in ("phalanx-queue", "phalanx-session"):
                 self._closed.wait()
@@ -132,11 +176,19 @@ class Session:
             self.abort()
             raise
 
+    def _close_if_shut_down(self) -> None:
+        if self._is_shut_down:
+            for queue in self._open_queues():
+                queue.close()
+            self._on_end(None)
+
     def _open_queues(self) -> list[Queue]:
         with self._lock:
             return list(self._queues)
 
     def _end_queues(self) -> list[Queue]:
+        for future in self._waiting.futures():
+            future._cancel_if_waiting()
         queues = self._open_queues()
         # The end of a queue would start its successor.
         for queue in reversed(queues):
@@ -151,7 +203,7 @@ class Session:
             if queue is not None:
                 self._queues.pop(queue, None)
                 self._lanes = {key: lane for key, lane in self._lanes.items() if lane.queue is not queue}
-            if self._is_shut_down and not self._queues:
+            if self._is_shut_down and not self._queues and not self._waiting:
                 self._chores.put(None)
 
     def _do_chores(self) -> None:
@@ -161,6 +213,7 @@ class Session:
                 del chore
         finally:
             self.bridge.close()
+            self._sharing.clear()
             _sessions.discard(self)
             self._closed.set()
 

@@ -55,11 +55,19 @@ class _Pieces(list[Buffer]):
     write = list.append
 
 
+class Placeholder(bytearray):
+    """An empty out-of-band buffer, which the client replaces by the message of a shared value or a future."""
+
+    def __init__(self, source: Any) -> None:
+        self.source = source
+
+
 def _is_in_band(buffers: list[memoryview], buffer: pickle.PickleBuffer) -> bool:
     view = buffer.raw()
-    if view.nbytes > _COPY_BYTES_MAX:
-        buffers.append(view)
-    return view.nbytes <= _COPY_BYTES_MAX
+    if view.nbytes <= _COPY_BYTES_MAX and type(view.obj) is not Placeholder:
+        return True
+    buffers.append(view)
+    return False
 
 
 def dump(value: object, pickler: Callable[..., Any]) -> Pickled:
@@ -120,8 +128,8 @@ class Recorder:
 
 def dump_entries(entries: Sequence[Entry]) -> list[Pickled]:
     """Returns the pickle of a list in which `None` replaces each large entry, and then those entries."""
-    large = [entry.pickled for entry in entries if type(entry) is Large]
-    listed = [None if type(entry) is Large else entry for entry in entries] if large else entries
+    large = [entry.pickled for entry in entries if isinstance(entry, Large)]
+    listed = [None if isinstance(entry, Large) else entry for entry in entries] if large else entries
     return [dump(listed, pickle.Pickler), *large]
 
 

@@ -1,6 +1,6 @@
 """The main loop of an interpreter on a worker.
 
-The client ships this module, `_wire` and cloudpickle in `runtime.zip`, so a worker needs no packages.
+The client ships this module, its imports and cloudpickle in `runtime.zip`, so a worker needs no packages.
 `docs/design/python.md` describes the frames and files through which the agent passes items.
 """
 
@@ -23,11 +23,14 @@ import sys
 import traceback
 import types
 import weakref
+import zipimport
+from contextlib import suppress
 from typing import Any, NoReturn
 
 import cloudpickle  # type: ignore[import-not-found, import-untyped, unused-ignore]
 
-from . import _wire
+from . import _packages, _script, _values, _wire
+from ._values import load as _load
 
 _OUTPUT_BYTES_MAX = 1 << 20
 """How much an item may print to each stream. The rest is dropped."""
@@ -37,6 +40,9 @@ _FRAME_BYTES_MAX = 1 << 20
 
 _TEXT_MAX = 32 << 10
 """The length limit of an exception's message and of its traceback."""
+
+_UNFIT = 0xFFFFFFFF
+"""The position that makes another worker run the item, because this one lacks a module of the client."""
 
 _REQUEST = struct.Struct(">IQI")
 _RESPONSE = struct.Struct(">IQB")
@@ -118,7 +124,7 @@ def _is_picklable(value: object) -> bool:
     return True
 
 
-class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
+class _ResultPickler(_script.Pickler):
     """Pickles a result so that the client needs to run as little code as possible."""
 
     def reducer_override(self, obj: Any) -> Any:
@@ -161,17 +167,14 @@ def _describe(error: BaseException, kind: str, subject: str = "") -> _Failure:
     text = _shorten("".join(traceback.format_exception(type(error), error, frames)))
     message = _shorten(_wire.summary(error))
     if isinstance(error, ModuleNotFoundError) and isinstance(error.name, str):
-        return "module", message, text, (error.name, sys.executable)
+        is_elsewhere = kind == "load" or error.name.partition(".")[0] in _packages.client_modules
+        return "unfit" if is_elsewhere else "module", message, text, (error.name, sys.executable)
     limit = resource.getrlimit(resource.RLIMIT_AS)[0]
     if isinstance(error, MemoryError) and limit != resource.RLIM_INFINITY:
         return "memory", message, text, limit
     if kind == "raised":
         return kind, message, text, (_lineage(error), _shorten(_wire.message_of(error)))
     return kind, message, text, subject
-
-
-def _load(segments: _wire.Segments) -> Any:
-    return pickle.loads(segments[0], buffers=segments[1])
 
 
 def _map_file(path: str) -> memoryview:
@@ -189,9 +192,19 @@ def _encode(results: list[_wire.Entry], failures: dict[int, _Failure]) -> list[_
 class _Worker:
     """Runs items one at a time. `directory` is the slot's directory."""
 
-    def __init__(self, directory: str) -> None:
-        self.directory = directory
+    def __init__(self, directory: str, requests: io.BufferedReader, responses: io.BufferedWriter) -> None:
+        self.directory, self.requests, self.responses = directory, requests, responses
+        self.number = 0
+        self.item: _wire.Buffer = b""
+        _values.blobs = _values.BlobFiles(directory, self.request_blob)
+        # Every call starts in this directory.
+        self.start = os.open(".", os.O_PATH)
+        self.initializer: bytes | None = None
+        with suppress(OSError):
+            self.initializer = zipimport.zipimporter(sys.argv[0]).get_data("initializer.pickle")
         self.function: Any = None
+        # The function's message if it has values of `put`, of which each call gets its own copy.
+        self.function_message: memoryview | None = None
         self.function_failure: _Failure | None = None
         # The position of the running call and the number of calls, which the agent reads after a crash.
         with open(f"{directory}/out/progress", "r+b") as file:
@@ -203,14 +216,30 @@ class _Worker:
         ]
         sys.stdout, sys.stderr = self.streams
 
+    def initialize(self, message: bytes) -> _Failure | None:
+        from ._initializer import initialize
+
+        try:
+            initialize(*_load(_wire.unpack(message)[1][0])[:2])
+        except (Exception, SystemExit) as error:
+            return _describe(error, "initializer")
+        os.close(self.start)
+        self.initializer, self.start = None, os.open(".", os.O_PATH)
+        return None
+
     def load_function(self) -> None:
-        self.function = self.function_failure = None
+        """Prepares for another batch. After a failure of the initializer, the next batch runs it again."""
+        self.function = self.function_message = None
+        self.function_failure = self.initialize(self.initializer) if self.initializer else None
+        _script.assigned.clear()
         path = f"{self.directory}/function"
         if os.path.exists(path):
             try:
-                self.function = _load(_wire.unpack(_map_file(path))[1][0])
+                message, count = _map_file(path), _values.loaded_messages
+                self.function = _load(_wire.unpack(message)[1][0])
+                self.function_message = message.toreadonly() if count != _values.loaded_messages else None
             except Exception as error:
-                self.function_failure = _describe(error, "load", "the function")
+                self.function_failure = self.function_failure or _describe(error, "load", "the function")
 
     def run_calls(self, item: _wire.Buffer, failures: dict[int, _Failure]) -> list[_wire.Entry]:
         """Runs the calls that are not in `failures`, and returns a value or an exception for each."""
@@ -218,7 +247,7 @@ class _Worker:
         large = iter(pickles)
         calls = _load(next(large)) if kind == _wire.CHUNK else [None]
         results: list[_wire.Entry] = [(None,)] * len(calls)
-        if kind == _wire.CHUNK and self.function_failure:
+        if self.function_failure:
             failures.update(dict.fromkeys(range(len(calls)), self.function_failure))
         function, progress, record = self.function, self.progress, _wire.Recorder(_ResultPickler).record
         kwargs: dict[str, Any] = {}
@@ -230,7 +259,10 @@ class _Worker:
             progress[0] = position
             stage = "load"
             try:
+                if self.function_message:
+                    function = _load(_wire.unpack(self.function_message)[1][0])
                 if kind == _wire.CALL:
+                    _script.assigned.clear()
                     function, args, kwargs = _load(segments)
                 elif type(args) is not tuple and isinstance(args := _load(segments), str):
                     failures[position] = ("argument", args, "", None)
@@ -247,6 +279,7 @@ class _Worker:
                 traceback.clear_frames(error.__traceback__)
                 value = error if failures[position][0] == "raised" else None
             sys.stdout, sys.stderr = self.streams
+            os.fchdir(self.start)
             try:
                 # The next call may modify the value.
                 results[position] = _wire.copy_flat(value) or record(value, position + 1 < len(calls))
@@ -261,19 +294,22 @@ class _Worker:
         is_new_batch, is_in_file = flags
         for output in self.outputs:
             output.written = 0
+        _values.blobs.begin_item()
         if is_new_batch:
             self.load_function()
         failures: dict[int, _Failure] = {}
         for crash in crashes:
             position, cause, message = crash.decode().split("\n", 2)
             failures[int(position)] = ("crash", message, "", cause)
-        values = self.run_calls(_map_file(f"{self.directory}/in/item") if is_in_file else item, failures)
+        self.item = _map_file(f"{self.directory}/in/item") if is_in_file else item
+        values = self.run_calls(self.item, failures)
         parts = _encode(values, failures)
         if sum(map(len, parts)) > _FRAME_BYTES_MAX:
             parts = self.write_result(parts, len(values), failures)
         for stream in self.streams:
             stream.flush()
         if failures:
+            self.progress[0] = _UNFIT if any(it[0] == "unfit" for it in failures.values()) else 0
             # The agent shows the last line as the item's error.
             kind, message, _, details = failures[min(failures)]
             line = " ".join((details if kind == "crash" else message)[:500].split())
@@ -296,16 +332,31 @@ class _Worker:
             return _encode([(None,)] * count, failures)
         return []
 
-    def serve(self, requests: io.BufferedReader, responses: io.BufferedWriter) -> None:
-        while header := requests.read(_REQUEST.size):
-            length, number, _attempt = _REQUEST.unpack(header)
-            remaining, values = length - 12, []
-            while remaining > 0:
-                values.append(bytearray(int.from_bytes(requests.read(4), "big")))
-                remaining -= 4 + requests.readinto(values[-1])
-            has_failed, output = self.run_item(*values)
-            responses.write(_RESPONSE.pack(9 + len(output), number, has_failed) + output)
-            responses.flush()
+    def receive(self) -> list[bytearray] | None:
+        """Returns the values of the next frame, or `None` if the agent has closed the stream."""
+        if not (header := self.requests.read(_REQUEST.size)):
+            return None
+        length, self.number, _attempt = _REQUEST.unpack(header)
+        remaining, values = length - 12, []
+        while remaining > 0:
+            values.append(bytearray(int.from_bytes(self.requests.read(4), "big")))
+            remaining -= 4 + self.requests.readinto(values[-1])
+        return values
+
+    def respond(self, has_failed: bool, output: bytes) -> None:
+        self.responses.write(_RESPONSE.pack(9 + len(output), self.number, has_failed) + output)
+        self.responses.flush()
+
+    def request_blob(self, reference: bytes) -> None:
+        self.respond(False, b"\0" + reference)
+        if self.receive() is None:
+            raise Terminated
+
+    def serve(self) -> None:
+        while values := self.receive():
+            self.respond(*self.run_item(*values))
+            # Freeing a large item's pages would have delayed its result.
+            self.item = b""
 
 
 def _await(coroutine: Any) -> Any:
@@ -349,7 +400,7 @@ def main(has_modules: bool) -> None:
     os.register_at_fork(after_in_child=lambda: _detach_child(descriptors))
     try:
         with open(descriptors[0], "rb") as requests, open(descriptors[1], "wb") as responses:
-            _Worker(directory).serve(requests, responses)
+            _Worker(directory, requests, responses).serve()
     except Terminated:
         faulthandler.unregister(signal.SIGTERM)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)

@@ -2,9 +2,9 @@
 //!
 //! Standard input is a Unix socket that carries frames in both directions: the size of a JSON header in four bytes,
 //! the size of a payload in eight, both little-endian, and then the two. Requests run concurrently, and a reply has
-//! its request's number. The first reply is this program's version. The format is private to one release.
+//! its request's number. The first reply is the login's trust file. The format is private to one release.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,10 @@ use futures_util::{TryStreamExt, stream};
 use memmap2::MmapMut;
 use phalanx::{BatchError, BatchErrorKind, JobClass, NodeStatus};
 use phalanx_base::Resources;
-use phalanx_batch::internal::{Change, Filter, Items, Request, Response, Spec, Start, WAIT_MAX};
+use phalanx_batch::internal::{
+    CacheSalt, Change, Filter, ItemKeys, Items, Patch, Request, Response, Spec, Start, WAIT_MAX, WorkIdentity,
+};
+use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::{
     BatchId, CHUNK_BYTES, Command, Content, ContentError, Item, NamedFile, Piece, Word,
 };
@@ -28,22 +31,29 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::call_output;
 use super::connection::{Connection, unexpected};
 use super::content::Discard;
+use super::earlier_batches::{Unfinished, attach};
 use super::held_items::{HeldItems, Python};
+use super::interpreters::Interpreters;
 use super::local::{Local, Options};
 use super::submit::CLEANUP_TIMEOUT;
+use crate::agent::Embedded;
 use crate::exit::Failure;
 use crate::target::Target;
 
 /// The job class that runs Python calls.
 const CLASS: &str = Python::NAME;
 
+/// A class that only workers later than 0.1.13 have.
+const UPGRADED_CLASS: &str = "phalanx.batch-runner-fields";
+
 /// How long an unnamed batch outlives a bridge that cannot remove it, and the interval between renewals.
-const LEASE: Duration = Duration::from_secs(60);
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+const LEASE: Duration = Duration::from_secs(24 * 3_600);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The size up to which an upload is part of the spec, which saves the round trips of storing it.
 const INLINE_UPLOAD_MAX: usize = 64 << 10;
@@ -99,10 +109,30 @@ enum Operation {
     Create(Box<Settings>),
     /// Stores or holds the payload, and returns the `Part` that refers to it.
     Put(BatchId),
+    /// Stores the payload, and returns its content.
+    Store(BatchId),
+    /// Returns the content that `Store` would.
+    Hash,
+    /// Returns whether all workers that run Python can provide shared values.
+    CanShare,
     /// Returns the content as the payload.
     Get(BatchId, Content),
     /// Adds items, and returns the index of the first. That is `first` unless another client has added items.
-    Add { id: BatchId, first: u64, items: Vec<Part> },
+    Add { id: BatchId, first: u64, items: Vec<Part>, keys: Vec<String> },
+    /// Continues an equal named batch, and returns its ID and columns, or null if the name is free.
+    Attach { name: String, identity: WorkIdentity, needs: String, limits: Limits },
+    /// Returns what other clients are computing for the cache of this batch.
+    FindUnfinished(BatchId),
+    /// Brings an earlier reply to `FindUnfinished` up to date.
+    UpdateUnfinished(Vec<Unfinished>),
+    /// Returns the logs of running attempts from these offsets on.
+    Output(BatchId, BTreeMap<String, u64>),
+    /// Returns the upload with this path as the payload.
+    GetUpload(BatchId, String),
+    /// Has a batch cancelled instead of removed, so that its results stay until its lease expires.
+    Keep(BatchId),
+    /// Announces a deliberate exit, which also ends cached work.
+    Exit,
     /// Waits for results. Each is a row of index, cause, message, worker, output and log.
     Results { id: BatchId, cursor: u64, wait: Duration },
     /// Returns how many items with these needs the matching workers can run at once.
@@ -135,31 +165,56 @@ struct Settings {
     priority: i32,
     max_running: Option<u32>,
     data_set: Option<String>,
+    env: Vec<(String, String)>,
+    secrets: Vec<(String, String)>,
+    /// Turns the result cache on. Each item must then be added with a key.
+    salt: Option<String>,
+    identity: Option<WorkIdentity>,
+    /// Whether the batch only keeps chunks for others to link.
+    is_anchor: bool,
+}
+
+/// The settings that a later run may change for the remaining items of a named batch.
+#[derive(Deserialize)]
+struct Limits {
+    retries: u32,
+    timeout: Option<Duration>,
+    priority: i32,
+    max_running: Option<u32>,
 }
 
 type Reply = Result<(Value, Vec<Bytes>), BatchError>;
 
 struct Bridge {
     connection: Connection,
-    /// The batches that end with this process: the leased ones, and those that have not been started.
-    owned: Mutex<BTreeSet<BatchId>>,
+    embedded: Option<Arc<Embedded>>,
+    /// The leased batches and those that have not been started, each with what happens to it when this process ends.
+    owned: Mutex<BTreeMap<BatchId, Change>>,
     held: Arc<HeldItems>,
+    interpreters: Interpreters,
 }
 
-/// Serves requests until the socket closes, and then removes the client's unnamed batches.
+/// Serves requests until the socket closes, and then ends the client's unnamed batches.
 async fn serve(target: &Target, socket: UnixStream) -> Result<(), Failure> {
     let connection = Connection::open(target).await?;
-    let bridge = Bridge { held: HeldItems::new(connection.renewed()), connection, owned: Mutex::default() };
+    let bridge = Bridge {
+        held: HeldItems::new(connection.renewed()),
+        interpreters: Interpreters::default(),
+        connection,
+        embedded: target.embedded(),
+        owned: Mutex::default(),
+    };
     let (input, output) = socket.into_split();
     let output = tokio::sync::Mutex::new(output);
-    write_frame(&mut *output.lock().await, 0, Ok((json!(env!("CARGO_PKG_VERSION")), Vec::new()))).await?;
+    let trust_file = target.trust_file().unwrap_or_default().into_os_string().into_encoded_bytes();
+    write_frame(&mut *output.lock().await, 0, Ok((Value::Null, vec![trust_file.into()]))).await?;
     let frames = stream::try_unfold(BufReader::new(input), |mut input| async move {
         read_frame(&mut input).await.map(|frame| Some((frame, input)))
     });
     let requests = frames.try_for_each_concurrent(None, |(number, operation, payload)| {
         let (bridge, output) = (&bridge, &output);
         async move {
-            let reply = Box::pin(bridge.run(operation, payload)).await;
+            let reply = Box::pin(bridge.persist(operation, payload)).await;
             write_frame(&mut *output.lock().await, number, reply).await
         }
     });
@@ -169,7 +224,7 @@ async fn serve(target: &Target, socket: UnixStream) -> Result<(), Failure> {
         () = bridge.renew_leases() => Ok(()),
     };
     if !bridge.connection.is_local {
-        bridge.for_each_owned(|id| Request::Change(id, Change::Remove)).await;
+        tokio::join!(bridge.for_each_owned(Request::Change), bridge.interpreters.dismiss(&bridge.connection));
     }
     match ended {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(error.into()),
@@ -224,19 +279,25 @@ fn storage(error: ContentError) -> BatchError {
     BatchError::new(BatchErrorKind::Storage, error)
 }
 
+async fn store(to: &Connection, id: BatchId, payload: &Bytes) -> Result<Value, BatchError> {
+    let chunks = if payload.len() > CHUNK_BYTES { to.chunks(id).linked() } else { to.chunks(id) };
+    Ok(json!(Content::write(&chunks, payload).await.map_err(storage)?))
+}
+
 /// Removes and returns the first `len` bytes of a payload.
 fn take(payload: &mut Bytes, len: usize) -> Result<Bytes, BatchError> {
     (len <= payload.len()).then(|| payload.split_to(len)).ok_or_else(|| invalid("the payload is too short"))
 }
 
 impl Bridge {
-    fn owned(&self) -> MutexGuard<'_, BTreeSet<BatchId>> {
+    fn owned(&self) -> MutexGuard<'_, BTreeMap<BatchId, Change>> {
         self.owned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a request for each owned batch. Readers of the batch report its errors.
-    async fn for_each_owned(&self, request: fn(BatchId) -> Request) {
-        let requests: Vec<_> = self.owned().iter().map(|id| self.connection.call(request(*id))).collect();
+    async fn for_each_owned(&self, request: fn(BatchId, Change) -> Request) {
+        let requests: Vec<_> =
+            self.owned().iter().map(|(id, end)| self.connection.call(request(*id, *end))).collect();
         let _ = timeout(CLEANUP_TIMEOUT, join_all(requests)).await;
     }
 
@@ -244,42 +305,86 @@ impl Bridge {
     async fn renew_leases(&self) {
         loop {
             sleep(RENEWAL_INTERVAL).await;
-            self.for_each_owned(Request::Renew).await;
+            self.for_each_owned(|id, _| Request::Renew(id)).await;
         }
     }
 
-    async fn run(&self, operation: Value, mut payload: Bytes) -> Reply {
-        let connection = &self.connection.renewed();
-        let value = match serde_json::from_value(operation).map_err(invalid)? {
+    /// Runs an operation. One that reads or adds to existing work outlasts an outage for as long as that work does.
+    async fn persist(&self, operation: Value, payload: Bytes) -> Reply {
+        let deadline = Instant::now() + LEASE;
+        loop {
+            let (connection, operation) =
+                (self.connection.renewed(), Operation::deserialize(&operation).map_err(invalid)?);
+            let persists = matches!(
+                operation,
+                Operation::Add { .. }
+                    | Operation::Results { .. }
+                    | Operation::Get(..)
+                    | Operation::Put(_)
+                    | Operation::Store(_)
+            );
+            let reply = self.run(&connection, operation, payload.clone()).await;
+            let is_outage = |error: &BatchError| {
+                error.kind() == BatchErrorKind::Unavailable || connection.check().is_err()
+            };
+            if !(persists && reply.as_ref().is_err_and(is_outage) && Instant::now() < deadline) {
+                return reply;
+            }
+        }
+    }
+
+    async fn run(&self, connection: &Connection, operation: Operation, payload: Bytes) -> Reply {
+        let value = match operation {
             Operation::Call(request) => self.call(*request).await?,
             Operation::Create(settings) => self.create(connection, *settings, payload).await?,
             Operation::Put(id) => match self.held.hold(id, &payload) {
                 Some(key) => json!({ "held": key }),
-                None => {
-                    let chunks = connection.chunks(id);
-                    let chunks = if payload.len() > CHUNK_BYTES { chunks.linked() } else { chunks };
-                    json!(Content::write(&chunks, &payload).await.map_err(storage)?)
-                }
+                None => store(connection, id, &payload).await?,
             },
+            Operation::Store(id) => store(connection, id, &payload).await?,
+            Operation::Hash => json!(Content::write(&Discard, &payload).await.map_err(storage)?),
+            Operation::CanShare => json!(self.can_share().await),
             Operation::Get(id, content) => {
                 let chunks = connection.chunks(id);
                 let pieces = content.stream(&chunks).try_collect().await.map_err(storage)?;
                 return Ok((Value::Null, pieces));
             }
-            Operation::Add { id, first, items } => {
-                let item = |(part, index)| match part {
-                    Part::Inline(len) => Ok(Item { values: vec![take(&mut payload, len)?], file: None }),
-                    Part::Stored(content) => Ok(Item { values: vec![Bytes::new()], file: Some(content) }),
-                    Part::Held { held } => {
-                        self.held.place(held, index).ok_or_else(|| invalid("the batch has ended"))
-                    }
-                };
-                let items =
-                    Items::List(items.into_iter().zip(first..).map(item).collect::<Result<_, BatchError>>()?);
-                match connection.retry(Request::Add { id, key: first.into(), items, is_last: false }).await? {
-                    Response::Added { first, .. } => json!(first),
-                    _ => return Err(invalid(unexpected())),
-                }
+            Operation::Add { id, first, items, keys } => {
+                json!(self.add((id, first), items, keys, payload).await?)
+            }
+            Operation::Attach { name, identity, needs, limits } => {
+                let Limits { retries, timeout, priority, max_running } = limits;
+                let (needs, retries, priority) =
+                    (needs.parse().map_err(invalid)?, Some(retries), Some(priority));
+                let patch = Patch { needs, retries, timeout, max_running, priority, ..Patch::default() };
+                json!(
+                    Box::pin(attach(connection, &name, identity, patch))
+                        .await?
+                        .map(|it| (it.id, it.spec.columns))
+                )
+            }
+            Operation::FindUnfinished(id) => {
+                let own = self.owned().keys().copied().collect();
+                json!(Box::pin(Unfinished::find(connection, id, own)).await)
+            }
+            Operation::UpdateUnfinished(batches) => {
+                let updated = join_all(batches.into_iter().map(|it| it.update(connection))).await;
+                json!(Vec::from_iter(updated.into_iter().flatten()))
+            }
+            Operation::Output(id, offsets) => {
+                let (rows, pieces) = call_output::poll(connection, id, &offsets).await;
+                return Ok((rows.into(), pieces));
+            }
+            Operation::GetUpload(id, path) => {
+                return Ok((Value::Null, self.upload(connection, id, &path).await?));
+            }
+            Operation::Keep(id) => json!(self.owned().get_mut(&id).map(|end| *end = Change::Cancel)),
+            Operation::Exit => {
+                self.owned()
+                    .values_mut()
+                    .filter(|end| **end == Change::Close)
+                    .for_each(|end| *end = Change::Remove);
+                Value::Null
             }
             Operation::Results { id, cursor, wait } => return self.results(id, cursor, wait).await,
             Operation::Capacity { needs, selector } => json!(self.capacity(&needs, &selector).await?),
@@ -287,13 +392,56 @@ impl Bridge {
         Ok((value, Vec::new()))
     }
 
+    async fn add(
+        &self,
+        (id, first): (BatchId, u64),
+        parts: Vec<Part>,
+        keys: Vec<String>,
+        mut payload: Bytes,
+    ) -> Result<u64, BatchError> {
+        let item = |(part, index)| match part {
+            Part::Inline(len) => Ok(Item { values: vec![take(&mut payload, len)?], file: None }),
+            Part::Stored(content) => Ok(Item { values: vec![Bytes::new()], file: Some(content) }),
+            Part::Held { held } => self.held.place(held, index).ok_or_else(|| invalid("the batch has ended")),
+        };
+        let mut items: Vec<_> =
+            parts.into_iter().zip(first..).map(item).collect::<Result<_, BatchError>>()?;
+        for (item, key) in items.iter_mut().zip(keys) {
+            // The second value is reserved for the size of a held item.
+            item.values.extend([Bytes::new(), key.into()]);
+        }
+        let request = Request::Add { id, key: first.into(), items: Items::List(items), is_last: false };
+        match self.connection.retry(request).await? {
+            Response::Added { first, .. } => Ok(first),
+            _ => Err(invalid(unexpected())),
+        }
+    }
+
+    /// Turns the result cache on for a batch.
+    async fn use_cache(&self, spec: &mut Spec, salt: &str) -> Result<(), BatchError> {
+        if let Some(cluster) = &self.embedded {
+            cluster.open_cache().await.map_err(invalid)?;
+        }
+        spec.fields.set(&CacheSalt::new(salt)).and_then(|()| spec.fields.set(&ItemKeys)).map_err(invalid)
+    }
+
+    /// Returns the pieces of one of a batch's uploads, or none if there is no such upload.
+    async fn upload(&self, from: &Connection, id: BatchId, path: &str) -> Result<Vec<Bytes>, BatchError> {
+        let Response::Status(status) = from.retry(Request::Status { id, wait: Duration::ZERO }).await? else {
+            return Err(invalid(unexpected()));
+        };
+        let Command { uploads, .. } = postcard::from_bytes(&status.spec.template).map_err(invalid)?;
+        let content = uploads.into_iter().find(|it| it.path == path).map(|it| it.content).unwrap_or_default();
+        content.stream(&from.chunks(id)).try_collect().await.map_err(storage)
+    }
+
     async fn call(&self, request: Request) -> Result<Value, BatchError> {
         let (started, removed) = match request {
             Request::Change(id, Change::Start(_)) => (Some(id), None),
-            Request::Change(id, Change::Remove) => (None, Some(id)),
+            Request::Change(id, Change::Remove | Change::Cancel) => (None, Some(id)),
             _ => (None, None),
         };
-        removed.inspect(|id| self.held.close(*id));
+        removed.inspect(|id| self.held.close(*id)).inspect(|id| self.interpreters.forget_batch(*id));
         let response = self.connection.retry(request).await;
         // The lease of a batch that could not be removed must expire.
         if let Some(id) = removed.or(started.filter(|_| response.is_ok())) {
@@ -301,7 +449,8 @@ impl Bridge {
         }
         let mut response = response?;
         if let Response::Status(status) = &mut response {
-            status.spec.template = Bytes::new();
+            // JSON cannot hold a critical field.
+            (status.spec.template, status.spec.fields, status.steps) = Default::default();
         }
         serde_json::to_value(response).map_err(invalid)
     }
@@ -324,16 +473,24 @@ impl Bridge {
             }
             command.uploads.push(NamedFile { path: path.into(), is_executable: false, content });
         }
-        if is_leased && settings.data_set.is_none() {
+        // The calls of a killed client go on if a later run can find their results in the cache.
+        let outlasts = is_leased && settings.salt.is_some();
+        if is_leased && !outlasts && settings.data_set.is_none() {
             self.held.open(id);
         }
+        command
+            .environment
+            .extend(settings.env.into_iter().map(|it| (it.0, Word(vec![Piece::Text(it.1.into())]))));
+        self.interpreters.note_batch(id, &command);
+        let secrets = settings.secrets.iter().map(|(variable, source)| SecretRef::new(variable, source));
         let defaults = Spec::new(settings.name, ClassId { name: CLASS.into(), version: 1 });
-        let spec = Box::new(Spec {
+        let mut spec = Box::new(Spec {
             template: postcard::to_extend(&command, Vec::new()).map_err(invalid)?.into(),
             needs: settings.needs.parse().map_err(invalid)?,
             lease: is_leased.then_some(LEASE),
             max_running: settings.max_running,
             data_set: settings.data_set,
+            secrets: secrets.collect::<Result<_, _>>().map_err(invalid)?,
             columns,
             selector,
             retries,
@@ -341,12 +498,17 @@ impl Bridge {
             priority,
             ..defaults
         });
+        settings.is_anchor.then(|| spec.sync_chunks()).transpose()?;
+        settings.identity.iter().try_for_each(|identity| spec.fields.set(identity)).map_err(invalid)?;
+        if let Some(salt) = &settings.salt {
+            self.use_cache(&mut spec, salt).await?;
+        }
         // An open batch accepts chunks, and gets no items until its uploads are stored.
         let (items, start) = (Items::List(Vec::new()), is_leased.then_some(Start { is_open: true }));
-        self.owned().insert(id);
+        self.owned().insert(id, if outlasts { Change::Close } else { Change::Remove });
         let response = to.retry(Request::Create { id, spec, items, start }).await?;
         for bytes in large {
-            Content::write(&to.chunks(id), &bytes).await.map_err(storage)?;
+            store(to, id, &bytes).await?;
         }
         serde_json::to_value(response).map_err(invalid)
     }
@@ -367,11 +529,20 @@ impl Bridge {
         };
         for result in results {
             self.held.release(id, result.index);
+            self.interpreters.note_result(id, &result.worker);
             let (cause, message) = result.end.failure.map(|it| (it.cause.to_string(), it.message)).unzip();
             let (output, log) = (part(result.end.output), part(result.end.log));
             rows.push(json!([result.index, cause, message, result.worker.as_str(), output, log]));
         }
         Ok((json!([rows, cursor, is_end]), pieces))
+    }
+
+    async fn can_share(&self) -> bool {
+        let Ok(snapshot) = self.connection.cx.after_failover().await.snapshot().await else { return false };
+        snapshot.nodes.nodes.iter().all(|node| {
+            let has = |name| node.classes.iter().any(|it| it.rsplit_once('/').is_some_and(|it| it.0 == name));
+            !has(CLASS) || has(UPGRADED_CLASS)
+        })
     }
 
     async fn capacity(&self, needs: &str, selector: &str) -> Result<u64, BatchError> {

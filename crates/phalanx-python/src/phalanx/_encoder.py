@@ -1,0 +1,188 @@
+"""Encodes functions and arguments for workers."""
+
+# Pickling runs the code of arbitrary classes, which can raise anything.
+# ruff: noqa: BLE001
+
+from __future__ import annotations
+
+import collections
+import hashlib
+import marshal
+import pickle
+import pkgutil
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from types import CodeType, FunctionType
+from typing import Any
+
+from . import _imports, _script, _wire
+from ._dependencies import Dependency
+from ._errors import SerializationError
+from ._script import Reduction
+from ._sharing import Capture, Message, SharedValue, Sharing
+from ._unpickler import SHIPPED_PACKAGE
+
+_sent_classes: collections.deque[type] = collections.deque(maxlen=1024)
+"""Keeps the latest classes that were sent by value alive, because results refer to them."""
+
+sent_files: set[str] = set()
+"""The source files of the functions that were sent by value."""
+
+# The global random number generators, by class name. Copies of one would all return the same numbers.
+_GENERATORS = {"Random": ("random", "_inst"), "RandomState": ("numpy.random.mtrand", "_rand")}
+
+# The functions that pickles call on a worker, where this package has another name.
+_LOAD_MESSAGE, _NAMESPACE, _SET_STATE, _LASTING_CACHE = (
+    Reduction(pkgutil.resolve_name, f"{SHIPPED_PACKAGE}.{name}")
+    for name in ("_values:load_message", "_script:namespace", "_script:set_state", "_script:lasting_cache")
+)
+
+
+class _Pickler(_script.Pickler):
+    def reducer_override(self, obj: Any) -> Any:
+        if type(obj) is Reduction:
+            return obj.reduced
+        if isinstance(obj, (SharedValue, Future)):
+            return _LOAD_MESSAGE, (pickle.PickleBuffer(_wire.Placeholder(obj)),)
+        _imports.note(obj)
+        if type(obj) is CodeType:
+            # Some versions of cloudpickle drop the file name, which a traceback needs.
+            sent_files.add(obj.co_filename)
+            return marshal.loads, (marshal.dumps(obj),)
+        if (home := _GENERATORS.get(type(obj).__name__)) and obj is getattr(
+            sys.modules.get(home[0]), home[1], None
+        ):
+            return pkgutil.resolve_name, (":".join(home),)
+        is_new_class = isinstance(obj, type) and obj not in _wire.CLASS_IDS
+        reduced = super().reducer_override(obj)
+        if is_new_class and reduced is not NotImplemented:
+            _sent_classes.append(obj)
+        return _into_script(obj, reduced) if _script.has_setter(obj, reduced) else reduced
+
+    def cache_decorator(self, cached: Any) -> Reduction:
+        decorator = super().cache_decorator(cached)
+        try:
+            pieces, buffers = _wire.dump((id(cached), cached), _VersionPickler)
+        except _NoVersionError:
+            return decorator
+        version = hashlib.sha256()
+        for part in (*pieces, *buffers):
+            version.update(part)
+        return Reduction(_LASTING_CACHE, version.digest(), _name(cached), decorator)
+
+
+def _into_script(obj: Any, reduced: Any) -> Any:
+    """Changes cloudpickle's reduction of a function or class of the script to use the worker's `__main__`."""
+    (make, args, state, *_), main = reduced, vars(sys.modules["__main__"])
+    if type(obj) is FunctionType and obj.__globals__ is main:
+        args = args[0], Reduction(_NAMESPACE, args[1]), *args[2:]
+    elif not isinstance(obj, type) or obj.__module__ != "__main__":
+        return reduced
+    return make, args, (*state, main.get(obj.__name__) is obj), None, None, _SET_STATE
+
+
+class _NoVersionError(Exception):
+    """A cache cannot last, because its function uses a future, or assigns globals that each call resets."""
+
+
+class _VersionPickler(_script.Pickler):
+    """Writes bytes that change whenever a cached function or a value that it uses does."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        if isinstance(obj, Future) or (type(obj) is CodeType and _script.stored_globals(obj)):
+            raise _NoVersionError
+        if type(obj) is CodeType:
+            return tuple, ((obj.co_code, obj.co_consts, obj.co_names),)
+        return (bytes, (obj._buffer,)) if type(obj) is SharedValue else super().reducer_override(obj)
+
+
+def _name(value: object) -> str:
+    return getattr(value, "__qualname__", None) or type(value).__qualname__
+
+
+def _unpicklable(error: Exception, function: object, arguments: Mapping[str, object]) -> str:
+    """Returns a message that names the argument that cannot be pickled, or else the function."""
+    if isinstance(error, SerializationError):
+        return str(error)
+    culprit = "the arguments"
+    if function is not None:
+        culprit = f"the function {_name(function)}, or a variable that it uses"
+    for name, value in arguments.items():
+        try:
+            _wire.dump(value, _Pickler)
+        except Exception:
+            culprit = f"argument {name} (of type {type(value).__qualname__})"
+            break
+    return (
+        f"cannot pickle {culprit}: {_wire.summary(error)}. Create objects such as locks, open files and "
+        "connections inside the function, or in the executor's initializer"
+    )
+
+
+def _numbered(args: Sequence[object]) -> dict[str, object]:
+    return {str(number): value for number, value in enumerate(args, 1)}
+
+
+def _dump(value: object, function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _wire.Pickled:
+    try:
+        return _wire.dump(value, _Pickler)
+    except Exception as error:
+        raise SerializationError(_unpicklable(error, function, {**_numbered(args), **kwargs})) from error
+
+
+def pack_call(capture: Capture) -> Message:
+    """Waits for the futures of a call, and returns its message."""
+    return Message(_wire.pack(_wire.CALL, [capture.resolve().pickled]), capture.blobs)
+
+
+class Encoder:
+    """With `is_eager`, a large argument is shared at once, so its encoding does not depend on other calls."""
+
+    def __init__(self, sharing: Sharing, is_eager: bool) -> None:
+        self._sharing, self._is_eager = sharing, is_eager
+
+    def _capture(self, pickled: _wire.Pickled, is_eager: bool) -> Capture:
+        capture = Capture(pickled)
+        self._sharing.share(capture, is_eager)
+        for position, buffer in enumerate(pickled[1]):
+            if type(buffer.obj) is not _wire.Placeholder:
+                continue
+            if isinstance(source := buffer.obj.source, SharedValue):
+                capture.fill(position, source)
+            else:
+                capture.dependencies[position] = Dependency.of(source, self.put)
+        return capture
+
+    def put(self, value: object) -> SharedValue:
+        return self._sharing.freeze(self._capture(_dump(value, None, [value], {}), True).resolve())
+
+    def function(self, function: Callable[..., Any]) -> Message:
+        """Encodes the function that the chunks of a batch call."""
+        return pack_call(self._capture(_dump(function, function, (), {}), True))
+
+    def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Capture:
+        """Pickles one call with its function. The result refers to the memory of large arguments."""
+        return self._capture(_dump((function, args, kwargs), function, args, kwargs), self._is_eager)
+
+    def calls(self, calls: Iterable[tuple[Any, ...]]) -> Iterator[_wire.Entry]:
+        """Copies each call's arguments before it reads the next. An unpicklable call fails alone."""
+        record, are_scalars = _wire.Recorder(_Pickler).record, _wire.SCALARS.issuperset
+        for args in calls:
+            try:
+                if len(args) == 1:
+                    entry = _wire.copy_flat(args[0]) or record(args, False)
+                else:
+                    entry = args if are_scalars(map(type, args)) else record(args, False)
+            except Exception as error:
+                entry = record(_unpicklable(error, None, _numbered(args)))
+            if type(entry) is _wire.Large:
+                entry = self._capture(entry.pickled, self._is_eager).detach()
+            yield entry
+
+    def chunk(self, calls: Sequence[_wire.Entry]) -> Message:
+        """Waits for the futures of the calls, and returns their message."""
+        blobs = [blob for it in calls if type(it) is Capture for blob in it.resolve().blobs]
+        listed, *large = _wire.dump_entries(calls)
+        head = self._capture(listed, self._is_eager)
+        return Message(_wire.pack(_wire.CHUNK, [head.pickled, *large]), head.blobs + blobs)

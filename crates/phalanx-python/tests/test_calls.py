@@ -1,0 +1,81 @@
+"""What a call finds in its interpreter, and how an executor fits into other libraries."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest  # type: ignore[import-not-found, unused-ignore]
+from conftest import DevCluster
+
+import phalanx
+from phalanx._program import find_program
+
+
+def test_script_runs_as_with_a_process_pool() -> None:
+    subprocess.run([sys.executable, Path(__file__).with_name("scripts") / "idioms.py"], check=True)
+
+
+def test_every_call_starts_in_the_directory_that_the_initializer_left(cluster: DevCluster) -> None:
+    def wander(_: int) -> str:
+        start = os.getcwd()
+        os.chdir("/")
+        return start
+
+    with phalanx.Executor(initializer=os.chdir, initargs=["/usr"]) as pool:
+        assert list(pool.map(wander, range(2), chunksize=2)) == ["/usr", "/usr"]
+
+
+def test_failed_initializer_fails_the_calls(cluster: DevCluster) -> None:
+    with phalanx.Executor(initializer=int, initargs=["x"]) as pool:
+        error = pool.submit(abs, 1).exception()
+    assert isinstance(error, concurrent.futures.BrokenExecutor) and "invalid literal" in str(error)
+
+
+def test_calls_get_variables_and_secrets(cluster: DevCluster) -> None:
+    subprocess.run([find_program(), "vault", "put", "token"], input=b"hidden", check=True)
+    with phalanx.Executor() as pool:
+        view = pool.options(env={"A": "{}"}).options(
+            env={"B": "b"}, secrets={"C": "token", "D": "file:token"}
+        )
+        read = lambda: [*map(os.getenv, "ABC"), Path(os.environ["D"]).read_text()]  # noqa: E731
+        assert view.submit(read).result() == ["{}", "b", "hidden", "hidden"]
+        assert pool.options(env={"A": "{}", "B": "b"}).submit(os.getenv, "C").result() is None
+        with pytest.raises(ValueError, match="env"):
+            pool.options(env={"A=": "b"})
+
+
+def test_nested_submit_is_refused(cluster: DevCluster) -> None:
+    with phalanx.Executor() as pool:
+        for nested in (lambda: pool.submit(abs, 1), lambda: phalanx.Executor().submit(abs, 1)):
+            assert "cannot submit further calls" in str(pool.submit(nested).exception())
+
+
+def test_closed_executor_ends_its_interpreters(cluster: DevCluster) -> None:
+    with phalanx.Executor() as pool:
+        assert pool._max_workers == pool.capacity()
+        process = os.pidfd_open(pool.submit(os.getpid).result())
+    assert select.select([process], [], [], 60)[0]
+    os.close(process)
+
+
+def test_event_loop_does_not_wait_for_a_cancellation(cluster: DevCluster) -> None:
+    async def terminate() -> bool:
+        return future.terminate()
+
+    with socket.create_server(("127.0.0.1", 0)) as server, phalanx.Executor() as pool:
+        future = pool.submit(lambda address: socket.create_connection(address).recv(1), server.getsockname())
+        with server.accept()[0]:
+            pool._session.bridge.process.send_signal(signal.SIGSTOP)
+            try:
+                assert not asyncio.run(terminate())
+            finally:
+                pool._session.bridge.process.send_signal(signal.SIGCONT)
+            assert concurrent.futures.wait([future]).done and future.cancelled()
