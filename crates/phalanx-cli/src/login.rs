@@ -20,6 +20,10 @@ use crate::exit::{Exit, Failure};
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
+/// The directories of the logins' side files.
+const BOOKMARKS: &str = "bookmarks";
+const TRUST: &str = "trusted-workers";
+
 /// Maximum number of bytes read from a login or invitation file: enough for the longest names, saved as
 /// UTF-16.
 const FILE_BYTES_MAX: u64 = 64 << 10;
@@ -54,10 +58,37 @@ impl Logins {
             return Err(Failure::new(Exit::NotFound, format!("you are not logged in{to}")));
         };
         let path = self.0.join(&cluster);
-        BookmarkFile::remove_for(&path);
+        remove_side_files(&path);
         fs::remove_file(&path)
             .map_err(|error| Failure::failed(format!("cannot delete {}: {error}", path.display())))?;
         Ok(cluster)
+    }
+
+    /// Returns the file that exists if Python may unpickle any result that it reads with this login.
+    pub(crate) fn trust_file(&self, login: &Login) -> PathBuf {
+        side_file(&self.0, TRUST, login)
+    }
+
+    pub(crate) fn set_trust(&self, login: &Login, trusts_workers: bool) -> Result<(), Failure> {
+        let path = self.trust_file(login);
+        let change = || match (path.try_exists()?, trusts_workers) {
+            (false, true) => {
+                DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path.with_file_name(""))?;
+                create(&path).map(drop)
+            }
+            (true, false) => fs::remove_file(&path),
+            _ => Ok(()),
+        };
+        change().map_err(|error| Failure::failed(format!("cannot change {}: {error}", path.display())))
+    }
+
+    /// Returns whether the login `name` trusts its workers, and has the same cluster key as `invitation`.
+    pub(crate) fn passes_trust_to(&self, name: &str, invitation: &Login) -> bool {
+        let stored = read_text(&self.0.join(name)).ok().and_then(|text| text.parse::<Login>().ok());
+        stored.is_some_and(|it| {
+            self.trust_file(&it).exists()
+                && Credential::from(&it).is_of_cluster(&Credential::from(invitation))
+        })
     }
 
     /// Returns the clusters to which the user is logged in.
@@ -185,7 +216,9 @@ fn is_unknown_key(error: &ConnectError) -> bool {
 /// Connects with a login or an invitation. If `addresses` is empty, uses those in the login.
 pub(crate) async fn connect(login: &Login, addresses: &[Address]) -> Result<Client, Failure> {
     let store: Arc<dyn Store> = match (login.passport().kind, Logins::for_current_user()) {
-        (CertificateKind::Passport, Ok(logins)) => Arc::new(BookmarkFile::new(&logins.0, login)),
+        (CertificateKind::Passport, Ok(logins)) => {
+            Arc::new(BookmarkFile(side_file(&logins.0, BOOKMARKS, login)))
+        }
         _ => Arc::new(MemoryStore::default()),
     };
     Client::connect_following(login, addresses, store).await.map_err(|error| {
@@ -206,23 +239,22 @@ pub(crate) async fn connect(login: &Login, addresses: &[Address]) -> Result<Clie
     })
 }
 
-/// A store for a single value: the anchor of a login, and the addresses that it has learned. The file is named for
-/// the login's public key, so a new login starts without one.
-struct BookmarkFile(PathBuf);
+/// Returns a login's file in another directory. It is named for the public key, so a new login starts without one.
+fn side_file(logins: &Path, directory: &str, login: &Login) -> PathBuf {
+    logins.with_file_name(directory).join(phalanx_base::hex::encode(&login.passport().key[..8]))
+}
 
-impl BookmarkFile {
-    fn new(logins: &Path, login: &Login) -> Self {
-        let key = phalanx_base::hex::encode(&login.passport().key[..8]);
-        Self(logins.with_file_name("bookmarks").join(key))
-    }
-
-    /// Deletes the bookmark of the login in the file `path`. One that is left behind does no harm.
-    fn remove_for(path: &Path) {
-        if let (Some(logins), Ok(Ok(login))) = (path.parent(), read_text(path).map(|text| text.parse())) {
-            let _ = fs::remove_file(Self::new(logins, &login).0);
+/// Deletes the side files of the login in the file `path`. One that is left behind does no harm.
+fn remove_side_files(path: &Path) {
+    if let (Some(logins), Ok(Ok(login))) = (path.parent(), read_text(path).map(|text| text.parse())) {
+        for directory in [BOOKMARKS, TRUST] {
+            let _ = fs::remove_file(side_file(logins, directory, &login));
         }
     }
 }
+
+/// A store for a single value: the anchor of a login, and the addresses that it has learned.
+struct BookmarkFile(PathBuf);
 
 impl Store for BookmarkFile {
     fn read(&self, _: &str) -> Result<Option<Vec<u8>>, StoreError> {
@@ -255,7 +287,7 @@ impl PendingLogin {
     pub(crate) fn save(mut self, login: &Login) -> Result<PathBuf, Failure> {
         let text = Zeroizing::new(login.expose() + "\n");
         let written = self.file.write_all(text.as_bytes()).and_then(|()| self.file.sync_all());
-        BookmarkFile::remove_for(&self.path);
+        remove_side_files(&self.path);
         let saved = written.and_then(|()| fs::rename(&self.temporary, &self.path));
         let failed = |error| {
             Failure::failed(format!(

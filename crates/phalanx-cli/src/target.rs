@@ -40,6 +40,9 @@ pub(crate) struct Target {
     /// Whether the first connection went to `phalanx dev`. A command never reconnects to another cluster.
     #[arg(skip)]
     is_dev: Arc<OnceLock<bool>>,
+    /// The login that the first connection has used, if any.
+    #[arg(skip)]
+    login: Arc<OnceLock<Login>>,
 }
 
 /// The options that name the cluster and provide its secret.
@@ -88,6 +91,20 @@ impl Target {
         self.embedded.as_ref()?.files.clone()
     }
 
+    pub(crate) fn embedded(&self) -> Option<Arc<Embedded>> {
+        self.embedded.clone()
+    }
+
+    /// Returns the [`Logins::trust_file`] of the login with which this target has connected.
+    pub(crate) fn trust_file(&self) -> Option<PathBuf> {
+        Some(Logins::for_current_user().ok()?.trust_file(self.login.get()?))
+    }
+
+    fn remember(&self, login: Login) -> Login {
+        self.login.get_or_init(|| login.clone());
+        login
+    }
+
     pub(crate) fn is_embedded(&self) -> bool {
         self.embedded.is_some()
     }
@@ -127,7 +144,7 @@ impl Target {
         if secrets.is_none()
             && let Some(login) = login(cluster)
         {
-            return crate::login::connect(&login?, &self.address).await;
+            return crate::login::connect(&self.remember(login?), &self.address).await;
         }
         let Some(cluster) = cluster else {
             return Err(Failure::usage(
@@ -193,7 +210,7 @@ impl Target {
             && !has_socket(cluster)
             && let Some(login) = login(cluster)
         {
-            return crate::login::connect(&login?, &[]).await;
+            return crate::login::connect(&self.remember(login?), &[]).await;
         }
         let path = installed.as_ref().map_or_else(|| self.socket_path(), |(_, socket)| Ok(socket.clone()))?;
         let mut connected = Client::connect_socket(&path).await;
@@ -214,7 +231,7 @@ impl Target {
             Ok(_) => Failure::usage("the local agent is a worker"),
             Err(error) => error.into(),
         };
-        fall_back(&login?, &path, worker.map(|status| status.node), problem).await
+        fall_back(&self.remember(login?), &path, worker.map(|status| status.node), problem).await
     }
 
     fn socket_path(&self) -> Result<PathBuf, Failure> {

@@ -16,7 +16,7 @@ use phalanx_jobs::items::{BatchId, ChunkStore, Content, ItemEnd};
 
 pub(crate) use self::entries::{CacheEntry, Found, ResultCache};
 pub(crate) use self::key::Recipe;
-pub use self::settings::{CacheSalt, DryRun};
+pub use self::settings::{CacheSalt, DryRun, ItemKeys, WorkIdentity};
 pub(crate) use self::settings::{CachedCount, Hit};
 use crate::model::Spec;
 

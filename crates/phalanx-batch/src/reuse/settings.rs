@@ -13,6 +13,15 @@ pub struct CacheSalt([u8; 32]);
 #[derive(Debug, Serialize, Deserialize)]
 pub struct DryRun;
 
+/// Makes the last value of each item its key, and leaves the uploads to the salt. Python needs this, because equal
+/// calls have different pickles.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ItemKeys;
+
+/// A client's hash of everything that a named batch computes, by which a later run recognizes the batch.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkIdentity(String);
+
 /// Marks a result that comes from the cache.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Hit;
@@ -37,6 +46,16 @@ impl Extension for CacheSalt {
 impl Extension for DryRun {
     const TAG: u16 = 7;
     const IS_CRITICAL: bool = true;
+}
+
+impl Extension for ItemKeys {
+    const TAG: u16 = 19;
+    const IS_CRITICAL: bool = true;
+}
+
+impl Extension for WorkIdentity {
+    const TAG: u16 = 20;
+    const IS_CRITICAL: bool = false;
 }
 
 impl Extension for Hit {

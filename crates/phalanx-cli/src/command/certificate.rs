@@ -1,9 +1,10 @@
 //! `phalanx login`, `logout`, `whoami`, `certificates` and `revoke`: manage logins and certificates.
 
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use clap::Args;
-use phalanx::{Address, CertificateKind, Login as SavedLogin, NodeId, Role};
+use phalanx::{Address, CertificateKind, Login as SavedLogin, NodeId, OperatorRole, Role};
 use phalanx_operator::api::Text;
 use phalanx_operator::api::access::{
     self, CertificateView, CredentialName, GetIdentity, RevokeAccess, role_and_classes,
@@ -11,9 +12,9 @@ use phalanx_operator::api::access::{
 use phalanx_operator::forms::time;
 use serde_json::json;
 
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::login::{Logins, connect, read_text};
-use crate::output::{FormatArguments, Table, print, print_table};
+use crate::output::{Format, FormatArguments, Table, print, print_table};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -23,9 +24,13 @@ machine.
 Example: phalanx login invitation")]
 pub(crate) struct Login {
     /// Invitation file, or - to read from standard input
-    file: PathBuf,
+    #[arg(required_unless_present = "trust_workers")]
+    file: Option<PathBuf>,
+    /// Let Python read results of any type, by which a worker could run code here; without FILE, change your login
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    trust_workers: Option<bool>,
     /// Address of a control node [default: the addresses in the invitation]
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", requires = "file")]
     address: Vec<Address>,
     /// Name by which --cluster selects this login [default: the cluster's]
     #[arg(long = "as", value_name = "NAME")]
@@ -36,8 +41,9 @@ pub(crate) struct Login {
 
 impl Login {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let from = self.file.display();
-        let text = read_text(&self.file).map_err(|error| Failure::usage(format!("{from}: {error}")))?;
+        let Some(file) = &self.file else { return self.change_trust() };
+        let from = file.display();
+        let text = read_text(file).map_err(|error| Failure::usage(format!("{from}: {error}")))?;
         let invitation: SavedLogin = text.parse().map_err(|error| {
             Failure::usage(format!("{from}: {error}; create an invitation with `phalanx invite operator`"))
         })?;
@@ -58,12 +64,31 @@ impl Login {
             [] => invitation,
             given => invitation.reached_at(given.to_vec()),
         };
+        Box::pin(self.enrol(invitation)).await
+    }
+
+    fn change_trust(&self) -> Result<(), Failure> {
+        let (logins, trusts) = (Logins::for_current_user()?, self.trust_workers == Some(true));
+        let selected = std::env::var("PHALANX_CLUSTER").ok();
+        let name = self.alias.as_ref().map(NodeId::as_str).or(selected.as_deref());
+        if name.is_none() && logins.clusters().len() > 1 {
+            return Err(Failure::usage("you are logged in to several clusters: select one with --as NAME"));
+        }
+        let missing = || Failure::new(Exit::NotFound, "there is no such login: add an invitation file");
+        let login = logins.find(name)?.ok_or_else(missing)?;
+        logins.set_trust(&login, trusts)?;
+        errln!("the workers of {} are {}trusted", login.cluster(), if trusts { "" } else { "not " });
+        self.format.done(&json!({"cluster": login.cluster(), "trust_workers": trusts}))
+    }
+
+    async fn enrol(&self, invitation: SavedLogin) -> Result<(), Failure> {
         if self.alias.as_ref().is_some_and(|alias| alias.as_str().starts_with('.')) {
             return Err(Failure::usage("--as: the name must not start with a dot"));
         }
         let name = self.alias.as_ref().map_or(invitation.cluster(), NodeId::as_str);
         let logins = Logins::for_current_user()?;
         Box::pin(logins.check_replacement(name, &invitation)).await?;
+        let was_trusted = logins.passes_trust_to(name, &invitation);
         let prepared = logins.prepare(name)?;
         let mut client = connect(&invitation, &[]).await?;
         let login = client.enrol(&invitation).await?;
@@ -80,7 +105,13 @@ impl Login {
             role_text(may.as_deref().unwrap_or_default(), classes.as_deref()),
             path.display()
         );
+        let runs_python = classes.as_ref().is_none_or(|classes| classes.iter().any(|it| it == "python"))
+            && certificate.rights.as_ref().is_none_or(|rights| rights.right() >= OperatorRole::Run);
+        let is_offered = runs_python && self.format.output == Format::Table;
+        let trusts = self.trust_workers.unwrap_or_else(|| was_trusted || (is_offered && offer_trust()));
+        logins.set_trust(&login, trusts)?;
         let view = json!({
+            "trust_workers": trusts,
             "cluster": login.cluster(),
             "name": certificate.name.as_str(),
             "may": may,
@@ -90,6 +121,19 @@ impl Login {
         });
         self.format.done(&view)
     }
+}
+
+/// Asks whether to trust the workers. Without a terminal, the answer is no.
+fn offer_trust() -> bool {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return false;
+    }
+    errln!(
+        "Python reads results such as fitted models only from trusted workers, which can then run code here."
+    );
+    errln!("Trust this cluster's workers? `phalanx login --trust-workers` does so later. [y/N]");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).is_ok() && matches!(&*answer.trim().to_lowercase(), "y" | "yes")
 }
 
 fn role_text(role: &str, classes: Option<&[String]>) -> String {

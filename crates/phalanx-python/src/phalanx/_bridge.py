@@ -13,7 +13,7 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any
@@ -41,6 +41,9 @@ _SIZES = struct.Struct("<IQ")
 _SOCKET_BUFFER_BYTES = 4 << 20
 _STORING_BYTES_MAX = 256 << 20
 _EXIT_TIMEOUT = 30.0
+_NOTICE_TIMEOUT = 2.0
+# Kept batches take space in the cluster state, which a long map with refused results must not fill.
+_KEPT_BATCHES_MAX = 16
 _ERRORS: dict[str, type[ClusterError]] = {
     "Invalid": InvalidRequestError,
     "NotFound": NotFoundError,
@@ -85,6 +88,10 @@ class Bridge:
         self._replies = {0: greeting}
         self._frames: SimpleQueue[tuple[Sequence[Buffer], threading.Event | None] | None] = SimpleQueue()
         self._storing_bytes = 0
+        self.has_cached_work = False
+        self.worker_packages: dict[object, str] = {}
+        """The hash of the packages that each kind of worker has reported."""
+        self._kept: set[int] = set()
         self._messages: deque[str] = deque(maxlen=20)
         self._error: ClusterError | None = None
         self._socket, theirs = socket.socketpair()
@@ -115,7 +122,7 @@ class Bridge:
         try:
             for thread in (self._logger, self._writer, self._reader):
                 thread.start()
-            greeting.result()
+            self._trust_file = bytes(greeting.result()[1])
         except BaseException:
             self.process.terminate()
             raise
@@ -124,6 +131,23 @@ class Bridge:
     def is_inherited(self) -> bool:
         """Whether this process is a fork of the one that started the bridge."""
         return os.getpid() != self._pid
+
+    def trusts(self, trust_workers: bool | None) -> bool:
+        """Returns the argument or, by default, the current setting of the login that the bridge uses."""
+        if trust_workers is None:
+            return bool(self._trust_file) and os.path.exists(self._trust_file)
+        return trust_workers
+
+    def keep(self, batch: int) -> bool:
+        """Makes the results of an unnamed batch outlast it by a day, and returns whether they will."""
+        if batch not in self._kept and len(self._kept) < _KEPT_BATCHES_MAX:
+            self._kept.add(batch)
+            self.send({"Keep": batch}).exception()
+        return batch in self._kept
+
+    def end_batch(self, batch: int) -> Reply:
+        """Kills the items of an unnamed batch, and removes it unless it is kept."""
+        return self.send({"Call": {"Change": [batch, "Cancel" if batch in self._kept else "Remove"]}})
 
     def check(self) -> None:
         """Raises an error unless this process can use the bridge."""
@@ -173,6 +197,8 @@ class Bridge:
     def close(self) -> None:
         """Waits until the bridge has removed its unnamed batches, or its local cluster, and has ended."""
         if not self.is_inherited:
+            if self.has_cached_work:
+                wait([self.send("Exit")], _NOTICE_TIMEOUT)
             self.hang_up()
             if threading.current_thread() is not self._reader:
                 self._reader.join()

@@ -93,6 +93,8 @@ class Backend(joblib.parallel.AutoBatchingMixin, joblib.ParallelBackendBase):  #
 
     def __init__(self, executor: Executor) -> None:
         super().__init__(nesting_level=0)
+        if executor._options.name is not None:
+            raise ValueError("a name stands for one call or map; to resume joblib's loops, use cache=True")
         self._executor = executor
         self._loop = _Loop(executor)
 
@@ -106,6 +108,10 @@ class Backend(joblib.parallel.AutoBatchingMixin, joblib.ParallelBackendBase):  #
         n_jobs = -1 if n_jobs is None else n_jobs
         # With 1, joblib would run the tasks in this process, even if the cluster is only waiting for workers.
         return n_jobs if n_jobs > 0 else max(self._executor.capacity() + 1 + n_jobs, 2)
+
+    def compute_batch_size(self) -> int:
+        # Batches that adapt to the tasks' durations would differ in the next run.
+        return 1 if self._executor._options.is_cached else int(super().compute_batch_size())
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
         slots = self.effective_n_jobs(n_jobs)

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import concurrent.futures
+import io
+import pickle
 import re
 import secrets
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
+from . import _script, _unpickler
 from ._batches import (
     INLINE_BYTES_MAX,
     PAGE_BYTES_MAX,
@@ -22,12 +25,14 @@ from ._batches import (
     page_bytes,
     unwrap,
 )
-from ._bridge import Bridge
+from ._bridge import Bridge, duration
 from ._cluster_errors import ClusterError, InvalidRequestError
+from ._holders import Holder
 from ._program import StrPath, connection_flags
 from ._progress import Progress
-from ._serialization import encode_chunk
-from ._wire import Entry
+from ._sharing import Blob
+from ._unpickler import Classes
+from ._wire import Buffer
 
 # A named map has one column, whose name records the number of calls and the chunk size.
 _COLUMN = re.compile(r"(\d+)_calls_in_chunks_of_([1-9]\d*)")
@@ -35,54 +40,100 @@ _DOWNLOADS_MAX = 4
 _SPOOL_MEMORY_MAX = 64 << 20
 
 
+# The upload with the classes that the calls contain by value.
+_CLASSES = "classes"
+
+Shape = tuple[int, int]
+"""The number of calls, and the chunk size."""
+
+
 def submit_named(
-    bridge: Bridge, template: Template, name: str, chunks: Iterable[list[Entry]], chunksize: int
-) -> tuple[int, int]:
-    """Stores and starts all calls, and returns the batch's ID and their number."""
-    # The batch cannot be created before the number of calls is known.
+    bridge: Bridge, template: Template, name: str, chunks: Iterable[tuple[int, Sequence[Buffer]]], size: int
+) -> tuple[int, Shape, Classes]:
+    """Starts a batch, or continues an equal one, and returns its ID. Each chunk has its number of calls."""
+    fingerprint, blobs = template.identity.begin(), set[Blob]()
+    # The batch cannot be created before all calls are known.
     with tempfile.SpooledTemporaryFile(_SPOOL_MEMORY_MAX) as spool:
-        total, sizes = 0, []
-        for chunk in chunks:
-            total += len(chunk)
-            sizes.append(sum(map(spool.write, encode_chunk(chunk))))
+        total, sizes, keys = 0, [], []
+        for count, chunk in chunks:
+            total += count
+            sizes.append(spool.write(message := b"".join(chunk)))
+            fingerprint.add_message(message, getattr(chunk, "blobs", ()))
+            blobs.update(getattr(chunk, "blobs", ()))
+            if template.options.is_cached:
+                keys.append(template.identity.key(chunk)[0])
+        identity, classes = template.identity.finish(fingerprint), Classes(fingerprint.classes)
+        if found := _attach(bridge, template, name, identity):
+            return *found, classes
         spool.seek(0)
-        column = f"{total}_calls_in_chunks_of_{chunksize}"
-        return _submit(bridge, template, name, column, map(spool.read, sizes)), total
+        batch, column = secrets.randbits(64), f"{total}_calls_in_chunks_of_{size}"
+        try:
+            template.create(bridge, batch, name, [column], identity, _dump_classes(classes))
+            Holder(batch).store(bridge, blobs)
+            _add_all(bridge, batch, map(spool.read, sizes), keys)
+            bridge.call({"Change": [batch, {"Start": {"is_open": False}}]})
+        except BaseException:
+            bridge.end_batch(batch)
+            raise
+    return batch, (total, size), classes
 
 
-def _submit(bridge: Bridge, template: Template, name: str, column: str, chunks: Iterable[bytes]) -> int:
-    """Returns the ID of a new batch. After a failure, nothing runs."""
-    batch = secrets.randbits(64)
-    try:
-        template.create(bridge, batch, name, [column])
-        page: list[Item] = []
-        first = size = 0
-        for chunk in chunks:
-            item = chunk if len(chunk) <= INLINE_BYTES_MAX else bridge.store(batch, [chunk])
-            if size + page_bytes(item) > PAGE_BYTES_MAX:
-                add_page(bridge, batch, first, page)
-                first, page, size = first + len(page), [], 0
-            page.append(item)
-            size += page_bytes(item)
-        if page:
-            add_page(bridge, batch, first, page)
-        bridge.call({"Change": [batch, {"Start": {"is_open": False}}]})
-    except BaseException:
-        bridge.send({"Call": {"Change": [batch, "Remove"]}})
-        raise
-    return batch
+def _attach(bridge: Bridge, template: Template, name: str, identity: str) -> tuple[int, Shape] | None:
+    options = template.options
+    limits = vars(options) | {"timeout": None if options.timeout is None else duration(options.timeout)}
+    request = {"name": name, "identity": identity, "needs": options.needs_text, "limits": limits}
+    found, _ = bridge.send({"Attach": request}).result()
+    return (found[0], shape) if found and (shape := _shape(found[1])) else None
+
+
+def _shape(columns: list[str]) -> Shape | None:
+    match = _COLUMN.fullmatch(",".join(columns))
+    return (int(match[1]), int(match[2])) if match else None
+
+
+def _dump_classes(classes: Classes) -> dict[str, bytes]:
+    pickles = {}
+    for identifier, cls in classes.sent.items():
+        # Only workers can load a class that refers to a shared value. A reader must define it.
+        with suppress(Exception):
+            _script.Pickler(file := io.BytesIO()).dump(cls)
+            pickles[identifier] = file.getvalue()
+    return {_CLASSES: pickle.dumps(pickles, protocol=5)} if pickles else {}
+
+
+def _add_all(bridge: Bridge, batch: int, chunks: Iterable[bytes], keys: list[str]) -> None:
+    page: list[Item] = []
+    first = size = 0
+    for chunk in chunks:
+        item = chunk if len(chunk) <= INLINE_BYTES_MAX else bridge.store(batch, [chunk])
+        if size + page_bytes(item) > PAGE_BYTES_MAX:
+            add_page(bridge, batch, first, page, keys[first : first + len(page)])
+            first, page, size = first + len(page), [], 0
+        page.append(item)
+        size += page_bytes(item)
+    if page:
+        add_page(bridge, batch, first, page, keys[first:])
 
 
 class NamedMap:
     """A map that was submitted with a name. `phalanx.batch` returns one. It holds no connection."""
 
     def __init__(
-        self, name: str, batch: int, shape: tuple[int, int], flags: Sequence[str], trust_workers: bool
+        self,
+        name: str,
+        batch: int,
+        shape: Shape,
+        flags: Sequence[str],
+        trust_workers: bool | None,
+        classes: Classes | None = None,
     ) -> None:
         self.name = name
         self._batch = batch
         self._calls, self._chunksize = shape
         self._flags = flags
+        self._classes = classes or Classes()
+        # The calls in the items of an unnamed batch are not recorded, so each item counts as one.
+        self._has_counts = True
         self._trust_workers = trust_workers
 
     def __repr__(self) -> str:
@@ -119,6 +170,10 @@ class NamedMap:
     def _read(self, deadline: float | None, return_exceptions: bool, shows_progress: bool) -> Iterator[Any]:
         with _connect(self._flags) as bridge:
             progress = Progress(self._calls, self.name) if shows_progress else None
+            stored = bridge.send({"GetUpload": [self._batch, _CLASSES]}).result(_outage_timeout(deadline))[1]
+            classes = Classes(
+                self._classes.sent, _unpickler.load((memoryview(stored), []), False) if stored else {}
+            )
             reader = ResultReader(bridge, self._batch)
             # Results that are ahead of their turn. Large ones stay in the cluster until then.
             early: dict[int, Result] = {}
@@ -134,7 +189,8 @@ class NamedMap:
                         if ahead in early:
                             early[ahead].download(bridge, self._batch)
                     if index in early:
-                        outcomes = early.pop(index).decode(self._count(index), self._trust_workers)
+                        count = self._count(index) if self._has_counts else None
+                        outcomes = early.pop(index).decode(count, bridge.trusts(self._trust_workers), classes)
                     else:
                         hint = f"continue it with `phalanx batch retry {self.name}`"
                         error = concurrent.futures.CancelledError(f"{self.name} was cancelled; {hint}")
@@ -145,12 +201,16 @@ class NamedMap:
                     progress.close()
 
 
+def _outage_timeout(deadline: float | None) -> float | None:
+    return None if deadline is None else max(deadline - time.monotonic(), 0) + 5
+
+
 def _poll(reader: ResultReader, deadline: float | None) -> list[Result]:
     if deadline is None:
         return reader.poll(1)
     left, cursor = max(deadline - time.monotonic(), 0), reader.cursor
     # Results that are already recorded are returned even after the deadline.
-    results = reader.poll(min(left, 1), timeout=left + 5)
+    results = reader.poll(min(left, 1), _outage_timeout(deadline))
     if reader.cursor == cursor and not reader.is_end and time.monotonic() >= deadline:
         raise concurrent.futures.TimeoutError
     return results
@@ -173,18 +233,21 @@ def batch(
     address: str | Sequence[str] | None = None,
     socket: StrPath | None = None,
     secret_file: StrPath | None = None,
-    trust_workers: bool = False,
+    trust_workers: bool | None = None,
 ) -> NamedMap:
-    """Returns the map that `Executor.map(..., name=name)` has submitted, in this or any other process.
+    """Returns the named work of this or any other process, or the batch of an `UntrustedResultError`.
 
     The other arguments are those of `Executor`. Raises `NotFoundError` if there is no such map.
     """
     flags = connection_flags(cluster, address, socket, secret_file)
     with _connect(flags) as bridge:
         status = bridge.call({"Find": name})["Status"]
-    shape = _COLUMN.fullmatch(",".join(status["spec"]["columns"]))
+    is_unnamed = status["spec"]["lease"] is not None
+    shape = (status["items"], 1) if is_unnamed else _shape(status["spec"]["columns"])
     if status["spec"]["class"]["name"] != "python" or shape is None:
         raise InvalidRequestError(f"batch {name} is not a named map; use `phalanx batch logs {name}`")
     if status["state"] == "Submitting":
         raise ClusterError(f"the map {name} is still being submitted; try again when `map` has returned")
-    return NamedMap(name, status["id"], (int(shape[1]), int(shape[2])), flags, trust_workers)
+    named = NamedMap(name, status["id"], shape, flags, trust_workers)
+    named._has_counts = not is_unnamed
+    return named

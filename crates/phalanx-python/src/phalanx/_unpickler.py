@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
+import dataclasses
 import functools
 import importlib
 import io
 import pickle
 import sys
 import sysconfig
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -135,12 +138,37 @@ def _loaded_class(module: str, qualname: str) -> type | None:
     return found if isinstance(found, type) else None
 
 
-def _exception_class(name: _wire.ClassName, is_trusted: bool) -> type[BaseException] | None:
+@dataclasses.dataclass
+class Classes:
+    """The classes of a call whose result may have been computed for another process, by their IDs."""
+
+    sent: Mapping[str, type] = dataclasses.field(default_factory=dict)
+    """Those that this process has sent by value. The other process had other IDs for them."""
+    stored: Mapping[str, bytes] = dataclasses.field(default_factory=dict)
+    """The pickles of those that the other process has stored with the batch."""
+
+
+classes: contextvars.ContextVar[Classes | None] = contextvars.ContextVar("classes", default=None)
+
+
+def _resolve(name: _wire.ClassName, is_trusted: bool) -> type | None:
     module, qualname, identifier = name
+    known = classes.get() or Classes()
+    equal = [it for it in known.sent.values() if (it.__module__, it.__qualname__) == (module, qualname)]
+    cls = equal[0] if identifier and len(equal) == 1 else _wire.CLASSES.get(identifier)
+    if cls is None and len(equal) <= 1:
+        cls = _loaded_class(module, qualname)
+    if cls is None and is_trusted and identifier and identifier in known.stored:
+        cls = pickle.loads(known.stored[identifier])
+    return cls
+
+
+def _exception_class(name: _wire.ClassName, is_trusted: bool) -> type[BaseException] | None:
+    module, _, identifier = name
     if is_trusted and identifier is None:
         with contextlib.suppress(Exception):
             importlib.import_module(module)
-    cls = _wire.CLASSES.get(identifier) or _loaded_class(module, qualname)
+    cls = _resolve(name, is_trusted)
     return cls if isinstance(cls, type) and issubclass(cls, BaseException) else None
 
 
@@ -188,10 +216,14 @@ def _make_exception(
 def _find_class(is_trusted: bool, name: _wire.ClassName) -> type:
     """Returns a class that a client has sent by value. Another process finds it by its name."""
     module, qualname, identifier = name
-    cls: type | None = _wire.CLASSES.get(identifier) or _loaded_class(module, qualname)
+    cls, known = _resolve(name, is_trusted), classes.get() or Classes()
+    if cls is None and identifier in known.stored:
+        raise _refusal(module, qualname)
     if cls is None:
         raise pickle.UnpicklingError(f"this process does not define the class {module}.{qualname}")
-    if not (is_trusted or identifier in _wire.CLASSES or _is_own(cls.__module__)):
+    if not (
+        is_trusted or identifier in _wire.CLASSES or cls in known.sent.values() or _is_own(cls.__module__)
+    ):
         raise _refusal(module, qualname)
     return cls
 
@@ -201,8 +233,8 @@ def _refusal(module: str, name: str) -> UntrustedResultError:
     what = "a function, or a class that was defined on the worker" if is_code else f"{module}.{name}"
     return UntrustedResultError(
         f"the result contains {what}, and unpickling that could let a worker run code in this process: "
-        "return built-in types, NumPy arrays, pandas objects or instances of your own classes, or pass "
-        "trust_workers=True"
+        "return plain data, run `phalanx login --trust-workers`, or pass trust_workers=True. The call need "
+        "not run again: this error's load_trusted() returns its result"
     )
 
 
@@ -249,4 +281,9 @@ def load(segments: _wire.Segments, is_trusted: bool) -> Any:
     view, buffers = segments
     unpickler = _Unpickler(io.BytesIO(view) if len(view) < 1 << 20 else _Reader(view), buffers=buffers)
     unpickler.is_trusted = is_trusted
-    return unpickler.load()
+    try:
+        return unpickler.load()
+    except UntrustedResultError as error:
+        context = contextvars.copy_context()
+        error._load = lambda: context.copy().run(load, segments, True)
+        raise

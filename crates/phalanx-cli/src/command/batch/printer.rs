@@ -3,10 +3,13 @@
 use std::io::{self, ErrorKind, IsTerminal};
 
 use futures_util::StreamExt;
+use phalanx::JobClass;
 use phalanx_batch::internal::ItemResult;
 use phalanx_jobs::items::{CHUNK_BYTES, Cause, ChunkStore, ContentError, Item, ItemFailure};
 use phalanx_operator::api::batches::SettingsView;
 
+use super::call_output;
+use super::held_items::Python;
 use super::progress::Progress;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, RawOutput, escape};
@@ -24,6 +27,8 @@ pub(super) struct Printer {
     pub(super) tags: bool,
     /// Whether the last line of an item on each stream is unfinished.
     is_mid_line: [bool; 2],
+    /// If the items are Python calls, the stream at the current position of the log.
+    call_stream: Option<Stream>,
     is_raw: bool,
     output: RawOutput,
     is_terminal: bool,
@@ -38,6 +43,7 @@ impl Printer {
             format,
             tags,
             is_mid_line: [false; 2],
+            call_stream: None,
             is_raw,
             output,
             is_terminal,
@@ -46,9 +52,14 @@ impl Printer {
         }
     }
 
+    /// Unless the output is raw, prints the two streams in the logs of Python calls, and omits their pickled results.
+    pub(super) fn for_class(self, class: &str) -> Self {
+        Self { call_stream: (class == Python::NAME && !self.is_raw).then_some(Stream::Err), ..self }
+    }
+
     /// Returns another printer with the same settings.
     pub(super) fn fork(&self) -> Self {
-        Self::new(self.format, self.is_raw, self.tags)
+        Self { call_stream: self.call_stream, ..Self::new(self.format, self.is_raw, self.tags) }
     }
 
     /// Returns the prefix of an item's lines.
@@ -59,6 +70,20 @@ impl Printer {
 
     /// Prints a piece of an item's output.
     pub(super) fn write(
+        &mut self,
+        stream: Stream,
+        bytes: &[u8],
+        tag: &str,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let Some(current) = &mut self.call_stream else {
+            return self.write_lines(stream, bytes, tag, progress);
+        };
+        let parts = call_output::split(bytes, current);
+        parts.into_iter().try_for_each(|(stream, text)| self.write_lines(stream, text, tag, progress))
+    }
+
+    fn write_lines(
         &mut self,
         stream: Stream,
         bytes: &[u8],
@@ -89,7 +114,9 @@ impl Printer {
         chunks: &dyn ChunkStore,
         progress: &Progress,
     ) -> Result<Result<(), ContentError>, Failure> {
-        for (stream, content) in [(Stream::Out, &result.end.output), (Stream::Err, &result.end.log)] {
+        let streams = [(Stream::Out, &result.end.output), (Stream::Err, &result.end.log)];
+        self.call_stream = self.call_stream.and(Some(Stream::Err));
+        for (stream, content) in streams.into_iter().skip(self.call_stream.is_some().into()) {
             let (mut pieces, mut skipped) = (content.stream(chunks), offsets[stream as usize]);
             while offsets[stream as usize] < content.size()
                 && let Some(piece) = pieces.next().await
@@ -104,7 +131,7 @@ impl Printer {
             }
             self.end(stream, progress)?;
         }
-        Ok(Ok(()))
+        self.end(Stream::Out, progress).map(Ok)
     }
 
     pub(super) fn note_failure(

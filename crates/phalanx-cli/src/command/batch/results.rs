@@ -255,7 +255,7 @@ impl Logs {
         let format = self.format.output;
         // The bar would erase the unfinished line of a single item, so it is hidden as for JSON.
         let progress = Progress::new(if self.item.is_some() { Format::Json } else { format });
-        let printer = Printer::new(format, self.raw.raw, self.tag);
+        let printer = Printer::new(format, self.raw.raw, self.tag).for_class(&status.spec.class.name);
         let mut live = LiveReader::new(&connection, status.id, &progress);
         live.is_unbuffered = self.item.is_some();
         let is_live = self.item.is_some() || (self.follow && !self.failed && !self.keep_order);

@@ -1,0 +1,127 @@
+//! Finds the work that an earlier run of a Python script has left in the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use phalanx::{BatchError, BatchErrorKind, BatchState};
+use phalanx_batch::internal::{
+    Activity, Amendment, CacheSalt, Filter, Patch, Request, Response, Status, WorkIdentity,
+};
+use phalanx_jobs::items::BatchId;
+use phalanx_operator::api::access::GetIdentity;
+use phalanx_operator::api::batches::items;
+use serde::{Deserialize, Serialize};
+
+use super::connection::Connection;
+
+const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+/// Continues the caller's batch with this name and identity: retries its failures, and applies `patch` to its
+/// remaining items. Returns `None` if the name is free.
+pub(super) async fn attach(
+    connection: &Connection,
+    name: &str,
+    identity: WorkIdentity,
+    patch: Patch,
+) -> Result<Option<Status>, BatchError> {
+    let status = match connection.retry(Request::Find(name.to_owned())).await {
+        Ok(Response::Status(status)) if status.state != BatchState::Submitting => *status,
+        Err(error) if error.kind() != BatchErrorKind::NotFound => return Err(error),
+        _ => return Ok(None),
+    };
+    let caller = connection.cx.after_failover().await.invoke(GetIdentity {}).await;
+    let caller = caller.map_err(|error| BatchError::new(BatchErrorKind::Unavailable, error.message))?.name;
+    // The owner's name is in parentheses if the caller has used the cluster's secret.
+    let problem = if ![format!("({caller})"), caller].contains(&status.owner) {
+        format!("is owned by {}; choose another name", status.owner)
+    } else if status.spec.fields.get().ok().flatten() != Some(identity) {
+        format!(
+            "has another function, input or environment; choose another name, or cancel it and run `phalanx \
+             batch rm {name}`"
+        )
+    } else {
+        return resume(connection, &status, patch).await.map(|()| Some(status));
+    };
+    Err(BatchError::new(BatchErrorKind::Conflict, format!("a batch named {name} exists, and {problem}")))
+}
+
+async fn resume(connection: &Connection, status: &Status, mut patch: Patch) -> Result<(), BatchError> {
+    // A patch cannot remove a limit, so it sets the highest one.
+    patch.timeout = patch.timeout.or(status.spec.timeout.and(Some(TIMEOUT_MAX)));
+    patch.max_running = patch.max_running.or(status.spec.max_running.and(Some(u32::MAX)));
+    let (id, amendment) = (status.id, Amendment::new(status, patch, Some(Vec::new()))?);
+    if status.state != BatchState::Succeeded
+        && let Err(error) = connection.retry(Request::Amend(id, Box::new(amendment))).await
+        && !connection.status(id, Duration::ZERO).await.is_ok_and(|it| it.state == BatchState::Succeeded)
+    {
+        return Err(error);
+    }
+    Ok(())
+}
+
+/// The unfinished items of another client's cached batch. An equal call waits for them, and then finds their results
+/// in the cache. After any error, it runs instead.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Unfinished {
+    id: BatchId,
+    name: String,
+    cursor: u64,
+    /// The index and the key of each item.
+    items: Vec<(u64, String)>,
+}
+
+fn is_progressing(status: &Status) -> bool {
+    let is_stalled = |it: &Activity| it.running.is_empty() && it.waiting.iter().any(|it| it.is_stalled);
+    status.state == BatchState::Running && !status.activity.as_ref().is_some_and(is_stalled)
+}
+
+impl Unfinished {
+    /// Returns the batches that share their results with the batch `id`, except for this client's `own`.
+    pub(super) async fn find(connection: &Connection, id: BatchId, own: BTreeSet<BatchId>) -> Vec<Self> {
+        let (mut leased, mut after, mut found) = (BTreeMap::new(), String::new(), Vec::new());
+        while let Ok(Response::List(page)) = connection.call(Request::List(after)).await
+            && let Some(last) = page.last()
+        {
+            after = last.spec.name.clone();
+            leased.extend(page.into_iter().filter(|it| it.spec.lease.is_some()).map(|it| (it.id, it)));
+        }
+        let scope = |it: &Status| Some((it.owner.clone(), it.spec.fields.get::<CacheSalt>().ok()??));
+        let Some(wanted) = leased.get(&id).and_then(scope) else { return found };
+        for status in leased.into_values() {
+            if !own.contains(&status.id) && scope(&status).as_ref() == Some(&wanted) {
+                found.extend(Self::read(connection, status).await);
+            }
+        }
+        found
+    }
+
+    async fn read(connection: &Connection, Status { id, spec, items: count, .. }: Status) -> Option<Self> {
+        let all = (0..count).map(|index| (index, String::new())).collect();
+        let mut this = Self { id, name: spec.name, cursor: 0, items: all }.update(connection).await?;
+        let indexes = Vec::from_iter(this.items.iter().map(|(index, _)| *index));
+        let stored = items(&connection.cx.batches(), id, &indexes).await.ok()?;
+        for ((_, key), item) in this.items.iter_mut().zip(stored) {
+            *key = String::from_utf8_lossy(item.values.last()?).into_owned();
+        }
+        Some(this)
+    }
+
+    /// Removes the items that have finished. Returns `None` if none is worth waiting for.
+    pub(super) async fn update(mut self, connection: &Connection) -> Option<Self> {
+        let (id, wait) = (self.id, Duration::ZERO);
+        connection.status(id, wait).await.ok().filter(is_progressing)?;
+        loop {
+            let request = Request::Results { id, cursor: self.cursor, filter: Filter::Timings, wait };
+            let Ok(Response::Results { results, cursor, is_caught_up, .. }) = connection.retry(request).await
+            else {
+                return None;
+            };
+            let finished = BTreeSet::from_iter(results.iter().filter(|it| it.is_final).map(|it| it.index));
+            self.items.retain(|(index, _)| !finished.contains(index));
+            self.cursor = cursor;
+            if is_caught_up {
+                return (!self.items.is_empty()).then_some(self);
+            }
+        }
+    }
+}

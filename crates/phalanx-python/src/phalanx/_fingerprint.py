@@ -1,0 +1,244 @@
+"""Hashes pickles so that equal calls have equal hashes in all processes.
+
+A pickle is loaded as a graph of terms, which imports and calls nothing. The hash covers that graph, except
+for the order of sets, the sharing of immutable values, positions in source files, and cloudpickle's random
+IDs of classes. Any other difference changes it.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import hashlib
+import io
+import marshal
+import pickle
+import weakref
+from collections.abc import Iterable
+from types import CodeType
+from typing import Any
+
+from . import _wire
+from ._sharing import Blob
+from ._values import REFERENCE_BYTES
+
+_CODE_FIELDS = """argcount posonlyargcount kwonlyargcount flags code consts names varnames freevars cellvars
+    name qualname exceptiontable"""
+_CLOUDPICKLE = "cloudpickle.cloudpickle"
+
+_STATE_SETTERS = [
+    (_CLOUDPICKLE, "_class_setstate"),
+    (_CLOUDPICKLE, "_function_setstate"),
+    ("_phalanx._script", "set_state"),
+]
+
+# The keys of states that differ between runs without affecting a result, by the state's setter or class.
+_VOLATILE_KEYS: dict[tuple[str, str], tuple[str, ...]] = {
+    **dict.fromkeys(_STATE_SETTERS, ("__firstlineno__", "__slotnames__", "_cloudpickle_submodules")),
+    ("sklearn.callback._callback_context", "CallbackContext"): ("init_time", "root_uuid"),
+}
+_SORT_DEPTH = 6
+
+_shared_values: weakref.WeakKeyDictionary[Blob, Fingerprint] = weakref.WeakKeyDictionary()
+
+
+class _Term:
+    """Stands for a global or an object, and lists the steps that would have built it."""
+
+    def __init__(self, *steps: object, name: tuple[str, str] = ("", "")) -> None:
+        self.steps = list(steps)
+        self.name = name
+        self.volatile: tuple[str, ...] = _VOLATILE_KEYS.get(name, ())
+
+    def stable(self, state: object) -> object:
+        if self.volatile and type(state) is dict:
+            return {key: value for key, value in state.items() if key not in self.volatile}
+        return state
+
+    def __setstate__(self, state: object) -> None:
+        self.steps += ("state", self.stable(state))
+
+    def __setitem__(self, key: object, value: object) -> None:
+        self.steps += ("item", key, value)
+
+    def append(self, value: object) -> None:
+        self.steps += ("append", value)
+
+
+class _Loader(pickle._Unpickler):
+    """The C unpickler would accept only real classes."""
+
+    stack: list[Any]
+
+    def __init__(self, segments: _wire.Segments, fingerprint: Fingerprint) -> None:
+        super().__init__(io.BytesIO(segments[0]), buffers=segments[1])
+        self.fingerprint = fingerprint
+        self.discarded: list[object] = []
+
+    def find_class(self, module: str, name: str) -> _Term:
+        self.fingerprint.modules.add(module)
+        return _Term(name=(module, name))
+
+    def get_extension(self, code: int) -> None:
+        # The default would leave a term in the cache of all unpicklers.
+        self.stack.append(_Term("extension", code))
+
+    def call(self) -> None:
+        function, args = self.stack[-2:]
+        self.stack[-2:] = [self.apply(function, args)]
+
+    def apply(self, function: _Term, args: tuple[Any, ...]) -> object:
+        module, name = function.name
+        if function.name == ("marshal", "loads") and type(args[0]) is bytes:
+            digest, modules = _read_code(args[0])
+            self.fingerprint.modules.update(modules)
+            return _Term(name=("<code>", digest))
+        if function.name == ("pkgutil", "resolve_name"):
+            return self.find_class(*args[0].partition(":")[::2])
+        if function.name == ("_phalanx._values", "load_message"):
+            return _Term("shared", self.fingerprint.shared_value(bytes(args[0])))
+        if function.name == ("_phalanx._script", "lasting_cache"):
+            # The version is private to a process. The cached function follows in the pickle.
+            args = args[1:]
+        if module == _CLOUDPICKLE and name == "subimport":
+            self.fingerprint.modules.add(args[0])
+        elif function.name in _STATE_SETTERS:
+            args[0].steps += ("set", function, tuple(map(function.stable, args[1])))
+            return None
+        elif module == _CLOUDPICKLE and name.startswith(("_make_skeleton_", "_make_typevar")):
+            classes = {it: _wire.CLASSES[it] for it in args if type(it) is str and it in _wire.CLASSES}
+            self.fingerprint.classes.update(it for it in classes.items() if isinstance(it[1], type))
+            args = tuple(None if type(it) is str and it in classes else it for it in args)
+        return _Term("call", function, args)
+
+    def create(self, operands: int = 2) -> None:
+        term = _Term("new", *self.stack[-operands:])
+        term.volatile = self.stack[-operands].volatile
+        self.stack[-operands:] = [term]
+
+    def discard(self) -> None:
+        # A discarded call may have set the state of another object.
+        self.discarded += [it for it in self.stack[-1:] if it is not None]
+        pickle._Unpickler.dispatch[pickle.POP[0]](self)  # type: ignore[arg-type, unused-ignore]
+
+    dispatch: Any = pickle._Unpickler.dispatch | {  # type: ignore[misc]
+        pickle.REDUCE[0]: call,
+        pickle.NEWOBJ[0]: create,
+        pickle.NEWOBJ_EX[0]: functools.partial(create, operands=3),
+        pickle.POP[0]: discard,
+    }
+
+
+@functools.lru_cache(maxsize=1024)
+def _read_code(data: bytes) -> tuple[str, set[str]]:
+    """Returns the hash of a marshalled code object, and the modules that it imports."""
+    fingerprint = Fingerprint(marshal.loads(data))
+    return fingerprint.hex(), fingerprint.modules
+
+
+def imports_of(code: CodeType) -> set[str]:
+    """Returns the modules in the import statements of some code, including those in its functions."""
+    names = {it.argval for it in dis.get_instructions(code) if it.opname == "IMPORT_NAME"}
+    return names.union(*(imports_of(it) for it in code.co_consts if type(it) is CodeType))
+
+
+def _sort_key(value: Any, depth: int = _SORT_DEPTH) -> str:
+    """Orders the members of a set. A tie can only give equal sets different hashes."""
+    kind = type(value)
+    if kind is _Term:
+        # A class or function that is sent by value is ordered by its name or code, and not by its state.
+        return (
+            f"{value.name}{_sort_key(value.steps[:3] if 'set' in value.steps[3:4] else value.steps, depth)}"
+        )
+    if kind not in (tuple, list, dict, set, frozenset):
+        return hex(value) if kind is int else "" if kind is memoryview else repr(value)
+    keys = [_sort_key(it, depth - 1) for it in (value.items() if kind is dict else value)] if depth else []
+    return f"({','.join(sorted(keys) if kind in (set, frozenset) else keys)})"
+
+
+class Fingerprint:
+    """The hash of some plain values and messages."""
+
+    def __init__(self, *values: object) -> None:
+        self._hash = hashlib.sha256()
+        self.modules: set[str] = set()
+        """The modules that the messages import."""
+        self.classes: dict[str, type] = {}
+        """The classes that the messages contain by value, by their IDs."""
+        self._blobs: dict[bytes, Blob] = {}
+        self.add(values)
+
+    def hex(self) -> str:
+        return self._hash.hexdigest()
+
+    def load(self, segments: _wire.Segments) -> Any:
+        loader = _Loader(segments, self)
+        return loader.load(), loader.discarded
+
+    def shared_value(self, buffer: bytes) -> str:
+        """Returns the hash of a value of `put`, given its message or the reference to that."""
+        blob = self._blobs.get(buffer)
+        if blob is None and len(buffer) == REFERENCE_BYTES:
+            return buffer.hex()
+        if (inner := _shared_values.get(blob) if blob else None) is None:
+            inner = Fingerprint()
+            inner.add_message(blob.data if blob else buffer, self._blobs.values())
+            _shared_values.update({blob: inner} if blob else {})
+        self.modules |= inner.modules
+        self.classes |= inner.classes
+        return inner.hex()
+
+    def add_message(self, message: _wire.Buffer, blobs: Iterable[Blob] = ()) -> None:
+        """Adds a function, a call, or the calls of a chunk. The boundaries of chunks do not count."""
+        self._blobs = {blob.reference: blob for blob in blobs}
+        kind, pickles = _wire.unpack(message)
+        large = iter(pickles)
+        for entry in self._entries(next(large)) if kind == _wire.CHUNK else [None] * len(pickles):
+            if type(entry) is not tuple:
+                self.add([kind, self.load((memoryview(entry), []) if entry else next(large))])
+                continue
+            try:
+                self._hash.update(marshal.dumps(entry, 2))
+            except ValueError:
+                self.add(entry)
+        self._blobs = {}
+
+    def _entries(self, head: _wire.Segments) -> Any:
+        """Loads a chunk's list of calls, which has only plain values unless a large string is shared."""
+        return self.load(head)[0] if b"load_bytes" in bytes(head[0]) else pickle.loads(head[0])
+
+    def add(self, root: object) -> None:
+        update, stack = self._hash.update, [root]
+        # A call can observe which mutable objects are the same one.
+        seen: dict[int, int] = {}
+        while stack:
+            value: Any = stack.pop()
+            kind = type(value)
+            if kind in _wire.SCALARS or kind is complex or value is ...:
+                # Later versions of the format depend on reference counts.
+                update(marshal.dumps(value, 2))
+            elif kind is _Term and not value.steps:
+                update(b"!" + marshal.dumps(value.name, 2))
+            elif id(value) in seen:
+                update(b"@%d;" % seen[id(value)])
+            else:
+                if kind in (_Term, list, dict, set, bytearray):
+                    seen[id(value)] = len(seen)
+                parts = list(self._parts(value))
+                update(f"#{kind.__name__} {len(parts)};".encode())
+                stack += parts
+
+    def _parts(self, value: Any) -> Iterable[object]:
+        kind = type(value)
+        if kind is _Term:
+            return value.name, *value.steps
+        if kind is dict:
+            return *value, *value.values()
+        if kind in (set, frozenset):
+            return sorted(value, key=_sort_key)
+        if kind in (bytearray, memoryview):
+            return [hashlib.sha256(value).digest()]
+        if kind is CodeType:
+            self.modules |= imports_of(value)
+            return (getattr(value, f"co_{name}", None) for name in _CODE_FIELDS.split())
+        return (value.start, value.stop, value.step) if kind is slice else value  # type: ignore[no-any-return, unused-ignore]
