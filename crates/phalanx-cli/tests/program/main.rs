@@ -100,6 +100,8 @@ mod step_inputs;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod stored;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod submit;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod tables;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod terminals;

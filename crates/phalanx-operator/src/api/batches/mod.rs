@@ -122,10 +122,19 @@ fn parts(batch: &Status) -> &[Status] {
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListBatches {
+    /// Only batches whose names start with this text.
+    pub prefix: Option<String>,
     /// The pagination cursor: only batches whose names sort after this one.
     pub after: Option<String>,
     /// The number of rows per page. Defaults to 100, and is at most 1000.
     pub limit: Option<usize>,
+}
+
+/// Returns the cursor after which the names with this prefix begin.
+fn cursor_before(prefix: &str) -> String {
+    let mut letters = prefix.chars();
+    let previous = letters.next_back().and_then(|last| ('\0'..last).next_back());
+    letters.chain(previous.into_iter().flat_map(|letter| [letter, char::MAX])).collect()
 }
 
 impl ApiOperation for ListBatches {
@@ -134,10 +143,12 @@ impl ApiOperation for ListBatches {
 
     async fn run(self, cx: &Context) -> Result<Vec<BatchView>, ApiError> {
         let (batches, limit) = (cx.batches(), self.limit.unwrap_or(usize::MAX));
-        let mut views = Vec::<BatchView>::new();
-        while views.len() <= limit {
-            let after = views.last().map(|last| &last.name).or(self.after.as_ref()).cloned();
-            match batches.call(Request::List(after.unwrap_or_default())).await? {
+        let prefix = self.prefix.unwrap_or_default();
+        let start = cursor_before(&prefix).max(self.after.unwrap_or_default());
+        let (mut views, has_prefix) = (Vec::new(), |view: &BatchView| view.name.starts_with(&prefix));
+        while views.len() <= limit && views.last().is_none_or(has_prefix) {
+            let after = views.last().map_or(&start, |last| &last.name).clone();
+            match batches.call(Request::List(after)).await? {
                 Response::List(page) if page.is_empty() => break,
                 Response::List(page) => views.extend(page.iter().map(BatchView::from)),
                 _ => return Err(unexpected()),
@@ -146,6 +157,7 @@ impl ApiOperation for ListBatches {
         if views.iter().any(|view| view.stale) {
             cx.notify(Notice::Stale);
         }
+        views.retain(has_prefix);
         let has_more = views.len() > limit;
         views.truncate(limit);
         cx.notify(Notice::Page {
