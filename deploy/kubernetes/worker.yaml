@@ -50,9 +50,14 @@ spec:
             # Unlike the cluster secret, the worker credential cannot be used to impersonate a control node.
             - name: PHALANX_WORKER_CREDENTIAL_FILE
               value: /etc/phalanx-worker/credential
-            # The process driver is disabled by default. If you enable it, this setting prevents programs from gaining
-            # privileges. It is not in the ConfigMap because Pods of an older version also read that during a rolling
-            # upgrade.
+            # Operators may run any program of the image, and that program can read the worker credential. These
+            # settings are not in the ConfigMap, because Pods of an older version read that during a rolling upgrade.
+            - name: PHALANX_DRIVERS_PROCESS_PROGRAMS
+              value: sh,bash
+            - name: PHALANX_DRIVERS_PROCESS_RUN_UPLOADS
+              value: "true"
+            - name: PHALANX_DRIVERS_PROCESS_ROOTS
+              value: /work
             - name: PHALANX_DRIVERS_PROCESS_NO_NEW_PRIVILEGES
               value: "true"
           ports:
@@ -72,12 +77,11 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # The worker offers its limits to batches. Without them, it would offer the whole machine.
           resources:
-            requests:
-              cpu: 50m
-              memory: 32Mi
             limits:
-              memory: 256Mi
+              cpu: "1"
+              memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -94,6 +98,10 @@ spec:
               mountPath: /var/lib/phalanx
             - name: run
               mountPath: /run/phalanx
+            - name: work
+              mountPath: /work
+            - name: tmp
+              mountPath: /tmp
       volumes:
         - name: config
           configMap:
@@ -103,8 +111,14 @@ spec:
           secret:
             secretName: phalanx-worker
             defaultMode: 256
+        # The agent cannot see these limits, and Kubernetes evicts a Pod that exceeds one. Raise them for large files.
+        - name: work
+          emptyDir:
+            sizeLimit: 10Gi
+        - name: tmp
+          emptyDir:
+            sizeLimit: 10Gi
         - name: data
-          # The agent cannot see this limit, and Kubernetes evicts a Pod that exceeds it. Raise it for large batch files.
           emptyDir:
             sizeLimit: 10Gi
         - name: run

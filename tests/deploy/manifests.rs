@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service, ServiceAccount};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
@@ -41,6 +42,7 @@ fn schema_errors(document: &Value) -> Vec<String> {
         ("v1", "Service") => round_trip_errors::<Service>(document),
         ("apps/v1", "StatefulSet") => round_trip_errors::<StatefulSet>(document),
         ("apps/v1", "Deployment") => round_trip_errors::<Deployment>(document),
+        ("batch/v1", "Job") => round_trip_errors::<Job>(document),
         ("policy/v1", "PodDisruptionBudget") => round_trip_errors::<PodDisruptionBudget>(document),
         ("rbac.authorization.k8s.io/v1", "Role") => round_trip_errors::<Role>(document),
         ("rbac.authorization.k8s.io/v1", "RoleBinding") => round_trip_errors::<RoleBinding>(document),
