@@ -5,6 +5,7 @@
 //! highest evicted sequence number per caller, called the floor. A call at or below the floor never runs.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
 
 use phalanx_base::{Generation, NodeId};
 
@@ -16,6 +17,12 @@ use crate::wire::CallId;
 /// The number of finished calls that a worker remembers in order to deduplicate retries. It equals the number
 /// of calls that a control node can have in flight when it loses its link to the worker.
 pub const ENDED_CALLS_MAX: usize = 8_192;
+
+/// The number of finished calls that never expire. Evicting a call also refuses the earlier ones that it has overtaken.
+const ENDED_CALLS_MIN: usize = 256;
+
+/// How long an outcome is kept after its call's deadline, at which the caller stops retrying.
+const EXPIRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The maximum total size in bytes of the call outcomes that a worker keeps in case a caller retries.
 pub const ENDED_BYTES_MAX: usize = 16 << 20;
@@ -52,6 +59,13 @@ enum State {
 }
 
 #[derive(Debug)]
+struct EndedCall {
+    id: CallId,
+    bytes: usize,
+    deadline: Option<Instant>,
+}
+
+#[derive(Debug)]
 struct Caller {
     generation: Generation,
     floor: Option<u64>,
@@ -64,9 +78,10 @@ pub struct BegunTable {
     /// Each caller's generations, in the order of their first calls. A node that has lost its disk may return with
     /// a lower one.
     callers: BTreeMap<NodeId, Vec<Caller>>,
-    ended: VecDeque<(CallId, usize)>,
+    ended: VecDeque<EndedCall>,
     ended_bytes: usize,
     running: usize,
+    next_expiry: Option<Instant>,
 }
 
 impl BegunTable {
@@ -136,6 +151,16 @@ impl BegunTable {
     /// Records a call's outcome. Returns the link to reply on and the stored outcome, or `None` if the call
     /// is not running.
     pub fn end(&mut self, id: &CallId, outcome: Outcome) -> Option<(LinkNumber, &Outcome)> {
+        self.end_with_deadline(id, outcome, None)
+    }
+
+    /// Like [`end`](Self::end), but lets the outcome [expire](Self::expire) after the call's deadline.
+    pub(crate) fn end_with_deadline(
+        &mut self,
+        id: &CallId,
+        outcome: Outcome,
+        deadline: Option<Instant>,
+    ) -> Option<(LinkNumber, &Outcome)> {
         let bytes = match &outcome {
             Outcome::Done(body) | Outcome::Failed(body) => body.len(),
             _ => 0,
@@ -149,7 +174,7 @@ impl BegunTable {
         let state = self.calls.get_mut(id)?;
         let State::Running { reply_to } = *state else { return None };
         self.running -= 1;
-        self.ended.push_back((id.clone(), bytes));
+        self.ended.push_back(EndedCall { id: id.clone(), bytes, deadline });
         self.ended_bytes += bytes;
         *state = State::Ended(outcome);
         match state {
@@ -158,8 +183,29 @@ impl BegunTable {
         }
     }
 
+    /// Evicts the outcomes that no caller waits for, so that the table's size follows the rate of calls.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        if self.next_expiry > Some(now) {
+            return;
+        }
+        self.next_expiry = Some(now + EXPIRY_DELAY / 4);
+        for newer in (0..self.ended.len()).rev() {
+            let Some(call) = self.ended.pop_front() else { break };
+            if newer >= ENDED_CALLS_MIN && call.deadline.is_some_and(|at| at + EXPIRY_DELAY <= now) {
+                self.forget(call);
+            } else {
+                self.ended.push_back(call);
+            }
+        }
+    }
+
     fn forget_oldest(&mut self) {
-        let Some((id, bytes)) = self.ended.pop_front() else { return };
+        if let Some(call) = self.ended.pop_front() {
+            self.forget(call);
+        }
+    }
+
+    fn forget(&mut self, EndedCall { id, bytes, .. }: EndedCall) {
         self.ended_bytes -= bytes;
         self.calls.remove(&id);
         if let Some(known) = self.callers.get_mut(&id.caller.node)
@@ -223,6 +269,24 @@ mod tests {
         assert_eq!(table.lookup(&id("a", 2, 1)), Begun::No);
         table.begin(id("a", 2, 1), LinkNumber(1));
         assert_eq!(table.lookup(&id("a", 1, 99_999)), Begun::Forgotten);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "any instant will do")]
+    fn outcome_expires_only_after_its_deadline_and_its_call_never_runs_again() {
+        let (mut table, start, done) = (BegunTable::default(), Instant::now(), Outcome::Done("x".into()));
+        let deadlines = [None, Some(start + EXPIRY_DELAY)].into_iter().chain([Some(start); 1_000]);
+        for (sequence, deadline) in (0..).zip(deadlines) {
+            table.begin(id("a", 1, sequence), LinkNumber(1));
+            table.end_with_deadline(&id("a", 1, sequence), done.clone(), deadline);
+        }
+        table.expire(start);
+        assert_eq!(table.calls.len(), 1_002);
+        table.expire(start + EXPIRY_DELAY);
+        assert_eq!([table.calls.len(), table.ended_bytes], [ENDED_CALLS_MIN + 2; 2]);
+        let (states, kept) =
+            ([0, 1, 2, 1_001, 1_002].map(|at| table.lookup(&id("a", 1, at))), Begun::Ended(done));
+        assert_eq!(states, [kept.clone(), kept.clone(), Begun::Forgotten, kept, Begun::No]);
     }
 
     #[test]

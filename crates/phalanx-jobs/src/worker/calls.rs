@@ -140,6 +140,7 @@ impl WorkerCore {
     }
 
     fn begin(&mut self, now: Instant, link: LinkNumber, call: Call, extensions: Extensions) {
+        self.begun.expire(now);
         let deadline = now + Duration::from_millis(call.remaining_ms).min(CALL_TIME_MAX);
         let (id, under) = (call.id, (call.generation, call.fence));
         match call.verb {
@@ -166,7 +167,7 @@ impl WorkerCore {
                 if let Ok(Some(from)) = lease {
                     self.grant_lease(now, &TaskId(id.clone()), from);
                 }
-                self.reply_immediately(id, link, Outcome::Done(codec::unit()));
+                self.reply_immediately(id, link, deadline, Outcome::Done(codec::unit()));
             }
             Verb::Command { task, stream, sequence, body } => {
                 match self.tasks.command(&task, &stream, sequence, &id) {
@@ -180,7 +181,9 @@ impl WorkerCore {
             }
             Verb::Output { task } => match self.tasks.watch(&task, &id) {
                 Watch::Waiting => self.begin_running(id, link, deadline, CallKind::Output(task)),
-                Watch::Ended(end) => self.reply_immediately(id, link, Outcome::Done(codec::encode_end(&end))),
+                Watch::Ended(end) => {
+                    self.reply_immediately(id, link, deadline, Outcome::Done(codec::encode_end(&end)))
+                }
                 Watch::Refused(reason) => {
                     self.send(link, OutcomeOf { id, outcome: Outcome::NotExecuted(reason) });
                 }
@@ -188,11 +191,11 @@ impl WorkerCore {
             Verb::Stop { task, grace_ms } => {
                 let at = now + Duration::from_millis(grace_ms).min(CALL_TIME_MAX);
                 let outcome = self.end_task(&task, |core| _ = core.withdraw_and_stop(now, &task, at));
-                self.reply_immediately(id, link, outcome);
+                self.reply_immediately(id, link, deadline, outcome);
             }
             Verb::Kill { task } => {
                 let outcome = self.end_task(&task, |core| core.abort_task(now, &task, TaskEnd::Killed));
-                self.reply_immediately(id, link, outcome);
+                self.reply_immediately(id, link, deadline, outcome);
             }
         }
     }
@@ -204,10 +207,10 @@ impl WorkerCore {
         self.running.insert(id, RunningCall { deadline, kind });
     }
 
-    fn reply_immediately(&mut self, id: CallId, link: LinkNumber, outcome: Outcome) {
+    fn reply_immediately(&mut self, id: CallId, link: LinkNumber, deadline: Instant, outcome: Outcome) {
         if !matches!(outcome, Outcome::NotExecuted(_)) {
             self.begun.begin(id.clone(), link);
-            let _ = self.begun.end(&id, outcome.clone());
+            let _ = self.begun.end_with_deadline(&id, outcome.clone(), Some(deadline));
         }
         self.send(link, OutcomeOf { id, outcome });
     }
@@ -233,7 +236,7 @@ impl WorkerCore {
         if let CallKind::Command(task) = &running.kind {
             self.tasks.command_done(task, id);
         }
-        if let Some((link, outcome)) = self.begun.end(id, outcome)
+        if let Some((link, outcome)) = self.begun.end_with_deadline(id, outcome, Some(running.deadline))
             && self.sessions.contains_key(&link)
         {
             let frame = OutcomeOf::encode_borrowed(id, outcome);
