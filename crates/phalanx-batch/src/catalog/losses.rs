@@ -1,15 +1,16 @@
 //! Finds the batches that have lost accepted items in a merge of the cluster state.
 //!
 //! A merge keeps one version of a batch, and stores the other as a conflict. Every addition of items has a key of its
-//! own, so items are lost if the conflict has such a key that the batch lacks.
+//! own, so items are lost if the conflict has such a key that the batch lacks. The exception is a key from before the
+//! fork that has expired since. The merge gives the keys from before the fork a lower revision than the conflict's root.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_consensus::internal::{CONFLICTS, Consensus, View};
-use phalanx_consensus::{StateError, Transaction};
+use phalanx_consensus::{StateEntry, StateError, Transaction};
 use phalanx_jobs::items::BatchId;
 
-use super::layout::{ADDED, LOST, Root, batch_of, child_key, decode, encode, root_key};
+use super::layout::{ADDED, ARCHIVE, Archive, LOST, Root, batch_of, child_key, decode, encode, root_key};
 
 /// The explanation in a batch's status, and in errors.
 pub(super) const LOST_ITEMS: &str =
@@ -47,7 +48,7 @@ impl ItemLoss {
             let original = conflict.key[CONFLICTS.len()..].split_once('/');
             if let Some((id, true)) = original.and_then(|(_, key)| batch_of(key))
                 && let Some(root) = view.entry(&root_key(id))?
-                && lacks_items(view, id, &conflict.key)?
+                && lacks_items(view, id, &conflict)?
             {
                 let name = decode::<Root>(&root.value).map_or_else(|_| id.to_string(), |root| root.spec.name);
                 losses.insert(conflict.key, Self { id, name, root_revision: root.revision });
@@ -73,13 +74,20 @@ pub(super) fn disputed_additions(view: &View, id: BatchId) -> Result<BTreeSet<St
     Ok(keys)
 }
 
-fn lacks_items(view: &View, id: BatchId, conflict: &str) -> Result<bool, StateError> {
+fn lacks_items(view: &View, id: BatchId, conflict: &StateEntry) -> Result<bool, StateError> {
     // The same items may have got other indexes on each side.
     let hash = |value: &[u8]| decode::<(u64, [u8; 32])>(value).ok().map(|(_, hash)| hash);
-    let (prefix, mut start) = (format!("{conflict}\0{ADDED}"), String::new());
+    let archive = view.entry(&child_key(id, ARCHIVE))?.and_then(|it| decode::<Archive>(&it.value).ok());
+    let expired = archive.map_or(0, |archive| archive.expired.items);
+    // The index alone proves nothing, because both sides have assigned the same indexes since the fork.
+    let has_expired = |added: &StateEntry| {
+        added.revision < conflict.revision
+            && decode::<(u64, [u8; 32])>(&added.value).is_ok_and(|(first, _)| first < expired)
+    };
+    let (prefix, mut start) = (format!("{}\0{ADDED}", conflict.key), String::new());
     while let Some(added) = view.seek(&prefix, &start)? {
         let kept = view.entry(&(child_key(id, ADDED) + &added.key[prefix.len()..]))?;
-        if kept.is_none_or(|kept| hash(&kept.value) != hash(&added.value)) {
+        if kept.is_none_or(|kept| hash(&kept.value) != hash(&added.value)) && !has_expired(&added) {
             return Ok(true);
         }
         start = added.key + "\0";

@@ -26,6 +26,10 @@ pub const DISCARDED: &str = "discarded/";
 /// The prefix, before a node's name, of the conflict that reports that the node's forked replica was merged.
 pub const FORKED: &str = "forked/";
 
+/// The revision of a conflict's key, other than its root, that was written before the fork. If the winner lacks such a
+/// key, the winner has deleted it.
+const BEFORE_FORK: u64 = 0;
+
 /// The objects that a detached replica has yet to send to the winning group.
 pub(crate) struct Export {
     rows: ReadOnlyTable<&'static [u8], &'static [u8]>,
@@ -206,6 +210,11 @@ impl Map<'_> {
             if loser.root().is_none() {
                 loser.0.insert(0, root);
             }
+            for row in &mut loser.0 {
+                if self.precedes_fork(row.version, merge) {
+                    row.version.revision = BEFORE_FORK;
+                }
+            }
             self.write_object(&format!("{CONFLICTS}{}/", version.timestamp), &loser)?;
         }
         Ok(is_replaced)
@@ -223,9 +232,18 @@ impl Map<'_> {
     fn write_object(&mut self, prefix: &str, object: &Object) -> Result<()> {
         for row in &object.0 {
             let key = format!("{prefix}{}", row.key);
-            let version = Version { revision: self.header.revision, ..row.version };
+            // Replicas of 0.1.13 lack this rule.
+            let is_marked = self.header.history.has_epochs()
+                && row.version.revision == BEFORE_FORK
+                && key.starts_with(CONFLICTS)
+                && root_of(&key) != key;
+            let revision = if is_marked { BEFORE_FORK } else { self.header.revision };
+            let version = Version { revision, ..row.version };
             match &row.value {
-                Some(value) => self.put(&key, version, value)?,
+                Some(value) => {
+                    self.put(&key, version, value)?;
+                    self.header.newest.revision = self.header.revision;
+                }
                 None => self.bury(&key, version)?,
             }
         }

@@ -165,6 +165,25 @@ fn object_moves_whole_and_its_root_decides() {
 }
 
 #[test]
+fn conflict_marks_the_keys_from_before_the_fork_through_further_merges() {
+    let mut loser = Replica::found(1, None);
+    loser.commit(10, put_all("q=1 q\0shared=1"));
+    let [mut winner, mut third] = [2, 3].map(|id| Replica::found(id, Some(&loser)));
+    for replica in [&mut winner, &mut third] {
+        replica.execute(15, Command::BeginEpoch { nonce: 1, voters: 1 });
+    }
+    loser.commit(20, put_all("q\0lost=1"));
+    winner.commit(30, put_all("q\0kept=1").delete("q\0shared"));
+    winner.import(&loser);
+    third.import(&winner);
+    for replica in [winner, third] {
+        let conflict = replica.storage.read(|reader| map::entries(reader, "conflict/20/q")).unwrap();
+        let older = conflict.iter().filter(|entry| entry.revision < conflict[0].revision);
+        assert_eq!(Vec::from_iter(older.map(|entry| &entry.key)), ["conflict/20/q\0shared"]);
+    }
+}
+
+#[test]
 fn change_beats_the_version_before_the_fork_even_if_the_clock_went_back() {
     let mut loser = Replica::found(1, None);
     loser.commit(1_000, Transaction::new().put("changed", "old").put("deleted", "old"));

@@ -154,6 +154,23 @@ async fn takeover_and_retry_never_reopen_an_expired_item() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn key_that_expired_before_a_merge_is_no_loss_but_another_with_its_index_is() {
+    let mut queue = Queue::start(0).await;
+    queue.catalog.add(QUEUE, 1, &range(1), true).await.unwrap();
+    let (state, prefix) = (queue.catalog.0.state.clone(), child_key(QUEUE, layout::ADDED));
+    let added = state.local_entries(prefix.clone()).await.unwrap().remove(0);
+    queue.record(0, end(false)).await;
+    queue.pass(11).await;
+    assert_eq!(state.local_entries(prefix.clone()).await.unwrap().len(), 0);
+    let root = layout::root_key(QUEUE);
+    for (keys, losses) in [(vec![added.key], 0), (vec![root.clone()], 0), (vec![root, prefix + "2"], 1)] {
+        let put = |all: Transaction, key| all.put(format!("conflict/7/{key}"), added.value.clone());
+        state.commit(keys.iter().fold(Transaction::new(), put)).await.unwrap();
+        assert_eq!(ItemLoss::all(&state).await.unwrap().len(), losses);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sweep_spares_files_that_are_shared_or_still_being_added() {
     let mut queue = Queue::start(4).await;
     let store = queue.catalog.0.files.store(QUEUE, None);
