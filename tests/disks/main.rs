@@ -94,6 +94,7 @@ fn full_disk_refuses_changes_and_loses_no_acknowledged_one() {
     fixture.start();
     assert!(fixture.apply("before", 1), "{}", fixture.log());
     let mut acknowledged = vec!["before".to_owned(), "afterwards".to_owned()];
+    assert!((0..7).all(|number| fixture.apply(&format!("unflushed-{number}"), 30_000)));
     fixture.disk.fill();
     // The first jobs may still fit into pages that the file already has.
     within(TIMEOUT, "a change fails, and the node reports the reason", || {
@@ -103,9 +104,11 @@ fn full_disk_refuses_changes_and_loses_no_acknowledged_one() {
             return false;
         }
         let state: Value = serde_json::from_str(&fixture.cli(&["state", "-o", "json"])).unwrap();
-        // The jobs that precede the next measurement of the disk may exhaust so small a reserve.
-        state["quota_bytes"] == 0 || state["storage_error"].is_string()
+        state["quota_bytes"] == 0
     });
+    // Together, the refused jobs are larger than the reserve.
+    assert!((0..20).all(|_| !fixture.apply("refused", 30_000)));
+    fixture.launcher.cli("c1", &["job", "rm", "unflushed-0"]).exits_with(0);
     assert_eq!(fixture.status()["ready"], true, "the node should stay ready");
     fixture.disk.free_space();
     fixture.until("a change is acknowledged again", |fixture| fixture.apply("afterwards", 1));

@@ -20,7 +20,7 @@ use crate::network::{CHUNK_BYTES, REQUEST_TIMEOUT};
 use crate::rules::group::GroupId;
 use crate::status::StateStatus;
 use crate::storage::map::{self, Changes, Header};
-use crate::storage::{self, StorageError};
+use crate::storage::{self, STATE, StorageError, machine};
 use crate::transaction::{StateEntry, Transaction, weight};
 
 /// How long a status waits for the leader to report the lag of the members.
@@ -102,14 +102,34 @@ impl Consensus {
     }
 
     pub(crate) async fn execute(&self, command: Command) -> Result<u64, StateError> {
-        let Confirmed { index, outcome } = self.submit(&self.writes, Some(command)).await?;
-        // Even after a failed condition, so that a local read then shows the reason.
-        self.reach(index).await;
+        let mut outcome = match &command {
+            Command::Transaction(transaction) if self.shared.quota() < self.allowance().quota => {
+                Box::pin(self.refusal(transaction.clone())).await?
+            }
+            _ => None,
+        };
+        if outcome.is_none() {
+            let confirmed = self.submit(&self.writes, Some(command)).await?;
+            // Even after a failed condition, so that a local read then shows the reason.
+            self.reach(confirmed.index).await;
+            outcome = confirmed.outcome;
+        }
         match outcome.ok_or(StateError::Unknown)? {
             Outcome::Committed { revision } => Ok(revision),
             Outcome::ConditionFailed { key } => Err(StateError::ConditionFailed { key }),
             Outcome::QuotaExceeded { quota } => Err(StateError::QuotaExceeded { quota }),
         }
+    }
+
+    /// Tests a transaction with a linearizable read, because full disks have no space to log the refused ones.
+    async fn refusal(&self, transaction: Transaction) -> Result<Option<Outcome>, StateError> {
+        self.catch_up().await?;
+        let quota = self.shared.quota();
+        self.read(move |reader| {
+            let rows = reader.open_table(STATE)?;
+            machine::refusal(&rows, &map::header(&rows)?, &transaction, quota)
+        })
+        .await
     }
 
     /// Waits until the local replica has every transaction that was committed before this call. A local read after
@@ -245,9 +265,15 @@ impl Consensus {
 
     /// Changes the replica's share of the node's disk.
     pub fn set_allowance(&self, allowance: Allowance) {
+        self.shared.storage.limit_checkpoints(allowance.checkpoint_bytes);
         if self.shared.allowance.send_replace(allowance) != allowance {
             self.shared.wake.notify_one();
         }
+    }
+
+    /// Waits until the replica may have taken more disk space since the last call. Only one task may wait.
+    pub async fn checkpointed(&self) {
+        self.shared.storage.checkpointed().await;
     }
 
     /// Returns the ID of the group to which the local replica belongs. A takeover, a recovery or a merge changes it.

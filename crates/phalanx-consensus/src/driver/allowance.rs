@@ -12,13 +12,15 @@ pub struct Allowance {
     pub quota: u64,
     /// The log keeps between one and two times this many bytes, however few entries that is.
     pub log_bytes: u64,
+    /// The disk space that acknowledged writes may still need. Beyond it, they are moved from the WAL to the database.
+    pub checkpoint_bytes: u64,
     /// While the disk is full, the size of the state that fits into the space which the replica already occupies.
     pub cap: Option<u64>,
 }
 
 impl Allowance {
     pub(super) fn new(quota: u64) -> Self {
-        Self { quota, log_bytes: LOG_BYTES, cap: None }
+        Self { quota, log_bytes: LOG_BYTES, checkpoint_bytes: u64::MAX, cap: None }
     }
 }
 

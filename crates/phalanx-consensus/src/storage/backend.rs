@@ -14,8 +14,9 @@ use super::{LOCAL, LOG, Result, STATE, StorageError};
 const FORMAT: u8 = 1;
 pub(super) const EPOCHS_FORMAT: u8 = 2;
 
-/// The size of redb's page cache.
-const CACHE_BYTES: usize = 32 << 20;
+/// The size of redb's page cache, of which at most half is unwritten. redb keeps every page that it writes, so a larger
+/// cache fills with old log entries and tombstones. The operating system caches the rest of the file.
+pub(super) const CACHE_BYTES: usize = 2 << 20;
 
 /// The place where a node keeps its database file. The methods may block.
 pub trait Disk: Send + Sync + 'static {

@@ -3,15 +3,18 @@
 //! Every synced transaction is a *checkpoint*: it includes the records of the WAL, and stores a new generation, which
 //! makes them obsolete. A database without a generation needs no WAL. That is the case in format 1, in memory, and
 //! after a graceful stop.
+//!
+//! Writes get their disk space only at the next checkpoint, when the disk may be full. A checkpoint therefore also comes
+//! as soon as its estimated size exceeds a limit, which the node derives from its disk reserve.
 
 use redb::{Durability, ReadTransaction, ReadableDatabase, ReadableTable};
 
-use super::backend::{Disk, EPOCHS_FORMAT, OpenDatabase};
+use super::backend::{CACHE_BYTES, Disk, EPOCHS_FORMAT, OpenDatabase};
 use super::log::{self, LogWrite};
 use super::map::{self, Changes, Header};
 use super::wal::{self, Recovered, Wal};
 use super::{LOCAL, LOG, Result, STATE, Writer, decode, identity, lock};
-use crate::command::encode;
+use crate::command::{LogEntry, encode};
 use crate::network::CHUNK_BYTES;
 use crate::rules::history::Boundary;
 
@@ -25,16 +28,44 @@ const LOSS: &str = "loss";
 pub(super) struct Backlog {
     wal: Option<Wal>,
     writes: Vec<LogWrite>,
+    unflushed: Unflushed,
+}
+
+/// The sizes of the writes since the last checkpoint.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Unflushed {
+    log_bytes: usize,
+    /// The estimated size of the replica's changed pages.
+    page_bytes: usize,
+}
+
+impl Unflushed {
+    /// Counts applied entries. redb copies the page of each changed key, and writes out what its cache cannot hold.
+    pub(super) fn add(&mut self, entries: &[LogEntry], changes: &Changes) {
+        let pages = match changes {
+            Changes::Keys(keys) => keys.len() * wal::PAGE_BYTES,
+            Changes::Everything => CACHE_BYTES,
+        };
+        let values = 2 * entries.iter().map(LogEntry::weight).sum::<usize>();
+        self.page_bytes = (self.page_bytes + pages + values).min(CACHE_BYTES / 2);
+    }
+
+    /// Estimates the disk space of the next checkpoint. redb rounds the size of a value up to a power of two.
+    pub(super) fn space(self) -> u64 {
+        (2 * self.log_bytes + self.page_bytes) as u64
+    }
 }
 
 impl OpenDatabase {
     /// Syncs log writes to the WAL, with the index that the replica has applied. Returns false if they need a
-    /// checkpoint instead.
-    pub(super) fn append(&self, applied: Option<u64>, writes: &[LogWrite]) -> Result<bool> {
-        let mut backlog = lock(&self.backlog);
+    /// checkpoint instead, as they do if the next one would exceed `limit` bytes.
+    pub(super) fn append(&self, applied: Option<u64>, writes: &[LogWrite], limit: u64) -> Result<bool> {
+        let backlog = &mut *lock(&self.backlog);
         let is_appended = match &mut backlog.wal {
             Some(wal) if !writes.iter().any(LogWrite::needs_checkpoint) => {
-                wal.append(&encode(&(applied, writes)))?
+                let record = encode(&(applied, writes));
+                backlog.unflushed.log_bytes += record.len();
+                backlog.unflushed.space() <= limit && wal.append(&record)?
             }
             _ => false,
         };
@@ -55,6 +86,7 @@ impl OpenDatabase {
         let mut writer = Writer {
             transaction: self.database.begin_write()?,
             backlog: std::mem::take(&mut backlog.writes),
+            unflushed: std::mem::take(&mut backlog.unflushed),
             is_synced: true,
             uses_wal: disk.is_durable(),
             header: None,
@@ -70,6 +102,7 @@ impl OpenDatabase {
             // Otherwise redb takes a damaged last commit for a torn one, and silently returns to the one before.
             writer.transaction.set_two_phase_commit(disk.is_durable());
         } else {
+            backlog.unflushed = writer.unflushed;
             writer.transaction.set_durability(Durability::None)?;
         }
         writer.transaction.commit()?;
@@ -89,7 +122,7 @@ impl OpenDatabase {
             applied = index;
             writes.extend(more);
         }
-        *lock(&self.backlog) = Backlog { wal: Some(wal), writes };
+        *lock(&self.backlog) = Backlog { wal: Some(wal), writes, ..Backlog::default() };
         self.transact(disk, Writer::expose_log)?;
         while let (Some(end), Some(done)) = (applied, self.header()?.applied)
             && done.index < end

@@ -171,6 +171,20 @@ fn small_write_takes_one_sync_and_leaves_the_database_file_alone() {
 }
 
 #[test]
+fn writes_that_the_database_file_lacks_stay_within_the_limit() {
+    const LIMIT: usize = 64 << 10;
+    let (storage, file) = open(files_after(2)).unwrap();
+    storage.limit_checkpoints(LIMIT as u64);
+    for index in 3..20 {
+        commit(&storage, put(index, 9_000)).unwrap();
+        let mut without_wal = file.lock().unwrap().clone();
+        without_wal.wal = Default::default();
+        let unflushed = index - applied(&open(without_wal).unwrap().0);
+        assert!(unflushed as usize * 2 * 9_000 <= LIMIT, "{unflushed} entries are only in the WAL");
+    }
+}
+
+#[test]
 fn wal_encoding_is_stable() {
     let disk = TestDisk::default();
     let mut wal = Wal::erase(disk.open_wal().unwrap()).unwrap();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use redb::ReadableTable;
 use serde::{Deserialize, Serialize};
 
-use super::map::{self, CLAIMS, KEY, Map, NAMESPACE, SESSION, row_key};
+use super::map::{self, CLAIMS, Header, KEY, Map, NAMESPACE, Rows, SESSION, row_key};
 use super::mirror::REVOCATIONS;
 use super::{Result, Writer, decode};
 use crate::command::{Command, LogEntry, Outcome, Payload, Proposal, Stamp, encode};
@@ -45,6 +45,7 @@ impl Writer {
         })?;
         // A node becomes a voter once it announces quorum mode, and must never take over afterwards.
         self.is_synced = has_new_mode || self.changes.affect(REVOCATIONS);
+        self.unflushed.add(entries, &self.changes);
         Ok(outcomes)
     }
 }
@@ -131,14 +132,8 @@ impl Map<'_> {
     }
 
     fn transact(&mut self, transaction: &Transaction, Stamp { unix_ms, quota }: Stamp) -> Result<Outcome> {
-        for condition in &transaction.conditions {
-            let revision = map::version(&self.rows, KEY, &condition.key)?.map(|version| version.revision);
-            if revision != condition.revision {
-                return Ok(Outcome::ConditionFailed { key: condition.key.clone() });
-            }
-        }
-        if self.header.bytes + transaction.weight() as u64 > quota && self.exceeds(transaction, quota)? {
-            return Ok(Outcome::QuotaExceeded { quota });
+        if let Some(outcome) = refusal(&self.rows, &self.header, transaction, quota)? {
+            return Ok(outcome);
         }
         // A claim must outrank those that a restored disk has forgotten. Replicas of 0.1.13 lack this rule.
         let is_claim = |it: &Operation| matches!(it, Operation::Put(key, _) if key.starts_with(CLAIMS));
@@ -155,34 +150,53 @@ impl Map<'_> {
         }
         Ok(Outcome::Committed { revision: self.header.revision })
     }
+}
 
-    /// Returns whether a transaction would grow the map, to more than `quota`. Claims do not count, because a
-    /// node may need one in order to delete anything.
-    fn exceeds(&self, transaction: &Transaction, quota: u64) -> Result<bool> {
-        // The weights of each touched key before and after the transaction.
-        let mut weights = BTreeMap::<String, (u64, u64)>::new();
-        for operation in &transaction.operations {
-            let (key, after) = match operation {
-                Operation::Put(key, value) => (key, weight(key, value) as u64),
-                Operation::Delete(key) => (key, 0),
-                Operation::DeletePrefix(prefix) => {
-                    weights.extend(self.keys(prefix)?.into_iter().map(|(key, before)| (key, (before, 0))));
-                    weights.retain(|key, (before, _)| *before > 0 || !key.starts_with(prefix));
-                    continue;
-                }
-            };
-            let before = map::get(&self.rows, key)?.map_or(0, |(_, value)| weight(key, &value) as u64);
-            weights.insert(key.clone(), (before, after));
+/// Returns the outcome of a transaction that a condition or the quota refuses.
+pub(crate) fn refusal(
+    rows: &impl Rows,
+    header: &Header,
+    transaction: &Transaction,
+    quota: u64,
+) -> Result<Option<Outcome>> {
+    for condition in &transaction.conditions {
+        let revision = map::version(rows, KEY, &condition.key)?.map(|version| version.revision);
+        if revision != condition.revision {
+            return Ok(Some(Outcome::ConditionFailed { key: condition.key.clone() }));
         }
-        weights.retain(|key, _| !key.starts_with(CLAIMS));
-        // Replicas of 0.1.13 lack this rule.
-        if self.header.history.has_epochs() {
-            weights.retain(|key, (before, after)| {
-                let is_rewrite = *before > 0 && (*before..=*before + REWRITE_BYTES_MAX).contains(after);
-                key.starts_with(NAMESPACE) || !is_rewrite
-            });
-        }
-        let (before, after) = weights.values().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-        Ok(after > before && self.header.bytes + (after - before) > quota)
     }
+    if header.bytes + transaction.weight() as u64 > quota && exceeds(rows, header, transaction, quota)? {
+        return Ok(Some(Outcome::QuotaExceeded { quota }));
+    }
+    Ok(None)
+}
+
+/// Returns whether a transaction would grow the map, to more than `quota`. Claims do not count, because a
+/// node may need one in order to delete anything.
+fn exceeds(rows: &impl Rows, header: &Header, transaction: &Transaction, quota: u64) -> Result<bool> {
+    // The weights of each touched key before and after the transaction.
+    let mut weights = BTreeMap::<String, (u64, u64)>::new();
+    for operation in &transaction.operations {
+        let (key, after) = match operation {
+            Operation::Put(key, value) => (key, weight(key, value) as u64),
+            Operation::Delete(key) => (key, 0),
+            Operation::DeletePrefix(prefix) => {
+                weights.extend(map::keys(rows, prefix)?.into_iter().map(|(key, before)| (key, (before, 0))));
+                weights.retain(|key, (before, _)| *before > 0 || !key.starts_with(prefix));
+                continue;
+            }
+        };
+        let before = map::get(rows, key)?.map_or(0, |(_, value)| weight(key, &value) as u64);
+        weights.insert(key.clone(), (before, after));
+    }
+    weights.retain(|key, _| !key.starts_with(CLAIMS));
+    // Replicas of 0.1.13 lack this rule.
+    if header.history.has_epochs() {
+        weights.retain(|key, (before, after)| {
+            let is_rewrite = *before > 0 && (*before..=*before + REWRITE_BYTES_MAX).contains(after);
+            key.starts_with(NAMESPACE) || !is_rewrite
+        });
+    }
+    let (before, after) = weights.values().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+    Ok(after > before && header.bytes + (after - before) > quota)
 }

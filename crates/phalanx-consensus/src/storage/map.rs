@@ -185,6 +185,17 @@ pub(super) fn scan(
     scan_from(rows, prefix, Bound::Included(prefix), |key, value| visit(key, value).map(|()| true))
 }
 
+/// Returns the keys that start with `prefix`, each with the weight of its entry.
+pub(super) fn keys(rows: &impl Rows, prefix: &str) -> Result<Vec<(String, u64)>> {
+    let mut keys = Vec::new();
+    scan(rows, &row_key(KEY, prefix), |key, row| {
+        let key = text(&key[1..])?;
+        keys.push((key.to_owned(), stored_weight(key, row)?));
+        Ok(())
+    })?;
+    Ok(keys)
+}
+
 /// Returns the entry of a key.
 pub(crate) fn entry(reader: &ReadTransaction, key: &str) -> Result<Option<StateEntry>> {
     let found = get(&reader.open_table(STATE)?, key)?;
@@ -288,15 +299,8 @@ impl Map<'_> {
         Ok(())
     }
 
-    /// Returns the keys that start with `prefix`, each with the weight of its entry.
     pub(super) fn keys(&self, prefix: &str) -> Result<Vec<(String, u64)>> {
-        let mut keys = Vec::new();
-        scan(&self.rows, &row_key(KEY, prefix), |key, row| {
-            let key = text(&key[1..])?;
-            keys.push((key.to_owned(), stored_weight(key, row)?));
-            Ok(())
-        })?;
-        Ok(keys)
+        keys(&self.rows, prefix)
     }
 
     /// Deletes all claims and locks.

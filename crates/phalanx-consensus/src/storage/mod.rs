@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use phalanx_base::Spawn;
 use redb::{ReadTransaction, ReadableDatabase, TableDefinition, WriteTransaction};
-use tokio::sync::{broadcast, oneshot, watch};
+use tokio::sync::{Notify, broadcast, oneshot, watch};
 
 pub use backend::Disk;
 use backend::OpenDatabase;
@@ -83,6 +83,7 @@ pub(crate) struct Writer {
     transaction: WriteTransaction,
     /// The log writes that the tables lack.
     backlog: Vec<LogWrite>,
+    unflushed: checkpoint::Unflushed,
     /// Whether log writes may go to the WAL after this transaction.
     uses_wal: bool,
     /// Whether the commit waits for the disk.
@@ -111,6 +112,8 @@ struct Shared {
     /// The numbers of unfinished calls of `run_write`, and of finished writes.
     pending: AtomicU64,
     completed: AtomicU64,
+    checkpoint_bytes: AtomicU64,
+    checkpointed: Notify,
     header: watch::Sender<Arc<Header>>,
     changes: broadcast::Sender<Arc<Changes>>,
     /// The first error since the database was opened.
@@ -139,6 +142,8 @@ impl Storage {
             epoch: AtomicU64::new(0),
             pending: AtomicU64::new(0),
             completed: AtomicU64::new(0),
+            checkpoint_bytes: AtomicU64::new(u64::MAX),
+            checkpointed: Notify::new(),
             header: watch::Sender::default(),
             changes: broadcast::Sender::new(CHANGES_MAX),
             failure: watch::Sender::default(),
@@ -166,6 +171,15 @@ impl Storage {
 
     pub(crate) fn failure(&self) -> watch::Receiver<Option<StorageError>> {
         self.shared.failure.subscribe()
+    }
+
+    /// Sets the estimated size from which a [checkpoint] is due.
+    pub(crate) fn limit_checkpoints(&self, bytes: u64) {
+        self.shared.checkpoint_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) async fn checkpointed(&self) {
+        self.shared.checkpointed.notified().await;
     }
 
     /// Runs `work` on a thread that may block. The work goes on if the future is dropped.
@@ -220,7 +234,8 @@ impl Storage {
     pub(crate) fn write_log(&self, writes: Vec<LogWrite>) -> Result<()> {
         self.exclusively(|| {
             let applied = self.shared.header.borrow().applied.map(|applied| applied.index);
-            if self.files()?.database.map_or(Ok(false), |open| open.append(applied, &writes))? {
+            let limit = self.shared.checkpoint_bytes.load(Ordering::Relaxed);
+            if self.files()?.database.map_or(Ok(false), |open| open.append(applied, &writes, limit))? {
                 return Ok(());
             }
             self.commit(|writer| {
@@ -253,7 +268,15 @@ impl Storage {
     fn commit<T>(&self, work: impl FnOnce(&mut Writer) -> Result<T>) -> Result<T> {
         let Files { disk, database } = self.files()?;
         let open = database.map_or_else(|| self.open(disk.as_ref()), Ok)?;
-        let (value, changed) = open.transact(disk.as_ref(), work)?;
+        let limit = self.shared.checkpoint_bytes.load(Ordering::Relaxed);
+        let ((value, is_checkpoint), changed) = open.transact(disk.as_ref(), |writer| {
+            let value = work(writer)?;
+            writer.is_synced |= writer.header.is_some() && writer.unflushed.space() > limit;
+            Ok((value, writer.is_synced))
+        })?;
+        if is_checkpoint {
+            self.shared.checkpointed.notify_one();
+        }
         if let Some((header, changes)) = changed {
             self.publish(header, changes)?;
         }

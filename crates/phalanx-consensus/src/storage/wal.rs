@@ -24,7 +24,7 @@ const PAYLOAD_BYTES: usize = SECTOR_BYTES - 20;
 const SECTORS: usize = 2_048;
 
 /// The size of the writes that erase the file. After larger ones, Linux caches and dirties it in larger units.
-const PAGE_BYTES: usize = 4_096;
+pub(super) const PAGE_BYTES: usize = 4_096;
 
 /// The generation of an erased sector. It differs from that of a sector that the disk has zeroed.
 const ERASED: u64 = 1;

@@ -198,7 +198,10 @@ async fn full_majority_refuses_growth_but_not_deletions_and_small_rewrites() {
     put(1).await.unwrap();
     set_cap(&leader.to_string(), None).await;
     set_cap(&cluster.others(leader), Some(0)).await;
+    let applied = || cluster.consensus(leader).shared.storage.header().borrow().applied;
+    let before = applied();
     assert_eq!(put(100).await, Err(StateError::QuotaExceeded { quota: 0 }));
+    assert_eq!(applied(), before, "a refused write takes no space in the log");
     put(10).await.unwrap();
     cluster.consensus(leader).commit(Transaction::new().delete("batch/1")).await.unwrap();
     set_cap("abc", None).await;

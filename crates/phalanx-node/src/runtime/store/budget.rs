@@ -9,7 +9,7 @@ use std::time::Duration;
 use phalanx_base::Spawn;
 use phalanx_consensus::internal::{Allowance, Consensus, DEFAULT_QUOTA, LOG_BYTES};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::reserve::Reserve;
 use super::service_files::{allocated, file_system};
@@ -54,7 +54,11 @@ impl Budget {
         let fitting = if self.unused < self.full_reserve() / 2 { 0 } else { (self.state / 4) >> 20 << 20 };
         Allowance {
             quota: quota.unwrap_or(DEFAULT_QUOTA.min(self.total / 8)),
-            log_bytes: if is_full { 0 } else { self.total / 128 }.clamp(LOG_BYTES_MIN, LOG_BYTES),
+            log_bytes: match is_full {
+                true => LOG_BYTES_MIN.min(self.full_reserve() / 32),
+                false => (self.total / 128).clamp(LOG_BYTES_MIN, LOG_BYTES),
+            },
+            checkpoint_bytes: self.full_reserve() / 8,
             cap: is_full.then_some(fitting),
         }
     }
@@ -98,7 +102,8 @@ pub(crate) async fn follow_disk(
             }
             state.set_allowance(allowance);
         }
-        sleep(MEASURE_INTERVAL).await;
+        // On a full disk, the writes of a whole interval could exhaust the reserve.
+        let _ = timeout(MEASURE_INTERVAL, state.checkpointed()).await;
     }
 }
 
