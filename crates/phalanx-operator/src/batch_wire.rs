@@ -35,6 +35,13 @@ impl Peer {
     }
 
     pub(crate) fn encode_request(self, request: &Request) -> Result<Bytes, BatchError> {
+        // The retention is an optional field, so that workers of 0.1.13 can run the batch.
+        if let (false, Request::Check(spec) | Request::Create { spec, .. }) = (self.reads_fields, request)
+            && spec.retention().is_some()
+        {
+            let message = "a retention needs version 0.1.14 on every control node; finish the upgrade first";
+            return Err(BatchError::new(BatchErrorKind::Unsupported, message));
+        }
         self.encode(request).map_err(|error| match error {
             WireError::Malformed => too_old("control node"),
             error => BatchError::new(BatchErrorKind::Invalid, error),
@@ -92,7 +99,7 @@ fn too_old(peer: &str) -> BatchError {
 mod tests {
     use super::*;
     use phalanx_base::fields::UnknownField;
-    use phalanx_batch::internal::{ItemResult, Spec, Status};
+    use phalanx_batch::internal::{ItemResult, Retention, Spec, Status};
     use phalanx_jobs::wire::ClassId;
 
     fn spec<const IS_CRITICAL: bool>() -> Spec {
@@ -111,6 +118,16 @@ mod tests {
         let encode = |spec| Peer::from_greeting(b"").encode_request(&Request::Check(Box::new(spec)));
         assert!(is_released::<Request>(&encode(spec::<false>()).unwrap()));
         assert_eq!(encode(spec::<true>()), Err(too_old("control node")));
+    }
+
+    #[test]
+    fn old_node_gets_no_batch_with_a_retention() {
+        let mut spec = spec::<false>();
+        spec.fields.set(&Retention(std::time::Duration::from_secs(60))).unwrap();
+        let request = Request::Check(Box::new(spec));
+        let encode = |greeting: &str| Peer::from_greeting(greeting.as_bytes()).encode_request(&request);
+        assert_eq!(encode("").unwrap_err().kind(), BatchErrorKind::Unsupported);
+        assert!(encode(GREETING).is_ok());
     }
 
     #[test]
