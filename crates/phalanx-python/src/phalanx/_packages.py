@@ -39,6 +39,8 @@ def check(versions: dict[str, str], modules: list[str], is_complete: bool, is_st
     source = os.environ.pop("PHALANX_PACKAGES", None)
     if source == "built":
         return
+    # The archive has the client's own copy.
+    versions.pop("cloudpickle", None)
     own = {name: version for name, (version, _) in installed().items()} if versions else {}
     missing = [f"no {name}" for name in versions if name not in own]
     others = [
