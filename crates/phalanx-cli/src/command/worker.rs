@@ -23,6 +23,9 @@ use crate::exit::Failure;
 use crate::local_files::is_inherited;
 use crate::login::read_text;
 
+/// The user of items if root starts the worker. A container image may have no name for it.
+const UNPRIVILEGED_USER: &str = "65534:65534";
+
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 const JOIN_BACKOFF: Duration = Duration::from_secs(2);
 
@@ -155,7 +158,7 @@ impl Arguments {
         keys.set("drivers.process.roots", scratch.items().display());
         keys.set("drivers.process.no-new-privileges", true);
         if rustix::process::geteuid().is_root() {
-            keys.set("drivers.process.user", "nobody");
+            keys.set("drivers.process.user", UNPRIVILEGED_USER);
             for directory in [scratch.path.clone(), scratch.data(), scratch.items()] {
                 fs::set_permissions(directory, Permissions::from_mode(0o711))?;
             }
