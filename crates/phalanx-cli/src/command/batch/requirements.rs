@@ -42,7 +42,7 @@ impl PinArguments {
             if list.are_installed(&self.python) {
                 list.lines.insert(0, "# installed".to_owned());
             } else if !self.wheels {
-                list.lines = lines(&stdout(list.compile(["--python", &self.python])?)?);
+                list.lines = lines(&stdout(&list.compile(["--python", &self.python])?)?);
             }
         }
         print(&list.lines.join("\n"))
@@ -121,7 +121,7 @@ impl Requirements {
         let list = |key| table.get(key).and_then(Value::as_array).into_iter().flatten();
         if path.ends_with("uv.lock") {
             let export = "export --frozen --no-emit-local --prune";
-            self.add(&stdout(self.uv(export, &[OWN_PACKAGE])?)?, true);
+            self.add(&stdout(&self.uv(export, &[OWN_PACKAGE])?)?, true);
         } else if table.get("lock-version").is_some() {
             let pins = list("packages").filter(|it| it.get("directory").is_none()).map(locked_package);
             let pins = pins.collect::<Option<String>>();
@@ -159,7 +159,7 @@ impl Requirements {
             let output = self.compile(["--python-version", &format!("3.{minor}")])?;
             // uv exits with 1 if there is no solution, and with 2 after other errors.
             if output.status.code() != Some(1) || minor == *MINORS.end() {
-                self.lines = lines(&stdout(output)?);
+                self.lines = lines(&stdout(&output)?);
                 self.python.push(format!(">=3.{minor}"));
                 break;
             }
@@ -190,7 +190,7 @@ impl Requirements {
     }
 }
 
-fn stdout(output: Output) -> Result<String, Failure> {
+fn stdout(output: &Output) -> Result<String, Failure> {
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         false => {
