@@ -155,6 +155,8 @@ class Session:
             return
         self.shutdown(wait=False)
         self._end_queues()
+        # A queue whose end a further Ctrl-C has interrupted must not delay the exit.
+        self._chores.put(None)
         self.bridge.close()
 
     def shutdown(self, wait: bool, cancel_futures: bool = False) -> None:
