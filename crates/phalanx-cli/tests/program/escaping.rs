@@ -107,7 +107,7 @@ impl Command {
             "agent" | "config check" | "config show" => &["--config", "hostile.toml"],
             "dev" => &["--stop"],
             // An invalid value, so that the command does not set up this machine.
-            "worker" => &["--as-me", "--join-file", HOSTILE],
+            "worker" => &["--as-me"],
             "init" => &["--listen", HOSTILE],
             "top" | "topic sub" => &["-n", "1"],
             "ui" => &["--no-open", "--idle", "1s"],
