@@ -37,6 +37,16 @@ def test_failed_initializer_fails_the_calls(cluster: DevCluster) -> None:
     with phalanx.Executor(initializer=int, initargs=["x"]) as pool:
         error = pool.submit(abs, 1).exception()
     assert isinstance(error, concurrent.futures.BrokenExecutor) and "invalid literal" in str(error)
+    with phalanx.Executor(initializer=os._exit, initargs=[3]) as pool:
+        error = pool.submit(abs, 1).exception()
+    assert isinstance(error, concurrent.futures.BrokenExecutor) and "exit code 3" in str(error)
+
+
+def test_the_string_false_turns_nothing_on(cluster: DevCluster) -> None:
+    with pytest.raises(TypeError, match="trust_workers"):
+        phalanx.Executor(trust_workers="false")  # type: ignore[arg-type]
+    with phalanx.Executor() as pool, pytest.raises(ValueError, match="cache=False"):
+        pool.options(cache="false")
 
 
 def test_calls_get_variables_and_secrets(cluster: DevCluster) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -81,6 +82,64 @@ def test_imported_packages_and_own_modules_follow(cluster: DevCluster, tmp_path:
         print(phalanx.Executor().submit(lambda: exec("import outer")).exception())
     """
     assert run(tmp_path, script).stdout.startswith("1.0 2.0\n1.0 edited\nthe worker worker-")
+
+
+def test_calls_run_the_modules_that_the_process_had_at_submit(cluster: DevCluster, tmp_path: Path) -> None:
+    (tmp_path / "own").mkdir()
+    for name in ("own/__init__", "lazy", "file"):
+        (tmp_path / f"{name}.py").write_text("V = 1")
+    script = """
+        import concurrent.futures, importlib.util, pathlib, sys, phalanx, own
+        spec = importlib.util.spec_from_file_location("resource", "file.py")
+        sys.modules["resource"] = by_path = importlib.util.module_from_spec(spec)
+        spec.loader.exec_module(by_path)
+        def read(_=None):
+            import lazy
+            return own.V, lazy.V, by_path.V
+        pathlib.Path("own/__init__.py").write_text("V = 22")
+        pool, gate = phalanx.Executor(), concurrent.futures.Future()
+        futures = [pool.submit(read, gate)]
+        pathlib.Path("lazy.py").write_text("V = 33")
+        futures.append(pool.submit(read))
+        importlib.reload(own)
+        futures.append(pool.submit(read))
+        pathlib.Path("own/new.py").write_text("V = 4")
+        import own.new
+        futures.append(pool.submit(lambda: own.new.V))
+        gate.set_result(None)
+        print(*(it.result() for it in futures))
+    """
+    done = run(tmp_path, script)
+    assert (done.stdout, done.stderr) == ("(1, 1, 1) (1, 33, 1) (22, 33, 1) 4\n", "")
+
+
+def test_changes_that_calls_miss_cause_one_warning_each(cluster: DevCluster, tmp_path: Path) -> None:
+    source = "import time\nSTART = time.time()\nV = 1\nD = dict(a=[1])\nclass C: x = 1\ndef f(): return 1\n"
+    for name in ("early", "late", "base"):
+        (tmp_path / f"{name}.py").write_text(source)
+    (tmp_path / "user.py").write_text("from base import V, f")
+    script = """
+        #/// script
+        import importlib, pathlib, early
+        def edit(path): path.write_text(path.read_text().replace("return 1", "return 22"))
+        early.V = 2
+        edit(pathlib.Path("early.py"))
+        import phalanx, late, base, user
+        late.D["a"][0] = 2
+        edit(pathlib.Path("base.py"))
+        importlib.reload(base)
+        pool = phalanx.Executor()
+        for late.C.x in 1, 2, 3, 1:
+            pool.submit(late.f).result()
+    """
+    log = run(tmp_path, script).stderr
+    assert sorted(re.findall("value of (.*), because", log)) == [
+        "early.V, early.f",
+        "late.C",
+        "late.D",
+        "user.f",
+    ]
+    assert "/// script" in log
 
 
 def test_unfit_workers_are_named_and_fail_no_call(own_cluster: DevCluster, tmp_path: Path, uv: str) -> None:

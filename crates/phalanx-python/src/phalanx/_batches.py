@@ -37,6 +37,8 @@ PAGE_BYTES_MAX = 230 << 10
 
 # The time without results after which, and the interval at which, a reader asks why the items wait.
 _STALL_INTERVAL = 2.0
+_SLOW_START_TIME = 10.0
+_SLOW_START_REMINDER = 60.0
 _SLOW_REPLY_TIME = 20.0
 _SLOW_REPLY_WAITS = 10
 
@@ -234,6 +236,7 @@ class ResultReader:
         self._live = LiveOutput(bridge, batch)
         self._request: Reply | None = None
         self._quiet_since: float | None = None
+        self._start_check_due = time.monotonic() + _SLOW_START_TIME
         self._reported: set[str] = set()
 
     def poll(self, wait: float, timeout: float | None = None) -> list[Result]:
@@ -254,6 +257,21 @@ class ResultReader:
             self._quiet_since = now
             self._request = self.bridge.send({"Call": {"Status": {"id": self.batch, "wait": duration(0)}}})
             self._request.add_done_callback(self._log_reasons)
+            if now >= self._start_check_due:
+                self._start_check_due = now + _SLOW_START_TIME / 2
+                request = {"RunningItems": [self.batch, {"start": 0, "end": 1 << 62}]}
+                self.bridge.send({"Call": request}).add_done_callback(self._log_slow_starts)
+
+    def _log_slow_starts(self, reply: Reply) -> None:
+        items = [] if reply.exception() else reply.result()[0]["RunningItems"]["items"]
+        # An attempt has no output sizes until its interpreter runs.
+        starting = (it for it in items if it["live"] and it["live"]["sizes"] is None)
+        if workers := {it["worker"] for it in starting if it["live"]["age_us"] >= _SLOW_START_TIME * 1e6}:
+            self._start_check_due = time.monotonic() + _SLOW_START_REMINDER
+            logger.warning(
+                "phalanx: calls wait for the Python environment to be built, or for their inputs, on %s",
+                ", ".join(sorted(workers)),
+            )
 
     def _log_reasons(self, reply: Reply) -> None:
         if reply.exception() is not None:

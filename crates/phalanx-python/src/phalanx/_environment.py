@@ -19,6 +19,8 @@ from ._program import StrPath, find_program
 Declaration = StrPath | Sequence[StrPath] | Literal[False] | None
 
 _REQUIREMENT = re.compile(r"(?P<name>\w[\w.-]*) *(\[(?P<extras>.*?)\])? *(==(?P<version>[\w.+!]+)(?![^ ;]))?")
+# This also matches a malformed PEP 723 block, which then causes a warning.
+_SCRIPT_BLOCK = re.compile(rb"(?i)(^|[\r\n])[ \t\xef\xbb\xbf]*#[ \t]*///[ \t]*script\b")
 _EXTRA = re.compile(r"""extra *== *['"](.*?)['"]""")
 
 _logger = logging.getLogger("phalanx")
@@ -32,8 +34,10 @@ def _read(directory: str, name: str) -> str:
 
 def _default_source() -> Path | None:
     script = _imports.script()
-    if script and script.suffix == ".py" and re.search(rb"(?m)^# /// script\r?$", _imports.script_source()):
-        return script
+    if script and _SCRIPT_BLOCK.search(_imports.script_source()):
+        if script.suffix.lower() == ".py":
+            return script
+        _logger.warning("phalanx: the PEP 723 block of %s is ignored: add .py to the file's name", script)
     locks = (directory / "uv.lock" for directory in (script or Path("script")).absolute().parents)
     return next(filter(os.path.isfile, locks), None)
 
@@ -85,7 +89,8 @@ class Environment:
         command = [find_program(), "batch", "pin", *flags, "--", *sources]
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
         if done.returncode:
-            raise ValueError(f"cannot pin the environment: {done.stderr.strip().removeprefix('phalanx: ')}")
+            reason = re.sub(r"(?m)^phalanx: ", "", done.stderr.strip())
+            raise ValueError(f"cannot pin the environment: {reason}")
         self._is_declared, self._lines = True, done.stdout.splitlines()
         if self._lines[:1] == ["# installed"]:
             self._lines = [line for line in self._lines[1:] if not self._require(line, frozenset())]

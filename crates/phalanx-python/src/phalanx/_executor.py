@@ -28,7 +28,7 @@ from ._progress import Progress
 from ._queue import Future
 from ._session import Lane, Owner, Session, cancel_all
 from ._sharing import Capture, SharedValue, Sharing
-from ._unpickler import SHIPPED_PACKAGE
+from ._unpickler import SHIPPED_PACKAGE, check_trust
 from ._wire import Entry
 
 T = TypeVar("T")
@@ -75,6 +75,7 @@ class Executor(concurrent.futures.Executor):
             raise RuntimeError(NESTED_SUBMIT)
         if not isinstance(cluster, str | None):
             raise TypeError("the first argument is a cluster's name; for N processes, use Executor.local(N)")
+        check_trust(trust_workers)
         flags = connection_flags(cluster, address, socket, secret_file)
         packages = Environment(environment, wheels)
         self._attach(Bridge(flags), flags, trust_workers)
@@ -162,6 +163,8 @@ class Executor(concurrent.futures.Executor):
         """
         if not isinstance(cache, bool | str | None):
             raise TypeError(f"cache must be True, False or a string, not {cache!r}")
+        if isinstance(cache, str) and cache.strip().lower() in ("false", "no", "off"):
+            raise ValueError(f"cache={cache!r} would turn the cache on, with that salt: pass cache=False")
         self._check_name(name)
         _check_count("retries", retries, least=0)
         _check_count("max_running", max_running)
@@ -237,13 +240,15 @@ class Executor(concurrent.futures.Executor):
         future: Future[T] = Future()
 
         def send() -> None:
-            session.add(session.lane(session.template(options)), future, pack_call(call))
+            session.add(session.lane(template), future, pack_call(call))
 
         try:
             call = session.encoder(options).call(fn, args, kwargs)
         except SerializationError as error:
             future.set_exception(error)
         else:
+            # A module may be reloaded while the call waits for futures.
+            template = session.template(options)
             session.when_ready(future, call, send)
         return future
 

@@ -69,9 +69,11 @@ def in_main() -> set[str]:
 
 def locate(name: str) -> list[Path]:
     """Returns the file or the directories of a top-level module outside the standard library, if any."""
-    if name not in sys.stdlib_module_names and name not in ("__main__", "__mp_main__", "cloudpickle"):
+    if name not in ("__main__", "__mp_main__", "cloudpickle"):
         with contextlib.suppress(ImportError, ValueError):
             if spec := importlib.util.find_spec(name):
-                paths = spec.submodule_search_locations or [spec.origin or ""]
+                paths = spec.submodule_search_locations or [spec.origin or ""] * spec.has_location
+                if name in sys.stdlib_module_names and not all(map(_is_own_file, paths)):
+                    return []
                 return [Path(path).absolute() for path in paths if path and Path(path).exists()]
     return []

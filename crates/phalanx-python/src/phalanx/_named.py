@@ -31,7 +31,7 @@ from ._holders import Holder
 from ._program import StrPath, connection_flags
 from ._progress import Progress
 from ._sharing import Blob
-from ._unpickler import Classes
+from ._unpickler import Classes, check_trust
 from ._wire import Buffer
 
 # A named map has one column, whose name records the number of calls and the chunk size.
@@ -239,6 +239,7 @@ def batch(
 
     The other arguments are those of `Executor`. Raises `NotFoundError` if there is no such map.
     """
+    check_trust(trust_workers)
     flags = connection_flags(cluster, address, socket, secret_file)
     with _connect(flags) as bridge:
         status = bridge.call({"Find": name})["Status"]

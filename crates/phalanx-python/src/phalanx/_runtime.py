@@ -8,14 +8,16 @@ import logging
 import os
 import sys
 import threading
+import time
 import zipfile
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
 
 import cloudpickle  # type: ignore[import-not-found, import-untyped, unused-ignore]
 
-from . import _imports, _unpickler
+from . import _imports, _snapshots, _unpickler
 from ._environment import Environment
 from ._wire import Buffer
 
@@ -29,6 +31,10 @@ _UPLOAD_BYTES_MAX = 256 << 20
 _OWN_BYTES_MAX = 16 << 20
 _OWN_FILES_MAX = 10_000
 
+# A burst of calls spends this many seconds on checking modules for changes, and then this share of its time.
+_WATCH_TIME = 0.05
+_WATCH_SHARE = 0.02
+
 # The agent has checked the version at its own start, but the interpreter may have been upgraded since.
 _MAIN = """\
 # Executor {token}
@@ -41,6 +47,8 @@ check{packages!r}
 from {package}._worker import main
 main({has_modules})
 """
+
+_logger = logging.getLogger("phalanx")
 
 
 class Archive(bytes):
@@ -60,8 +68,13 @@ class Runtime:
         self._modules: dict[str, dict[str, bytes]] = {}
         self._explicit: set[str] = set()
         self._examined: set[str] = set()
-        # The specs of the loaded modules that were uploaded. A reload replaces a module's spec.
-        self._specs: dict[str, object] = {}
+        self._loaded: dict[Path, _snapshots.Snapshot] = {}
+        # The versions of each uploaded module's source files.
+        self._versions: dict[str, dict[Path, object]] = {}
+        self._reloads = len(_snapshots.reloads)
+        self._watch_due = 0.0
+        self._has_skipped_watch = False
+        self._warned: set[str] = set()
         self._sizes: tuple[int, int] | None = None
         self._contents: object = None
         self._archive = Archive()
@@ -71,15 +84,67 @@ class Runtime:
         """The archive for the code that has been imported and pickled so far."""
         with self._lock:
             sizes = len(sys.modules), len(_imports.pickled)
-            reloaded = {
-                name.partition(".")[0] for name, spec in self._specs.items() if _spec(name) is not spec
-            }
-            if reloaded or sizes != self._sizes:
-                if self.environment.is_enabled:
-                    self._follow_imports(reloaded)
-                self._build()
-                self._sizes = sizes
+            is_replaced = any(sys.modules.get(it.spec.name) is not it.module for it in self._loaded.values())
+            if is_replaced or sizes != self._sizes or self._reloads != len(_snapshots.reloads):
+                self._update(self._edited())
+                self._sizes, self._watch_due = sizes, 0.0
+            self._has_skipped_watch = (now := time.monotonic()) < self._watch_due
+            if not self._has_skipped_watch:
+                start = time.thread_time()
+                self._warn_of_changes()
+                edited = self._edited()
+                pause = (time.thread_time() - start) / _WATCH_SHARE
+                self._watch_due = max(self._watch_due, now - _WATCH_TIME / _WATCH_SHARE) + pause
+                if edited or self._reloads != len(_snapshots.reloads):
+                    self._update(edited)
             return self._archive
+
+    def finish_watch(self) -> None:
+        """Warns of changes that the last calls of a burst have not looked for."""
+        if self._has_skipped_watch:
+            with self._lock:
+                self._has_skipped_watch = False
+                self._warn_of_changes()
+
+    def _edited(self) -> set[str]:
+        """Returns the uploaded modules with an edited file that this process has yet to import."""
+        return {
+            name
+            for name, files in self._versions.items()
+            if any(path not in self._loaded and _version(path) != it for path, it in files.items())
+        }
+
+    def _update(self, outdated: set[str]) -> None:
+        before, self._loaded = self._loaded, {it.path: it for it in _snapshots.loaded()}
+        names = _snapshots.reloads[self._reloads :]
+        self._reloads += len(names)
+        if self.environment.is_enabled:
+            names += [it.spec.name for path, it in self._loaded.items() if path not in before]
+            self._follow_imports((outdated | {it.partition(".")[0] for it in names}) & self._examined)
+        elif names:
+            # Only new interpreters import the files again.
+            self._token, self._contents = os.urandom(16).hex(), None
+        self._build()
+
+    def _warn_of_changes(self) -> None:
+        for snapshot in self._loaded.values():
+            top = (module := snapshot.spec.name).partition(".")[0]
+            if self.environment.is_enabled and top not in self._examined:
+                continue
+            if names := sorted({f"{module}.{it}" for it in snapshot.changes()} - self._warned):
+                self._warned.update(names)
+                _logger.warning(
+                    "phalanx: calls do not get this process's value of %s, because workers import %s from "
+                    "its source: pass the value as an argument, set it in the executor's initializer or, "
+                    "after an edit, reload %s",
+                    *(", ".join(names), module, module),
+                )
+            if top not in self._modules and module not in self._warned and snapshot.is_edited():
+                self._warned.add(module)
+                _logger.warning(
+                    "phalanx: %s was edited after its import, so calls may run either version: reload it",
+                    module,
+                )
 
     def add(self, name: str, content: bytes) -> None:
         """Adds a file to the archive."""
@@ -93,6 +158,7 @@ class Runtime:
             self._modules.update(uploads)
             self._explicit.update(uploads)
             self._examined.difference_update(uploads)
+            self._versions = {name: it for name, it in self._versions.items() if name not in uploads}
             self._sizes = None
         _unpickler.uploaded_modules.update(uploads)
 
@@ -105,6 +171,7 @@ class Runtime:
             if name in self._examined:
                 continue
             roots = _imports.locate(name)
+            self._versions.pop(name, None)
             if name in self._explicit:
                 if roots and name in reloaded:
                     self._modules[name] = _read_all(name, roots)
@@ -116,15 +183,17 @@ class Runtime:
             if name != "phalanx":
                 sources = (text for path, text in self._modules.get(name, {}).items() if path.endswith(".py"))
                 pending += sorted({module for text in sources for module in _imports.in_source(text)})
-        self._specs = {
-            name: _spec(name) for name in list(sys.modules) if name.partition(".")[0] in self._modules
-        }
 
     def _examine(self, name: str, roots: list[Path]) -> None:
         providers = self.environment.providers(name, roots)
         is_own = name == "phalanx" or (not providers and _unpickler._is_own_file(str(roots[0])))
-        if is_own and (files := _read_own(name, roots)):
-            self._modules[name] = files
+        if is_own and (files := _own_files(name, roots)):
+            if name != "phalanx":
+                self._versions[name] = {it: _version(it) for it in files.values() if it.suffix == ".py"}
+            self._modules[name] = {
+                target: self._loaded[path].source if path in self._loaded else path.read_bytes()
+                for target, path in files.items()
+            }
         else:
             self._modules.pop(name, None)
             self.environment.add(name, providers)
@@ -161,8 +230,10 @@ class Runtime:
             self._keep_wheels(self._archive)
 
 
-def _spec(name: str) -> object:
-    return getattr(sys.modules.get(name), "__spec__", None)
+def _version(path: Path) -> object:
+    with suppress(OSError):
+        return (status := path.stat()).st_mtime_ns, status.st_size
+    return None
 
 
 def _size(files: dict[str, Path]) -> int:
@@ -179,7 +250,7 @@ def _read_all(name: str, roots: list[Path]) -> dict[str, bytes]:
     return {target: path.read_bytes() for target, path in files.items()}
 
 
-def _read_own(name: str, roots: list[Path]) -> dict[str, bytes]:
+def _own_files(name: str, roots: list[Path]) -> dict[str, Path]:
     """Returns the files of a module that is uploaded automatically, or none if that would be unsafe."""
     files = dict(itertools.islice((it for root in roots for it in _list_files(name, root)), _OWN_FILES_MAX))
     code = {target: path for target, path in files.items() if path.suffix == ".py"}
@@ -192,8 +263,8 @@ def _read_own(name: str, roots: list[Path]) -> dict[str, bytes]:
     elif _size(kept) > _OWN_BYTES_MAX:
         kept, omitted = code, f"the large data files of {name}"
     if omitted:
-        logging.getLogger("phalanx").warning("phalanx: only executor.upload(%s) sends %s", name, omitted)
-    return {target: path.read_bytes() for target, path in sorted(kept.items()) if os.access(path, os.R_OK)}
+        _logger.warning("phalanx: only executor.upload(%s) sends %s", name, omitted)
+    return {target: path for target, path in sorted(kept.items()) if os.access(path, os.R_OK)}
 
 
 def _locate(module: ModuleType | str | os.PathLike[str]) -> tuple[str, list[Path]]:
@@ -218,7 +289,7 @@ def _locate(module: ModuleType | str | os.PathLike[str]) -> tuple[str, list[Path
 def _list_files(name: str, root: Path) -> Iterator[tuple[str, Path]]:
     """Yields each file's path on a worker and here. Skips hidden files, caches and virtual environments."""
     if root.is_file():
-        yield root.name, root
+        yield f"{name}.py" if root.suffix == ".py" else root.name, root
     visited = set()
     for parent, directories, files in os.walk(root, followlinks=True):
         real = os.path.realpath(parent)

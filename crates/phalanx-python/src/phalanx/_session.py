@@ -201,6 +201,7 @@ class Session:
         return 1.0 if len(self._queues) <= _LONG_POLLS_MAX else 0.02
 
     def _on_end(self, queue: Queue | None) -> None:
+        self.defer(self.runtime.finish_watch)
         with self._lock:
             if queue is not None:
                 self._queues.pop(queue, None)

@@ -44,6 +44,9 @@ _TEXT_MAX = 32 << 10
 _UNFIT = 0xFFFFFFFF
 """The position that makes another worker run the item, because this one lacks a module of the client."""
 
+_INITIALIZER = 0xFFFFFFFD
+"""The position that stands for the initializer, so that the agent reports its crash like that of a call."""
+
 _REQUEST = struct.Struct(">IQI")
 _RESPONSE = struct.Struct(">IQB")
 
@@ -216,21 +219,26 @@ class _Worker:
         ]
         sys.stdout, sys.stderr = self.streams
 
-    def initialize(self, message: bytes) -> _Failure | None:
+    def initialize(self, message: bytes, crash: _Failure | None) -> _Failure | None:
         from ._initializer import initialize
 
+        if crash:
+            return "initializer", f"the interpreter died ({crash[3]}) {crash[1]}".strip(), "", None
+        self.progress[0], self.progress[1] = _INITIALIZER, _INITIALIZER + 1
         try:
             initialize(*_load(_wire.unpack(message)[1][0])[:2])
         except (Exception, SystemExit) as error:
             return _describe(error, "initializer")
+        finally:
+            self.progress[0] = self.progress[1] = 0
         os.close(self.start)
         self.initializer, self.start = None, os.open(".", os.O_PATH)
         return None
 
-    def load_function(self) -> None:
+    def load_function(self, crash: _Failure | None) -> None:
         """Prepares for another batch. After a failure of the initializer, the next batch runs it again."""
         self.function = self.function_message = None
-        self.function_failure = self.initialize(self.initializer) if self.initializer else None
+        self.function_failure = self.initialize(self.initializer, crash) if self.initializer else None
         _script.assigned.clear()
         path = f"{self.directory}/function"
         if os.path.exists(path):
@@ -295,12 +303,13 @@ class _Worker:
         for output in self.outputs:
             output.written = 0
         _values.blobs.begin_item()
-        if is_new_batch:
-            self.load_function()
         failures: dict[int, _Failure] = {}
         for crash in crashes:
             position, cause, message = crash.decode().split("\n", 2)
             failures[int(position)] = ("crash", message, "", cause)
+        initializer_crash = failures.pop(_INITIALIZER, None)
+        if is_new_batch:
+            self.load_function(initializer_crash)
         self.item = _map_file(f"{self.directory}/in/item") if is_in_file else item
         values = self.run_calls(self.item, failures)
         parts = _encode(values, failures)
@@ -391,6 +400,9 @@ def main(has_modules: bool) -> None:
         with zipfile.ZipFile(archive) as files:
             files.extractall(directory, [name for name in files.namelist() if name.startswith("modules/")])
         sys.path.insert(1, f"{directory}/modules")
+        # As in the client, an own module hides one of the standard library.
+        for name in sys.stdlib_module_names & {it.removesuffix(".py") for it in os.listdir(sys.path[1])}:
+            sys.modules.pop(name, None)
     if os.path.samefile(".", directory):
         os.mkdir("work")
         os.chdir("work")
