@@ -7,26 +7,37 @@ use std::time::Duration;
 use phalanx_base::NodeId;
 use phalanx_jobs::items::{BatchId, InputRequest};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::error::BatchError;
 
 /// The number of waiting requests of all batches, beyond which the oldest is dropped.
 const REQUESTS_MAX: usize = 1_024;
 
-/// The waiting requests, oldest first. Cheap to clone.
+/// A client counts as absent once a request has waited this long.
+const ABSENT_AFTER: Duration = Duration::from_secs(10);
+
+/// The waiting requests, oldest first, with the time since which their client has fetched none. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct InputRequests(watch::Sender<VecDeque<(BatchId, NodeId, InputRequest)>>);
+pub(crate) struct InputRequests(watch::Sender<VecDeque<(BatchId, NodeId, InputRequest, Instant)>>);
 
 impl InputRequests {
-    pub(super) fn add(&self, batch: BatchId, worker: NodeId, request: InputRequest) {
+    /// Returns whether the batch's client is present.
+    pub(super) fn add(&self, batch: BatchId, worker: NodeId, request: InputRequest) -> bool {
+        let mut since = Instant::now();
         self.0.send_modify(|waiting| {
+            since = waiting.iter().find(|it| it.0 == batch).map_or(since, |it| it.3);
+            if since.elapsed() >= ABSENT_AFTER {
+                // These attempts give up, so a returning client need not answer them.
+                waiting.retain(|it| it.0 != batch);
+            }
             waiting.retain(|it| (it.0, &it.1, it.2.index) != (batch, &worker, request.index));
             if waiting.len() >= REQUESTS_MAX {
                 waiting.pop_front();
             }
-            waiting.push_back((batch, worker, request));
+            waiting.push_back((batch, worker, request, since));
         });
+        since.elapsed() < ABSENT_AFTER
     }
 
     /// Removes and returns the requests of a batch as soon as it has any, or none after `wait`.

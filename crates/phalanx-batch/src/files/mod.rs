@@ -376,8 +376,8 @@ impl Files {
             worker: Box::new(move |message| call::<CourierClass>(&service, &worker, WORKER_TIMEOUT, message)),
             storage: Box::new(move |transfer| match transfer {
                 Transfer::Input(request) => {
-                    files.input_requests.add(batch, requester.clone(), request);
-                    ready(Ok(Bytes::new())).boxed()
+                    let is_present = files.input_requests.add(batch, requester.clone(), request);
+                    ready(Ok(if is_present { Bytes::new() } else { transfer::CLIENT_ABSENT.into() })).boxed()
                 }
                 transfer => files.clone().for_worker(owners, set.clone(), transfer).boxed(),
             }),

@@ -13,6 +13,9 @@ pub(super) enum Transfer {
     Input(InputRequest),
 }
 
+/// The reply to a request for an input whose client is absent. An error would make a worker of 0.1.13 fail the item.
+pub(super) const CLIENT_ABSENT: &[u8] = &[1];
+
 /// A [`ChunkStore`] that passes each call to a function.
 pub(super) struct TransferStore<F>(pub(super) F);
 
@@ -32,7 +35,11 @@ where
     }
 
     fn request_input(&self, request: InputRequest) -> BoxFuture<'_, Result<(), ContentError>> {
-        self.0(Transfer::Input(request)).map_ok(drop).boxed()
+        let check = |reply: Bytes| match reply == CLIENT_ABSENT {
+            true => Err(ContentError("the client that holds the input is asleep or offline".to_owned())),
+            false => Ok(()),
+        };
+        self.0(Transfer::Input(request)).map(move |reply| check(reply?)).boxed()
     }
 }
 

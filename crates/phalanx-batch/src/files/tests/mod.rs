@@ -551,6 +551,13 @@ async fn input_requests_are_bounded_and_taken_once_by_their_own_batch() {
     assert_eq!(taking.now_or_never().unwrap(), [(worker.clone(), request(0, 3))]);
     assert_eq!(requests.take(BATCH, wait).await, []);
 
-    (0..2_000).for_each(|index| requests.add(BATCH, worker.clone(), request(index, 0)));
+    (0..2_000).for_each(|index| assert!(requests.add(BATCH, worker.clone(), request(index, 0))));
     assert_eq!(requests.take(BATCH, wait).await.len(), 1_024);
+
+    let is_present = |index| requests.add(BATCH, worker.clone(), request(index, 0));
+    assert!(is_present(0));
+    tokio::time::advance(10 * wait).await;
+    assert!(!is_present(0) && !is_present(1), "the client has fetched nothing");
+    assert_eq!(requests.take(BATCH, wait).await.len(), 1);
+    assert!(is_present(0));
 }

@@ -100,7 +100,9 @@ impl Deliveries {
         let _registration = Registration(self, token);
         let repeat = async {
             for _ in requests {
-                run.store.request_input(InputRequest { index: run.index, token }).await?;
+                // The item returns to the pool, so that an absent client occupies no resources.
+                let requested = run.store.request_input(InputRequest { index: run.index, token }).await;
+                requested.map_err(|error| ItemFailure::new(Cause::Shortage, &error.0))?;
                 sleep(REQUEST_INTERVAL).await;
             }
             Ok(None)
