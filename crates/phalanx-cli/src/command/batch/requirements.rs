@@ -23,6 +23,9 @@ const HASHED_BYTES_MAX: usize = 128 << 10;
 /// The package that workers never install. The name may belong to another project on an index.
 const OWN_PACKAGE: &str = "phalanx";
 
+/// The limit on nested `-r` lines.
+const INCLUDE_DEPTH_MAX: usize = 16;
+
 #[derive(Debug, Args)]
 pub(crate) struct PinArguments {
     /// Requirements, or files that list them
@@ -45,6 +48,7 @@ impl PinArguments {
                 list.lines = lines(&stdout(&list.compile(["--python", &self.python])?)?);
             }
         }
+        list.check_self_contained()?;
         print(&list.lines.join("\n"))
     }
 }
@@ -65,6 +69,7 @@ pub(super) fn pin(directory: &Path, form: &BatchForm) -> Result<BatchForm, FormE
     } else if !list.is_locked() {
         list.resolve().map_err(invalid)?;
     }
+    list.check_self_contained().map_err(invalid)?;
     if list.lines.iter().map(String::len).sum::<usize>() > HASHED_BYTES_MAX {
         let warning = "the lock file has too many hashes, so workers check only the versions";
         Warnings { strict: form.strict }
@@ -85,7 +90,7 @@ struct Requirements {
     locked: usize,
     /// The constraints on the version of Python.
     python: Vec<String>,
-    /// The directory in which uv finds its settings and included files.
+    /// The directory in which uv finds its settings.
     directory: PathBuf,
 }
 
@@ -94,8 +99,13 @@ impl Requirements {
         let mut this = Self { directory: directory.to_owned(), ..Self::default() };
         for source in sources {
             let path = directory.join(source);
-            match path.extension().and_then(|it| it.to_str()).filter(|_| !source.contains("://")) {
+            let kind = path.extension().and_then(|it| it.to_str()).filter(|_| !source.contains("://"));
+            match kind.map(str::to_lowercase).as_deref() {
                 Some(kind @ ("txt" | "in" | "py" | "toml" | "lock")) => this.read_file(&path, kind)?,
+                Some("yml" | "yaml") if path.is_file() => {
+                    let advice = "conda environments are not supported: use a requirements.txt";
+                    return Err(Failure::usage(format!("{source}: {advice}")));
+                }
                 _ => this.lines.extend(lines(source)),
             }
         }
@@ -104,15 +114,13 @@ impl Requirements {
 
     fn read_file(&mut self, path: &Path, kind: &str) -> Result<(), Failure> {
         let invalid = |why: &str| Failure::usage(format!("{} {why}", path.display()));
-        let mut text =
-            std::fs::read_to_string(path).map_err(|error| Failure::usage(unreadable(path, &error)))?;
+        let mut text = read_text(path)?;
         self.directory = path.parent().unwrap_or(path).to_owned();
         if kind == "py" {
             let advice = "has no `# /// script` block: add one with `uv add --script`";
             text = script_metadata(&text).ok_or_else(|| invalid(advice))?;
-        } else if let "txt" | "in" = kind {
-            self.add(&text, text.contains("--hash="));
-            return Ok(());
+        } else if matches!(kind, "txt" | "in") || (kind == "lock" && text.parse::<Table>().is_err()) {
+            return self.include(path, 0);
         }
         let file =
             Value::from(text.parse::<Table>().map_err(|it| invalid(&format!("has invalid TOML: {it}")))?);
@@ -135,6 +143,33 @@ impl Requirements {
             return Err(invalid("lists no dependencies: use a uv.lock, pylock.toml or requirements.txt"));
         }
         Ok(())
+    }
+
+    /// Adds a `requirements.txt` and the files that it includes, which workers do not have.
+    fn include(&mut self, path: &Path, depth: usize) -> Result<(), Failure> {
+        if depth > INCLUDE_DEPTH_MAX {
+            return Err(Failure::usage(format!("{} includes itself: remove an -r line", path.display())));
+        }
+        let text = read_text(path)?;
+        let is_locked = text.contains("--hash=");
+        for line in lines(&text) {
+            if let Some(name) = named_file(&line, ["-r", "--requirement"]) {
+                self.include(&path.with_file_name(name), depth + 1)?;
+            } else if let Some(name) = named_file(&line, ["-c", "--constraint"]) {
+                self.lines.push(format!("-c {}", std::path::absolute(path.with_file_name(name))?.display()));
+            } else {
+                self.add(&line, is_locked);
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if constraints remain, as they do if wheels replace the resolution.
+    fn check_self_contained(&self) -> Result<(), Failure> {
+        let advice =
+            "cannot be used with wheels: pin the versions with `uv pip compile`, or remove the -c line";
+        let constraints = self.lines.iter().find_map(|line| named_file(line, ["-c", "--constraint"]));
+        constraints.map_or(Ok(()), |name| Err(Failure::usage(format!("the constraints {name} {advice}"))))
     }
 
     fn add(&mut self, text: &str, is_locked: bool) {
@@ -190,6 +225,17 @@ impl Requirements {
     }
 }
 
+fn read_text(path: &Path) -> Result<String, Failure> {
+    let text = std::fs::read_to_string(path).map_err(|error| Failure::usage(unreadable(path, &error)))?;
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+/// Returns the local file that a line names with one of these options.
+fn named_file<'a>(line: &'a str, options: [&str; 2]) -> Option<&'a str> {
+    let name = options.into_iter().find_map(|option| line.strip_prefix(option))?;
+    Some(name.trim_start_matches(['=', ' ', '\t'])).filter(|name| !name.contains("://"))
+}
+
 fn stdout(output: &Output) -> Result<String, Failure> {
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
@@ -207,7 +253,7 @@ fn lines(text: &str) -> Vec<String> {
             && !line.starts_with('#')
             && !name.is_some_and(|it| it.eq_ignore_ascii_case(OWN_PACKAGE))
     };
-    let text = text.replace('\r', "").replace("\\\n", " ");
+    let text = text.replace("\\\n", " ");
     text.lines()
         .filter_map(|line| line.split(" #").next())
         .map(str::trim)
@@ -218,7 +264,7 @@ fn lines(text: &str) -> Vec<String> {
 
 /// Returns the TOML of a script's PEP 723 block.
 fn script_metadata(script: &str) -> Option<String> {
-    let mut lines = script.lines();
+    let mut lines = script.lines().map(str::trim_end);
     lines.find(|line| *line == "# /// script")?;
     let block = lines.take_while(|line| *line != "# ///").map(|line| line.strip_prefix('#'));
     Some(block.collect::<Option<Vec<_>>>()?.join("\n"))
@@ -255,11 +301,14 @@ mod tests {
                 false,
             ),
             ("a.txt", "# b\na==1\\\n--hash=x # via b\nphalanx @ git+x\n", "a==1 --hash=x", true),
+            ("b.TXT", "\u{feff}# c\r-r a.txt\rb\r", "a==1 --hash=x|b", false),
+            ("requirements.lock", "a==1", "a==1", false),
             ("pyproject.toml", "project.dependencies = ['a', 'b']", "a|b", false),
             ("pylock.toml", "lock-version='1'\npackages=[{name='a',version='1',wheels=[]}]", "a==1", true),
         ] {
             assert_eq!(read(name, text), Some((lines.to_owned(), is_locked)));
         }
         assert_eq!([read("b.py", "import a"), read("poetry.lock", "package = []")], [None, None]);
+        assert_eq!([read("c.txt", "-rc.txt"), read("environment.yml", "")], [None, None]);
     }
 }

@@ -31,10 +31,11 @@ const FAILURE_LIFETIME: Duration = Duration::from_secs(30);
 const STAMP: &str = "used";
 
 /// Takes uv, the environment and the request for Python. Joins uv's error into one line, which becomes the message.
+/// A long error loses its middle, because the cause comes last.
 const BUILD: &str = r#"set -f
 log=$("$0" venv -q --no-project --python "$2" "$1" 2>&1 &&
     "$0" pip install -q --python "$1" -r in/requirements.txt 2>&1) && exit
-printf '%.380s' "$(echo ${log%%hint:*})" >&2
+echo ${log%%hint:*} | sed -E 's/^(.{200}).{5,}(.{170})$/\1 ... \2/' >&2
 exit 1"#;
 
 /// The description of an environment.
@@ -154,6 +155,8 @@ impl Environments {
         run: &ItemRun,
     ) -> Result<Arc<Entry>, ItemFailure> {
         let this = Self::of(policy).map_err(not_started)?;
+        // Clients show an attempt without output as being prepared.
+        run.probe.lock().output = None;
         let entry = this.locate(policy, recipe, files, run);
         let mut last = entry.failure.lock().await;
         if entry.reuse(policy).await {
