@@ -2,6 +2,7 @@
 
 # mypy: disable-error-code="import-not-found,import-untyped", allow-subclassing-any
 
+import asyncio
 import json
 import os
 import signal
@@ -14,7 +15,7 @@ from typing import Any
 import pytest
 from snakemake.common import tests as harness
 
-from snakemake_executor_plugin_phalanx import ExecutorSettings
+from snakemake_executor_plugin_phalanx import Executor, ExecutorSettings
 
 # Only the script sets this variable, so the tests cannot reach another server or the user's cluster.
 ENDPOINT = os.environ["MINIO_TEST_ENDPOINT"]
@@ -164,6 +165,13 @@ def test_snakemake_retries_a_killed_job() -> None:
     assert "failed: signal 9" in printed() and "dying" in logs()
 
 
+def test_first_poll_may_precede_the_end_of_the_constructor() -> None:
+    async def poll() -> list[object]:
+        return [job async for job in Executor.__new__(Executor).check_active_jobs([])]
+
+    assert asyncio.run(poll()) == []
+
+
 def test_job_that_no_worker_fits_fails() -> None:
     assert snakemake("true", "a.out", "threads: 99").wait() == 1
     assert "Cannot submit the job" in printed()
@@ -186,6 +194,17 @@ def test_interrupt_cancels_running_and_waiting_jobs() -> None:
     assert run.wait() == 1
     assert not any(Path("/proc", it.read_text().strip()).exists() for it in Path().glob("*.pid"))
     assert "begun\n" in logs()
+
+
+def test_interrupted_rule_that_exits_with_0_runs_again() -> None:
+    shell = f"trap 'exit 0' TERM; echo partial > {{output}}; {GATED}; echo full > {{output}}"
+    run = snakemake(shell, "a.out")
+    eventually(Path("a.out.pid").exists)
+    os.killpg(run.pid, signal.SIGINT)
+    assert run.wait() == 1 and "Finished job" not in logs()
+    Path("go").touch()
+    assert snakemake(shell, "a.out --rerun-incomplete").wait() == 0, printed()
+    assert Path("a.out").read_text() == "full\n"
 
 
 def test_outage_fails_neither_a_running_job_nor_a_submission(cluster: Cluster) -> None:

@@ -11,6 +11,7 @@ import os
 import re
 import shlex
 import threading
+import time
 import uuid
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
@@ -34,6 +35,18 @@ __all__ = ["Executor", "ExecutorSettings", "common_settings"]
 
 # The seconds between polls after a job was submitted or has ended. The interval then grows.
 POLL_INTERVAL_MIN = 0.5
+
+# The seconds for which a cancelled job may still write its outputs. Workers send SIGKILL after ten.
+STOP_TIME = 12
+
+# Runs `-m MODULE` so that SIGTERM ends it. A job's Snakemake would otherwise wait for its rule, and if the
+# interrupted rule exits with 0, mark the partial output as complete, or upload it.
+LAUNCHER = (
+    "import os, runpy, signal, sys; install = signal.signal; "
+    "signal.signal = lambda n, handler: install(n, signal.SIG_DFL if n == signal.SIGTERM else handler); "
+    "sys.path[0] = sys.path[0] or os.getcwd(); del sys.argv[:2]; "
+    "runpy.run_module(sys.argv[0], run_name=__name__, alter_sys=True)"
+)
 
 
 @dataclass
@@ -101,6 +114,8 @@ class Executor(RemoteExecutor):
         self._stored_secrets: list[str] = []
         # The arguments of the submissions whose outcome is unknown, by the name of their batch.
         self._unconfirmed: dict[str, list[str]] = {}
+        self._unfinished: dict[str, JobExecutorInterface] = {}
+        self._cancelled_at: dict[str, float] = {}
         self._notices: set[str] = set()
         self._interval = POLL_INTERVAL_MIN
         self._stopping = threading.Event()
@@ -111,6 +126,9 @@ class Executor(RemoteExecutor):
             raise WorkflowError(f"Cannot use the Phalanx cluster: {error}") from None
         # This starts the polling thread, which needs the attributes above.
         super().__init__(workflow, logger)
+
+    def get_python_executable(self) -> str:
+        return shlex.join([super().get_python_executable(), "-c", LAUNCHER])
 
     def _environment_options(self) -> Iterator[str]:
         """Stores the jobs' environment variables in the vault, and yields the options that pass them."""
@@ -153,9 +171,11 @@ class Executor(RemoteExecutor):
         rule = re.sub(r"[^A-Za-z0-9_]", "_", job.name)[:64]
         name = f"{self._prefix}{next(self._numbers)}-{rule}"
         info = SubmittedJobInfo(job, external_jobid=name)
+        self._unfinished[name] = job
         try:
             self._submit(name, self._arguments(name, job))
         except ClusterError as error:
+            del self._unfinished[name]
             self.report_job_error(info, msg=f"Cannot submit the job: {error}\n")
             return
         self.logger.info(f"Job {job.jobid} is the batch {name}.")
@@ -169,15 +189,19 @@ class Executor(RemoteExecutor):
             self._unconfirmed[name] = arguments
 
     async def check_active_jobs(self, active_jobs: list[SubmittedJobInfo]) -> AsyncIterator[SubmittedJobInfo]:
+        # The base class starts the polling thread before it creates the rate limiter.
+        if not active_jobs:
+            return
         ended: set[str] = set()
         saved: list[str] = []
         notices: set[str] = set()
         try:
             async with self.status_rate_limiter:
-                batches = self._cli.batches(self._prefix) if active_jobs else {}
+                batches = self._cli.batches(self._prefix)
             for info in active_jobs:
                 if not self._stopping.is_set() and self._check(info, batches, saved):
                     ended.add(info.external_jobid)
+                    del self._unfinished[info.external_jobid]
                     self._interval = POLL_INTERVAL_MIN
             if not ended and not any(batch["running"] for batch in batches.values()):
                 notices = {f"Jobs are waiting: {why}" for it in batches.values() for why in it["waiting"]}
@@ -201,9 +225,12 @@ class Executor(RemoteExecutor):
             # A list may be stale, whereas `describe` needs a quorum to report that a batch is missing.
             batch = batches.get(name) or self._cli.describe(name)
         except NotFoundError:
-            return not self._resubmit(info)
+            return (name in self._unconfirmed or self._has_stopped(name)) and not self._resubmit(info)
         self._unconfirmed.pop(name, None)
         if not is_finished(batch):
+            self._cancelled_at.pop(name, None)
+            return False
+        if batch["state"] == "cancelled" and not self._has_stopped(name):
             return False
         if self._save_log(name):
             saved.append(name)
@@ -214,6 +241,11 @@ class Executor(RemoteExecutor):
             outcome = f"failed: {causes[0]}" if causes else f"is {batch['state']}"
             self.report_job_error(info, msg=f"The batch {name} {outcome}\n", aux_logs=[str(self._log(name))])
         return True
+
+    def _has_stopped(self, name: str) -> bool:
+        """Snakemake removes a failed job's outputs at once, and would take later ones for complete."""
+        now = time.monotonic()
+        return now - self._cancelled_at.setdefault(name, now) >= STOP_TIME
 
     def _resubmit(self, info: SubmittedJobInfo) -> bool:
         """Repeats a submission that has not arrived. Otherwise fails the job, and returns False."""
@@ -276,6 +308,9 @@ class Executor(RemoteExecutor):
         super().shutdown()
         with self._warn_on_error(f"remove the batches that `phalanx batch ls --prefix {self._prefix}` lists"):
             self._cli.change("rm", [name for name in self._cancel_all() if self._save_log(name)])
+        # Mark the outputs as incomplete again, because a subprocess of a job may have removed the marks.
+        for name, job in self._unfinished.items():
+            job.register(external_jobid=name)
         with self._warn_on_error(f"remove the secrets snakemake/{self._run_id}/* from the vault"):
             for name in self._stored_secrets:
                 self._cli.run("vault rm", name)
